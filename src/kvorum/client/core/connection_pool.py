@@ -1,8 +1,10 @@
-"""The client's connections: opened, greeted, watched for silence, given up and opened again.
+"""The client's connections: opening, handshakes, liveness probes and reconnection.
 
-The half of a session that knows nodes and nothing of requests; ``session.py`` builds on it.
-A connection is named by a number, its channel, which is never used twice; so whatever the shell
-still tells of one that is over is told to nobody.
+This is the part of a session that deals with nodes. ``session.py`` builds on it and handles
+requests.
+
+Each connection is identified by a number, its *channel*. Channel numbers are never reused, so late
+events for a closed connection are simply ignored.
 """
 
 from abc import ABC, abstractmethod
@@ -26,35 +28,45 @@ from kvorum.wire.messages.changes import WaitQuery
 if TYPE_CHECKING:
     from kvorum.client.net.tls import TlsStream, Trust
 
-CONNECT_TIMEOUT: Final = 2_000_000  # from opening a connection to its Welcome
-# A connection that owes answers for so long is given up. Nodes answer within 5 s whatever comes,
-# and that answer must not find the connection gone.
+CONNECT_TIMEOUT: Final = 2_000_000  # From opening a connection until its Welcome arrives.
+# A connection is closed if a request has been outstanding for this long and nothing has arrived.
+# Nodes always respond within 5 s, so the limit must be longer than that.
 SILENCE_LIMIT: Final = 7_000_000
-NEXT_ADDRESS_AFTER: Final = 250_000  # a name's next address is tried beside those before it
-SPARE_AGAIN: Final = 250_000  # from the end of one second connection to the next
-LATE_AFTER: Final = 50_000  # a shell that calls ``advance`` later than this has not looked
-LATE_MAX: Final = 2_000_000  # for which that keeps a request from going to another node
+# How long to wait for a connection attempt before also trying the host name's next address.
+NEXT_ADDRESS_AFTER: Final = 250_000
+SPARE_AGAIN: Final = 250_000  # Pause between the end of one spare connection and the next attempt.
+# If ``advance`` is called more than this late, the client itself was stalled, and deadlines are
+# extended.
+LATE_AFTER: Final = 50_000
+# Client stalls stop postponing a request's retry on another node after this time.
+LATE_MAX: Final = 2_000_000
 NEVER: Final = 1 << 62
-NO_TABLE: Final = b"\xff" * 8  # a table id that liveness probes ask about
-BARRED: Final = ("tls", "login")  # codes of a ``Reject`` that no other attempt will change
+NO_TABLE: Final = b"\xff" * 8  # The nonexistent table id that liveness probes ask about.
+BARRED: Final = ("tls", "login")  # The ``Reject`` codes that a retry cannot fix.
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Shell(ABC):
-    """All that a session asks of the world. Every call returns at once and calls nobody back."""
+    """The interface through which a session performs I/O.
 
-    now: int = 0  # microseconds of a clock that never goes back; set before each call
+    Every method returns immediately, and none calls back into the session.
+    """
+
+    now: int = 0  # Monotonic time in microseconds. It is updated before each call into the session.
 
     @abstractmethod
     def open(self, channel: int, address: Address, turn: int) -> None:
-        """Begin to connect; ``on_opened`` or ``on_closed`` follows, with this number.
+        """Start connecting. The session later gets ``on_opened`` or ``on_closed`` for the channel.
 
-        ``turn`` counts the attempts that have failed: a name with several addresses begins with
-        another one each time, since a node may accept connections and answer none.
+        ``rotation`` is the number of failed attempts. If the host name has several addresses, each
+        attempt starts with a different one, because a node may accept connections without ever
+        responding.
         """
 
     def try_next_address(self, channel: int) -> None:
-        """Connect to a further address of the name, or the same once more; the first wins."""
+        """Also try the host name's next address, or the same one again. The first
+        to connect wins.
+        """
 
     @abstractmethod
     def send(self, channel: int, frame: bytes) -> None:
@@ -62,14 +74,16 @@ class Shell(ABC):
 
     @abstractmethod
     def close(self, channel: int) -> None:
-        """End a connection, or the attempt to make it; nothing of it is told any more."""
+        """Close a connection or cancel the attempt to open it. No more events are
+        reported for it.
+        """
 
 
 class Connections(ABC):
-    """One contact for each node that is known, and what falls due when.
+    """Manages a ``NodeConnection`` for each known node, and the timers of these connections.
 
-    ``_wake_at`` is never later than the first thing that falls due at a connection: whoever sets a
-    deadline lowers it, and ``advance`` finds the next one.
+    ``_wake_at`` is never later than the earliest deadline of any connection. Code that sets a
+    deadline lowers it with ``wake_by``, and ``advance`` recomputes it.
     """
 
     def __init__(self, shell: Shell, addresses: list[Address], software: str) -> None:
@@ -77,34 +91,38 @@ class Connections(ABC):
         self.closed = False
         self.routes = Routes(addresses)
         self._software = software
-        self.user = ""  # the login, for clusters that want one; sent inside TLS only
+        # ``user`` and ``key`` are the credentials, if any. They are sent only over TLS.
+        self.user = ""
         self.key = ""
-        self.trust: Trust | None = None  # whom the client accepts; None: it speaks no TLS
+        self.trust: Trust | None = None  # The CAs that the client trusts, or None without TLS.
         self._cluster_id = b""
         self._channels: dict[int, Contact] = {}
         self._last_channel = 0
         self._wake_at = NEVER
 
-    # What the half that knows requests adds.
+    # Hooks for the subclass that handles requests.
 
     @abstractmethod
     def _on_ready(self, contact: Contact, welcome: Welcome) -> None: ...
 
     @abstractmethod
     def _on_lost(self, contact: Contact, orphaned: list[Request[Any]], refused: bool) -> None:
-        """Called when a connection is lost, with what waited there; ``refused``: nobody listens."""
+        """Called when a connection is lost, with the requests that were waiting for it.
+
+        ``refused`` is true if the operating system reported that nothing listens at the address.
+        """
 
     @abstractmethod
     def _on_replaced(self, contact: Contact, orphaned: list[Request[Any]]) -> None:
-        """Called when a new connection is about to be ready; the old one led nowhere."""
+        """Called when a spare connection replaces a dead one, just before it becomes ready."""
 
     def know(self, other: "Connections") -> None:
-        """Belong to the same cluster as another session, and know its members."""
+        """Copy the credentials, cluster id and topology from another session of the same client."""
         self.user, self.key, self.trust = other.user, other.key, other.trust
         self._cluster_id = other._cluster_id
         self.routes.inherit(other.routes)
 
-    # From the shell.
+    # Events from the I/O adapter.
 
     def start(self) -> None:
         for contact in self.routes.contacts:
@@ -122,20 +140,24 @@ class Connections(ABC):
             self.shell.send(channel, contact.tls.start())
 
     def on_closed(self, channel: int, cause: str, refused: bool = False) -> None:
-        """Called when a connection ended or was not made; ``refused``: nobody listens there."""
+        """Called when a connection has ended or could not be opened.
+
+        ``refused`` is true if the operating system reported that nothing listens at the address.
+        """
         contact = self._channels.pop(channel, None)
         if contact is not None:
             self._lose(contact, cause, refused)
 
     @abstractmethod
     def next_deadline(self) -> int:
-        """Return the time by which ``advance`` must be called; -1 if nothing will fall due."""
+        """Return the time by which ``advance`` must be called, or -1 if there is no deadline."""
 
     def _excuse(self, late: int, requests: Iterable[Request[Any]]) -> None:
-        """Give the nodes the time by which ``advance`` is late: the fault is this client's.
+        """Extend deadlines by the time that ``advance`` is late, since the nodes are not at fault.
 
-        Nobody has called it for so long, or the process had too much to do. In one that always has,
-        requests go to other nodes all the same, and their timeouts come: a quarter counts.
+        The client was idle, or its process was too busy to read responses. A process that is always
+        too busy must still fail over and time out, so retries are postponed only up to a limit, and
+        a quarter of the delay still counts toward a request's timeout.
         """
         now = self.shell.now
         for contact in self._channels.values():
@@ -143,10 +165,11 @@ class Connections(ABC):
         for request in requests:
             more = min(late, now - request.submitted_at)
             if request.attempt_deadline < request.sent_at + LATE_MAX:
-                request.attempt_deadline += more + LATE_AFTER  # So it is not over yet.
+                # The margin keeps the attempt from expiring in this same call.
+                request.attempt_deadline += more + LATE_AFTER
             request.deadline += more - more // 4
 
-    # One connection's life.
+    # Opening and closing connections.
 
     def _open_channel(self, contact: Contact) -> None:
         if contact.channel or self.closed:
@@ -165,8 +188,9 @@ class Connections(ABC):
             self._open_channel(contact)
 
     def _decrypt(self, contact: Contact, tls: "TlsStream", data: bytes) -> bytes:
-        """Return the plain text of what has arrived; empty while the handshake goes on."""
-        from kvorum.client.net.tls import TlsFailed  # Here, as most clients do without ssl.
+        """Decrypt received bytes. The result is empty while the TLS handshake is in progress."""
+        # Imported here so that clients without TLS do not load ssl.
+        from kvorum.client.net.tls import TlsFailed
 
         assert self.trust is not None
         was_open = tls.is_open
@@ -185,7 +209,9 @@ class Connections(ABC):
         return plain
 
     def _say_hello(self, contact: Contact) -> None:
-        contact.opened_at = self.shell.now  # Nobody may have looked since it was.
+        # Restart the handshake timeout, because the client may have been idle since it began to
+        # connect.
+        contact.opened_at = self.shell.now
         self.wake_by(contact.opened_at + CONNECT_TIMEOUT)
         self._say(
             contact,
@@ -197,7 +223,8 @@ class Connections(ABC):
                 software=self._software,
                 topology_epoch=self.routes.epoch,
                 follows=True,
-                topology_format=REGIONS_FORMAT,  # so that the Welcome lists the regions declared lost
+                # Makes the Welcome list the regions that were declared lost.
+                topology_format=REGIONS_FORMAT,
                 user=self.user,
                 key=self.key,
                 resolutions=KNOWN_RESOLUTIONS,
@@ -241,10 +268,11 @@ class Connections(ABC):
                 self._on_ready(contact, reply)
 
     def leave_given_up(self) -> bool:
-        """Close the connections to nodes whose region was given up, by the newest topology.
+        """Close the connections whose handshakes disagree with the topology about lost regions.
 
-        Those made before this client knew of that are greeted anew as soon as nothing is open
-        there. Returns whether any of them has to wait for that.
+        Connections to nodes of a lost region are closed immediately. A connection to a surviving
+        node is reopened, for a new handshake, once it has no requests in flight. Returns whether
+        any connection still has to wait for that.
         """
         waits = False
         topology = self.routes.topology
@@ -266,11 +294,12 @@ class Connections(ABC):
         if contact.spare_of is not None:
             silent = contact.spare_of
             self._forget_spare(silent)
-            if contact.next_address_at:  # It was not even connected: nobody was troubled by it.
+            # The spare never connected, so it cost the node nothing. Retry without a pause.
+            if contact.next_address_at:
                 silent.spare_after = self.shell.now
             else:
                 silent.failures += 1
-            if refused:  # So the silent connection leads to nobody either.
+            if refused:  # Nothing listens at the address, so the silent connection is dead too.
                 self._drop(silent, cause, refused)
             else:
                 self.wake_by(silent.spare_after)
@@ -290,7 +319,9 @@ class Connections(ABC):
         self._channels.clear()
 
     def _attend_contact(self, contact: Contact, now: int) -> None:
-        """See to a connection that has waited too long: for its turn, a Welcome, an answer."""
+        """Handle a connection's timers: reconnection, the handshake timeout and the
+        silence limit.
+        """
         if not contact.channel:
             if not contact.wanted:
                 return
@@ -304,7 +335,8 @@ class Connections(ABC):
                 return
             silent = contact.spare_of
             if silent is not None and contact.next_address_at:
-                # The system repeats a lost attempt after a second at first; the node was near.
+                # TCP retransmits a lost SYN only after a second. This node used to respond much
+                # faster, so abandon the attempt sooner and start a new one.
                 if contact.opened_at + silent.patience <= now:
                     self._drop(contact, "no answer to the connection attempt")
                     return
@@ -319,13 +351,14 @@ class Connections(ABC):
         elif contact.probed_at:
             self._attend_silence(contact, now)
 
-    # Connections that may lead nowhere.
+    # Detecting dead connections.
 
     def _probe(self, contact: Contact) -> None:
-        """Send a liveness probe: a request that every node responds to at once, in few bytes.
+        """Send a liveness probe: a small request to which every node responds immediately.
 
-        It asks about a table that does not exist, which needs no right in any release, so the node
-        does not audit it as a violation. A ``WaitQuery`` also does not count against rate limits.
+        The probe asks about a table that does not exist. That requires no permission in any
+        release, so the node does not audit it as a violation. A ``WaitQuery`` also does not count
+        against rate limits.
         """
         now = self.shell.now
         number = contact.next_number()
@@ -345,10 +378,10 @@ class Connections(ABC):
                 self._probe(contact)
 
     def _attend_silence(self, contact: Contact, now: int) -> None:
-        """Open a second connection beside one that does not answer, and see who is first.
+        """Open a spare connection beside one that has not responded to its probe.
 
-        The old one stays until somebody greets on the new one: a node that is merely busy, or
-        stopped for a moment, answers on it all the same.
+        The old connection is kept until the handshake on the spare succeeds, because a node that is
+        only busy or briefly paused will still respond on the old one.
         """
         if contact.silent_since:
             self.wake_by(contact.silent_since + SILENCE_LIMIT)
@@ -367,7 +400,7 @@ class Connections(ABC):
         self._open_channel(spare)
 
     def _replace(self, contact: Contact, spare: Contact) -> Contact:
-        """Give up the silent connection for the second one, on which somebody greets."""
+        """Replace a silent connection with its spare, on which a Welcome has just arrived."""
         self.shell.close(contact.channel)
         self._channels.pop(contact.channel, None)
         contact.spare = None
@@ -391,14 +424,15 @@ class Connections(ABC):
         contact.spare_after = self.shell.now + SPARE_AGAIN
 
     def wake_by(self, deadline: int) -> None:
-        """See to it that ``advance`` looks at everything by then."""
+        """Make sure that ``advance`` checks all connections no later than ``deadline``."""
         if deadline < self._wake_at:
             self._wake_at = deadline
 
 
 def _other_cluster(contact: Contact, cluster_id: bytes) -> str:
-    """Return the problem with a node of another cluster than this client has met first."""
+    """Return the error text for a node that is not in the cluster that this client first met."""
     if not contact.incarnation:
         return f"it belongs to another cluster, {cluster_id.hex()}"
-    # Not gone on with unasked: the address may have passed to a cluster with other people's data.
+    # Never switch clusters automatically: the address may now belong to a cluster with unrelated
+    # data.
     return f"another cluster, {cluster_id.hex()}, answers there now: connect anew to use it"

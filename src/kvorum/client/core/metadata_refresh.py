@@ -1,11 +1,11 @@
-"""What a session asks nodes by itself: the ids of tables, and any newer topology.
+"""The metadata that a session fetches on its own: table ids and the topology.
 
-Users name a table, and nodes want its id. The first request for a name asks a node for the id; the
-others wait for that answer.
+Applications refer to tables by name, but requests carry table ids. The first request for a name
+triggers a lookup, and later requests wait for the same response.
 
-Nodes say which epoch of the topology they have when they greet, and whenever there is a new one.
-The topology itself is asked for, at most once a second: it is large, and a node that joins makes
-several each second.
+Nodes report their topology epoch in the handshake and whenever it changes. The client fetches the
+topology itself at most once a second, because it is large, and a joining node causes several
+changes per second.
 """
 
 from __future__ import annotations
@@ -28,42 +28,44 @@ if TYPE_CHECKING:
 
 LEADER_PATIENCE: Final = 1_000_000
 PART_AGAIN: Final = 50_000
-ASK_AGAIN: Final = 1_000_000  # Meanwhile former owners pass requests on.
-# Clients of one process share the newest one.
+# A stale topology is harmless meanwhile, because former owners forward requests.
+ASK_AGAIN: Final = 1_000_000
+# The clients of one process share the most recently decoded topology.
 _decode: Final = lru_cache(maxsize=1)(decode_topology)
 
 
 class TableNames:
-    """The names that one client knows, and the requests that wait for others."""
+    """A client's cache of table ids, and the requests that are waiting for a lookup."""
 
     __slots__ = ("_atomic", "_session", "_waiting", "ids")
 
     def __init__(self, session: Session) -> None:
         self._session = session
         self.ids: dict[str, bytes] = {DEFAULT_TABLE: DEFAULT_TABLE_ID, "": b""}
-        self._atomic = session.routes.atomic  # ids of the atomic tables among them
+        self._atomic = session.routes.atomic  # The ids of the known atomic tables.
         self._waiting: dict[str, list[Request[Any]]] = {}
 
     def resolve(self, request: Request[Any]) -> bool:
-        """Give a request the id of its table; return False if it has to wait for that."""
+        """Set a request's table id. Returns False if the request must wait for a lookup."""
         table_id = self.ids.get(request.table)
         if table_id is None:
             self._ask_for_table(request)
             return False
         request.table_id = table_id
         if table_id in self._atomic and isinstance(request, Put):
-            # Whoever leads knows the puts that are written. But a refusal is certain only if no
-            # other node has the put, so one that is heard has time to find the next leader.
+            # The Raft leader deduplicates puts, so the put can be retried on any node. But a
+            # refusal is certain only if no other node has the put, so a responsive node gets time
+            # to find the next leader first.
             request.repeatable = True
             request.patience = LEADER_PATIENCE
         return True
 
     def learn_from(self, answer: ClientAnswer) -> None:
-        """Learn from an answer, if it has tables."""
+        """Update the cache from a response, if it describes tables."""
         if not isinstance(answer, TableAnswer):
             return
         for entry in sorted(answer.tables, key=lambda entry: entry.id, reverse=True):
-            # Where two carry one name, every node means the one of the lowest id.
+            # If two tables have the same name, the lowest id wins, as it does on the nodes.
             if entry.dropped:
                 self.ids.pop(entry.name, None)
             else:
@@ -72,7 +74,7 @@ class TableNames:
                     self._atomic[entry.id] = None
 
     def on_passed_on(self, request: Request[Any], member: int) -> None:
-        """Note who leads, if a request for an atomic table was passed on to the member."""
+        """Remember the Raft leader if a request for an atomic table was forwarded to ``member``."""
         if request.table_id in self._atomic:
             self._session.routes.learn_leader(request, member)
 
@@ -88,7 +90,7 @@ class TableNames:
         self._session.submit(question)
 
     def _on_answer(self, name: str, question: Ask[TableAnswer]) -> None:
-        """Go on with what waited for the id of this name."""
+        """Dispatch or fail the requests that were waiting for this table's id."""
         waiting = self._waiting.pop(name, [])
         error = question.error
         if error is None and name not in self.ids:
@@ -102,11 +104,17 @@ class TableNames:
                 self._session.conclude(request, error)
 
     def forget_waiting(self) -> None:
-        """Wait for no name any more; the requests are sent anew, and ask again."""
+        """Abandon all lookups. The waiting requests start new ones when they are
+        dispatched again.
+        """
         self._waiting = {}
 
     def may_ask_again(self, request: Request[Any]) -> bool:
-        """Return whether to ask another node, once: its table may be new, or created again."""
+        """Return whether to retry a request that was refused because its table is unknown.
+
+        One retry is allowed, because the table may be new to that node, or may have been recreated
+        with another id.
+        """
         if request.table_asked or request.doubtful:
             return False
         request.table_asked = True
@@ -122,7 +130,7 @@ class TableNames:
 
 
 class TopologyUpdates:
-    """The newest epoch that one client has heard of, and its question for that topology."""
+    """Tracks the newest epoch that nodes have reported, and fetches the topology when needed."""
 
     __slots__ = ("_asked_at", "_newest_epoch", "_parts", "_question", "_session")
 
@@ -131,42 +139,44 @@ class TopologyUpdates:
         self._newest_epoch = 0
         self._asked_at = -ASK_AGAIN
         self._question: Ask[TopologyAnswer] | None = None
-        self._parts = False  # nodes may be connected whose region was given up
+        # Whether connections must be checked against a new list of lost regions.
+        self._parts = False
 
     def make_question(self) -> Ask[TopologyAnswer]:
-        """Return the question for the topology; until it is answered, no other is needed."""
+        """Return a request for the topology. No automatic refresh starts while it is pending."""
         self._asked_at = self._session.shell.now
         self._question = ask_topology()
         return self._question
 
     def hear_of(self, epoch: int) -> None:
-        """Take note of an epoch that a node has."""
+        """Record an epoch that a node has reported, and refresh the topology if it is newer."""
         self._newest_epoch = max(self._newest_epoch, epoch)
         self.refresh()
 
     def on_welcome(self, epoch: int) -> None:
-        """Take note of the epoch of a node that has just greeted, and do not wait to ask for it.
+        """Record the epoch from a handshake, and fetch a newer topology without the usual delay.
 
-        Members may be at other addresses.
+        The delay is skipped because members may have moved to other addresses.
         """
         self._asked_at = -ASK_AGAIN
         self.hear_of(epoch)
 
     def learn_from(self, message: ClientAnswer) -> None:
-        """Learn from an answer, if it has a topology or an epoch."""
+        """Process a response, if it contains a topology or an epoch."""
         if isinstance(message, TopologyAnswer | JoinAnswer):
             routes = self._session.routes
             before = routes.removals
             routes.learn(_decode(message.document))
             self.refresh()
             if routes.removals != before:
-                self._parts = True  # Not now: this very connection may end, too.
+                # Defer the check, because it may close the connection that is being read right now.
+                self._parts = True
                 self._session.wake_by(self._session.shell.now)
         elif isinstance(message, MemberChanged):
             self.hear_of(message.epoch)
 
     def advance(self) -> None:
-        """Close connections that the newest topology has made useless; ask for a newer one."""
+        """Close the connections that the topology has made obsolete, and refresh it if needed."""
         if self._parts:
             self._parts = self._session.leave_given_up()
             if self._parts:
@@ -174,7 +184,7 @@ class TopologyUpdates:
         self.refresh()
 
     def refresh(self) -> None:
-        """Ask for the topology if there is a newer one, unless that is under way."""
+        """Request the topology if a newer one exists and no such request is pending."""
         session = self._session
         if self._newest_epoch <= session.routes.epoch:
             return

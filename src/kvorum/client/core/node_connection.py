@@ -14,32 +14,42 @@ from kvorum.wire.messages import Welcome
 if TYPE_CHECKING:
     from kvorum.client.net.tls import TlsStream
 
-# An answer may hold all siblings of a key, which tables allow up to a gibibyte.
+# A response can contain all siblings of a key, so allow a gibibyte plus headers.
 ANSWER_BYTES_MAX: Final = (1 << 30) + (1 << 20)
-DOUBT_AFTER: Final = 100_000  # others are asked first where a contact owes answers for so long
-SHORT_FOR: Final = 1_000_000  # others are asked first after it has refused for want of members
-STANDS_STILL: Final = 1 << 62  # in place of that moment: it serves nobody until it says otherwise
+# Other nodes are preferred once a node has had requests outstanding for this long without sending
+# anything.
+DOUBT_AFTER: Final = 100_000
+# Other nodes are preferred for this long after a node has refused a request for lack of a quorum.
+SHORT_FOR: Final = 1_000_000
+# The value of ``quorum_failed_at`` for a fenced node, which is avoided until it serves a request
+# again.
+STANDS_STILL: Final = 1 << 62
 BACK_OFF_FIRST: Final = 50_000
 BACK_OFF_MAX: Final = 2_000_000
-IDLE_AFTER: Final = 500_000  # a connection that was quiet for so long may lead nowhere by now
-PROBE_PATIENCE: Final = 250_000  # for the answer to a probe, before another connection is opened
-PROBE_PATIENCE_MAX: Final = 1_000_000  # where the node is far away
-UPLOAD_PATIENCE: Final = 16  # and for each byte on its way: half a megabit per second
-USUAL_WAIT_MAX: Final = 300_000  # also for a node that was slow, since others can be asked
+# A connection that has been idle for this long may be dead, so it is probed.
+IDLE_AFTER: Final = 500_000
+# How long to wait for the response to a probe before opening a spare connection.
+PROBE_PATIENCE: Final = 250_000
+PROBE_PATIENCE_MAX: Final = 1_000_000  # The upper limit of the probe timeout, for distant nodes.
+# Extra probe time for each request byte in flight, which assumes half a megabit per second.
+UPLOAD_PATIENCE: Final = 16
+# Even a node that is usually slow gets no more time than this before another node is tried.
+USUAL_WAIT_MAX: Final = 300_000
 LAST_NUMBER: Final = 0xFFFF_FFFF
 
 
 class Contact:
-    """A node's address with the state of the connection to it.
+    """A node's address, and the state of the connection to it.
 
-    It is idle (``channel`` 0), being opened (a channel, not ``ready``) or ready; and back to
-    idle when the connection ends. ``failures`` counts what went wrong since its last answer and
-    sets the pace of new attempts.
+    The connection is closed (``channel`` is 0), opening (it has a channel but is not ``ready``) or
+    ready. ``failures`` counts the failures since the node's last response, and determines the
+    reconnection backoff.
 
-    A connection may lead nowhere without either side being told: a laptop was suspended, a VPN or
-    NAT has forgotten it. So one that was quiet for a while, or owes answers, is probed with a
-    small question. Until it answers that, writes wait. If it does not, ``spare`` is a second
-    contact to the same address, whose connection takes the place of this one when it is greeted.
+    A connection can die without either side noticing, for example when a laptop is suspended or a
+    NAT drops its mapping. A connection that has been idle or has overdue responses is therefore
+    probed with a small request, and new writes wait until the probe is answered. If it is not,
+    ``spare`` is a second connection to the same address, which replaces this one when its handshake
+    succeeds.
     """
 
     __slots__ = (
@@ -54,70 +64,77 @@ class Contact:
 
     def __init__(self, address: Address, target: int = 0) -> None:
         self.address = address
-        self.target = target  # the member that must answer here; 0: whoever does
-        self.member = target  # who answered here last
+        self.target = target  # The member that must respond at this address, or 0 for any member.
+        self.member = target  # The member that last responded at this address.
         self.channel = 0
         self.ready = False
-        self.tls: TlsStream | None = None  # what encrypts the connection, if that is wanted
+        self.tls: TlsStream | None = None  # None without TLS.
         self.reader = FrameReader()
-        self.in_flight: dict[int, Request[Any] | None] = {}  # None: no one waits for it any more
+        # Requests by number. The value is None if nobody is waiting for the response any more.
+        self.in_flight: dict[int, Request[Any] | None] = {}
         self.number = 0
-        self.incarnation = b""  # store id and nonce of the start that we talk to
-        self.line = b""  # its cluster, and the regions given up there (``line_of``)
-        self.clock_offset = 0  # the node's clock for put ids, minus our ``now``
+        # Identifies the node's process: its store id, and a nonce that changes at each start.
+        self.incarnation = b""
+        # The node's cluster id, followed by the regions that it knows were declared lost.
+        self.line = b""
+        self.clock_offset = 0  # The node's put-id clock minus the client's ``now``.
         self.frame_bytes_max = 0
         self.retry_window = 0
-        self.ranges = False  # the node takes ``RangeQuery``
-        self.waits = False  # the node takes ``WaitQuery``
-        self.after = False  # the node takes ``AfterQuery``
-        self.dynamodb = False  # the node takes ``DynamoQuery``
-        self.regions = False  # the node knows regions
+        self.ranges = False  # Whether the node supports ``RangeQuery``.
+        self.waits = False  # Whether the node supports ``WaitQuery``.
+        self.after = False  # Whether the node supports ``AfterQuery``.
+        self.dynamodb = False  # Whether the node supports ``DynamoQuery``.
+        self.regions = False  # Whether the node supports regions.
         self.opened_at = 0
-        self.next_address_at = 0  # when to try a further address of its name; 0: never
+        self.next_address_at = 0  # When to try the host name's next address, or 0 once connected.
         self.heard_at = 0
-        self.latency = Latency()  # of the requests that it has answered
-        self.owing_since = 0  # when it was first asked since it was last heard; 0: it was not
-        # When a request was sent that timed out here, if nothing was heard since; 0: there is none.
+        self.latency = Latency()
+        # When the first request since the last received data was sent, or 0 if there is none.
+        self.owing_since = 0
+        # When an overdue request was sent, if nothing has arrived since. Otherwise 0.
         self.silent_since = 0
-        self.short_at = -SHORT_FOR  # when it last reached too few other nodes for a request
-        self.probed_at = 0  # when it was asked for a sign of life, until it answers that
-        self.probe = 0  # the number of that question
-        self.given_up_at = 0  # when the connection leads nowhere, if none comes until then
+        # When the node last refused a request because it could not reach a quorum.
+        self.short_at = -SHORT_FOR
+        self.probed_at = 0  # When the pending liveness probe was sent, or 0 if there is none.
+        self.probe = 0  # The request number of that probe.
+        self.given_up_at = 0  # When to open a spare connection if the probe is still unanswered.
         self.patience = PROBE_PATIENCE
         self.spare: Contact | None = None
-        self.spare_after = 0  # no further spare is opened before this
+        self.spare_after = 0  # The earliest time for the next spare connection.
         self.spare_of: Contact | None = None
         self.failures = 0
-        self.failed_at = -1  # when opening last failed
+        self.failed_at = -1  # When an attempt to connect last failed.
         self.retry_at = 0
-        self.cause = ""  # of the last failure
-        self.barred = False  # not a failure: one of the two sides does not want the other
-        self.wanted = True  # to be opened again when it is lost
+        self.cause = ""  # The reason for the last failure.
+        self.barred = False  # Whether TLS or authentication failed, as opposed to the network.
+        self.wanted = True  # Whether to reconnect after the connection is lost.
 
     def is_doubtful(self, now: int) -> bool:
-        """Return whether the node owes answers and has been silent for longer than one takes."""
+        """Return whether requests are outstanding and the node has been silent for
+        unusually long.
+        """
         return self.silent_since > 0 or 0 < self.owing_since < now - DOUBT_AFTER
 
     def is_short(self, now: int) -> bool:
-        """Return whether it has lately reached too few other nodes for a request."""
+        """Return whether the node has recently refused a request for lack of a quorum."""
         return now - self.short_at < SHORT_FOR
 
     @property
     def stands_still(self) -> bool:
-        """Whether the node refuses all requests, since its region was given up as lost."""
+        """Whether the node refuses all requests because its region was declared lost."""
         return self.short_at == STANDS_STILL
 
     def is_quiet(self, now: int) -> bool:
-        """Return whether nothing was heard for so long that the connection may lead nowhere."""
+        """Return whether nothing has arrived for so long that the connection may be dead."""
         return now - self.heard_at > IDLE_AFTER
 
     @property
     def usual_wait(self) -> int:
-        """The time to wait for an answer before other nodes are asked as well."""
+        """How long to wait for this node before also trying others, based on its latency."""
         return min(4 * self.latency.mean, USUAL_WAIT_MAX)
 
     def probed(self, number: int, now: int) -> None:
-        """Note that the node was asked for a sign of life, behind all that is on its way to it."""
+        """Record a probe, and set its deadline to allow for the requests queued ahead of it."""
         self.probe = number
         uploaded = sum(request.size for request in self.in_flight.values() if request is not None)
         self.probed_at = now
@@ -131,7 +148,7 @@ class Contact:
         self.opened_at = now
 
     def excuse(self, late: int, now: int) -> None:
-        """Do not count the last while: nobody has looked whether the node answers."""
+        """Shift the timers by ``late``, a period in which the client did not read responses."""
         if not self.ready:
             self.opened_at = min(self.opened_at + late, now)
         if self.owing_since:
@@ -162,13 +179,13 @@ class Contact:
         self.patience = min(max(PROBE_PATIENCE, 4 * round_trip), PROBE_PATIENCE_MAX)
 
     def lost(self, cause: str, now: int) -> list[Request[Any]]:
-        """Note that the connection, or the attempt to open one, has failed.
+        """Record that the connection, or the attempt to open it, has failed.
 
-        Returns the requests that waited for an answer.
+        Returns the requests that were waiting for a response.
         """
         if not self.ready:
             self.failed_at = now
-        # A connection that worked until now is opened again at once.
+        # Reconnect without a backoff if the connection was healthy until now.
         worked = self.ready and not self.failures
         back_off = min(BACK_OFF_FIRST << min(self.failures, 10), BACK_OFF_MAX)
         self.retry_at = now if worked else now + back_off
@@ -184,7 +201,7 @@ class Contact:
         return waiting
 
     def forget_connection(self) -> None:
-        """Forget the connection, or the attempt to open one."""
+        """Reset the state of the connection, or of the attempt to open it."""
         self.in_flight = {}
         self.number = 0
         self.channel = 0
@@ -194,9 +211,10 @@ class Contact:
         self.probed_at = 0
 
     def take_back(self) -> list[Request[Any]]:
-        """Return the changes that the node says it has not begun; they may go elsewhere.
+        """Detach and return the pending writes, after the node has said that it did not start them.
 
-        What changes nothing may do so in any case.
+        They can safely be sent to another node. Reads are not included, because they can always be
+        retried.
         """
         changes = [
             request
@@ -209,9 +227,10 @@ class Contact:
         return changes
 
     def unread(self, size: int) -> list[Request[Any]]:
-        """Return the changes that were in the last ``size`` bytes sent, or partly in them.
+        """Return the writes that were wholly or partly in the last ``size`` bytes sent.
 
-        Where something else was sent behind them, or in other sizes, as with TLS, there are none.
+        The search stops at the first frame whose size is unknown. With TLS the result is empty,
+        because encryption changes the sizes.
         """
         changes: list[Request[Any]] = []
         for number, request in list(self.in_flight.items())[::-1]:

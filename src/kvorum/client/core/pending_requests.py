@@ -1,4 +1,4 @@
-"""The open requests of a session: when to look at them next, and how they end."""
+"""A session's pending requests: their timers, and their completion."""
 
 from __future__ import annotations
 
@@ -12,33 +12,36 @@ from kvorum.client.net.addresses import Address
 from kvorum.client.ops.requests import MUTE_AGAIN_TIMEOUT, Put, Request
 from kvorum.errors import KvorumError, OutcomeUnknown, Refused
 
-# The latency of nodes that answer faster need not be known: the shortest wait is longer anyway.
+# Latencies below this are not tracked, because the minimum attempt timeout is longer anyway.
 FAST: Final = MUTE_AGAIN_TIMEOUT // 5
 
 
 class OpenRequests(Connections):
-    """The requests that one client waits for.
+    """The requests that one client is waiting for.
 
-    ``_looks`` is a heap of when to look at which request next, so that those that wait for a node
-    that is away cost nothing until they are due. Answered ones are taken off when they come first.
+    ``_timers`` is a heap of the times at which requests must be checked next, so that requests
+    waiting for an unreachable node cost nothing until they are due. Timers of finished requests are
+    removed lazily, when they reach the top of the heap.
     """
 
     def __init__(self, shell: Shell, addresses: list[Address], software: str) -> None:
         Connections.__init__(self, shell, addresses, software)
-        self._open: dict[int, Request[Any]] = {}  # by sequence
-        self._waiting: dict[int, Request[Any]] = {}  # those of them that are with no node
-        self._looks: list[tuple[int, int]] = []  # time, sequence
-        # By counter. A dict would walk to the lowest over all that were removed before it.
+        self._open: dict[int, Request[Any]] = {}  # All open requests, by sequence number.
+        # The open requests that are waiting to be sent.
+        self._waiting: dict[int, Request[Any]] = {}
+        self._looks: list[tuple[int, int]] = []  # Pairs of time and sequence number.
+        # Open puts by counter. With a plain dict, finding the first item would scan all deleted
+        # slots.
         self._open_puts: OrderedDict[int, Put] = OrderedDict()
 
     def release(self, put: Put) -> None:
-        """Let go of a held put: nobody will ask for it again."""
+        """Release a held put, which will not be sent again."""
         put.held = False
         if put.done:
             self._open_puts.pop(put.counter, None)
 
     def is_calm(self) -> bool:
-        """Return whether no request is open, and no connection is being made or in doubt."""
+        """Return whether no request is open, and no connection is being opened or probed."""
         if self._open:
             return False
         if self._wake_at == NEVER:
@@ -54,20 +57,20 @@ class OpenRequests(Connections):
         return due if due != NEVER else -1
 
     def abandon(self, request: Request[Any]) -> None:
-        """Forget a request whose caller does not wait any more; what was sent may take effect."""
+        """Forget a request whose caller has stopped waiting. If it was sent, it may still apply."""
         if not request.done:
             request.on_done = None
             request.fail(OutcomeUnknown("abandoned by its caller", request.put_id))
             self._forget(request)
 
     def _look_by(self, request: Request[Any], time: int) -> None:
-        """See to it that the request is looked at by then."""
+        """Make sure that the request is checked no later than ``time``."""
         if time < request.look_at:
             request.look_at = time
             heappush(self._looks, (time, request.sequence))
 
     def _strike_off(self, request: Request[Any], contact: Contact) -> None:
-        """Take a request that was answered in time off all lists."""
+        """Unregister a request whose current attempt has succeeded, and record its latency."""
         del contact.in_flight[request.number]
         contact.failures = 0
         elapsed = self.shell.now - request.sent_at
@@ -80,7 +83,11 @@ class OpenRequests(Connections):
             self._looks.clear()
 
     def _give_up(self, request: Request[Any], text: str, certain: type[KvorumError]) -> None:
-        """End a request without an answer: unknown if some node may have done it."""
+        """Fail a request that got no usable response.
+
+        The error is ``OutcomeUnknown`` for a write that a node may have applied. Otherwise it is
+        the last refusal, or an error of the given type.
+        """
         if request.contact is not None:
             request.doubtful = True
         if request.changes and request.doubtful:
@@ -91,15 +98,16 @@ class OpenRequests(Connections):
             self.conclude(request, certain(text))
 
     def conclude(self, request: Request[Any], error: KvorumError) -> None:
-        """End a request with an error, and remove it from all lists."""
+        """Fail a request with an error, and unregister it."""
         request.fail(error)
         self._forget(request)
 
     def _forget(self, request: Request[Any]) -> None:
-        """Take a request that is done off all lists; only then, and as often as need be.
+        """Unregister a request that is done. Calling this more than once is harmless.
 
-        An exception from outside, as Ctrl-C, may come in between. One that is on no list, and not
-        done, would be waited for for ever.
+        The request must be marked as done first, because an asynchronous exception such as Ctrl-C
+        can strike between the two steps. The caller of a request that is unregistered but not done
+        would wait forever.
         """
         contact = request.contact
         if contact is not None and contact.in_flight.get(request.number) is request:

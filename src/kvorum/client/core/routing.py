@@ -1,4 +1,4 @@
-"""The nodes that a session knows, and which of them a request is sent to."""
+"""Chooses the node to which each request is sent."""
 
 from __future__ import annotations
 
@@ -14,53 +14,66 @@ from kvorum.model.cluster.regions import entries_of, region_from_text, region_na
 from kvorum.model.cluster.topology import CLUSTER_ID_BYTES, Member, Topology
 from kvorum.model.key_hashing import begin_hash, blake2b, partition_of, partition_shift
 
-REFUSED_AGAIN: Final = 50_000  # after so long a node that has refused a request may be asked again
-FAR_AT_ONCE: Final = 2  # nodes of other regions to connect to while nobody near answers
+# A node that has refused a request may be sent the same request again after this time.
+REFUSED_AGAIN: Final = 50_000
+# How many nodes of remote regions to connect to at once while no local node responds.
+FAR_AT_ONCE: Final = 2
 # How long requests wait for the first connections to the preferred region, instead of going to a
 # node of another region that happened to connect sooner.
 REGION_GRACE: Final = 500_000
-REPEATS_MAX: Final = 64  # late requests that have gone to one more node and are not answered
-LOOK_AGAIN: Final = 10_000  # after which others may have been,
-LOOK_AGAIN_EACH: Final = 20  # and later for each request that is open
+# The maximum number of unanswered hedged requests: overdue requests that were also sent to another
+# node.
+REPEATS_MAX: Final = 64
+LOOK_AGAIN: Final = 10_000  # How long an overdue request waits before it checks that limit again.
+LOOK_AGAIN_EACH: Final = 20  # Added to that wait for each open request.
 
 
 class Routes:
-    """The nodes that a session knows, and the way from a key to one of them.
+    """The nodes that a session knows, and the mapping from a key to one of them.
 
-    Contacts are never forgotten while the session lives: those it was given, and one for each
-    member of the topology that is not reached by one of the given addresses.
+    There is a ``NodeConnection`` for each address that the application gave, and for each member of
+    the topology that is not reached through one of those. They are kept for the life of the
+    session.
 
-    A client prefers one region, where its own writes are: the one that it was told to, or else that
-    of its first address. It asks other regions only while no node of that region responds.
+    A client prefers one region, so that it reads its own writes: the configured region, or else the
+    region of its first address. It uses other regions only while no node of that region responds.
     """
 
     def __init__(self, addresses: list[Address]) -> None:
         self.contacts = [Contact(address) for address in addresses]
         self.given = self.contacts[:]
         self._at = {contact.address: [contact] for contact in self.contacts}
-        # Only the nodes that were given take requests, owners or not; to try one node by itself.
+        # Send requests only to the given addresses, even if they are not owners. This is useful for
+        # testing a single node.
         self.only_given = False
-        self.zone = ""  # where the client is: gets go to owners there first; empty: like puts
-        self.wanted_region = ""  # as the program has named it; empty: that of the first address
-        self.region: str | None = None  # whose owners are asked; None: no topology is known yet
+        self.zone = ""  # The client's zone, if any. Gets prefer owners in this zone.
+        # The configured region, or empty for the region of the first address.
+        self.wanted_region = ""
+        self.region: str | None = None  # The region in use, or None until the topology is known.
         # The region that each given address led to when that first became known. It is kept, so
         # that a load balancer in front of several regions does not move the client back and forth.
         self._region_at: dict[Address, str] = {}
         # Given addresses of unknown region that would take precedence over the current choice.
         self.undecided: list[Contact] = []
-        self.far: dict[int, None] = {}  # members of other regions
-        self.atomic: dict[bytes, None] = {}  # ids of atomic tables: their leaders answer gets, too
-        self._owned_by: list[tuple[int, ...]] = []  # the owners of each partition
-        self._nearest: list[tuple[int, ...]] = []  # the same, those in the client's zone first
-        self.to_open: list[Contact] = []  # owners that a request would have liked to use
+        self.far: dict[int, None] = {}  # The ids of the members in remote regions.
+        # The ids of the atomic tables. Their gets go to the Raft leader instead of the nearest
+        # owner.
+        self.atomic: dict[bytes, None] = {}
+        self._owned_by: list[tuple[int, ...]] = []  # The owners of each partition.
+        # The owners of each partition, with those in the client's zone first.
+        self._nearest: list[tuple[int, ...]] = []
+        # Connections that routing needs, and that the session should open.
+        self.to_open: list[Contact] = []
         self._by_member: dict[int, Contact] = {}
-        # By table and partition: who leads, where a request had to be passed on to it.
+        # The Raft leader by table id and partition, as learned from forwarded requests.
         self._leaders: dict[tuple[bytes, int], int] = {}
         self.topology: Topology | None = None
         self._partition_shift = 0
-        self._hashes: dict[bytes, blake2b] = {}  # table id -> the hash that each key continues
+        # For each table id, the hash state from which the hashing of each key continues.
+        self._hashes: dict[bytes, blake2b] = {}
         self._turn = 0
-        self._repeats: deque[Request[Any]] = deque()  # late, and sent to one more node
+        # Overdue requests that were also sent to another node.
+        self._repeats: deque[Request[Any]] = deque()
 
     @property
     def epoch(self) -> int:
@@ -68,7 +81,7 @@ class Routes:
 
     @property
     def removals(self) -> tuple[str, ...]:
-        """The regions that were given up as lost, as far as this client knows."""
+        """The regions that were declared lost, according to the client's topology."""
         return self.topology.removals if self.topology is not None else ()
 
     def learn(self, topology: Topology) -> None:
@@ -82,11 +95,11 @@ class Routes:
             known = self._by_member.get(member.id)
             if known is None or (
                 not known.ready and known.address != Address(member.host, member.port)
-            ):  # It has moved, perhaps.
+            ):  # The member is new, or its address may have changed.
                 self._by_member[member.id] = self._contact_of(member)
 
     def inherit(self, other: Routes) -> None:
-        """Take over the preferences and the topology of another session of the same client."""
+        """Copy the preferences and the topology from another session of the same client."""
         self.only_given = other.only_given
         self.zone = other.zone
         self.wanted_region = other.wanted_region
@@ -96,10 +109,10 @@ class Routes:
             self.learn(other.topology)
 
     def problem_with(self, line: bytes) -> str:
-        """Return why a node is not used that has heard of these removals; empty if it is.
+        """Return why a node with this list of lost regions cannot be used, or "" if it can.
 
-        Clients follow topologies by the rule of nodes. Of two sides that gave up each other, a
-        client stays with the one whose topology it has learned first.
+        Clients choose between topologies by the same rule as nodes. If two sides have declared each
+        other lost, a client stays with the side whose topology it learned first.
         """
         if self.topology is None:
             return ""
@@ -212,9 +225,9 @@ class Routes:
         )
 
     def zone_problem(self) -> str:
-        """Return what to warn whoever connects of if no node is in the client's zone, else nothing.
+        """Return a warning if no node is in the client's zone, and otherwise an empty string.
 
-        It is not an error: its nodes may have left, or be yet to come.
+        That is not an error, because the zone's nodes may have left or may not have joined yet.
         """
         members = self.topology.members if self.topology is not None else ()
         zones = sorted({each.zone for each in members if each.zone and each.id not in self.far})
@@ -223,24 +236,27 @@ class Routes:
         there_are = f"there are {', '.join(zones)}" if zones else "no node names its zone"
         return f"no node is in the client's zone {self.zone!r}: {there_are}. Gets go to any"
 
-    # Contacts and members.
+    # Mapping members to connections.
 
     def _contact_of(self, member: Member) -> Contact:
-        """Return the contact at a member's own address, unless somebody else has answered there."""
+        """Return the connection for a member's own address, creating it if necessary.
+
+        An existing connection to that address is not reused if another member has responded on it.
+        """
         address = Address(member.host, member.port)
         there = self._at.setdefault(address, [])
         contact = next((each for each in there if each.member in (0, member.id)), None)
         if contact is None:
             contact = Contact(address, member.id)
-            contact.wanted = False  # until a request needs it
+            contact.wanted = False  # It is opened when a request needs it.
             self.contacts.append(contact)
             there.append(contact)
         return contact
 
     def leave_others(self, contact: Contact) -> None:
-        """Let a welcomed contact be the way to none but the member that answers there now.
+        """After a handshake, stop routing other members' requests through this connection.
 
-        Behind one address may be several members, as where it is that of a load balancer.
+        Several members can share one address, for example behind a load balancer.
         """
         for member_id, known in list(self._by_member.items()):
             if known is contact and member_id != contact.member:
@@ -251,26 +267,28 @@ class Routes:
                     del self._by_member[member_id]
 
     def add_member(self, contact: Contact) -> None:
-        """Let a welcomed contact be the way to its member from now on."""
+        """After a handshake, route the member's requests through this connection."""
         self._by_member[contact.member] = contact
 
     def is_double(self, contact: Contact) -> bool:
-        """Return whether the contact's member is already connected under another address."""
+        """Return whether this connection's member is already connected at another address."""
         other = self._by_member.get(contact.member)
         return other is not None and other is not contact and other.ready
 
     def member_named(self, node: str | int) -> Member | None:
-        """Return a member by its name or id; None if the topology has no such member."""
+        """Return the member with this name or id, or None if the topology has no such member."""
         members = self.topology.members if self.topology is not None else ()
         return next((member for member in members if node in (member.id, member.name)), None)
 
     def choose(self, request: Request[Any], now: int) -> Contact | None:
-        """Return a node that can take the request now: the first fit owner, else any fit node.
+        """Return the connection on which to send a request now, or None if there is none.
 
-        A node that owes answers, or has just reached too few others, is chosen only if no other is
-        fit. Owners come before nodes that would forward the request. Once a node has failed it,
-        nodes that were heard since come first, as others may be cut off, too, and those that had
-        the request before come last.
+        The first healthy owner is preferred, then any healthy node, which forwards the request. A
+        node that is overdue or has recently lacked a quorum is chosen only as a last resort.
+
+        For a retry, nodes that have sent something since the request was submitted come first,
+        because the others may be behind the same network partition. Nodes that were already tried
+        come last.
         """
         request.to_owner = False
         if request.target:
@@ -305,9 +323,9 @@ class Routes:
         return chosen
 
     def _owners(self, request: Request[Any]) -> tuple[int, ...]:
-        """Return the members that own the request's key, as far as the topology is known.
+        """Return the owners of the request's key in order of preference, if the topology is known.
 
-        Whoever leads the partition of an atomic table comes first, if it is not the first owner.
+        For an atomic table, the partition's Raft leader comes first if it is known.
         """
         topology = self.topology
         if topology is None or not request.partition_key:
@@ -332,15 +350,17 @@ class Routes:
         return partition_of(hashing.digest(), self._partition_shift)
 
     def learn_leader(self, request: Request[Any], member: int) -> None:
-        """Send the next requests like this one to the member that has answered it."""
+        """Send later requests for the same table and partition to ``member``, the Raft leader."""
         if self.topology is not None and request.partition_key:
             number = self._partition_of(self.topology, request)
             self._leaders[request.table_id, number] = member
 
     def _any_fit(self, short: Contact | None, doubtful: Contact | None, now: int) -> Contact | None:
-        """Return any node that takes requests; else the owner that is ``short`` or ``doubtful``.
+        """Return any healthy node in the client's region, or else the best remaining choice.
 
-        One of another region comes behind all of the client's own that answer.
+        The remaining choices are, in order: a local node that recently lacked a quorum, a node of a
+        remote region, and an overdue or fenced node. The arguments are the owners that ``choose``
+        has found in the first and last of these states.
         """
         contacts = self.given if self.only_given else self.contacts
         far: Contact | None = None
@@ -366,7 +386,7 @@ class Routes:
         return short or far or doubtful
 
     def _want_far(self, contacts: list[Contact], now: int) -> None:
-        """Have connections to some nodes of other regions opened."""
+        """Ask for connections to a few nodes of remote regions."""
         absent = [each for each in contacts if each.member in self.far and not each.channel]
         for contact in absent[:FAR_AT_ONCE]:
             self._want(contact, now)
@@ -374,6 +394,7 @@ class Routes:
     def _heard_last(
         self, request: Request[Any], owners: tuple[int, ...], now: int
     ) -> Contact | None:
+        """Return the best connection for retrying a request. See ``choose`` for the order."""
         best: Contact | None = None
         best_rank = (False, False, False, False, -1)
         may_return = now - request.refused_at >= REFUSED_AGAIN
@@ -384,7 +405,7 @@ class Routes:
             doubtful = contact.is_doubtful(now)
             if contact in request.left:
                 fits = contact is not request.tried[-1]
-            else:  # Who has refused may have found others by now.
+            else:  # A node that refused the request may be able to reach a quorum by now.
                 fits = contact not in request.tried or (may_return and not doubtful)
             if fits:
                 is_new = contact not in request.tried
@@ -399,7 +420,7 @@ class Routes:
         return best
 
     def _is_answered_near(self, now: int) -> bool:
-        """Return whether any node of the client's own region serves, be it with a refusal."""
+        """Return whether any unfenced node of the client's region responds, even with refusals."""
         return any(
             contact.ready
             and contact.member not in self.far
@@ -408,11 +429,11 @@ class Routes:
         )
 
     def wait_to_repeat(self, request: Request[Any], now: int, open_requests: int) -> int:
-        """Return 0 if a late request may go to one more node, or after how long to ask again.
+        """Return 0 if an overdue request may also go to another node, or else how long to wait.
 
-        So it need not wait for a node that a cut has hidden. But all nodes are late when they have
-        too much to do, and a client that then sent everything to each of them would bring ten times
-        the work, and keep them so. So a few go ahead, and others follow when those are answered.
+        Hedging keeps a request from waiting for a node behind a network partition. But all nodes
+        are slow under overload, and sending every request to every node would multiply the load and
+        prolong the overload. So only a limited number of requests are hedged at a time.
         """
         repeats = self._repeats
         while repeats and (repeats[0].done or repeats[0].sent_at + MUTE_AGAIN_TIMEOUT <= now):
@@ -428,16 +449,16 @@ class Routes:
             self.to_open.append(contact)
 
     def candidates(self, request: Request[Any]) -> list[Contact]:
-        """Return every contact that could take the request, were it connected."""
+        """Return every connection that could carry the request, whether or not it is open."""
         if not request.target:
             return self.given if self.only_given else self.contacts
         contact = self._by_member.get(request.target)
         return [contact] if contact is not None else []
 
     def may_be_reached(self, request: Request[Any]) -> bool:
-        """Return whether a first connection is being made to a node that the request may go to.
+        """Return whether a first connection attempt to an untried candidate is in progress.
 
-        Who could not be reached before is not waited for: it may never be.
+        Nodes that have already failed are not worth waiting for, because they may stay unreachable.
         """
         return any(
             contact.channel and not contact.ready and not contact.failures
@@ -446,9 +467,10 @@ class Routes:
         )
 
     def is_hopeless(self, request: Request[Any]) -> bool:
-        """Return whether every candidate could not be reached since the request was made.
+        """Return whether connecting to every candidate has failed since the request was submitted.
 
-        A member may yet greet at a given address that the topology does not have.
+        The result is false while a given address outside the topology is still connecting, because
+        the wanted member may respond there.
         """
         for contact in self.candidates(request):
             if contact.channel or contact.failed_at < request.submitted_at:
@@ -457,9 +479,9 @@ class Routes:
         return all(each.ready or each in self._by_member.values() for each in opening)
 
     def causes(self, request: Request[Any]) -> str:
-        """Return why no node takes the request: each candidate's address and what is wrong with it.
+        """Return an error text that lists each candidate's address and why it failed.
 
-        Or what a node has answered, where it was asked again since it could not tell the outcome.
+        If a node has reported that the outcome is unknown, its message is returned instead.
         """
         if request.doubt:
             return request.doubt
@@ -469,7 +491,7 @@ class Routes:
             if not contact.ready or contact.silent_since or contact in request.tried
         ]
         if any(contact.barred for contact in silent):
-            # Each says the same, at some length.
+            # The rejections are long and usually identical, so list each text once.
             outcome = "no node takes this client"
             parts = list(dict.fromkeys(contact.cause for contact in silent if contact.barred))
         else:
@@ -478,7 +500,7 @@ class Routes:
         return f"{outcome}: {'; '.join(parts)}" if parts else outcome
 
     def error_for(self, request: Request[Any]) -> type[Refused]:
-        """Return the kind of error of a request that no candidate takes."""
+        """Return the exception type for a request that no node has served."""
         if any(contact.barred for contact in self.candidates(request)):
             return NotAllowed
         return NoNodeReachable

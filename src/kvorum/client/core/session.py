@@ -1,17 +1,19 @@
-"""What both clients do, without a socket: choose a coordinator, pipeline, fail over, stay honest.
+"""The logic that both clients share, without I/O: routing, pipelining, retries and failover.
 
-A session knows some nodes and, once one of them has told it, the ring. It sends each request to
-an owner of its key, the first one that answers, so that one node mints most of a key's dots and
-its contexts stay small. What becomes of a request when things go wrong follows from what it is:
+A session starts with a few addresses, and learns the topology from one of those nodes. It sends
+each request to the first responsive owner of the key, so that one node creates most of a key's dots
+and its contexts stay small. What happens after a failure depends on the request:
 
-- what was never sent, or refused for certain, may go to any node;
-- a get, and a put with ``retry``, goes on when its connection is lost, or it waits too long;
-- any other put stays in doubt. It is sent again only to the same start of the same node, under
-  the same put id, where it is one write however often it arrives; if that cannot be done before
-  its deadline, the caller learns that the outcome is unknown, and the put id.
+- A request that was never sent, or was definitely refused, may go to any node.
+- A get, or a put with ``retry``, goes to another node if its connection is lost or its response is
+  overdue.
+- Any other put is in doubt. It is resent only to the same process of the same node, which
+  recognizes the put id and applies the put once. If that is not possible before the deadline, the
+  caller gets ``OutcomeUnknown`` with the put id.
 
-The session never adds a context. It is run by a shell (``client/async_client.py``, ``client/sync_client.py``)
-that brings bytes and time, and does what is asked of it through ``Shell``.
+The session never adds a context to a put. A client (``client/async_client.py`` or
+``client/sync_client.py``) supplies received bytes and the time, and performs the session's I/O
+through an ``IoAdapter``.
 """
 
 from __future__ import annotations
@@ -73,13 +75,15 @@ from kvorum.wire.framing import (
 from kvorum.wire.messages import STOPPING, ControlRefused, Reject, TopologyNews, Welcome
 
 REQUEST_TIMEOUT: Final = 10_000_000
-ASK_AGAIN: Final = 50_000  # before a put in doubt is sent again
-RETRYABLE: Final = (OVERLOADED, QUORUM_NOT_MET, NOT_OWNER)  # Another node may well do it.
-ELSEWHERE_LIMIT: Final = 500_000  # how long a refused one waits for nodes it is yet to reach
+ASK_AGAIN: Final = 50_000  # Pause before resending a put whose outcome is unknown.
+# Refusals that another node may not give.
+RETRYABLE: Final = (OVERLOADED, QUORUM_NOT_MET, NOT_OWNER)
+# How long a refused request waits for connections to other nodes to open.
+ELSEWHERE_LIMIT: Final = 500_000
 
 
 class Session(OpenRequests):
-    """One client's requests, and what it has learned of tables and topology."""
+    """One client's requests, and its knowledge of the tables and the topology."""
 
     def __init__(
         self,
@@ -89,7 +93,7 @@ class Session(OpenRequests):
         software: str = "",
         request_timeout: int = REQUEST_TIMEOUT,
     ) -> None:
-        """``client_id``: eight random bytes that no other client has."""
+        """``client_id`` is eight random bytes, which make this client's put ids unique."""
         assert len(client_id) == 8
         OpenRequests.__init__(self, shell, addresses, software)
         self.client_id = client_id
@@ -99,12 +103,12 @@ class Session(OpenRequests):
         self.tables = TableNames(self)
         self.updates = TopologyUpdates(self)
 
-    # From the user.
+    # Calls from the client.
 
     def submit(self, request: Request[Any]) -> None:
-        """Take a request on; it is done, sooner or later, in every case.
+        """Start a request. It always finishes eventually, with a result or an error.
 
-        A held put that is done already is asked for once more, under its put id.
+        Submitting a held put that has already finished sends it again with the same put id.
         """
         if request.done:
             request.done = False
@@ -130,7 +134,11 @@ class Session(OpenRequests):
             self._look_by(request, request.deadline)
 
     def close(self) -> None:
-        """End all connections; requests in doubt have an unknown outcome, others are refused."""
+        """Close all connections, and fail all open requests.
+
+        Writes that may have been applied fail with ``OutcomeUnknown``, and other requests with
+        ``Refused``.
+        """
         if self.closed:
             return
         self.closed = True
@@ -139,13 +147,14 @@ class Session(OpenRequests):
                 self._give_up(request, "the client was closed", Refused)
         self._close_all()
 
-    # From the shell.
+    # Calls from the I/O driver.
 
     def start_anew(self) -> None:
-        """Close all connections and send all open requests anew, as after a loss.
+        """Close all connections and retry all open requests, as if the connections had been lost.
 
-        An exception from outside, such as Ctrl-C, has ended a call in the middle, and may end this
-        one, which is then done again. So only open requests count, and where each was sent last.
+        This recovers from an asynchronous exception, such as Ctrl-C, that interrupted a session
+        method. This method can itself be interrupted and called again. It therefore relies only on
+        the set of open requests, and on where each was last sent.
         """
         now = self.shell.now
         self._wake_at = now
@@ -157,7 +166,9 @@ class Session(OpenRequests):
                 self._forget(request)
                 continue
             is_lost = contact is None and request.sequence not in self._waiting
-            if is_lost and request.in_doubt_at_one:  # Which node may take it is not known any more.
+            # The interruption lost track of the only node to which the write could safely be
+            # resent.
+            if is_lost and request.in_doubt_at_one:
                 self.conclude(request, OutcomeUnknown("a call was interrupted", request.put_id))
                 continue
             self._waiting[request.sequence] = request
@@ -166,11 +177,11 @@ class Session(OpenRequests):
                 request.tried.append(contact)
                 request.contact = None
                 contact.wanted = True
-            request.look_at = NEVER  # It may have been taken off the heap.
+            request.look_at = NEVER  # Its timer may already have been removed from the heap.
             self._look_by(request, now)
 
     def advance(self) -> None:
-        """Attend to everything that has fallen due."""
+        """Handle all timers that are due."""
         now = self.shell.now
         due_at = self.next_deadline()
         if due_at < 0 or now < due_at:
@@ -189,18 +200,18 @@ class Session(OpenRequests):
                 request.look_at = NEVER
                 self._attend_request(request, now)
         while self._looks and self._looks[0][1] not in self._open:
-            heappop(self._looks)  # Nobody need wake for what is answered.
+            heappop(self._looks)  # Do not wake up for requests that have finished.
         self.updates.advance()
 
     # Sending.
 
     def dispatch(self, request: Request[Any]) -> None:
-        """Send a request where it belongs now, or let it wait."""
+        """Send a request to the best available node, or queue it if there is none."""
         if not request.table_id and request.table and not self.tables.resolve(request):
             return
         contact = self.routes.choose(request, self.shell.now)
         if contact is None and request.tried:
-            request.tried = []  # Everyone has had a turn: begin anew.
+            request.tried = []  # Every node has been tried, so start another round.
             request.left = []
             contact = self.routes.choose(request, self.shell.now)
         if self.routes.to_open:
@@ -213,7 +224,7 @@ class Session(OpenRequests):
             self._send(request, contact)
 
     def _send_or_hold(self, request: Request[Any], contact: Contact) -> None:
-        """Send a request that may leave the client's region, unless that is about to connect."""
+        """Send a request that may leave the client's region, unless a local node is connecting."""
         until = self.routes.hold_until(request, contact)
         if until <= self.shell.now:
             self._send(request, contact)
@@ -227,9 +238,11 @@ class Session(OpenRequests):
             if not contact.probed_at:
                 self._probe(contact)
             if request.changes and not request.doubtful:
-                # What has never left is never in doubt, whatever has become of the node.
+                # Hold the write until the probe is answered. If the node is dead, an unsent write
+                # can go elsewhere, whereas a sent one would be in doubt.
                 self._waiting[request.sequence] = request
-                # It may go elsewhere once this node is in doubt, or another one no longer is.
+                # Choose again when this node becomes overdue, or when another node may have
+                # recovered.
                 doubted_at = contact.probed_at + DOUBT_AFTER + 1
                 self._look_by(request, doubted_at if doubted_at > now else now + DOUBT_AFTER)
                 return
@@ -266,7 +279,7 @@ class Session(OpenRequests):
         self.shell.send(contact.channel, frame)
 
     def _wait(self, request: Request[Any]) -> None:
-        """Keep a request that nobody can take now, while there is hope to reach somebody."""
+        """Queue a request that no node can take now, or fail it if no node can be reached."""
         self._waiting[request.sequence] = request
         for contact in self.routes.candidates(request):
             if not contact.channel and contact.failed_at < request.submitted_at:
@@ -274,7 +287,7 @@ class Session(OpenRequests):
         if self.routes.is_hopeless(request):
             self._give_up(request, self.routes.causes(request), self.routes.error_for(request))
 
-    # Answers.
+    # Responses.
 
     def on_received(self, channel: int, data: bytes) -> None:
         contact = self._channels.get(channel)
@@ -289,7 +302,8 @@ class Session(OpenRequests):
         contact.silent_since = 0
         was_probed = contact.probed_at
         if was_probed:
-            # It may have been sent before a cut, and what leaves here still be held up by that.
+            # Keep the probe pending. This data may predate a network partition that still blocks
+            # outgoing packets.
             contact.given_up_at = max(contact.given_up_at, self.shell.now + contact.patience)
             self._close_spare(contact)
         try:
@@ -307,9 +321,10 @@ class Session(OpenRequests):
             self._drop(contact, f"it sent something that is not an answer: {error}")
 
     def on_unread(self, channel: int, size: int) -> None:
-        """Called before ``on_closed`` if the last bytes never arrived: others may do what they ask.
+        """Called before ``on_closed`` if the node never received the last ``size`` bytes.
 
-        So a put is not in doubt because its node was killed before.
+        The writes in those bytes can safely go to another node. So a put is not in doubt if its
+        node was killed before the put was sent.
         """
         contact = self._channels.get(channel)
         if contact is not None:
@@ -325,7 +340,8 @@ class Session(OpenRequests):
                 raise MessageInvalid("an answer is cut short")
             number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
             request = contact.in_flight.get(number)
-            # It has reached as many others as it needed, whoever still waits for the answer.
+            # A success shows that the node can reach a quorum, even if nobody waits for this
+            # response.
             contact.short_at = -SHORT_FOR
             if (
                 request is not None
@@ -337,13 +353,13 @@ class Session(OpenRequests):
                 coordinator = coordinator_of(payload)
                 if coordinator != contact.member:
                     self.tables.on_passed_on(request, coordinator)
-                request.finish(result)  # First, as in all endings: see _forget.
+                request.finish(result)  # Finish before unregistering; ``_forget`` explains why.
                 self._strike_off(request, contact)
                 return
         self._on_other_answer(contact, payload)
 
     def _on_other_answer(self, contact: Contact, payload: bytes) -> None:
-        """Act on an answer that is late, no success, or to a question."""
+        """Handle a response that is late, reports a failure, or is a control message."""
         kind = payload[0]
         message: ClientAnswer | None = None
         if kind == REJECT:
@@ -388,13 +404,15 @@ class Session(OpenRequests):
             self._strike_off(request, contact)
         if message is not None:
             self.tables.learn_from(message)
-            self.updates.learn_from(message)  # It may end this very connection.
+            # A topology update may cause this connection to be closed.
+            self.updates.learn_from(message)
         request.finish(result)
 
     def _on_late_refusal(self, request: Request[Any], refused: ControlRefused) -> None:
-        """Keep a refusal that came when another node had been asked, if nothing better comes.
+        """Record a refusal that arrived after the request was also sent to another node.
 
-        From far away each answer may be as late, so the second one without the table counts.
+        The refusal is reported if no better response arrives. For a distant client every response
+        can be this late, so the second "unknown table" refusal is final.
         """
         request.refusal = error = error_of(refused.code, refused.text)
         if refused.code == UNKNOWN_TABLE and not request.changes:
@@ -409,14 +427,15 @@ class Session(OpenRequests):
         payload: bytes,
         message: ClientAnswer | None,
     ) -> None:
-        """Act on an answer that says that the request was refused, or its outcome is unknown."""
+        """Handle a response that reports a refusal or an unknown outcome."""
         is_unknown = payload[0] == UNKNOWN
         if isinstance(message, ControlRefused):
             code, text, wait_ms = message.code, message.text, 0
         else:
             code, text = decode_failure(payload)
             wait_ms = unpack_failure(payload, 0)[2]
-        request.doubtful |= is_unknown and code != OUT_OF_TIME  # See _clocks_parted.
+        # OUT_OF_TIME is handled by ``_handle_clock_jump``.
+        request.doubtful |= is_unknown and code != OUT_OF_TIME
         request.contact = None
         contact.failures = 0
         if code == OUT_OF_TIME and self._clocks_parted(request, contact):
@@ -424,7 +443,7 @@ class Session(OpenRequests):
         if is_unknown:
             self._on_unknown(request, contact, text)
         elif code == CONFLICT and isinstance(request, Put):
-            # It holds for all copies of the put, also for those that are still on their way.
+            # A conflict is final for all attempts of the put, including those still in flight.
             request.fail(decode_conflict(payload, request.codec, request.partition_key))
             self._forget(request)
         else:
@@ -452,9 +471,10 @@ class Session(OpenRequests):
         self.conclude(request, error)
 
     def _try_elsewhere(self, request: Request[Any]) -> None:
-        """Send a refused request to another node, also to one that is about to connect.
+        """Send a refused request to another node, waiting briefly for one that is connecting.
 
-        A client that has just begun would else fail by the one node that was the first to greet.
+        Otherwise a client that has just started would fail because of the one node that happened to
+        connect first.
         """
         now = self.shell.now
         other = self.routes.choose(request, now)
@@ -481,10 +501,11 @@ class Session(OpenRequests):
         self._look_by(request, request.resume_at)
 
     def _clocks_parted(self, request: Request[Any], contact: Contact) -> bool:
-        """Note that a node's clock and ours have parted: a young put is out of time there.
+        """Handle a node's claim that a recent put is too old, which means that a clock has jumped.
 
-        One of the two machines was suspended. The next Welcome measures anew; True if the put
-        waits for that, since nobody can have written it.
+        This happens when one of the two machines was suspended. The connection is reopened, so that
+        the handshake measures the clock offset again. Returns True if the put waits for that, which
+        is safe only if no node can have applied it.
         """
         if not isinstance(request, Put) or not request.is_young(
             self.shell.now, contact.retry_window
@@ -497,7 +518,7 @@ class Session(OpenRequests):
         self._drop(contact, "its clock and ours have parted")
         return goes_on
 
-    # Connections come and go.
+    # Connection events.
 
     def _on_ready(self, contact: Contact, welcome: Welcome) -> None:
         self.updates.on_welcome(welcome.topology_epoch)
@@ -525,7 +546,7 @@ class Session(OpenRequests):
             if request.done or request.contact is not None:
                 continue
             if request.in_doubt_at_one:
-                # Where nobody listens any more, that start of the node is over.
+                # If nothing listens at the address, the process that had the put has ended.
                 if refused and contact is request.tried[-1]:
                     text = f"{contact.address} is gone: {contact.cause}"
                     self.conclude(request, OutcomeUnknown(text, request.put_id))
@@ -533,7 +554,9 @@ class Session(OpenRequests):
                 self._resume(request, self.shell.now)
 
     def _wait_for_return(self, request: Request[Any], contact: Contact, what: str) -> None:
-        """Keep a put in doubt until the node can be asked again, or end it if that is of no use."""
+        """Queue a put that is in doubt until its node reconnects, or fail it if resending is
+        unsafe.
+        """
         request.tried.append(contact)
         if request.may_return(self.shell.now, contact.retry_window):
             self._waiting[request.sequence] = request
@@ -549,7 +572,7 @@ class Session(OpenRequests):
                 self._resume(request, self.shell.now)
 
     def _resume(self, request: Request[Any], now: int) -> None:
-        """See whether a waiting request can be sent now."""
+        """Send a queued request if that is possible now."""
         if request.resume_at > now:
             self._look_by(request, request.resume_at)
             return
@@ -575,7 +598,7 @@ class Session(OpenRequests):
             request.tried.pop()
             self._send(request, contact)
 
-    # What falls due.
+    # Timers.
 
     def _attend_request(self, request: Request[Any], now: int) -> None:
         if request.done:
@@ -593,7 +616,8 @@ class Session(OpenRequests):
 
     def _on_attempt_over(self, request: Request[Any], contact: Contact, now: int) -> None:
         self._note_silence(request, contact, now)
-        stays_until = request.deadline  # with the node that minted: an answer may come yet
+        # A request that cannot be repeated keeps waiting for the same node.
+        stays_until = request.deadline
         if request.repeatable:
             is_heard = contact.heard_at > request.sent_at
             stays_until = request.sent_at + (request.patience >> (0 if is_heard else 3))
@@ -603,7 +627,8 @@ class Session(OpenRequests):
             request.attempt_deadline = min(stays_until, request.deadline)
             self._look_by(request, request.attempt_deadline)
             return
-        request.contact = None  # The answer may come yet, and before those of the next ones.
+        # A late response from this node is still accepted if it arrives first.
+        request.contact = None
         request.doubtful = True
         self._look_by(request, request.deadline)
         request.tried.append(contact)

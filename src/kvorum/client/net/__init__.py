@@ -1,1 +1,1 @@
-"""Addresses, credentials, sockets and TLS: the client's contact with the operating system."""
+"""Addresses, credentials, sockets and TLS: the client's interface to the operating system."""

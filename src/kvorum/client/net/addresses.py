@@ -1,4 +1,4 @@
-"""Addresses of nodes as people write them."""
+"""Parses node addresses."""
 
 import re
 from typing import Any, Final, NamedTuple
@@ -8,9 +8,9 @@ from kvorum.model.cluster.host_checks import is_group
 from kvorum.text_encoding import bare
 
 DEFAULT_PORT: Final = 7401
-# Those of kvorum up, for clients and commands that are given none.
+# The addresses of ``kvorum up``, which clients and commands use if they are given none.
 DEFAULT_NODES: Final = "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403"
-COPIED: Final = "was all of it copied?"  # asked of a login, or a file with a CA, that is damaged
+COPIED: Final = "was all of it copied?"  # Advice for a damaged connection URL or CA file.
 
 
 class Address(NamedTuple):
@@ -22,9 +22,10 @@ class Address(NamedTuple):
 
 
 def parse_addresses(given: str | list[str] | tuple[str, ...]) -> list[Address]:
-    """Read ``host:port``, one or several, in a list or separated by commas; IPv6 in brackets.
+    """Parse ``host:port`` addresses from a list or a comma-separated string.
 
-    Quotes, spaces and line ends around them are passed over, as are commas with nothing between.
+    IPv6 addresses must be in brackets. Surrounding quotes and whitespace are ignored, and so are
+    empty items in a string.
     """
     texts: Any = given
     if isinstance(given, str):
@@ -38,10 +39,10 @@ def parse_addresses(given: str | list[str] | tuple[str, ...]) -> list[Address]:
 
 
 def in_turn(addresses: list[Address]) -> list[list[Address]]:
-    """Return the groups of addresses to connect to, one after the other until a node answers.
+    """Return the groups of addresses to try, one group after another, until a node responds.
 
-    Of the default ones the first comes alone: it may be a cluster of one node, and the other ports
-    another cluster's.
+    The first default address is tried alone, because it may be a single-node cluster while the
+    other default ports belong to another cluster.
     """
     is_default = addresses == parse_addresses(DEFAULT_NODES)
     return [addresses[:1], addresses] if is_default else [addresses]
@@ -50,7 +51,7 @@ def in_turn(addresses: list[Address]) -> list[list[Address]]:
 def parse_address(text: str, default_port: int = DEFAULT_PORT) -> Address:
     text = bare(text)
     scheme, is_url, _ = text.partition("://")
-    if "@" in text:  # A secret may stand before it, which is not to be quoted.
+    if "@" in text:  # The text before the @ may be a secret, which errors must not quote.
         text = "..." + text[text.rindex("@") :]
         if not is_url:
             raise BadRequest(

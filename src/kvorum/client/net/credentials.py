@@ -1,10 +1,10 @@
-"""How a client reaches a cluster: its addresses, and whether and with which CA it speaks TLS.
+"""Parses what a client needs to connect: node addresses, the CA for TLS, and credentials.
 
-An address ``kvorum://HOST:PORT,HOST:PORT/?ca=...`` has all of it in one text. With plain addresses
-a file may name the CA: ``ca.pem``, or the cluster's own ``cluster.pem``.
+A connection URL, ``kvorum://USER:KEY@HOST:PORT,HOST:PORT/?ca=...``, contains all of these. With
+plain addresses, the CA can come from a file: ``ca.pem``, or the cluster's ``cluster.pem``.
 
-All of these are long texts that people copy from terminals, mails and secret stores. What that adds
-is passed over; if anything is missing, the error asks whether all of it was copied.
+Users copy these long texts from terminals, emails and secret stores. The parsers ignore the quotes
+and line breaks that copying adds. If a part is missing, the error suggests an incomplete copy.
 """
 
 import re
@@ -20,46 +20,50 @@ if TYPE_CHECKING:
 
 SCHEME: Final = "kvorum://"
 SECURE_VARIABLE: Final = "KVORUM_SECURE"
-# Kinds of blocks in a ``cluster.pem``.
-USERS_KEY: Final = "KVORUM USERS KEY"  # by which new logins are made; the present one comes first
-# Certificates that nobody is to take for a CA, so they stand in files under names of their own.
-BRIDGE: Final = "KVORUM BRIDGE"  # for a new CA, signed by the old one
-NODE: Final = "KVORUM NODE CERTIFICATE"  # with a bridge behind it, if there is one
-KEY_LENGTH: Final = 27  # of a login, in characters
+# The labels of the PEM blocks in a ``cluster.pem``.
+# The secret from which users' keys are derived. The current one comes first.
+USERS_KEY: Final = "KVORUM USERS KEY"
+# These certificates have their own labels, so that no program mistakes them for a trusted CA.
+BRIDGE: Final = "KVORUM BRIDGE"  # The new CA's certificate, cross-signed by the old CA.
+# Followed by the cross-signed certificate, if there is one.
+NODE: Final = "KVORUM NODE CERTIFICATE"
+KEY_LENGTH: Final = 27  # The length of a user's key, in characters.
 USERS_KEY_BYTES: Final = 32
-CA_NAME: Final = "kvorum cluster "  # and a number: the subject of a cluster's own CA
-# Its last line may have lost something, or be missing.
+CA_NAME: Final = "kvorum cluster "  # The subject of a cluster's own CA is this prefix and a number.
+# Matches a PEM block, even if its END line is incomplete or missing.
 _BLOCK: Final = re.compile(
     r"-+BEGIN ([A-Z0-9 ]+)-+((?:[^-]+|-(?!-))*)(?:-+(?!-*BEGIN)[A-Z0-9 ]*-*)?"
 )
-_PART_OF_LINE: Final = re.compile("--[A-Z]|[A-Z]--")  # that begins or ends a block
+_PART_OF_LINE: Final = re.compile("--[A-Z]|[A-Z]--")  # Matches a fragment of a BEGIN or END line.
 _WRAPPED: Final = re.compile(r"\s*[\r\n]\s*")
 _AROUND: Final = " \t\r\n\"'`<>"
 
 
 class Login(NamedTuple):
-    """The nodes, the CA and the key that a login names."""
+    """The addresses, CA and credentials with which a client connects."""
 
     addresses: list[Address]
-    secure: bool = False  # it speaks TLS
-    ca: bytes = b""  # the cluster's CA certificates, in DER; empty: those that the system trusts
-    user: str = ""  # and the number of the key, as ``shop.1``
+    secure: bool = False  # Whether to use TLS.
+    ca: bytes = b""  # The cluster's CA certificates in DER, or empty to trust the system's CAs.
+    user: str = ""  # The user's name and key number, such as ``shop.1``.
     key: str = ""
 
     def __repr__(self) -> str:
-        return f"Login({self.addresses}, secure={self.secure})"  # Tracebacks show no key.
+        # Omit the key, so that it does not appear in tracebacks.
+        return f"Login({self.addresses}, secure={self.secure})"
 
     def trust(self) -> "Trust | None":
-        """Return whom the client accepts; None if it speaks no TLS."""
+        """Return the TLS configuration, or None if the client does not use TLS."""
         if not self.secure:
             return None
-        from kvorum.client.net.tls import Trust  # Here, as most clients do without ssl.
+        # Imported here so that clients without TLS do not load ssl.
+        from kvorum.client.net.tls import Trust
 
         return Trust(self.ca)
 
 
 def is_login(text: str) -> bool:
-    """Return whether a text is a ``kvorum://`` address."""
+    """Return whether a text is a ``kvorum://`` connection URL."""
     return _unwrapped(text).startswith(SCHEME)
 
 
@@ -68,7 +72,7 @@ def _unwrapped(text: str) -> str:
 
 
 def read_login(given: str | list[str] | tuple[str, ...], secure_file: str = "") -> Login:
-    """Read addresses, or one ``kvorum://`` address; ``secure_file`` has the CA for the former."""
+    """Parse a connection URL, or plain addresses whose CA is in ``secure_file``."""
     if isinstance(given, list | tuple) and SCHEME in "".join(map(str, given)):
         if len(given) > 1:
             raise BadRequest(f"a {SCHEME} address has all nodes in it: give it alone")
@@ -85,14 +89,15 @@ def read_login(given: str | list[str] | tuple[str, ...], secure_file: str = "") 
         if "PRIVATE KEY" in text and CA_NAME.encode() in ca:
             raise SettingsInvalid(f"{secure_file} is cut short: {COPIED}")
         return Login(addresses, True, ca)
-    from kvorum.model.users import OWNER, key_of  # Here, as most clients do without.
+    # Imported here because most clients do not need it.
+    from kvorum.model.users import OWNER, key_of
 
-    # While there are two keys, some nodes may only know the old one, which is the last.
+    # During a key rotation, some nodes may know only the old key, which is the last one.
     return Login(addresses, True, ca, OWNER, key_of(users_keys[-1], OWNER, 0))
 
 
 def read_users_key(file: str) -> bytes:
-    """Return the key in a ``cluster.pem`` by which new logins are made."""
+    """Return the current secret in a ``cluster.pem`` from which users' keys are derived."""
     users_keys = blocks_in(_read_pem(file), USERS_KEY)
     if not users_keys:
         raise SettingsInvalid(f"{file} has no key of users: name the cluster.pem of your cluster")
@@ -105,9 +110,9 @@ def read_ca(file: str) -> list[bytes]:
 
 
 def lasting_ca(text: str) -> list[bytes]:
-    """Return the CA certificates, in DER, that clients are to trust from now on.
+    """Return the CA certificates, in DER, that clients should trust from now on.
 
-    While the CA is changed, the old one is not among them: its key may be in a thief's hands.
+    During a CA rotation the old CA is excluded, because its key may have been stolen.
     """
     found = blocks_in(text)
     is_changed = f"BEGIN {BRIDGE}" in text or text.count(f"BEGIN {NODE}") > 1
@@ -115,7 +120,7 @@ def lasting_ca(text: str) -> list[bytes]:
 
 
 def _read_pem(file: str) -> str:
-    """Return the text of a file that has certificates."""
+    """Return the text of a PEM file. Raises ``SettingsInvalid`` unless it has a certificate."""
     try:
         text = read_pem(file)
     except OSError as error:
@@ -129,14 +134,14 @@ def _read_pem(file: str) -> str:
 
 
 def read_pem(file: str) -> str:
-    """Return the blocks of a PEM file as they were before they were copied.
+    """Return the blocks of a PEM file, with any formatting damage from copying repaired.
 
-    Raises ``SettingsInvalid`` if some of a block is missing.
+    Raises ``SettingsInvalid`` if a block is incomplete.
     """
     with open(file, "rb") as opened:
         data = opened.read()
     try:
-        # Secret stores and JSON write the end of a line as \\n.
+        # Secret stores and JSON escape line breaks as a backslash and a letter.
         text = as_utf8(data).decode("ascii", "replace").replace("\\r", "").replace("\\n", "\n")
         blocks = [_whole_block(found) for found in _BLOCK.finditer(text)]
         if _PART_OF_LINE.search(_BLOCK.sub("", text)):
@@ -147,10 +152,10 @@ def read_pem(file: str) -> str:
 
 
 def _whole_block(found: re.Match[str]) -> str:
-    """Return a block of PEM text; raises ``ValueError`` if it is not whole."""
+    """Return a PEM block in its standard format. Raises ``ValueError`` if it is incomplete."""
     label, text = found.groups()
     if ":" in text:
-        return found[0] + "\n"  # Headers say how it is encrypted.
+        return found[0] + "\n"  # An encrypted block has headers, and is left unchanged.
     digits = re.sub(r"[^A-Za-z0-9+/]", "", text)
     data = a2b_base64(digits + "=" * (-len(digits) % 4))
     if label != USERS_KEY:
@@ -161,9 +166,10 @@ def _whole_block(found: re.Match[str]) -> str:
 
 
 def _first_der(data: bytes) -> bytes:
-    """Return the first of some texts in DER; raises ``ValueError`` if it is cut short.
+    """Return the first DER value in ``data``. Raises ``ValueError`` if it is truncated.
 
-    Each has its length behind the first byte, in as many bytes as that says.
+    The second byte is the value's length. If its high bit is set, it instead gives the number of
+    length bytes that follow.
     """
     if len(data) > 1:
         more = data[1] & 0x7F if data[1] & 0x80 else 0
@@ -174,26 +180,26 @@ def _first_der(data: bytes) -> bytes:
 
 
 def blocks_in(text: str, label: str = "CERTIFICATE") -> list[bytes]:
-    """Return what the blocks of one kind in a PEM text hold: of certificates, their DER."""
+    """Return the decoded contents of the PEM blocks with this label. Certificates are in DER."""
     parts = text.split(f"-----BEGIN {label}-----")[1:]
     return [a2b_base64(part.partition("-")[0]) for part in parts]
 
 
 def pem_of(data: bytes, label: str = "CERTIFICATE") -> str:
-    """Return the PEM text of a certificate, or something else, in DER."""
+    """Return a PEM block with this label that contains ``data``."""
     text = b2a_base64(data, newline=False).decode()
     lines = [text[start : start + 64] for start in range(0, len(text), 64)]
     return "\n".join([f"-----BEGIN {label}-----", *lines, f"-----END {label}-----", ""])
 
 
 def login_url(addresses: str, ca: bytes, user: str = "", key: str = "") -> str:
-    """Return the ``kvorum://`` address for nodes of a cluster with this CA, with a login."""
+    """Return the ``kvorum://`` connection URL for these nodes, CA and optional credentials."""
     login = f"{user}:{key}@" if user else ""
     return f"{SCHEME}{login}{addresses}/?ca={to_base64url(ca).decode()}"
 
 
 def _read_url(text: str) -> Login:
-    # No error quotes the text: the key stands in it.
+    # Errors must not quote the URL, because it contains the key.
     nodes, _, rest = text.partition("/")
     login, at, nodes = nodes.rpartition("@")
     user, _, key = "".join(login.split()).partition(":")
@@ -215,7 +221,8 @@ def _read_url(text: str) -> Login:
     except BadRequest as error:
         if at:
             raise BadRequest(f"{error}: {COPIED}") from None
-        # Without its end a login looks like an address, whose port would be the key.
+        # If the URL was truncated before the @, NAME:KEY looks like HOST:PORT, and the original
+        # error would quote the key.
         raise BadRequest(
             f"a {SCHEME} address has HOST:PORT or NAME:KEY@HOST:PORT: {COPIED}"
         ) from None

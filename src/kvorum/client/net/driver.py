@@ -32,7 +32,7 @@ from kvorum.client.net.sockets import Sockets
 from kvorum.client.ops.requests import Call, Put, Request
 from kvorum.errors import KvorumError, OutcomeUnknown, Refused
 
-# After two threads have met, this many requests are made without trying the shortcut.
+# After contention between threads, this many requests are made without trying the shortcut.
 CROWDED: Final = 100
 FORKED: Final = "the process forked during this call, which continues only in the parent process"
 
@@ -44,17 +44,20 @@ class BlockingCall(Call):
 
     def __init__(self) -> None:
         super().__init__()
-        self.driver: Driver | None = None  # the one that has the call's requests
-        self.signal: threading.Lock | None = None  # held while the thread sleeps
+        self.driver: Driver | None = None  # The driver that runs this call's requests.
+        # A lock on which the thread sleeps until ``wake`` releases it.
+        self.signal: threading.Lock | None = None
 
     def wake(self) -> None:
         signal, self.signal = self.signal, None
         if signal is not None:
-            signal.release()  # Once, even if Ctrl-C comes right after it and this is called again.
+            # ``self.signal`` is cleared first, so that a repeated call after Ctrl-C cannot release
+            # the lock twice.
+            signal.release()
 
 
 class Driver:
-    """A session with its sockets, and the lock that threads take turns with.
+    """A session with its sockets, and the lock that gives one thread at a time access to them.
 
     The ``caller`` argument of its methods identifies the calling thread or greenlet.
     """
@@ -62,15 +65,17 @@ class Driver:
     def __init__(self, sockets: Sockets, session: Session) -> None:
         self.sockets = sockets
         self.session = session
-        self.pid = getpid()  # 0 in a child that has released the inherited descriptors
-        self.socket_class: object = socket.socket  # gevent and eventlet replace it
+        self.pid = getpid()  # Set to 0 in a child that has released the inherited descriptors.
+        # Changes when gevent or eventlet patches the module.
+        self.socket_class: object = socket.socket
         self.callers: dict[int, None] = {}
         self._mutex = threading.Lock()
         self._leader: BlockingCall | None = None
         self._followers: dict[BlockingCall, None] = {}
-        self._watch_until = NEVER  # when the leader wakes up if nothing arrives
-        self._in_turn = False  # If it is set when a turn begins, the last turn was interrupted.
-        self._crowded = 0  # the number of requests until the shortcut is tried again
+        self._watch_until = NEVER  # When the leader wakes up if nothing arrives.
+        # If this is still set when a turn begins, the previous turn was interrupted.
+        self._in_turn = False
+        self._crowded = 0  # The number of requests until the shortcut is tried again.
         self._is_closing = False
         release_after_fork(self.leave_to_parent)
 
@@ -114,7 +119,7 @@ class Driver:
             return
         self.session.close()
         if self._leader is not None:
-            self.sockets.wake()  # The leader closes the sockets, which it may be watching.
+            self.sockets.wake()  # The leader may be waiting on the sockets, so let it close them.
         else:
             self.sockets.shut()
 
@@ -126,7 +131,9 @@ class Driver:
     # Running requests.
 
     def run_alone(self, request: Request[Any], caller: int) -> bool:
-        """Run a request to its end by the shortcut; return False if that is not possible now."""
+        """Run a request to completion by the shortcut. Returns False if that is not
+        possible now.
+        """
         sockets = self.sockets
         if not sockets.is_direct:
             return False
@@ -169,7 +176,7 @@ class Driver:
         return True
 
     def submit(self, made: list[Any], call: BlockingCall, caller: int) -> None:
-        """Send requests, and count them as open for the call."""
+        """Send requests, and add them to the call's count of open requests."""
         self.callers[caller] = None
         try:
             with self._mutex:
@@ -195,7 +202,7 @@ class Driver:
                 self._exit_closing(caller)
 
     def wait(self, call: BlockingCall, made: list[Any], caller: int) -> None:
-        """Wait until no more than ``call.enough`` of the requests ``made`` are open."""
+        """Wait until at most ``call.enough`` of the requests are still open."""
         self.callers[caller] = None
         try:
             self._wait(call, made)
@@ -208,7 +215,7 @@ class Driver:
                 self._exit_closing(caller)
 
     def release(self, puts: Iterable[Put[Any]], caller: int) -> None:
-        """Forget puts that will not be sent again."""
+        """Release held puts that will not be sent again."""
         self.callers[caller] = None
         try:
             with self._mutex:
@@ -224,18 +231,19 @@ class Driver:
             signal = call.signal
             if self._leader is call:
                 self._lead(made)
-            elif signal is not None:  # Otherwise it was woken in the meantime.
+            elif signal is not None:  # Without a signal, the call has already been woken.
                 signal.acquire()
 
     def _has_to_wait(self, call: BlockingCall, made: list[Any]) -> bool:
-        """Return whether responses are missing. The call then leads or has a signal to sleep on."""
+        """Return whether the call must keep waiting. If so, make it the leader or a follower."""
         if not self.pid:
             raise _forked(made)
         with self._mutex:
             if self._is_closing:
                 self._close_now()
             if self._leader is not call:
-                # Count again: a turn may have been interrupted before it counted a finished one.
+                # Recount, because a turn may have been interrupted before it counted a finished
+                # request.
                 call.open = sum(not request.done for request in made)
             if call.open <= call.enough:
                 self._leave(call)
@@ -254,7 +262,7 @@ class Driver:
             return True
 
     def _lead(self, made: list[Any]) -> None:
-        """Wait until something arrives or is due, and take a turn for all threads."""
+        """Wait for a socket event or a deadline, and then process it on behalf of all threads."""
         sockets = self.sockets
         until = self._watch_until
         events = sockets.watch(None if until == NEVER else max(0, until - sockets.now) / 1_000_000)
@@ -268,7 +276,7 @@ class Driver:
             self._end_turn()
 
     def _leave(self, call: BlockingCall) -> None:
-        """Let another thread lead if this call has led, or was woken to do so."""
+        """Remove a call from the waiting threads, and wake a follower if there is no leader now."""
         self._followers.pop(call, None)
         if self._leader is call:
             self._leader = None
@@ -293,7 +301,8 @@ class Driver:
                 self.session.abandon(request)
             if self._in_turn and not self.session.closed:
                 self.sockets.wake()  # The leader, if there is one, reopens the connections.
-            for follower in self._followers:  # Their requests may be done and not counted.
+            # Their requests may have finished without waking them.
+            for follower in self._followers:
                 follower.wake()
 
     def _begin_turn(self) -> None:
@@ -303,9 +312,10 @@ class Driver:
         self._in_turn = True
 
     def _look_up(self) -> None:
-        """Process what arrived while no thread was watching, because a node may have stopped.
+        """Process the events that arrived while no thread was watching the sockets.
 
-        The outcome of a write that is sent to such a node would be unknown.
+        A node may have stopped in the meantime, and a write sent to it would have an unknown
+        outcome.
         """
         if not self.session.closed:
             self.sockets.deliver_events(self.sockets.watch(0), self.session)

@@ -1,8 +1,9 @@
-"""What a node's address stands for: one endpoint, or the several that its name resolves to.
+"""Resolves a node's address to the endpoints that the client can connect to.
 
-A name is resolved for each connection, since a node may come back at another address. Its
-endpoints are tried in turn, and the next one beside those before it where they are slow (RFC
-8305): one that packets vanish at, as IPv6 without a route, must not keep a client from the others.
+A host name is resolved for each connection, because a node may come back at another IP address. Its
+endpoints are tried in order, and a slow attempt continues while the next one starts (Happy
+Eyeballs, RFC 8305). So an endpoint that drops packets, such as IPv6 without a route, does not keep
+the client from reaching the others.
 """
 
 import os
@@ -13,19 +14,19 @@ from kvorum.client.net.addresses import Address
 
 FIRST_WINSOCK_CODE = 10000
 
-Endpoint = tuple[int, tuple[object, ...]]  # address family, and what connect() takes
+Endpoint = tuple[int, tuple[object, ...]]  # The address family, and the argument for connect().
 
 
 class Unreachable(Exception):
-    """The reasons why no endpoint of an address could be connected to."""
+    """No endpoint of an address could be connected to. The message lists the reasons."""
 
     def __init__(self, causes: list[str], refused: bool = False) -> None:
         super().__init__("; ".join(dict.fromkeys(causes)) or "its name has no address")
-        self.refused = refused  # somewhere nobody listens
+        self.refused = refused  # Whether at least one endpoint refused the connection.
 
 
 def parse_numeric(address: Address) -> list[Endpoint]:
-    """Return the endpoint of a numeric address; nothing for a name."""
+    """Return the endpoint of a numeric address, or an empty list for a host name."""
     try:
         return _look_up(address, socket.AI_NUMERICHOST)
     except (OSError, UnicodeError):
@@ -33,9 +34,9 @@ def parse_numeric(address: Address) -> list[Endpoint]:
 
 
 def resolve(address: Address, turn: int) -> list[Endpoint]:
-    """Return the endpoints of a name, which may take seconds; raises ``Unreachable``.
+    """Resolve a host name, which can take seconds. Raises ``Unreachable`` on failure.
 
-    They begin with another one at each ``turn``.
+    The list is rotated by ``rotation``, so that successive attempts start with different endpoints.
     """
     try:
         found = _look_up(address, 0)
@@ -52,7 +53,7 @@ def resolve(address: Address, turn: int) -> list[Endpoint]:
 def _look_up(address: Address, flags: int) -> list[Endpoint]:
     host: str | bytes = address.host
     if flags & socket.AI_NUMERICHOST:
-        host = address.host.encode()  # Text would have Python load all of its rules for names.
+        host = address.host.encode()  # Passing a str would make Python load the IDNA codec.
     found = socket.getaddrinfo(host, address.port, type=socket.SOCK_STREAM, flags=flags)
     return [(family, endpoint) for family, _, _, _, endpoint in found]
 
@@ -68,5 +69,5 @@ def text_of_code(code: int) -> str:
 
 
 def text_of(error: OSError) -> str:
-    # Asyncio words its own text around the system's; the latter says it all.
+    # Use the operating system's message, because asyncio's wrapper text adds nothing.
     return text_of_code(error.errno) if error.errno and error.errno > 0 else str(error)

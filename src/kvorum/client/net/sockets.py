@@ -1,11 +1,11 @@
-"""The sockets under both clients: opened, written to and read without ever blocking.
+"""The non-blocking sockets of both clients.
 
-``watch`` waits for them; all else is called by one thread at a time. What was queued for a
-connection leaves in one write at the end of a turn; what the kernel does not take at once
-waits until it does.
+``watch`` waits for socket events. Except for it and ``wake``, the methods are called by one thread
+at a time. Frames that were queued for a connection are sent in a single write by ``flush``. Bytes
+that the kernel does not accept immediately stay queued until the socket is writable.
 
-A blocking client may also wait for the answer on one connection itself, in place of the selector:
-``exchange``. This saves two of four system calls.
+The blocking client can also wait for a response directly on one socket with ``exchange``. This
+bypasses the selector, and saves two of four system calls.
 """
 
 import contextlib
@@ -33,8 +33,8 @@ from kvorum.client.net.resolver import (
 )
 from kvorum.errors import NoNodeReachable
 
-# Python asks for this much memory at each read, most of which it gives back at once. Above 128 KiB
-# the system maps and unmaps it, which takes as long as all that the client does for a short answer.
+# Python allocates a buffer of this size for each read. Above 128 KiB the allocator uses mmap and
+# munmap, which takes as long as all other client work for a short response.
 RECEIVE_BYTES = 1 << 16
 CLOSED: Final = "it closed the connection"
 Event = tuple[selectors.SelectorKey, int]
@@ -55,7 +55,7 @@ def uses_greenlets() -> bool:
 
 
 class Connection:
-    """One socket and what is queued for it; until it stands, one for each endpoint tried."""
+    """One connection's socket and send queue. While connecting, it has a socket per attempt."""
 
     __slots__ = (
         "address", "attempts", "causes", "channel", "endpoints", "mask", "queue",
@@ -65,21 +65,21 @@ class Connection:
     def __init__(self, channel: int, address: Address) -> None:
         self.channel = channel
         self.address = address
-        self.endpoints: list[Endpoint] = []  # still to be tried
-        self.attempts: dict[socket.socket, Endpoint] = {}  # under way
-        self.causes: list[str] = []  # of the attempts that failed
-        self.refused = False  # by one of them: nobody listens there
-        self.socket: socket.socket | None = None  # once it stands
+        self.endpoints: list[Endpoint] = []  # The endpoints that are still to be tried.
+        self.attempts: dict[socket.socket, Endpoint] = {}  # The connection attempts in progress.
+        self.causes: list[str] = []  # The errors of the failed attempts.
+        self.refused = False  # Whether an endpoint has refused the connection.
+        self.socket: socket.socket | None = None  # Set once the connection is established.
         self.queue: list[bytes | memoryview] = []
-        self.unsent = 0  # bytes that could not be written any more
-        self.mask = 0  # what the selector watches for
+        self.unsent = 0  # The number of bytes that were discarded after a write error.
+        self.mask = 0  # The events for which the socket is registered with the selector.
 
 
 class Sockets(Shell):
     """All connections of one client, and the selector that watches them."""
 
     def __init__(self, is_direct: bool = False) -> None:
-        """``is_direct``: allow ``exchange``, where the system can do what it needs."""
+        """``is_direct`` enables ``exchange``, if the platform supports it."""
         self.now = monotonic_ns() // 1000
         # Only Linux reports how much of a request the node has not received (``_unread_bytes``).
         # With greenlets, waiting for one socket would keep all other greenlets out of the client.
@@ -87,9 +87,10 @@ class Sockets(Shell):
             is_direct and sys.platform == "linux" and AT_ONCE != 0 and not uses_greenlets()
         )
         self._connections: dict[int, Connection] = {}
-        self.unflushed: dict[int, Connection] = {}  # those that ``flush`` has to write to
-        self._failed: deque[tuple[int, str, bool]] = deque()  # to be told in the next turn
-        # From other threads.
+        self.unflushed: dict[int, Connection] = {}  # The connections that ``flush`` must write to.
+        # Failed connections, which ``deliver_events`` reports to the session.
+        self._failed: deque[tuple[int, str, bool]] = deque()
+        # The results of the resolver threads.
         self._resolved: deque[tuple[int, list[Endpoint] | Unreachable]] = deque()
         try:
             self._selector: selectors.BaseSelector = selectors.DefaultSelector()
@@ -103,7 +104,7 @@ class Sockets(Shell):
         # Other selectors, such as those of Windows and gevent, must be woken after each change.
         fileno = getattr(self._selector, "fileno", None)
         self._descriptor: int = -1 if fileno is None else fileno()
-        self._changes = 0  # to the set of watched sockets
+        self._changes = 0  # Counts the changes to the set of watched sockets.
         # What each descriptor referred to when it was opened, for ``leave``.
         self._selector_identity = file_identity(self._descriptor)
         self._identities: dict[socket.socket, object] = {
@@ -111,7 +112,7 @@ class Sockets(Shell):
             self._waker_out: socket_identity(self._waker_out),
         }
 
-    # What the session asks for.
+    # The ``IoAdapter`` methods, called by the session.
 
     def open(self, channel: int, address: Address, turn: int) -> None:
         connection = Connection(channel, address)
@@ -120,7 +121,7 @@ class Sockets(Shell):
         if connection.endpoints:
             self._try_next(connection)
         else:
-            # A name: asking for its addresses may take seconds, and nobody shall wait for that.
+            # Resolve the host name in a thread, because that can take seconds.
             resolver = threading.Thread(
                 target=self._resolve_name,
                 args=(channel, address, turn),
@@ -137,21 +138,22 @@ class Sockets(Shell):
         if connection is None or connection.socket is not None:
             return
         if not connection.endpoints:
-            # The system repeats an attempt that a cut has swallowed only after a second.
+            # Try the same endpoints again, because TCP retransmits a lost SYN only after a second.
             connection.endpoints = list(dict.fromkeys(connection.attempts.values()))
-        if connection.endpoints:  # Else its name is yet to be resolved.
+        if connection.endpoints:  # The list is empty while the host name is being resolved.
             self._try_next(connection)
 
     def send(self, channel: int, frame: bytes) -> None:
         connection = self._connections.get(channel)
-        if connection is not None:  # Else it broke just now, and the session hears of it next.
+        # If the connection has just failed, the session is notified next.
+        if connection is not None:
             connection.queue.append(frame)
             self.unflushed[channel] = connection
 
     def close(self, channel: int) -> None:
         connection = self._connections.get(channel)
         if connection is not None:
-            # Forgotten last: if Ctrl-C comes in between, this is called again.
+            # Remove the entry last, so that a repeated call after Ctrl-C can finish the work.
             self._close_attempts(connection)
             if connection.socket is not None:
                 self._close_socket(connection.socket)
@@ -159,10 +161,12 @@ class Sockets(Shell):
             self.unflushed.pop(channel, None)
             del self._connections[channel]
 
-    # What the client calls.
+    # Methods called by the client.
 
     def watch(self, timeout_seconds: float | None) -> list[Event]:
-        """Wait until something has arrived or can be sent; without the lock."""
+        """Wait until a socket is readable or writable. Call this without holding
+        the client's lock.
+        """
         changes = self._changes
         try:
             return self._selector.select(timeout_seconds)
@@ -176,19 +180,19 @@ class Sockets(Shell):
         return self._descriptor
 
     def wake(self) -> None:
-        """Make ``watch`` return, from whatever thread."""
+        """Make ``watch`` return. Any thread can call this."""
         with contextlib.suppress(BlockingIOError):
             self._waker_out.send(b"\0")
 
     def deliver_events(self, events: list[Event], session: Session) -> None:
-        """Bring to the session what ``watch`` has found."""
+        """Process the events that ``watch`` returned, and notify the session."""
         for key, mask in events:
             connection: Connection | None = key.data
             if connection is None:
                 with contextlib.suppress(BlockingIOError):
                     self._waker_in.recv(4096)
             elif self._connections.get(connection.channel) is not connection:
-                continue  # Closed while this event was under way.
+                continue  # The connection was closed after this event was reported.
             elif connection.socket is None:
                 self._finish_connect(connection, key.fileobj, session)
             else:
@@ -210,17 +214,17 @@ class Sockets(Shell):
             session.on_closed(channel, cause, refused)
 
     def flush(self) -> None:
-        """Write everything queued, each connection once."""
+        """Send all queued data, with one write per connection."""
         while self.unflushed:
             _, connection = self.unflushed.popitem()
             if connection.socket is not None:
                 self._write(connection)
 
     def exchange(self, channel: int, session: Session) -> None:
-        """Write what is queued for one connection, and wait a moment for the answer.
+        """Send the queued data of one connection, and wait briefly for the response.
 
-        Nobody has looked whether the connection still stands. If the node had ended it before, the
-        session hears that the node has not read the request (``_end``).
+        The connection is not checked first. If the node had already closed it, ``_end`` tells the
+        session that the node did not receive the request.
         """
         connection = self._connections[channel]
         self.unflushed.pop(channel, None)
@@ -240,7 +244,7 @@ class Sockets(Shell):
             self._end(connection, session, CLOSED, True)
 
     def shut(self) -> None:
-        """Close everything for good."""
+        """Close all sockets and the selector permanently."""
         for channel in list(self._connections):
             self.close(channel)
         self._selector.close()
@@ -258,7 +262,8 @@ class Sockets(Shell):
         identities, self._identities = self._identities, {}
         if not identities:
             return  # Everything is closed already.
-        # All epoll descriptors have the same inode, so the sockets must vouch for the selector.
+        # All epoll descriptors have the same inode, so the selector is considered intact only if
+        # the sockets are too.
         is_intact = file_identity(self._descriptor) == self._selector_identity
         for inherited, identity in identities.items():
             if socket_identity(inherited) == identity:
@@ -282,7 +287,9 @@ class Sockets(Shell):
             self.wake()
 
     def _try_next(self, connection: Connection) -> None:
-        """Begin with the next endpoint; where none is left and all have failed, say so."""
+        """Start connecting to the next endpoint, or report a failure if all
+        attempts have failed.
+        """
         while connection.endpoints:
             endpoint = connection.endpoints.pop(0)
             try:
@@ -307,13 +314,17 @@ class Sockets(Shell):
             self.wake()
 
     def _note_failure(self, connection: Connection, endpoint: Endpoint, code: int) -> None:
-        """Note why an endpoint cannot be connected to, and end all attempts to do so."""
+        """Record why connecting to an endpoint failed, and cancel all attempts for
+        that endpoint.
+        """
         connection.causes.append(text_of_code(code))
         connection.refused |= code == errno.ECONNREFUSED
         self._close_attempts(connection, endpoint)
 
     def _finish_connect(self, connection: Connection, made: object, session: Session) -> None:
-        """Called when the attempt over the socket ``made`` has ended, or one before it has won."""
+        """Handle the result of a connection attempt, unless another attempt has
+        already succeeded.
+        """
         if not isinstance(made, socket.socket) or made not in connection.attempts:
             return
         code = made.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
@@ -321,7 +332,8 @@ class Sockets(Shell):
             self._note_failure(connection, connection.attempts[made], code)
             self._try_next(connection)
             return
-        connection.socket = made  # First: if Ctrl-C comes in between, it is closed all the same.
+        # Assign this first, so that the socket is still closed if Ctrl-C interrupts the next steps.
+        connection.socket = made
         del connection.attempts[made]
         connection.mask = selectors.EVENT_WRITE
         self._close_attempts(connection)
@@ -355,7 +367,8 @@ class Sockets(Shell):
         if not queue:
             return
         data = queue[0]
-        # The rest of an earlier write goes alone: it may be long, and would be copied each time.
+        # Send the remainder of a partial write on its own. It may be large, and joining would copy
+        # it each time.
         alone = data.__class__ is memoryview
         if len(queue) > 1 and not alone:
             data = b"".join(queue)
@@ -364,12 +377,14 @@ class Sockets(Shell):
         except (BlockingIOError, InterruptedError):
             sent = 0
         except OSError:
-            # The end is read behind the answers that came before it, which count.
+            # Do not report the failure yet. Responses that have already arrived must be read first,
+            # and the reader then sees the end of the connection.
             connection.unsent += sum(map(len, queue))
             connection.queue = []
             self._watch_for(connection, selectors.EVENT_READ)
             with contextlib.suppress(OSError):
-                connection.socket.shutdown(socket.SHUT_RDWR)  # Whatever the error was: no more.
+                # Make sure that the reader sees the end, whatever the error was.
+                connection.socket.shutdown(socket.SHUT_RDWR)
             return
         if sent == len(data) and connection.mask == selectors.EVENT_READ and not alone:
             connection.queue = []
@@ -389,7 +404,7 @@ class Sockets(Shell):
             self._note_change()
 
     def _note_change(self) -> None:
-        """Make a ``watch`` that is under way in another thread see the current set of sockets."""
+        """Make a ``watch`` that is running in another thread see the current set of sockets."""
         if self._descriptor < 0:
             self._changes += 1
             self.wake()
@@ -404,14 +419,14 @@ class Sockets(Shell):
         session.on_closed(connection.channel, cause)
 
     def _close_attempts(self, connection: Connection, endpoint: Endpoint | None = None) -> None:
-        """End the attempts to connect, or those to one endpoint."""
+        """Cancel all connection attempts, or only those to ``endpoint``."""
         for made, tried in list(connection.attempts.items()):
             if endpoint in (None, tried):
                 self._close_socket(made)
                 del connection.attempts[made]
 
     def _close_socket(self, made: socket.socket) -> None:
-        # It is not there, or has no number, where Ctrl-C came in between before.
+        # If Ctrl-C interrupted an earlier call, the socket may already be unregistered or closed.
         with contextlib.suppress(KeyError, ValueError):
             self._selector.unregister(made)
             self._note_change()
@@ -428,14 +443,16 @@ def _set_receive_timeout(opened: socket.socket, microseconds: int) -> None:
 
 
 def _unread_bytes(connection: Connection, is_complete: bool) -> int:
-    """Return how many of the last bytes for the other side it has certainly not received.
+    """Return how many of the last bytes queued for the node it has certainly not received.
 
-    ``is_complete``: it has ended the connection itself. That confirms all that came before.
+    ``is_complete`` means that the node closed the connection cleanly. Its FIN acknowledges
+    everything that it received, so any bytes that are still unacknowledged never arrived.
     """
     unread = connection.unsent + sum(map(len, connection.queue))
     if sys.platform == "linux" and is_complete and not connection.unsent:
         try:
-            from fcntl import ioctl  # Here, as it is needed once a connection at most.
+            # Imported here because they are needed at most once per connection.
+            from fcntl import ioctl
             from termios import TIOCOUTQ
         except ImportError:  # Both are optional parts of Python, and imports fail during shutdown.
             return unread

@@ -1,11 +1,11 @@
-"""TLS as bytes in and bytes out, for whatever carries them; nodes and clients share it.
+"""TLS over memory buffers, independent of the transport. Nodes and clients both use it.
 
-Nothing imports this module before a connection is to be encrypted: a program without TLS does not
-load ``ssl``.
+This module is imported only when a connection needs encryption, so that a program without TLS does
+not load ``ssl``.
 
-A cluster has a certificate authority (CA) of its own, and its nodes make their certificates with
-it. Such a certificate names the member, as ``kvorum://node/NAME``. So whoever trusts the CA checks
-that name, and no host name: addresses may change, and be as many as they like.
+A cluster has its own certificate authority (CA), which signs the nodes' certificates. Each
+certificate names its member as ``kvorum://node/NAME``. Peers that trust this CA check that name
+instead of a host name, so a node can have any number of addresses and can change them.
 """
 
 import contextlib
@@ -15,9 +15,10 @@ from typing import Any, Final
 from kvorum.client.net.addresses import COPIED, Address
 from kvorum.errors import BadRequest
 
-NODE_URI: Final = "kvorum://node/"  # what a node's certificate names, before the member's name
-RECORD_BYTES: Final = 16384  # of plain text in one TLS record; asking for more at once is slower
-TLS_STARTS: Final = (b"\x16\x03", b"\x15\x03")  # a handshake; an alert
+NODE_URI: Final = "kvorum://node/"  # The prefix of the member name in a node's certificate.
+RECORD_BYTES: Final = 16384  # The maximum plaintext size of a TLS record. Larger reads are slower.
+# The first bytes of a TLS handshake record and of an alert record.
+TLS_STARTS: Final = (b"\x16\x03", b"\x15\x03")
 NO_TLS: Final = "it speaks no TLS: that node runs without --secure"
 OTHER_CLUSTER: Final = "another cluster's CA, or none, has signed {}"
 UNKNOWN_HERE: Final = (
@@ -27,7 +28,7 @@ UNKNOWN_HERE: Final = (
 _HOST_MISMATCH: Final = (62, 64)  # X509_V_ERR_HOSTNAME_MISMATCH, X509_V_ERR_IP_ADDRESS_MISMATCH
 _NOT_YET_VALID: Final = 9
 _EXPIRED: Final = 10
-# What the other side tells of our certificate, by OpenSSL's name of the alert.
+# Messages for the alerts with which a peer rejects our certificate, by OpenSSL's name.
 _ALERTS: Final = {
     "TLSV1_ALERT_UNKNOWN_CA": OTHER_CLUSTER.format("ours, it says"),
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "our certificate has expired, it says: compare the clocks",
@@ -36,11 +37,11 @@ _ALERTS: Final = {
 
 
 class TlsFailed(Exception):
-    """The other side is not whom we want to talk to, or it speaks no TLS; the text says why."""
+    """The TLS handshake or a TLS record failed. The message gives the reason."""
 
 
 class SpeaksPlain(TlsFailed):
-    """The other side has answered without TLS."""
+    """The peer responded without TLS."""
 
 
 class TlsStream:
@@ -51,23 +52,26 @@ class TlsStream:
     def __init__(
         self, context: ssl.SSLContext, *, accepted: bool = False, host: str | None = None
     ) -> None:
-        """``host`` is the name to ask for, which the context may check."""
+        """``accepted`` selects the server side. ``host`` is the server name that a
+        client expects.
+        """
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(
             self._incoming, self._outgoing, server_side=accepted, server_hostname=host
         )
-        self._is_answered = accepted  # so it is known that the other side speaks TLS
-        self.is_open = False  # the handshake has succeeded
-        self.ended = False  # the other side will send no more
+        # Whether the check that the peer uses TLS is done or unnecessary.
+        self._is_answered = accepted
+        self.is_open = False  # Whether the handshake has succeeded.
+        self.ended = False  # Whether the peer has ended the TLS stream.
 
     def start(self) -> bytes:
-        """Return what the side that connects sends first."""
+        """Start the handshake as the client, and return the bytes to send."""
         self._shake_hands()
         return self._outgoing.read()
 
     def receive(self, data: bytes) -> bytes:
-        """Return the plain text of what has arrived; raises ``TlsFailed``."""
+        """Decrypt received bytes, and return the available plaintext. Raises ``TlsFailed``."""
         incoming, tls = self._incoming, self._tls
         incoming.write(data)
         if not self.is_open:
@@ -79,46 +83,46 @@ class TlsStream:
                 return b""
         pieces = []
         try:
-            # By what is left rather than by the exception, which takes longer than a short record.
-            # That is also how long a short one can be at most: less memory to ask for.
+            # Check for pending bytes instead of waiting for SSLWantReadError, which costs more than
+            # decrypting a short record. The count also bounds the size of the buffer to allocate.
             while left := incoming.pending or tls.pending():
                 if not (piece := tls.read(left if left < RECORD_BYTES else RECORD_BYTES)):
                     self.ended = True
                     break
                 pieces.append(piece)
         except ssl.SSLWantReadError:
-            pass  # The rest of a record is yet to come.
+            pass  # The rest of the record has not arrived yet.
         except ssl.SSLZeroReturnError:
-            self.ended = True  # Both sides have said so, and Python calls that an error.
+            self.ended = True  # Python raises this when both sides have shut down cleanly.
         except ssl.SSLError as error:
             raise TlsFailed(_reason_of(error)) from None
         return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
     def encrypt(self, data: bytes | bytearray | memoryview) -> bytes:
-        """Return what to send for ``data``, and for all that was left to send before it."""
+        """Encrypt ``data``, and return it together with any other pending output."""
         if data:
             sent = self._tls.write(data)
-            if sent < len(data):  # At most a record is taken at a time.
+            if sent < len(data):  # Each write accepts at most one record.
                 rest = memoryview(data)
                 while sent < len(data):
                     sent += self._tls.write(rest[sent:])
         return self._outgoing.read()
 
     def take_output(self) -> bytes:
-        """Return what the handshake wants to send now, also where it has failed."""
+        """Return the pending handshake output, which is an alert if the handshake has failed."""
         return self._outgoing.read()
 
     def end(self) -> bytes:
-        """Return what tells the other side that no more follows."""
+        """Return the close_notify alert, which tells the peer that no more data follows."""
         if self.is_open:
-            # It always raises where the other side has not ended yet, which we do not wait for.
+            # unwrap() raises until the peer's close_notify arrives, and we do not wait for that.
             with contextlib.suppress(ssl.SSLError):
                 self._tls.unwrap()
         return self._outgoing.read()
 
     @property
     def node(self) -> str:
-        """The member's name in the certificate of the other side; empty if it is not a node's."""
+        """The member name in the peer's certificate, or "" if it is not a node certificate."""
         return node_of(self._tls.getpeercert())
 
     def _shake_hands(self) -> bool:
@@ -127,7 +131,7 @@ class TlsStream:
         except ssl.SSLWantReadError:
             return False
         except ssl.SSLZeroReturnError:
-            self.ended = True  # The other side has changed its mind.
+            self.ended = True  # The peer aborted the handshake.
             return False
         except ssl.SSLError as error:
             raise TlsFailed(_reason_of(error, by_host=bool(self._tls.server_hostname))) from None
@@ -136,7 +140,7 @@ class TlsStream:
 
 
 def node_of(certificate: Any) -> str:
-    """Return the member's name in a certificate, as ``ssl`` describes it; empty if it has none."""
+    """Return the member name in a certificate from ``getpeercert``, or "" if it has none."""
     for kind, name in (certificate or {}).get("subjectAltName", ()):
         if kind == "URI" and name.startswith(NODE_URI):
             return str(name.removeprefix(NODE_URI))
@@ -144,7 +148,7 @@ def node_of(certificate: Any) -> str:
 
 
 def _reason_of(error: ssl.SSLError, by_host: bool = False) -> str:
-    """Say what is wrong, in words that lead to what to do; ``by_host``: the system's CAs judge."""
+    """Return a helpful message for a TLS error. ``by_host`` means that system CAs are used."""
     if isinstance(error, ssl.SSLCertVerificationError):
         if error.verify_code == _NOT_YET_VALID:
             return "its certificate is not valid yet: compare the clocks of both machines"
@@ -158,10 +162,10 @@ def _reason_of(error: ssl.SSLError, by_host: bool = False) -> str:
 
 
 class Trust:
-    """The servers that a client accepts: a cluster's nodes, or hosts that the system's CAs know."""
+    """Decides which servers a client trusts: a cluster's nodes, or hosts with a system CA."""
 
     def __init__(self, ca: bytes) -> None:
-        """``ca`` has the cluster's CA, as ``credentials.py`` reads it; empty: trust the system's."""
+        """``ca`` is the cluster's CA certificates in DER, or empty to trust the system's CAs."""
         self._by_host = not ca
         context = self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -178,6 +182,10 @@ class Trust:
         return TlsStream(self._context, host=address.host if self._by_host else None)
 
     def check(self, stream: TlsStream) -> None:
-        """Raise ``TlsFailed`` unless a stream that is open leads to a node."""
+        """After the handshake, raise ``TlsFailed`` unless the peer has a node certificate.
+
+        There is nothing to check with the system's CAs, because the handshake has verified the host
+        name.
+        """
         if not self._by_host and not stream.node:
             raise TlsFailed("its certificate is not a node's")

@@ -1,4 +1,4 @@
-"""What a client asks nodes beside gets and puts: about tables, members, users and copies."""
+"""Builds the requests other than plain gets and puts: for tables, members, users and inspection."""
 
 from __future__ import annotations
 
@@ -74,18 +74,20 @@ if TYPE_CHECKING:
     from kvorum.client.core.node_connection import Contact
     from kvorum.client.inspection_results import AsideCopy
 
-# Questions may be work for the node. So they stay longer with one that is heard meanwhile.
+# Control requests can take real work, so a responsive node gets more time before another is tried.
 QUESTION_PATIENCE: Final = 200_000
-CHANGE_PATIENCE: Final = 9_000_000  # voters have 8 s to decide a change of the members
-# A node may wait for members that are away, so others are asked a second later, and no sooner.
+CHANGE_PATIENCE: Final = 9_000_000  # The voters have 8 s to agree on a membership change.
+# The node may have to wait for unreachable members. Even a silent node gets an eighth of this time,
+# one second, before another node is tried.
 AFTER_PATIENCE: Final = 8_000_000
-WAIT_PATIENCE: Final = 7_000_000  # a node answers after 5 s, though nothing has changed
+# A node responds to a long poll after 5 s, even if nothing has changed.
+WAIT_PATIENCE: Final = 7_000_000
 
 Answer = TypeVar("Answer", bound=ClientAnswer)
 
 
 class Ask(Request[Answer]):
-    """A control message to a node and the one that answers it."""
+    """A request that consists of one control message and its response."""
 
     __slots__ = ("answer_type", "question")
 
@@ -97,8 +99,11 @@ class Ask(Request[Answer]):
         key: bytes = b"",
         target: int = 0,
     ) -> None:
-        """``question`` has a field ``request``, and ``table_id`` if it is about the ``table``."""
-        # A table created at two nodes that do not hear each other would be two tables.
+        """``query`` must have a field ``request``, and a field ``table_id`` if
+        ``table`` is given.
+        """
+        # These requests must not be repeated on another node. For example, creating a table on both
+        # sides of a network partition would create two tables.
         changes = isinstance(question, TableCreate | TableSet | TableDrop | UserChange) or (
             isinstance(question, TraceQuery) and question.put
         )
@@ -116,7 +121,7 @@ class Ask(Request[Answer]):
         question.request = number
         if self.table:
             question.table_id = self.table_id
-        # A node that knows no ranges knows no limits either, and would not say so.
+        # A node that is too old for range reads would silently ignore rate limits too.
         has_limits = isinstance(question, TableCreate | TableSet) and question.limits
         if (isinstance(question, RangeQuery) or has_limits) and not contact.ranges:
             return b""
@@ -137,7 +142,7 @@ class Ask(Request[Answer]):
 
 
 class AskAfter(Ask[Any]):
-    """A get that must have seen what a context has."""
+    """A get whose result must include the writes in a given context (read-your-writes)."""
 
     __slots__ = ("_codec",)
 
@@ -173,9 +178,10 @@ def ask_after(
 def ask_mark(
     table: str, key: Key, sort_key: Key, mark: int | None = None, wait: int = 0
 ) -> Ask[WaitAnswer]:
-    """Return the question for a key's mark, answered once it is not ``mark`` any more.
+    """Return a long poll for a key's change marker, a number that changes with each write.
 
-    ``wait`` is how long that may take, in microseconds; the node may answer before.
+    The node responds when the marker differs from ``mark``, or after at most ``wait`` microseconds.
+    It may also respond earlier.
     """
     question = WaitQuery(0, b"", key_bytes(key), sort_key_bytes(sort_key), mark, wait // 1000)
     ask = Ask(question, WaitAnswer, table, question.partition_key)

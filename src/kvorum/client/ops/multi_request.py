@@ -1,7 +1,7 @@
-"""What takes several requests: a read-modify-write, and many requests in a window.
+"""Operations that consist of several requests: read-modify-write, and pipelined bulk requests.
 
-An operation says which requests to make next and takes note of what became of them; the
-shells wait. So it is written once for both.
+An operation only decides which requests to send next and processes their results. The client does
+the waiting, so the same code serves the blocking client and the asyncio client.
 """
 
 from __future__ import annotations
@@ -30,10 +30,12 @@ from kvorum.client.results import Stored
 from kvorum.errors import BadRequest, Conflict, KvorumError, OutcomeUnknown
 from kvorum.wire.client_frames import READ_FIRST
 
-WINDOW: Final = 256  # requests in flight at once
-PARTS: Final = 16  # a window is so many times the smallest part
-WINDOW_BYTES: Final = 8 << 20  # and the keys and values in them, and in their answers
-ANSWER_BYTES: Final = 512 << 10  # what is expected of the first gets, until one is answered
+WINDOW: Final = 256  # The maximum number of requests in flight.
+PARTS: Final = 16  # The smallest batch of requests is the window divided by this number.
+# The maximum bytes of the requests in flight and their expected responses.
+WINDOW_BYTES: Final = 8 << 20
+# The assumed size of a get's response, until responses have arrived.
+ANSWER_BYTES: Final = 512 << 10
 # Limits of the random pause after a conflict, in microseconds. The limit doubles each time.
 FIRST_BACKOFF: Final = 4_000
 LONGEST_BACKOFF: Final = 500_000
@@ -42,11 +44,14 @@ T = TypeVar("T")
 
 
 class Update(Generic[V]):
-    """Get, merge, put; and where the put's outcome stays in doubt, find out or do it again.
+    """A read-modify-write: a get, a merge and a put, with retries.
 
-    The shell runs ``request`` until it is done and calls ``advance``, again and again until
-    that says False. The put is held: it may be sent to any owner and asked for again under its
-    put id, which is one write wherever that id is met.
+    The client runs ``request`` and calls ``advance``, and repeats this until ``advance`` returns
+    False. If a put's outcome is unknown, the key is read again to find out whether the put was
+    applied.
+
+    Each put is *held*: the session keeps its put id open, so that it can be resent to any owner and
+    still counts as one write.
     """
 
     def __init__(self, get: Get[V], merge: Merge[V], options: PutOptions, attempts: Given) -> None:
@@ -58,16 +63,16 @@ class Update(Generic[V]):
         self._merge = merge
         self._attempts = attempts
         self._conflicts = 0
-        self.backoff = 0  # in microseconds
-        self.puts: list[Put[Any]] = []  # every one made; released when all is over
-        self._doubted: Put[V] | None = None  # the last one whose outcome was unknown
-        self._get = get  # the first one
+        self.backoff = 0  # The upper bound of the next pause, in microseconds.
+        self.puts: list[Put[Any]] = []  # All puts so far. They are released when the update ends.
+        self._doubted: Put[V] | None = None  # The last put whose outcome was unknown.
+        self._get = get  # The first get, from which later gets are copied.
         self.request: Get[V] | Put[V] = get
 
     def advance(self, is_in_time: bool = True) -> bool:
-        """Take note that ``request`` is done; return False if it was the last one.
+        """Process the finished ``request`` and prepare the next one. Returns False at the end.
 
-        If ``backoff`` is not 0 afterwards, the caller pauses for a random time below it.
+        If ``backoff_us`` is not 0 afterwards, the caller pauses for a random time below it.
         """
         request = self.request
         self.backoff = 0
@@ -79,7 +84,7 @@ class Update(Generic[V]):
         if isinstance(request.error, Conflict):
             self._conflicts += 1
             if self._retries_conflicts:
-                self._attempts += 1  # Only the time limits these retries.
+                self._attempts += 1  # These retries are limited only by the timeout.
             if not self._attempts or (self._retries_conflicts and not is_in_time):
                 return False
             self.backoff = min(FIRST_BACKOFF << min(self._conflicts - 1, 16), LONGEST_BACKOFF)
@@ -98,7 +103,8 @@ class Update(Generic[V]):
         shown = found.put_ids
         for put in self.puts[::-1]:
             if put.put_id in shown:
-                # It is there; asked for again, it is answered when as many hold it as was wanted.
+                # The put was applied. Resend it, so that the response confirms the requested
+                # quorum.
                 self.request = put
                 return
         table, key, sort_key = request.table, request.partition_key, request.sort_key
@@ -136,7 +142,9 @@ class Update(Generic[V]):
         return request.outcome()
 
     def _check_doubt(self, error: KvorumError) -> None:
-        """Raise ``OutcomeUnknown`` for ``error`` if an earlier put may have been written."""
+        """Raise ``OutcomeUnknown`` in place of ``error`` if an earlier put may have
+        been applied.
+        """
         doubted = self._doubted
         if doubted is not None and not isinstance(error, OutcomeUnknown):
             what = "it could not be read again" if isinstance(self.request, Get) else "at last"
@@ -144,32 +152,36 @@ class Update(Generic[V]):
 
 
 class Pipeline(Generic[T]):
-    """Many requests, of which a bounded number is in flight at once.
+    """Runs many requests, with a limited number in flight at once.
 
-    The shell submits what ``refill`` yields, waits until some are done, and begins again, until
-    ``finished``. A request that could not even be made counts as one that was refused.
+    The client submits the requests that ``refill`` yields, waits until some have finished, and
+    repeats this until ``finished`` is true. An item with invalid arguments counts as a refused
+    request.
 
-    A put counts with its value. What a get will bring nobody knows, so it counts with what the
-    last ones have brought: the most of them, which is forgotten a quarter with each answer.
+    The bytes in flight are limited too. A put counts with the size of its value. The size of a
+    get's response is estimated as the largest recent response, and this estimate decays by a
+    quarter with each response.
     """
 
     def __init__(self, requests: Iterable[Request[T] | KvorumError], window: int = WINDOW) -> None:
-        self._window = window  # requests in flight at once
+        self._window = window  # The maximum number of requests in flight.
         self._part = max(1, window // PARTS)
         self._source: Iterator[Request[T] | KvorumError] = iter(requests)
         self._results: list[T | KvorumError | None] = []
-        self._open: dict[int, Request[T]] = {}  # by index in the results
+        self._open: dict[int, Request[T]] = {}  # Keyed by the index in the results.
         self._exhausted = False
-        self._gets = 0  # of those that are open
-        self._next: Request[Any] | KvorumError | None = None  # waits for another of its key
-        self._replaced: set[tuple[bytes, bytes]] = set()  # keys that open ones read and write
+        self._gets = 0  # The number of open gets.
+        # A request that waits for an earlier write of the same key to finish.
+        self._next: Request[Any] | KvorumError | None = None
+        # The keys of the open puts that read before they write.
+        self._replaced: set[tuple[bytes, bytes]] = set()
         self._answer_bytes = ANSWER_BYTES
 
     def refill(self) -> Iterator[list[Request[T]]]:
-        """Yield the next requests to submit, until the window is full.
+        """Yield batches of requests to submit, until the window is full.
 
-        They come in parts, so that nodes work on one while the next is made. Each part costs system
-        calls, so it is as large as what the nodes have to work on meanwhile.
+        Batches let the nodes start working while the next requests are being built. Each batch
+        costs system calls, so batches grow with the number of requests that the nodes already have.
         """
         size = self._take_results()
         made: list[Request[T]] = []
@@ -184,7 +196,8 @@ class Pipeline(Generic[T]):
                 self._exhausted = True
                 break
             if isinstance(following, Put) and following.flags & READ_FIRST:
-                # Two of one key at a time would not see each other, and leave two values.
+                # Two concurrent sets of one key would not see each other, and would create
+                # siblings.
                 place = (following.partition_key, following.sort_key)
                 if place in self._replaced:
                     self._next = following
@@ -206,7 +219,10 @@ class Pipeline(Generic[T]):
             yield made
 
     def _take_results(self) -> int:
-        """Put by what is done, so that its bytes are let go; return the bytes still open."""
+        """Collect the results of finished requests to free their memory.
+
+        Returns the bytes still open.
+        """
         size = 0
         for index, request in list(self._open.items()):
             if request.done:
@@ -291,7 +307,7 @@ def puts_of(
             key, value = item[0], item[1]
             context = item[2] if len(item) == 3 else None
             made = make_put(table, key, value, context, b"", options, flags, codec)
-            made.given = None  # Else the list of all answers would keep all values in memory.
+            made.given = None  # Otherwise the list of results would keep all values in memory.
             yield made
         except KvorumError as error:
             yield error

@@ -1,9 +1,11 @@
-"""One request of a user: how it is written to a node, and how the answer is read.
+"""Gets and puts: their state, their encoding, and the decoding of their responses.
 
-A request is made and checked here, given to a session, and done when it has its result or its
-error. What depends on the node that it is sent to (its number, the put's time on that node's
-clock) is filled in by ``frame`` at each sending. Every length in an answer is checked. What cannot
-be an answer raises ``MessageInvalid``; the connection that it came on is of no more use then.
+A request is built and validated here, and then submitted to a session. It is done when it has a
+result or an error. Fields that depend on the destination, such as the request number and the put's
+time on that node's clock, are filled in by ``frame`` for each attempt.
+
+Every length in a response is checked. A malformed response raises ``MessageInvalid``, and its
+connection must then be closed.
 """
 
 from __future__ import annotations
@@ -61,15 +63,15 @@ if TYPE_CHECKING:
     from kvorum.client.core.node_connection import Contact
 
 VALUE_BYTES_MAX: Final = 1 << 30
-# After these a request that may be repeated goes to the next node, too; a late answer still counts.
-# They are longer for a node that usually takes longer (``Contact.usual_wait``).
-MUTE_TIMEOUT: Final = 120_000  # the first time
-MUTE_AGAIN_TIMEOUT: Final = 100_000  # from the next ones
-# Of one put among very many, which nobody asks about more.
+# After these timeouts, a repeatable request is also sent to the next node. A late response still
+# counts. A node that is usually slow gets longer (``NodeConnection.adaptive_timeout_us``).
+MUTE_TIMEOUT: Final = 120_000  # For the first attempt.
+MUTE_AGAIN_TIMEOUT: Final = 100_000  # For later attempts.
+# The shared result of bulk puts whose callers do not need the details.
 WRITTEN: Final[Stored[Any]] = Stored(b"", (), 0, 0, b"")
 
-# What a program has given, of any type: ``client/arguments.py`` checks it, and says what is wrong. A
-# compiled function that names the type refuses others before, in words of its own.
+# An argument from the application, which ``client/arguments.py`` validates. With a precise type,
+# the compiled code would reject wrong arguments first, with a less helpful error.
 Given = Any
 
 T = TypeVar("T")
@@ -77,7 +79,7 @@ T = TypeVar("T")
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Call:
-    """A wait for some requests, until at most ``enough`` of them are open."""
+    """A caller that waits until at most ``enough`` of its requests are still open."""
 
     __slots__ = ("enough", "open")
 
@@ -91,14 +93,15 @@ class Call:
             self.wake()
 
     def wake(self) -> None:
-        """Let whoever waits go on; called whenever few enough requests are open."""
+        """Wake the caller. Called whenever a request finishes and few enough remain open."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Request(Generic[T]):
-    """The common part of all requests: key, deadlines, and the nodes asked so far.
+    """The base class of all requests: their key, their deadlines, and the nodes tried so far.
 
-    It is open from ``Session.submit`` until ``done``; then it has a result or an error, for good.
+    A request is open from ``ClientSession.submit`` until ``done`` is set. It then has a result or
+    an error.
     """
 
     __slots__ = (
@@ -111,46 +114,53 @@ class Request(Generic[T]):
     )  # fmt: skip
 
     def __init__(self, table: str, partition_key: bytes, repeatable: bool = True) -> None:
-        self.repeatable = repeatable  # in doubt, it may be sent to another node
-        self.changes = not repeatable  # in doubt, something may have been changed
-        self.table = table  # empty: about no table
-        self.partition_key = partition_key  # empty: any node will do
+        # Whether the request may be sent to another node while its outcome is unknown.
+        self.repeatable = repeatable
+        self.changes = not repeatable  # Whether the request changes data.
+        self.table = table  # Empty if the request does not concern a table.
+        self.partition_key = partition_key  # Empty if any node can serve the request.
         self.table_id = DEFAULT_TABLE_ID if table == DEFAULT_TABLE else b""
-        self.table_asked = False  # the table's id has been asked for once more
-        self.target = 0  # the one member that can answer; 0: any
-        self.timeout = 0  # 0: the session's
-        # How long a node that is heard may take at least; one that is not has an eighth of it.
+        # Whether the one retry after an "unknown table" refusal has been used.
+        self.table_asked = False
+        self.target = 0  # The only member that can serve the request, or 0 for any member.
+        self.timeout = 0  # 0 selects the session's timeout.
+        # The minimum time before the request is also sent to another node. A node from which
+        # nothing has arrived since the request was sent gets only an eighth of this time.
         self.patience = 0
         self.sequence = 0
         self.submitted_at = 0
         self.deadline = 0
         self.attempt_deadline = 0
-        self.look_at = 0  # when the session looks at it next, at the latest
-        self.resume_at = 0  # not to be sent again before this
-        self.elsewhere_until = 0  # refused, it waits so long for others to be reached; 0: not
+        self.look_at = 0  # The latest time at which the session checks this request next.
+        self.resume_at = 0  # The earliest time at which the request may be resent.
+        # Until when a refused request waits for other nodes to connect, or 0 if it is not waiting.
+        self.elsewhere_until = 0
         self.sent_at = -1
-        self.contact: Contact | None = None  # where an answer is, or was last, awaited from
-        self.number = 0  # under which it was sent there
-        self.frame_bytes = 0  # of what was sent
+        self.contact: Contact | None = None  # The connection of the current attempt.
+        self.number = 0  # The request number on that connection.
+        self.frame_bytes = 0  # The size of the frame that was last sent.
         self.to_owner = False
         self.tried: list[Contact] = []
-        self.left: list[Contact] = []  # of these, who has not answered in time
-        self.refusal: KvorumError | None = None  # the last one, should nobody else do better
-        self.refused_at = 0  # when that was
-        self.doubtful = False  # some node may have done it without our knowing
-        self.doubt = ""  # what the last node said that could not tell what became of it
+        self.left: list[Contact] = []  # The tried connections that did not respond in time.
+        # The last refusal, which is reported if no other node serves the request.
+        self.refusal: KvorumError | None = None
+        self.refused_at = 0  # When the last refusal arrived.
+        # Whether a node may have executed the request without the client knowing.
+        self.doubtful = False
+        self.doubt = ""  # The message of the last response that reported an unknown outcome.
         self.done = False
         self.result: Any = None
         self.error: KvorumError | None = None
-        self.on_done: Callable[[], object] | None = None  # The session that calls it is at work.
+        # Called from inside the session when the request is done.
+        self.on_done: Callable[[], object] | None = None
 
     @abstractmethod
     def frame(self, number: int, contact: Contact, lowest_open: int) -> bytes:
-        """Return what is sent to a node; empty if that runs too old a version for the request."""
+        """Return the frame to send, or empty bytes if the node's version is too old for it."""
 
     @abstractmethod
     def read(self, payload: bytes, message: ClientAnswer | None) -> T:
-        """Return the result of an answer, decoded already if it is a control message."""
+        """Return the result in a response. ``message`` is the decoded control message, if any."""
 
     def finish(self, result: T | None) -> None:
         self.result = result
@@ -176,11 +186,11 @@ class Request(Generic[T]):
 
     @property
     def in_doubt_at_one(self) -> bool:
-        """Whether a node may have carried it out, and asking another could do so twice."""
+        """Whether a node may have executed the request, so that no other node may be tried."""
         return self.doubtful and not self.repeatable
 
     def is_only_with(self, contact: Contact) -> bool:
-        """Return whether a late refusal counts: nothing is changed, and no other node is asked."""
+        """Return whether a late refusal counts, because this read is pending on no other node."""
         others = [self.contact, *[each for each in self.left if each.ready]]
         return not self.changes and all(each in (None, contact) for each in others)
 
@@ -193,20 +203,23 @@ class Request(Generic[T]):
         return result
 
     def may_return(self, now: int, window: int) -> bool:
-        """Return whether, in doubt, it may be sent once more to the node that it is in doubt at."""
+        """Return whether a request that is in doubt can safely be resent to the same node."""
         return False
 
     def take_back(self) -> None:
-        """Count as never sent, unless in doubt: whoever was asked has not done it, and will not."""
-        return  # It matters to puts.
+        """Treat the request as never sent, because the node has not executed it and never will.
+
+        This has no effect if an earlier attempt is in doubt.
+        """
+        return  # Only puts have state to reset.
 
     @property
     def put_id(self) -> bytes | None:
-        return None  # Only puts have one.
+        return None  # Only puts have an id.
 
     @property
     def size(self) -> int:
-        """Bytes that it keeps in memory while it is open, roughly."""
+        """The approximate number of bytes that the request holds in memory while it is open."""
         return len(self.partition_key)
 
 
@@ -230,7 +243,7 @@ class Get(Request[Found[V]]):
         self.answer_bytes = 0
 
     def anew(self) -> Get[V]:
-        """Return a request for the same, to be read again."""
+        """Return a new request that reads the same record again."""
         return Get(self.table, self.partition_key, self.sort_key, self.r, self.sloppy, self.codec)
 
     def frame(self, number: int, contact: Contact, lowest_open: int) -> bytes:
@@ -246,7 +259,7 @@ class Get(Request[Found[V]]):
 
 
 class Put(Request[Stored[V]]):
-    """A put or a delete, under one put id wherever it is sent."""
+    """A put or a delete. It keeps the same put id in all attempts."""
 
     __slots__ = (
         "brief", "client_id", "codec", "context", "counter", "first_sent", "first_sent_at",
@@ -270,15 +283,17 @@ class Put(Request[Stored[V]]):
         self.context = context
         self.flags = flags
         self.options = options
-        self.codec: Codec[Any] = BYTES  # of the value that is there if the put is refused for it
-        self.given: V | None = None  # the value as its writer knows it, for ``Stored``
-        self.brief = False  # Its result says only that it is written.
-        self.held = False  # stays open after an unknown outcome, to be asked for again
+        self.codec: Codec[Any] = BYTES  # Decodes the current value in a conflict response.
+        self.given: V | None = None  # The value before encoding, for ``Stored.value``.
+        self.brief = False  # If true, the response is not decoded, and the result is ``WRITTEN``.
+        # If true, the put id stays open after the put is done, so that the put can be resent.
+        self.held = False
         self.client_id = b""
         self.counter = 0
-        self.first_sent_at = -1  # on our clock; -1: no node can have it
-        self.first_sent = 0  # on the clock of the node that it was sent to
-        self.first_sent_to = b""  # that node's incarnation
+        # The time of the first attempt on the client's clock, or -1 if no node can have the put.
+        self.first_sent_at = -1
+        self.first_sent = 0  # The same time on the clock of the node that was last sent the put.
+        self.first_sent_to = b""  # The process id (``NodeConnection.start_id``) of that node.
 
     @property
     def put_id(self) -> bytes:
@@ -289,11 +304,13 @@ class Put(Request[Stored[V]]):
         return len(self.partition_key) + len(self.value)
 
     def is_young(self, now: int, window: int) -> bool:
-        """Return whether a node that remembers puts for ``window`` still knows its outcome."""
+        """Return whether a node that remembers puts for ``window`` microseconds still knows this
+        one.
+        """
         return not window or now - self.first_sent_at < window
 
     def may_return(self, now: int, window: int) -> bool:
-        # A node that forwards might forward it to somebody else.
+        # Only an owner is safe, because another node might forward the put to a different owner.
         return self.to_owner and self.is_young(now, window)
 
     def take_back(self) -> None:
@@ -341,7 +358,7 @@ class Put(Request[Stored[V]]):
 
 
 def _key_of(key: Given) -> bytes:
-    """Return the bytes of a key, as ``key_bytes`` does, which sees to the unusual ones."""
+    """Return the bytes of a key. This is a fast path of ``key_bytes`` for ASCII strings."""
     if isinstance(key, str) and key.isascii() and 0 < len(key) <= KEY_BYTES_MAX:
         return key.encode()
     return key_bytes(key)
@@ -359,7 +376,8 @@ def make_get(
     sloppy: Given,
     codec: Codec[Any] = BYTES,
 ) -> Get[Any]:
-    wanted = 0 if r is None else quorum("r", r)  # The checks are not compiled.
+    # Avoid calling the validation functions, which are not compiled.
+    wanted = 0 if r is None else quorum("r", r)
     code = DEFAULT if sloppy is None else sloppy_code(sloppy)
     return Get(table, _key_of(key), _sort_key_of(sort_key), wanted, code, codec)
 
@@ -374,7 +392,7 @@ def make_put(
     flags: int = 0,
     codec: Codec[Any] = BYTES,
 ) -> Put[Any]:
-    """Return a put; with ``READ_FIRST`` in ``flags`` it replaces what the node reads."""
+    """Return a put. With ``READ_FIRST`` in ``flags``, it replaces what the coordinator reads."""
     data = value if codec is BYTES and value.__class__ is bytes else codec.encoded(value)
     if len(data) > VALUE_BYTES_MAX:
         raise TooLarge(f"the value has {len(data)} bytes; {VALUE_BYTES_MAX} is the most")
@@ -402,7 +420,7 @@ def make_add(
     options: PutOptions,
     codec: Codec[Any] = BYTES,
 ) -> Put[Any]:
-    """Return the addition of a number to the one that is there, in an atomic table."""
+    """Return a request that adds to the number under a key of an atomic table."""
     bounds = ["" if each is None else number_text(each) for each in (at_least, at_most)]
     made = make_delete(table, key, None, sort_key, options)
     made.flags |= CHANGE
@@ -418,7 +436,7 @@ def make_delete(
     sort_key: Given = b"",
     options: PutOptions = AS_THE_TABLE,
 ) -> Put[Any]:
-    """Return a delete of what ``context`` has seen; without one, of all that the node reads."""
+    """Return a delete of the versions in ``context``, or of all versions if there is no context."""
     flags = TOMBSTONE if context is not None else TOMBSTONE | READ_FIRST
     return Put(
         table, _key_of(key), _sort_key_of(sort_key), b"", context_bytes(context), flags, options
@@ -428,7 +446,7 @@ def make_delete(
 def make_change(
     table: str, key: Given, sort_key: Given, change: bytes, options: PutOptions
 ) -> Put[Any]:
-    """Return a put that changes elements (``model/records/crdt_set_map.py``)."""
+    """Return a put that changes a set, map or counter (see ``model/records/crdt_set_map.py``)."""
     return Put(
         table, _key_of(key), _sort_key_of(sort_key), change, b"", TOMBSTONE | CHANGE, options
     )
@@ -437,9 +455,9 @@ def make_change(
 def make_touch(
     table: str, key: Given, context: Given, sort_key: Given, options: PutOptions
 ) -> Put[Any]:
-    """Return a put of the value that is there, with another time to live.
+    """Return a put that rewrites the current value with a new time to live.
 
-    Its result has no acks if there is no value.
+    Its result has no acks if the key has no value.
     """
     made = make_delete(table, key, context, sort_key, options)
     made.flags |= TOUCH | READ_FIRST
@@ -448,15 +466,16 @@ def make_touch(
 
 
 def decode_failure(payload: bytes) -> tuple[int, str]:
-    """Return (code, text) of a refusal, or of an answer that says unknown."""
+    """Return the code and text of a response that reports a refusal or an unknown outcome."""
     if len(payload) < FAILURE_HEAD_BYTES:
         raise MessageInvalid("a refusal is cut short")
-    text = payload[FAILURE_HEAD_BYTES:].partition(b"\0")[0]  # More may follow (``CONFLICT``).
+    # In a ``CONFLICT``, the key's current state follows the zero byte.
+    text = payload[FAILURE_HEAD_BYTES:].partition(b"\0")[0]
     return unpack_failure(payload, 0)[1], text.decode("utf-8", "replace")
 
 
 def decode_conflict(payload: bytes, codec: Codec[Any], key: bytes) -> Conflict:
-    """Return the refusal of a put whose condition does not hold, with what is there."""
+    """Return the ``Conflict`` for a failed conditional put, with the key's current state."""
     text, _, found = payload[FAILURE_HEAD_BYTES:].partition(b"\0")
     return Conflict(text.decode("utf-8", "replace"), decode_found(found, codec, key))
 
@@ -473,7 +492,7 @@ def decode_stored(payload: bytes, put_id: bytes, value: V | None = None) -> Stor
     return Stored(payload[context_start:], acks, w, coordinator, put_id, value, siblings)
 
 
-# A cluster has few combinations of these. An error is not remembered.
+# Cached because a cluster produces only a few distinct lists of acks. Errors are not cached.
 
 
 @lru_cache(maxsize=1024)
@@ -492,7 +511,7 @@ def _members_of(encoded: bytes) -> tuple[int, ...]:
 
 
 def decode_sum(payload: bytes, put_id: bytes, codec: Codec[Any]) -> Stored[Any]:
-    """Return the answer to an addition: the sum, and who has it on disk."""
+    """Decode the response to an atomic add: the sum, and the nodes that have it on disk."""
     found = decode_found(payload, codec)
     acks = tuple([Ack(member, "disk", False) for member in found.replicas])
     return Stored(found.context, acks, len(acks), found.coordinator, put_id, found.value)
@@ -531,7 +550,7 @@ def decode_found(payload: bytes, codec: Codec[Any] = BYTES, key: bytes = b"") ->
 
 
 def _once_per_put(versions: list[Value]) -> list[Value]:
-    # A put that was retried at another node may stand here twice; it was one write.
+    # A put that was retried on another node can be stored twice, but it is one write.
     first: dict[tuple[bytes, bool, bytes, bytes], Value] = {}
     for version in versions:
         first.setdefault(version.write, version)

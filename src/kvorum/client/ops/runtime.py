@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 class BaseRuntime(ABC):
     """The part that is the same for the blocking client and the asyncio client."""
 
-    _timeout: int  # of one request
+    _timeout: int  # The timeout of one request.
 
     def __init__(self) -> None:
         # Readers of named change feeds, whose positions are saved when the client is closed.
