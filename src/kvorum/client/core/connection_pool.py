@@ -246,11 +246,19 @@ class Connections(ABC):
         if contact.spare_of is not None:
             contact = self._replace(contact.spare_of, contact)
         if not PROTOCOL_VERSION_MIN <= reply.version <= PROTOCOL_VERSION:
-            self._drop(contact, f"it speaks protocol version {reply.version}")
+            self._drop(
+                contact,
+                f"the node uses protocol version {reply.version}, which this client does not "
+                "support",
+            )
         elif contact.target not in (0, reply.member):
-            self._drop(contact, f"member {reply.member} answers, not {contact.target}")
+            self._drop(
+                contact,
+                f"a different node responds at this address (member {reply.member}, not "
+                f"{contact.target})",
+            )
         elif not 0 <= reply.steady < NEVER:
-            self._drop(contact, f"its clock stands at {reply.steady}")
+            self._drop(contact, f"the node reported the invalid clock value {reply.steady}")
         elif self._cluster_id not in (b"", reply.cluster_id[:CLUSTER_ID_BYTES]):
             self._drop(contact, _other_cluster(contact, reply.cluster_id))
         elif problem := self.routes.problem_with(reply.cluster_id):
@@ -262,7 +270,9 @@ class Connections(ABC):
             self.routes.reconsider_region(contact)
             if self.routes.is_double(contact):
                 contact.wanted = False
-                self._drop(contact, "connected to it under another address")
+                self._drop(
+                    contact, "the client is already connected to this node at another address"
+                )
             else:
                 self.routes.add_member(contact)
                 self._on_ready(contact, reply)
@@ -331,14 +341,14 @@ class Connections(ABC):
                 self.wake_by(contact.retry_at)
         elif not contact.ready:
             if contact.opened_at + CONNECT_TIMEOUT <= now:
-                self._drop(contact, "no answer to our greeting")
+                self._drop(contact, "the connection attempt or handshake timed out")
                 return
             silent = contact.spare_of
             if silent is not None and contact.next_address_at:
                 # TCP retransmits a lost SYN only after a second. This node used to respond much
                 # faster, so abandon the attempt sooner and start a new one.
                 if contact.opened_at + silent.patience <= now:
-                    self._drop(contact, "no answer to the connection attempt")
+                    self._drop(contact, "the connection attempt timed out")
                     return
                 self.wake_by(contact.opened_at + silent.patience)
             if 0 < contact.next_address_at <= now:
@@ -347,7 +357,7 @@ class Connections(ABC):
             self.wake_by(contact.next_address_at or NEVER)
             self.wake_by(contact.opened_at + CONNECT_TIMEOUT)
         elif 0 < contact.silent_since <= now - SILENCE_LIMIT:
-            self._drop(contact, "no answers for a long time")
+            self._drop(contact, "the node stopped responding")
         elif contact.probed_at:
             self._attend_silence(contact, now)
 
@@ -404,7 +414,7 @@ class Connections(ABC):
         self.shell.close(contact.channel)
         self._channels.pop(contact.channel, None)
         contact.spare = None
-        orphaned = contact.lost("nothing came on the connection any more", self.shell.now)
+        orphaned = contact.lost("the connection stopped responding", self.shell.now)
         contact.opening(spare.channel, spare.opened_at)
         contact.reader, contact.tls = spare.reader, spare.tls
         self._channels[contact.channel] = contact
@@ -432,7 +442,10 @@ class Connections(ABC):
 def _other_cluster(contact: Contact, cluster_id: bytes) -> str:
     """Return the error text for a node that is not in the cluster that this client first met."""
     if not contact.incarnation:
-        return f"it belongs to another cluster, {cluster_id.hex()}"
+        return f"the node belongs to another cluster, {cluster_id.hex()}"
     # Never switch clusters automatically: the address may now belong to a cluster with unrelated
     # data.
-    return f"another cluster, {cluster_id.hex()}, answers there now: connect anew to use it"
+    return (
+        f"another cluster, {cluster_id.hex()}, now responds at this address; create a new "
+        "client to use it"
+    )

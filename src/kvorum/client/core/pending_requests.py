@@ -60,7 +60,9 @@ class OpenRequests(Connections):
         """Forget a request whose caller has stopped waiting. If it was sent, it may still apply."""
         if not request.done:
             request.on_done = None
-            request.fail(OutcomeUnknown("abandoned by its caller", request.put_id))
+            request.fail(
+                OutcomeUnknown("the caller stopped waiting for the request", request.put_id)
+            )
             self._forget(request)
 
     def _look_by(self, request: Request[Any], time: int) -> None:

@@ -121,10 +121,10 @@ class Routes:
         if line.startswith(own):
             return ""
         if own.startswith(line):
-            return f"it has yet to hear that {removals_text(own)} was given up as lost"
+            return f"the node has not yet learned that {removals_text(own)} was declared lost"
         return (
-            f"it goes on without {removals_text(line)}, and the nodes of this client without "
-            f"{removals_text(own)}: these are two clusters now"
+            f"the node has declared {removals_text(line)} lost, but this client's nodes have "
+            f"declared {removals_text(own)} lost: these are two clusters now"
         )
 
     # The client's region.
@@ -233,8 +233,10 @@ class Routes:
         zones = sorted({each.zone for each in members if each.zone and each.id not in self.far})
         if not self.zone or self.zone in zones:
             return ""
-        there_are = f"there are {', '.join(zones)}" if zones else "no node names its zone"
-        return f"no node is in the client's zone {self.zone!r}: {there_are}. Gets go to any"
+        there_are = f"the zones are {', '.join(zones)}" if zones else "no node has a zone"
+        return (
+            f"no node is in the client's zone {self.zone!r}: {there_are}. Gets will go to any zone"
+        )
 
     # Mapping members to connections.
 
@@ -492,7 +494,7 @@ class Routes:
         ]
         if any(contact.barred for contact in silent):
             # The rejections are long and usually identical, so list each text once.
-            outcome = "no node takes this client"
+            outcome = "no node accepts this client"
             parts = list(dict.fromkeys(contact.cause for contact in silent if contact.barred))
         else:
             outcome = "no node answers"

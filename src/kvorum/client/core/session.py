@@ -252,13 +252,20 @@ class Session(OpenRequests):
         frame = request.frame(number, contact, lowest_open)
         if not frame:
             self._waiting.pop(request.sequence, None)
-            text = f"the node at {contact.address} runs an older version of kvorum, which cannot do"
-            self._on_refused(request, contact, QUORUM_NOT_MET, f"{text} this; upgrade it")
+            text = f"the node at {contact.address} runs an older version of kvorum"
+            self._on_refused(
+                request,
+                contact,
+                QUORUM_NOT_MET,
+                f"{text}, which does not support this request; upgrade the node",
+            )
             return
         if len(frame) - 4 > contact.frame_bytes_max > 0:
             self._waiting.pop(request.sequence, None)
             most = contact.frame_bytes_max
-            text = f"the request has {len(frame)} bytes; {contact.address} takes {most}"
+            text = (
+                f"the request has {len(frame)} bytes, but {contact.address} accepts at most {most}"
+            )
             self.conclude(request, error_of(TOO_LARGE, text))
             return
         contact.in_flight[number] = request
@@ -318,7 +325,7 @@ class Session(OpenRequests):
                 contact.probed_at = 0
                 self._resume_all()
         except (FrameInvalid, MessageInvalid, TopologyInvalid) as error:
-            self._drop(contact, f"it sent something that is not an answer: {error}")
+            self._drop(contact, f"the node sent an invalid response: {error}")
 
     def on_unread(self, channel: int, size: int) -> None:
         """Called before ``on_closed`` if the node never received the last ``size`` bytes.
@@ -337,7 +344,7 @@ class Session(OpenRequests):
         kind = payload[0]
         if kind in (PUT_OK, GET_OK):
             if len(payload) < FAILURE_HEAD_BYTES:
-                raise MessageInvalid("an answer is cut short")
+                raise MessageInvalid("a response is truncated")
             number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
             request = contact.in_flight.get(number)
             # A success shows that the node can reach a quorum, even if nobody waits for this
@@ -365,7 +372,7 @@ class Session(OpenRequests):
         if kind == REJECT:
             reply = decode_reply(payload)
             if not isinstance(reply, Reject):
-                raise MessageInvalid("a Welcome came under the kind of a Reject")
+                raise MessageInvalid("a Reject frame contains a Welcome")
             if reply.code == STOPPING:
                 self._waiting.update((each.sequence, each) for each in contact.take_back())
             self._drop(contact, f"rejected: {reply.text}")
@@ -377,11 +384,11 @@ class Session(OpenRequests):
                 return
             number = getattr(message, "request", 0)
         elif len(payload) < FAILURE_HEAD_BYTES:
-            raise MessageInvalid("an answer is cut short")
+            raise MessageInvalid("a response is truncated")
         else:
             number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
         if number not in contact.in_flight:
-            raise MessageInvalid(f"an answer to request {number}, which was never sent")
+            raise MessageInvalid(f"a response refers to request {number}, which was never sent")
         request = contact.in_flight[number]
         if kind == REFUSED and failure_code(payload) == QUORUM_NOT_MET:
             contact.short_at = self.shell.now
@@ -515,7 +522,7 @@ class Session(OpenRequests):
         if goes_on:
             request.take_back()
             self._waiting[request.sequence] = request
-        self._drop(contact, "its clock and ours have parted")
+        self._drop(contact, "the node's clock has jumped relative to the client's")
         return goes_on
 
     # Connection events.
@@ -531,7 +538,7 @@ class Session(OpenRequests):
             if request.repeatable:
                 self._waiting[request.sequence] = request
             else:
-                self._wait_for_return(request, contact, "led nowhere any more")
+                self._wait_for_return(request, contact, "stopped responding")
 
     def _on_lost(self, contact: Contact, orphaned: list[Request[Any]], refused: bool) -> None:
         for request in orphaned:
@@ -548,7 +555,7 @@ class Session(OpenRequests):
             if request.in_doubt_at_one:
                 # If nothing listens at the address, the process that had the put has ended.
                 if refused and contact is request.tried[-1]:
-                    text = f"{contact.address} is gone: {contact.cause}"
+                    text = f"the node at {contact.address} has stopped: {contact.cause}"
                     self.conclude(request, OutcomeUnknown(text, request.put_id))
             elif request.resume_at <= self.shell.now:
                 self._resume(request, self.shell.now)
@@ -589,10 +596,10 @@ class Session(OpenRequests):
             return
         del self._waiting[request.sequence]
         if contact.incarnation != request.first_sent_to:
-            text = f"{contact.address} has been started anew since the put was sent"
+            text = f"the node at {contact.address} has restarted since the put was sent"
             self.conclude(request, OutcomeUnknown(text, request.put_id))
         elif not request.may_return(now, contact.retry_window):
-            text = f"{contact.address} does not remember puts for longer"
+            text = f"the put is too old to be resent safely to {contact.address}"
             self.conclude(request, OutcomeUnknown(text, request.put_id))
         else:
             request.tried.pop()

@@ -10,7 +10,9 @@ from kvorum.text_encoding import bare
 DEFAULT_PORT: Final = 7401
 # The addresses of ``kvorum up``, which clients and commands use if they are given none.
 DEFAULT_NODES: Final = "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403"
-COPIED: Final = "was all of it copied?"  # Advice for a damaged connection URL or CA file.
+COPIED: Final = (
+    "check that it was copied completely"  # Advice for a damaged connection URL or CA file.
+)
 
 
 class Address(NamedTuple):
@@ -31,10 +33,12 @@ def parse_addresses(given: str | list[str] | tuple[str, ...]) -> list[Address]:
     if isinstance(given, str):
         texts = [text for text in bare(given).split(",") if bare(text)]
     if not isinstance(texts, list | tuple) or not all(isinstance(text, str) for text in texts):
-        raise BadRequest(f"addresses are a text, HOST:PORT, or a list of such, not {given!r}")
+        raise BadRequest(
+            f"addresses must be a HOST:PORT string or a list of such strings, not {given!r}"
+        )
     addresses = dict.fromkeys(map(parse_address, texts))
     if not addresses:
-        raise BadRequest("no address of a node was given")
+        raise BadRequest("no node address was given")
     return list(addresses)
 
 
@@ -55,14 +59,16 @@ def parse_address(text: str, default_port: int = DEFAULT_PORT) -> Address:
         text = "..." + text[text.rindex("@") :]
         if not is_url:
             raise BadRequest(
-                f"address {text!r}: has a login, so it begins with kvorum://: {COPIED}"
+                f"address {text!r}: a URL with credentials must begin with kvorum://; {COPIED}"
             )
     if "?ca=" in text:
-        raise BadRequest(f"an address with ?ca= begins with kvorum://: {COPIED}")
+        raise BadRequest(f"a URL with ?ca= must begin with kvorum://; {COPIED}")
     if is_url:
         raise BadRequest(f"address {text!r}: must be HOST:PORT, without {scheme}://")
     if re.search(r"\s", text):
-        raise BadRequest(f"address {text!r}: has a space in it; several are separated by commas")
+        raise BadRequest(
+            f"address {text!r}: contains a space; separate several addresses with commas"
+        )
     if text.startswith("["):
         host, bracket, rest = text[1:].partition("]")
         if not bracket or (rest and not rest.startswith(":")):
@@ -75,7 +81,9 @@ def parse_address(text: str, default_port: int = DEFAULT_PORT) -> Address:
     if not host:
         raise BadRequest(f"address {text!r}: must be HOST:PORT")
     if is_group(host):
-        raise BadRequest(f"address {text!r}: is one of many machines, and no node can be there")
+        raise BadRequest(
+            f"address {text!r}: a multicast or broadcast address cannot be a node's address"
+        )
     if not port:
         return Address(host, default_port)
     if re.fullmatch("[0-9]{1,5}", port) is None or not 0 < int(port) < 65536:

@@ -75,7 +75,10 @@ def read_login(given: str | list[str] | tuple[str, ...], secure_file: str = "") 
     """Parse a connection URL, or plain addresses whose CA is in ``secure_file``."""
     if isinstance(given, list | tuple) and SCHEME in "".join(map(str, given)):
         if len(given) > 1:
-            raise BadRequest(f"a {SCHEME} address has all nodes in it: give it alone")
+            raise BadRequest(
+                f"a {SCHEME} URL already lists all nodes, so it cannot be combined with other "
+                "addresses"
+            )
         given = given[0]
     if isinstance(given, str) and is_login(given):
         return _read_url(_unwrapped(given).removeprefix(SCHEME))
@@ -87,7 +90,7 @@ def read_login(given: str | list[str] | tuple[str, ...], secure_file: str = "") 
     users_keys = blocks_in(text, USERS_KEY)
     if not users_keys:
         if "PRIVATE KEY" in text and CA_NAME.encode() in ca:
-            raise SettingsInvalid(f"{secure_file} is cut short: {COPIED}")
+            raise SettingsInvalid(f"{secure_file} is truncated: {COPIED}")
         return Login(addresses, True, ca)
     # Imported here because most clients do not need it.
     from kvorum.model.users import OWNER, key_of
@@ -100,7 +103,9 @@ def read_users_key(file: str) -> bytes:
     """Return the current secret in a ``cluster.pem`` from which users' keys are derived."""
     users_keys = blocks_in(_read_pem(file), USERS_KEY)
     if not users_keys:
-        raise SettingsInvalid(f"{file} has no key of users: name the cluster.pem of your cluster")
+        raise SettingsInvalid(
+            f"{file} has no secret for users' keys: use the cluster.pem of your cluster"
+        )
     return users_keys[0]
 
 
@@ -124,11 +129,13 @@ def _read_pem(file: str) -> str:
     try:
         text = read_pem(file)
     except OSError as error:
-        raise SettingsInvalid(f"{file}: {error.strerror}; {SECURE_VARIABLE} names it") from None
+        raise SettingsInvalid(
+            f"{file}: {error.strerror}; check the path in {SECURE_VARIABLE} or the secure option"
+        ) from None
     if not blocks_in(text):
         raise SettingsInvalid(
-            f"{file} has no certificate: name the cluster.pem of your cluster, "
-            "or the ca.pem that kvorum secure ca prints"
+            f"{file} has no certificate: use the cluster.pem of your cluster, or the ca.pem that "
+            "kvorum secure ca prints"
         )
     return text
 
@@ -145,9 +152,9 @@ def read_pem(file: str) -> str:
         text = as_utf8(data).decode("ascii", "replace").replace("\\r", "").replace("\\n", "\n")
         blocks = [_whole_block(found) for found in _BLOCK.finditer(text)]
         if _PART_OF_LINE.search(_BLOCK.sub("", text)):
-            raise ValueError("there is part of another block")
+            raise ValueError("the file contains a fragment of a PEM block")
     except ValueError:
-        raise SettingsInvalid(f"{file} is cut short, or damaged: {COPIED}") from None
+        raise SettingsInvalid(f"{file} is truncated or damaged: {COPIED}") from None
     return "".join(blocks)
 
 
@@ -161,7 +168,7 @@ def _whole_block(found: re.Match[str]) -> str:
     if label != USERS_KEY:
         data = _first_der(data)
     elif len(data) != USERS_KEY_BYTES:
-        raise ValueError("a key for users is cut short")
+        raise ValueError("the secret for users' keys is truncated")
     return pem_of(data, label)
 
 
@@ -176,7 +183,7 @@ def _first_der(data: bytes) -> bytes:
         size = 2 + more + (int.from_bytes(data[2 : 2 + more], "big") if more else data[1])
         if len(data) >= size:
             return data[:size]
-    raise ValueError("it is cut short")
+    raise ValueError("the DER value is truncated")
 
 
 def blocks_in(text: str, label: str = "CERTIFICATE") -> list[bytes]:
@@ -204,18 +211,20 @@ def _read_url(text: str) -> Login:
     login, at, nodes = nodes.rpartition("@")
     user, _, key = "".join(login.split()).partition(":")
     if at and not (user and key):
-        raise BadRequest(f"a {SCHEME} address has NAME:KEY before @: {COPIED}")
+        raise BadRequest(f"a {SCHEME} URL must have NAME:KEY before the @: {COPIED}")
     if at and len(key) < KEY_LENGTH:
-        raise BadRequest(f"the key in the address is cut short: {COPIED}")
+        raise BadRequest(f"the key in the connection URL is truncated: {COPIED}")
     name, _, ca = "".join(rest.split()).removeprefix("?").partition("=")
     if rest and not (name == "ca" and ca):
-        raise BadRequest(f"a {SCHEME} address ends with /?ca=..., or behind its nodes: {COPIED}")
+        raise BadRequest(
+            f"a {SCHEME} URL must end after its node addresses or with /?ca=...: {COPIED}"
+        )
     try:
         left = der = from_base64url(ca.encode())
         while left:
             left = left[len(_first_der(left)) :]
     except ValueError:
-        raise BadRequest(f"the CA in the address is damaged: {COPIED}") from None
+        raise BadRequest(f"the CA in the connection URL is damaged: {COPIED}") from None
     try:
         return Login(parse_addresses(nodes), True, der, user, key)
     except BadRequest as error:
@@ -224,5 +233,5 @@ def _read_url(text: str) -> Login:
         # If the URL was truncated before the @, NAME:KEY looks like HOST:PORT, and the original
         # error would quote the key.
         raise BadRequest(
-            f"a {SCHEME} address has HOST:PORT or NAME:KEY@HOST:PORT: {COPIED}"
+            f"a {SCHEME} URL must contain HOST:PORT or NAME:KEY@HOST:PORT: {COPIED}"
         ) from None

@@ -21,7 +21,7 @@ class Unreachable(Exception):
     """No endpoint of an address could be connected to. The message lists the reasons."""
 
     def __init__(self, causes: list[str], refused: bool = False) -> None:
-        super().__init__("; ".join(dict.fromkeys(causes)) or "its name has no address")
+        super().__init__("; ".join(dict.fromkeys(causes)) or "the host name has no address")
         self.refused = refused  # Whether at least one endpoint refused the connection.
 
 
@@ -41,10 +41,10 @@ def resolve(address: Address, turn: int) -> list[Endpoint]:
     try:
         found = _look_up(address, 0)
     except OSError as error:
-        cause = f"its name cannot be resolved: {error.strerror or error}"
+        cause = f"the host name cannot be resolved: {error.strerror or error}"
         raise Unreachable([cause]) from error
     except UnicodeError as error:
-        cause = f"{address.host!r} cannot be a host's name: {error}"
+        cause = f"{address.host!r} is not a valid host name: {error}"
         raise Unreachable([cause]) from error
     first = turn % len(found) if found else 0
     return found[first:] + found[:first]

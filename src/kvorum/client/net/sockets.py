@@ -36,7 +36,7 @@ from kvorum.errors import NoNodeReachable
 # Python allocates a buffer of this size for each read. Above 128 KiB the allocator uses mmap and
 # munmap, which takes as long as all other client work for a short response.
 RECEIVE_BYTES = 1 << 16
-CLOSED: Final = "it closed the connection"
+CLOSED: Final = "the node closed the connection"
 Event = tuple[selectors.SelectorKey, int]
 # Sockets are blocking where ``exchange`` is used. This flag makes all other calls return at once.
 AT_ONCE: Final = getattr(socket, "MSG_DONTWAIT", 0)
@@ -96,7 +96,7 @@ class Sockets(Shell):
             self._selector: selectors.BaseSelector = selectors.DefaultSelector()
             self._waker_in, self._waker_out = socket.socketpair()
         except OSError as error:
-            raise NoNodeReachable(f"no connection can be made: {text_of(error)}") from error
+            raise NoNodeReachable(f"the client cannot create sockets: {text_of(error)}") from error
         self._waker_in.setblocking(False)
         self._waker_out.setblocking(False)
         self._selector.register(self._waker_in, selectors.EVENT_READ, None)

@@ -19,20 +19,22 @@ NODE_URI: Final = "kvorum://node/"  # The prefix of the member name in a node's 
 RECORD_BYTES: Final = 16384  # The maximum plaintext size of a TLS record. Larger reads are slower.
 # The first bytes of a TLS handshake record and of an alert record.
 TLS_STARTS: Final = (b"\x16\x03", b"\x15\x03")
-NO_TLS: Final = "it speaks no TLS: that node runs without --secure"
-OTHER_CLUSTER: Final = "another cluster's CA, or none, has signed {}"
+NO_TLS: Final = "the node does not use TLS, because it runs without --secure"
+OTHER_CLUSTER: Final = "{} was signed by another cluster's CA, or by no CA"
 UNKNOWN_HERE: Final = (
-    "its certificate is from no CA that this system trusts. A kvorum:// address has the cluster's "
-    f"own at its end, as /?ca=...: {COPIED}"
+    "the peer's certificate is not signed by a CA that this system trusts. A kvorum:// URL "
+    f"normally ends with the cluster's CA, as /?ca=...; {COPIED}"
 )
 _HOST_MISMATCH: Final = (62, 64)  # X509_V_ERR_HOSTNAME_MISMATCH, X509_V_ERR_IP_ADDRESS_MISMATCH
 _NOT_YET_VALID: Final = 9
 _EXPIRED: Final = 10
 # Messages for the alerts with which a peer rejects our certificate, by OpenSSL's name.
 _ALERTS: Final = {
-    "TLSV1_ALERT_UNKNOWN_CA": OTHER_CLUSTER.format("ours, it says"),
-    "SSLV3_ALERT_CERTIFICATE_EXPIRED": "our certificate has expired, it says: compare the clocks",
-    "SSLV3_ALERT_BAD_CERTIFICATE": "our certificate is not valid yet, it says: compare the clocks",
+    "TLSV1_ALERT_UNKNOWN_CA": OTHER_CLUSTER.format("the peer reports that our certificate"),
+    "SSLV3_ALERT_CERTIFICATE_EXPIRED": "the peer rejected our certificate as expired: compare the clocks of both machines",
+    "SSLV3_ALERT_BAD_CERTIFICATE": (
+        "the peer rejected our certificate as not valid yet: compare the clocks of both machines"
+    ),
 }
 
 
@@ -151,12 +153,12 @@ def _reason_of(error: ssl.SSLError, by_host: bool = False) -> str:
     """Return a helpful message for a TLS error. ``by_host`` means that system CAs are used."""
     if isinstance(error, ssl.SSLCertVerificationError):
         if error.verify_code == _NOT_YET_VALID:
-            return "its certificate is not valid yet: compare the clocks of both machines"
+            return "the peer's certificate is not valid yet: compare the clocks of both machines"
         if error.verify_code == _EXPIRED:
-            return "its certificate has expired: compare the clocks of both machines"
+            return "the peer's certificate has expired: compare the clocks of both machines"
         if error.verify_code in _HOST_MISMATCH:
-            return f"its certificate has other names: {error.verify_message}"
-        return UNKNOWN_HERE if by_host else OTHER_CLUSTER.format("its certificate")
+            return f"the peer's certificate does not match its address: {error.verify_message}"
+        return UNKNOWN_HERE if by_host else OTHER_CLUSTER.format("the peer's certificate")
     reason = error.reason or str(error)
     return _ALERTS.get(reason, f"TLS failed: {reason.replace('_', ' ').lower()}")
 
@@ -188,4 +190,4 @@ class Trust:
         name.
         """
         if not self._by_host and not stream.node:
-            raise TlsFailed("its certificate is not a node's")
+            raise TlsFailed("the peer's certificate is not a node certificate")

@@ -136,7 +136,8 @@ class Ask(Request[Answer]):
     def read(self, payload: bytes, message: ClientAnswer | None) -> Answer:
         if not isinstance(message, self.answer_type):
             raise MessageInvalid(
-                f"{type(message).__name__} is not an answer to {type(self.question).__name__}"
+                f"{type(message).__name__} is not a valid response to "
+                f"{type(self.question).__name__}"
             )
         return message
 
@@ -153,7 +154,7 @@ class AskAfter(Ask[Any]):
 
     def read(self, payload: bytes, message: ClientAnswer | None) -> Found[Any]:
         if payload[0] != GET_OK:
-            raise MessageInvalid(f"an answer of kind {payload[0]:#x} to a get")
+            raise MessageInvalid(f"unexpected response type {payload[0]:#x} for a get")
         return decode_found(payload, self._codec, self.partition_key)
 
 
@@ -168,7 +169,7 @@ def ask_after(
 ) -> AskAfter:
     seen = context_bytes(after)
     if not seen:
-        raise BadContext("after is empty: pass on the context of a get or write")
+        raise BadContext("after is empty: pass the context of a get or write")
     question = AfterQuery(
         0, b"", key_bytes(key), sort_key_bytes(sort_key), seen, quorum("r", r), sloppy_code(sloppy)
     )
@@ -259,7 +260,9 @@ def ask_explain(table: str, key: Key, sort_key: Key) -> Ask[ExplainAnswer]:
 def ask_local(table: str, keys: Iterable[Key], sort_key: Key, member: int) -> Ask[LocalAnswer]:
     pairs = [(key_bytes(key), sort_key_bytes(sort_key)) for key in several(keys)]
     if len(pairs) > LOCAL_KEYS_MAX:
-        raise TooLarge(f"{len(pairs)} keys; {LOCAL_KEYS_MAX} may be looked up at once")
+        raise TooLarge(
+            f"{len(pairs)} keys were given, but at most {LOCAL_KEYS_MAX} can be read at once"
+        )
     return Ask(LocalQuery(0, b"", pairs), LocalAnswer, table_name(table), target=member)
 
 
@@ -270,7 +273,10 @@ def ask_aside(member: int, start: bytes, limit: int) -> Ask[AsideAnswer]:
 def ask_discard(member: int, copies: Iterable[AsideCopy]) -> Ask[AsideDiscarded]:
     named = [(copy.position, copy.digest) for copy in copies]
     if len(named) > ASIDE_PAGE_MAX:
-        raise TooLarge(f"{len(named)} copies; {ASIDE_PAGE_MAX} may be discarded at once")
+        raise TooLarge(
+            f"{len(named)} records were given, but at most {ASIDE_PAGE_MAX} can be discarded "
+            "at once"
+        )
     return Ask(AsideDiscard(0, named), AsideDiscarded, target=member)
 
 

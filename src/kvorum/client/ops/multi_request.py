@@ -147,8 +147,14 @@ class Update(Generic[V]):
         """
         doubted = self._doubted
         if doubted is not None and not isinstance(error, OutcomeUnknown):
-            what = "it could not be read again" if isinstance(self.request, Get) else "at last"
-            raise OutcomeUnknown(f"in doubt; {what}: {error}", doubted.put_id) from error
+            what = (
+                "the key could not be read again"
+                if isinstance(self.request, Get)
+                else ("the last attempt failed")
+            )
+            raise OutcomeUnknown(
+                f"the update may have been applied, and {what}: {error}", doubted.put_id
+            ) from error
 
 
 class Pipeline(Generic[T]):
@@ -303,7 +309,9 @@ def puts_of(
     for item in items.items() if isinstance(items, Mapping) else items:
         try:
             if not isinstance(item, tuple | list) or len(item) not in (2, 3):
-                raise BadRequest(f"an item is (key, value) or (key, value, context), not {item!r}")
+                raise BadRequest(
+                    f"an item must be (key, value) or (key, value, context), not {item!r}"
+                )
             key, value = item[0], item[1]
             context = item[2] if len(item) == 3 else None
             made = make_put(table, key, value, context, b"", options, flags, codec)

@@ -253,7 +253,7 @@ class Get(Request[Found[V]]):
 
     def read(self, payload: bytes, message: ClientAnswer | None) -> Found[V]:
         if payload[0] != GET_OK:
-            raise MessageInvalid(f"an answer of kind {payload[0]:#x} to a get")
+            raise MessageInvalid(f"unexpected response type {payload[0]:#x} for a get")
         self.answer_bytes = len(payload)
         return decode_found(payload, self.codec, self.partition_key)
 
@@ -351,7 +351,7 @@ class Put(Request[Stored[V]]):
         if payload[0] == GET_OK and self.flags & CHANGE:
             return decode_sum(payload, self.put_id, self.codec)
         if payload[0] != PUT_OK:
-            raise MessageInvalid(f"an answer of kind {payload[0]:#x} to a put")
+            raise MessageInvalid(f"unexpected response type {payload[0]:#x} for a put")
         if self.brief:
             return WRITTEN
         return decode_stored(payload, self.put_id, self.given)
@@ -395,7 +395,7 @@ def make_put(
     """Return a put. With ``READ_FIRST`` in ``flags``, it replaces what the coordinator reads."""
     data = value if codec is BYTES and value.__class__ is bytes else codec.encoded(value)
     if len(data) > VALUE_BYTES_MAX:
-        raise TooLarge(f"the value has {len(data)} bytes; {VALUE_BYTES_MAX} is the most")
+        raise TooLarge(f"the value has {len(data)} bytes; the limit is {VALUE_BYTES_MAX}")
     made: Put[Any] = Put(
         table,
         _key_of(key),
@@ -468,7 +468,7 @@ def make_touch(
 def decode_failure(payload: bytes) -> tuple[int, str]:
     """Return the code and text of a response that reports a refusal or an unknown outcome."""
     if len(payload) < FAILURE_HEAD_BYTES:
-        raise MessageInvalid("a refusal is cut short")
+        raise MessageInvalid("a refusal is truncated")
     # In a ``CONFLICT``, the key's current state follows the zero byte.
     text = payload[FAILURE_HEAD_BYTES:].partition(b"\0")[0]
     return unpack_failure(payload, 0)[1], text.decode("utf-8", "replace")
@@ -484,10 +484,10 @@ def decode_stored(payload: bytes, put_id: bytes, value: V | None = None) -> Stor
     try:
         _, siblings, ack_count, _, coordinator, w, context_length = unpack_put_ok(payload, 0)
     except StructError as error:
-        raise MessageInvalid("an answer to a put is cut short") from error
+        raise MessageInvalid("a put response is truncated") from error
     context_start = PUT_OK_HEAD_BYTES + ACK_BYTES * ack_count
     if len(payload) != context_start + context_length:
-        raise MessageInvalid("an answer to a put has another length than it says")
+        raise MessageInvalid("the length of a put response does not match its header")
     acks = _acks_of(payload[PUT_OK_HEAD_BYTES:context_start])
     return Stored(payload[context_start:], acks, w, coordinator, put_id, value, siblings)
 
@@ -500,7 +500,7 @@ def _acks_of(encoded: bytes) -> tuple[Ack, ...]:
     acks = []
     for member, level, fallback in iter_acks(encoded):
         if level >= len(LEVEL_NAMES):
-            raise MessageInvalid(f"an ack of level {level}")
+            raise MessageInvalid(f"an ack has the unknown durability level {level}")
         acks.append(Ack(member, LEVEL_NAMES[level], fallback != 0))
     return tuple(acks)
 
@@ -523,18 +523,18 @@ def decode_found(payload: bytes, codec: Codec[Any] = BYTES, key: bytes = b"") ->
         context_start = GET_OK_HEAD_BYTES + 2 * replica_count
         position = context_start + context_length
         if position > len(payload):
-            raise MessageInvalid("an answer to a get is cut short")
+            raise MessageInvalid("a get response is truncated")
         versions: list[Value] = []
         for _ in range(count):
             end = value_end(payload, position)
             if end > len(payload):
-                raise MessageInvalid("a value is cut short")
+                raise MessageInvalid("a value in a get response is truncated")
             versions.append(Value(payload[position:end]))
             position = end
     except (StructError, IndexError) as error:
-        raise MessageInvalid("an answer to a get is cut short") from error
+        raise MessageInvalid("a get response is truncated") from error
     if position != len(payload):
-        raise MessageInvalid("bytes follow the last value of an answer")
+        raise MessageInvalid("a get response has extra bytes after its last value")
     if count > 1:
         versions = _once_per_put(versions)
     replicas = _members_of(payload[GET_OK_HEAD_BYTES:context_start])
