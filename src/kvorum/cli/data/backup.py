@@ -1,4 +1,4 @@
-"""``kvorum backup``, its kin, and ``kvorum restore``."""
+"""The commands ``kvorum backup``, ``backup verify``, ``backup list`` and ``kvorum restore``."""
 
 import signal
 from collections.abc import Iterator
@@ -63,14 +63,15 @@ def backup(
     ] = None,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Copy all tables and users into a folder, while the cluster runs and clients write.
+    """Back up all tables and users to a folder, while the cluster keeps serving requests.
 
-    Records that earlier backups in the folder contain are not copied again. After an interruption,
-    the same command continues where it stopped.
+    Backups are incremental: records that earlier backups in the folder contain are not copied
+    again. If a backup is interrupted, run the same command again to resume it.
 
     The backup contains all writes that any region acknowledged before the command began. If it may
     lack some, for example because a region is unreachable, it is marked incomplete. --keep never
-    removes the last complete backup. Each partition is copied as of one moment.
+    removes the last complete backup. Each partition is copied at a different time, so a backup is
+    not a snapshot of the whole cluster.
 
     With --every, the command runs until Ctrl-C or SIGTERM. It reports failures and retries.
     """
@@ -106,9 +107,10 @@ def backup(
 
 
 def _ambiguity(keep: Duration | None, every: Duration | None) -> str:
-    """Return why ``--keep`` could mean minutes or months; empty if its meaning is clear.
+    """Return a message if ``--keep`` could mean minutes or months, and otherwise "".
 
-    In ``--every 1m --keep 30m`` both are minutes. With ``--every 1h``, ``--keep 12m`` is not.
+    In ``--every 1m --keep 30m``, both values are clearly minutes. In ``--every 1h --keep 12m``, the
+    user probably means months.
     """
     if keep is None or not (count := keep.ambiguous_count):
         return ""
@@ -122,7 +124,7 @@ def _ambiguity(keep: Duration | None, every: Duration | None) -> str:
 
 @contextmanager
 def _using(folder: Path, failure: type[KvorumError] = SettingsInvalid) -> Iterator[None]:
-    """Turn a file system error into ``failure``, with the name of the file that caused it."""
+    """Convert a file system error to ``failure``, naming the file that caused it."""
     try:
         yield
     except OSError as error:
@@ -136,7 +138,7 @@ def _pause(cluster: FollowedCluster, seconds: float) -> None:
 
 
 def _tell(error: KvorumError, due: datetime | None = None) -> None:
-    """Say what the service could not do, and when it tries that again."""
+    """Report a failure of the backup service and, if ``due`` is given, the time of the retry."""
     now = now_in_utc()
     document = {"failed": str(error), "kind": type(error).__name__, "at": now.isoformat()}
     out.json(document | ({"again_at": due.isoformat()} if due is not None else {}))
@@ -151,9 +153,9 @@ def _back_up(
     every: Duration | None,
     keep: Duration | None,
 ) -> timedelta:
-    """Make one backup; return how far the local clock is ahead of the cluster's.
+    """Make one backup, and return how far the local clock is ahead of the cluster's.
 
-    If the disk is full, expired backups are removed so that the next attempt has room.
+    If the disk is full, expired backups are removed so that the next attempt has enough space.
     """
     software = f"kvorum {kvorum.__version__}"
     lead = timedelta()
@@ -171,7 +173,8 @@ def _back_up(
     except OSError as error:
         full = is_full(error)
         if full and keep is not None:
-            with suppress(KvorumError):  # What is too old need not wait for the next backup.
+            # Free some space now instead of after the next successful backup.
+            with suppress(KvorumError):
                 _remove(folder, keep, lead)
         way_out = "; make room, and the same command goes on where it stopped" if full else ""
         raise CommandFailed(f"{describe_error(error, folder)}{way_out}") from None
@@ -216,7 +219,7 @@ def _document(path: Path, manifest: Manifest) -> dict[str, object]:
 
 
 def _warn_if_incomplete(path: Path, manifest: Manifest) -> None:
-    """Say what an incomplete backup may lack, and name the last complete backup before it."""
+    """Warn which writes an incomplete backup may lack, and name the last complete backup."""
     if manifest.is_complete:
         return
     if regions := manifest.missing_regions:
@@ -227,7 +230,8 @@ def _warn_if_incomplete(path: Path, manifest: Manifest) -> None:
         f"this backup is incomplete: {manifest.partitions_short:,} of {manifest.partitions:,} "
         f"partitions may lack writes that were acknowledged {where} were unreachable or catching up"
     )
-    with suppress(OSError, SettingsInvalid):  # The warning matters more than this advice.
+    # Print the warning even if the earlier backups cannot be read.
+    with suppress(OSError, SettingsInvalid):
         earlier = [each for each in reversed(own_files(path.parent, ".json")) if each < path]
         for other, found in readable_manifests(earlier):
             if found.is_complete:
@@ -238,7 +242,7 @@ def _warn_if_incomplete(path: Path, manifest: Manifest) -> None:
 
 
 def _remove(folder: Path, keep: Duration, lead: timedelta) -> None:
-    """Remove expired backups. ``lead`` is how far the local clock is ahead of the cluster's."""
+    """Remove expired backups. ``clock_offset`` is how far the local clock is ahead."""
     # A local clock that has jumped ahead would make every backup look expired.
     retention = keep.delta + (lead if lead > CLOCK_TOLERANCE else timedelta())
     try:
@@ -257,7 +261,7 @@ def _show_copied(percent: int, records: int) -> None:
 
 
 def verify(source: Source) -> None:
-    """Read a backup, and check every record of it. Exit code 1 if any is damaged."""
+    """Check every record of a backup for damage. Exits with 1 if any record is damaged."""
     with closing(_opened(source)) as found, _using(source, CommandFailed):
         checked = check_backup(found, out.count)
     out.json({"backup": str(found.path)} | checked._asdict() | _completeness(found.manifest))
@@ -275,9 +279,9 @@ def verify(source: Source) -> None:
 def list_backups(
     folder: Annotated[Path, "SRC", "The folder of the backups.", {"check": directory}],
 ) -> None:
-    """List the backups in a folder, the oldest first, with the times at which they ended.
+    """List the backups in a folder, oldest first, with the time at which each one ended.
 
-    ``kvorum restore --at`` takes these names and times.
+    You can pass any of these names or times to kvorum restore --at.
     """
     documents: list[dict[str, object]] = []
     rows = []
@@ -287,7 +291,7 @@ def list_backups(
         try:
             manifest = read_manifest(path)
         except FileNotFoundError:
-            continue  # It has just been removed.
+            continue  # The backup was removed after the folder was listed.
         except BackupDamaged as error:
             documents.append({"backup": str(path), "damaged": str(error)})
             rows.append([path.name, "damaged", "", "", ""])
@@ -324,12 +328,15 @@ def restore(
         bool, "--only-users", "Restore only users, with their rights, limits and revoked keys."
     ] = False,
 ) -> None:
-    """Write the records of a backup, with siblings, deletes and expiry, as they were.
+    """Restore a backup into an empty cluster, or one of its tables into any cluster.
 
-    A whole backup, including its users, goes into an empty cluster of any size and with any engine.
-    One table goes beside the existing ones. A table gets its name when all its records are written.
+    Records are restored with their siblings, tombstones and expiry times. A whole backup, which
+    includes the users, needs an empty cluster, of any size and with any storage engine. A single
+    table only needs a name that is not in use. A table appears under its name only after all of its
+    records have been written.
 
-    After an interruption the same command begins again, and no value comes twice.
+    If a restore is interrupted, run the same command again. It starts over, and does not create
+    duplicate values.
     """
     if new_name and not table:
         raise SettingsInvalid("--as: name the table that is to be called so with --table")

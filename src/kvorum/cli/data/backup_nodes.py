@@ -1,4 +1,4 @@
-"""Finds the cluster for the backup service, also after the given nodes have been replaced."""
+"""Keeps the backup service connected to its cluster, even if all nodes are replaced."""
 
 from contextlib import suppress
 from time import monotonic
@@ -15,7 +15,7 @@ REFRESH_SECONDS: Final = 20.0
 
 
 class FollowedCluster:
-    """Connects to the given nodes or, if that fails, to the members that the cluster had last."""
+    """Connects to the configured nodes or, if that fails, to the cluster's last known members."""
 
     def __init__(self, nodes: str) -> None:
         self._given = nodes
@@ -24,7 +24,7 @@ class FollowedCluster:
         self._has_warned = False
 
     def connect(self) -> Client:
-        """Return a new client. If no node can be used, raise the error of the given nodes."""
+        """Return a new client. If all connections fail, raise the error of the configured nodes."""
         self._tried_at = monotonic()
         failure: KvorumError | None = None
         for nodes in self._candidates():
@@ -46,9 +46,9 @@ class FollowedCluster:
         raise failure
 
     def refresh(self) -> None:
-        """Learn the current members, because all nodes can be replaced between two backups."""
+        """Update the list of members, because all nodes can be replaced between two backups."""
         if monotonic() - self._tried_at >= REFRESH_SECONDS:
-            with suppress(KvorumError):  # If the failure lasts, the next backup reports it.
+            with suppress(KvorumError):  # If the failure persists, the next backup reports it.
                 self.connect().close()
 
     def _candidates(self) -> list[str]:

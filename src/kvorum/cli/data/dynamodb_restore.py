@@ -1,7 +1,7 @@
 """Restores one DynamoDB table from a backup, under its own name or a new one.
 
-The items are written through the DynamoDB API, which builds the indexes again. The index entries in
-the backup are not used, because they were copied at other moments than the items.
+The items are written through the DynamoDB API, which rebuilds the indexes. The index entries in the
+backup are not used, because they were copied at different times than the items.
 """
 
 from collections.abc import Callable, Iterator
@@ -29,11 +29,11 @@ from kvorum.model.dynamodb_names import CATALOG_TABLE, PREFIX, is_storage_name, 
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SORT_KEY_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.records.record import HEAD_BYTES, Value
 
-Key = tuple[bytes, bytes]  # the partition key and the sort key
+Key = tuple[bytes, bytes]  # The partition key and the sort key.
 
 
 def is_dynamodb_table(backup: Backup, name: str) -> bool:
-    """Return whether ``--table`` means a DynamoDB table, or a storage table by name or id."""
+    """Return whether ``name`` refers to a DynamoDB table or to one of its storage tables."""
     tables = backup.manifest.tables
     for table in tables:
         if name in (table["name"], table["id"]):
@@ -41,11 +41,12 @@ def is_dynamodb_table(backup: Backup, name: str) -> bool:
     if name.startswith(PREFIX):
         return any(table["name"] == CATALOG_TABLE for table in tables)
     stored = (parse_storage_name(table["name"]) for table in tables)
-    return any(each is not None and each.table == name for each in stored)  # without the prefix
+    # Also accept the name of a DynamoDB table without the "dynamodb." prefix.
+    return any(each is not None and each.table == name for each in stored)
 
 
 class TableRestore:
-    """One DynamoDB table on its way from a backup into a cluster."""
+    """Restores one DynamoDB table from a backup into a cluster."""
 
     def __init__(self, client: Client, backup: Backup, progress: Callable[[int], None]) -> None:
         self._client = client
@@ -53,7 +54,7 @@ class TableRestore:
         self._progress = progress
         self._damaged: dict[str, None] = {}
         self._ids = {table["name"]: table["id"] for table in backup.manifest.tables}
-        # The descriptions of all tables, and the decisions of transactions.
+        # The catalog holds the descriptions of all tables and the commit records of transactions.
         self._catalog = {key: value.data for key, value in self._values(CATALOG_TABLE)}
 
     def run(self, name: str, new_name: str) -> Restored:
@@ -113,7 +114,11 @@ class TableRestore:
         )
 
     def _rows(self, record: TableRecord) -> Iterator[Row]:
-        """Yield the items of a table. A locked item is what the decision in the backup makes it."""
+        """Yield the items of a table that have not expired.
+
+        An item that was locked by a transaction gets the new value if the backup shows that the
+        transaction committed, and the old value otherwise.
+        """
         for number, (key, value) in enumerate(self._values(record.stored_in), 1):
             stored: bytes | None = value.data
             if (lock := lock_of(stored)) is not None:
@@ -125,7 +130,7 @@ class TableRestore:
                 yield Row(number, *key, [RowValue(json_of(stored), "", 0)])
 
     def _values(self, table: str) -> Iterator[tuple[Key, Value]]:
-        """Yield the values of an atomic table in the backup, without those that are deleted."""
+        """Yield the keys and values of an atomic table in the backup, skipping tombstones."""
         if table not in self._ids:
             return
         table_id = bytes.fromhex(self._ids[table])

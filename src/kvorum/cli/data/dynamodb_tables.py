@@ -1,4 +1,4 @@
-"""DynamoDB tables in the commands that read and configure tables, under ``dynamodb.NAME``."""
+"""Lets the data and table commands access DynamoDB tables under the name ``dynamodb.NAME``."""
 
 import os
 from collections.abc import Iterator
@@ -25,7 +25,7 @@ THROTTLED_PATIENCE_SECONDS: Final = 60.0
 
 
 def new_call_id() -> str:
-    """Return the id of a call that writes."""
+    """Return a random ID that identifies a write request across retries."""
     return os.urandom(16).hex()
 
 
@@ -41,7 +41,7 @@ def find_table(client: Client, name: str, by_storage_name: bool = False) -> Item
     """Return the DynamoDB table for a name that starts with ``dynamodb.``.
 
     Returns None if a native table has exactly that name. With ``by_storage_name``, the name of the
-    storage table that has the items stands for the DynamoDB table too. Raises ``UnknownTable``.
+    storage table that holds the items is also accepted. Raises ``UnknownTable``.
     """
     try:
         native = client._run(ask_table(name)).tables if TABLE_NAME.fullmatch(name) else []
@@ -71,7 +71,7 @@ def get_item(client: Client, table: ItemTable, key: bytes, sort_key: bytes) -> I
 
 
 def _items(client: Client, operation: str, request: dict[str, Any]) -> Iterator[Item]:
-    """Yield the items of all pages of a Scan or Query. Waits while a rate limit is exceeded."""
+    """Yield the items of all pages of a Scan or Query, retrying throttled requests."""
     patience = Patience(THROTTLED_PATIENCE_SECONDS)
     while True:
         try:
@@ -109,7 +109,7 @@ def query(
     bounds: tuple[bytes | None, bytes | None],
     reverse: bool,
 ) -> Iterator[Item]:
-    """Yield the items of one partition key, from the first bound up to but without the second."""
+    """Yield the items of one partition key within ``bounds``. The upper bound is exclusive."""
     for item in _items(client, "Query", table.query_request(key, *bounds, reverse)):
         if not table.has_sort_key(item, bounds[1]):
             yield item

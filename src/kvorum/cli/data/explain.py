@@ -1,7 +1,7 @@
-"""``kvorum explain``: who owns a key, and what each of them holds of it.
+"""The ``kvorum explain`` command, which shows the state of a key on each of its replicas.
 
-Every owner reads its own copy, without repair, so that asking changes nothing. The copies are
-merged here, as a get would, to see who is behind.
+Each owner reads its local record without read repair, so the command changes nothing. The records
+are then merged, as for a get, to find out which replicas are out of date.
 """
 
 from kvorum.admin.explain import ShownReplica, ShownValue, explain_document
@@ -12,11 +12,11 @@ from kvorum.model.records.version_vector import counter_of
 
 
 def explain(record: RecordName, nodes: Nodes = DEFAULT_NODES) -> None:
-    """Show who owns a key, and what each owner holds.
+    """Show which nodes own a key, and which versions each of them stores.
 
-    And which hints for absent owners are kept elsewhere, and for how long.
-
-    Nothing is repaired by asking. A dot names one write: who coordinated it, and its number.
+    Also shows the hints that other nodes hold for unreachable owners, and their age. This command
+    does not trigger read repair. The "dot" column identifies a write by the store that coordinated
+    it and a counter.
     """
     key, sort_key = record.keys
     with connect_to(nodes) as client:
@@ -59,7 +59,7 @@ def _rows(replica: ShownReplica) -> list[list[str]]:
 
 
 def dot_text(dot: bytes) -> str:
-    """Return a dot as ``store/stamp:counter``, short enough for a table."""
+    """Format a dot as ``store/stamp:counter``, abbreviated to fit into a table."""
     if not dot:
         return ""
     return f"{dot[:4].hex()}/{int.from_bytes(dot[8:12], 'big')}:{counter_of(dot)}"

@@ -1,8 +1,8 @@
-"""``kvorum export``: the records of a table as JSON lines or CSV.
+"""The ``kvorum export`` command, which writes the records of a table as JSON lines or CSV.
 
-JSON lines hold everything. So does CSV, whose last column says how a row is written where its cells
-are not simply the record's text: ``base64 value`` names those that are in base64, and ``quoted``
-tells that what a spreadsheet would take for a formula has a quote before it.
+Both formats are lossless. In CSV, the last column, ``encoding``, describes any cells that are not
+plain text. For example, ``base64 value`` means that the value is base64-encoded, and ``quoted``
+means that cells that a spreadsheet would interpret as formulas are prefixed with a single quote.
 """
 
 import csv
@@ -43,12 +43,13 @@ from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE
 
 FormatName = Literal["jsonl", "csv"]
-CELLS: Final = ("key", "sort_key", "value")  # what may be any bytes
+CELLS: Final = ("key", "sort_key", "value")  # The columns that can contain arbitrary bytes.
 COLUMNS: Final = (*CELLS, "content_type", "expires_at", "sibling", "encoding")
 QUOTED: Final = "quoted"
 BASE64: Final = "base64"
 _WORDS: Final = frozenset((*CELLS, BASE64, QUOTED))
-_FORMULA: Final = re.compile(r"'*[=+\-@\t\r]")  # also what looks as if it had such a quote
+# Also matches a formula that already has leading quotes, so that removing one is lossless.
+_FORMULA: Final = re.compile(r"'*[=+\-@\t\r]")
 _QUOTED: Final = re.compile(r"'+[=+\-@\t\r]")
 _NUMBER: Final = re.compile(r"-[0-9]+(\.[0-9]+)?")
 
@@ -64,23 +65,27 @@ def export(
 ) -> None:
     """Write the records of a table to a file, as JSON lines or CSV.
 
-    A line of JSON is an object with key, value and, where there are any, sort_key, content_type
-    and expires_at. Text is a string, other bytes are {"base64": "..."}. Of a key with several
-    values, siblings is a list of objects with value, content_type and expires_at.
+    Each JSON line is an object with the fields key and value and, if they are set, sort_key,
+    content_type and expires_at. Text is written as a string, and other bytes as {"base64": "..."}.
+    A key with several values instead has the field siblings, a list of objects with value,
+    content_type and expires_at.
 
-    CSV has a column for each of these, and a row for each sibling. The last column is empty where
-    the others have plain text; else it says what import undoes: bytes are in base64, and what a
-    spreadsheet would take for a formula has a quote before it. In a pipe nothing has such a quote.
+    CSV has a column for each of these fields, and a row for each sibling. Binary data is written in
+    base64. A cell that a spreadsheet would interpret as a formula is prefixed with a quote, unless
+    the output is a pipe. The last column records these encodings, so that kvorum import can undo
+    them.
 
     A DynamoDB table (--table dynamodb.NAME) is written as DynamoDB JSON, one item per line, in the
     format of DynamoDB's exports to S3.
 
-    The file is replaced when all is written, and packed if its name ends with .gz. It is not a
-    snapshot: what is written meanwhile may be missing.
+    An existing file is replaced only after the export has finished. If the name ends in .gz, the
+    file is compressed. An export is not a snapshot, so it may miss writes that are made while it
+    runs.
     """
     is_csv = (format or _format_of(file)) == "csv"
     to_file = file != "-"
-    # What reads from a pipe or a device is not a spreadsheet: it wants plain values, and no mark.
+    # A pipe or device is read by a program, not a spreadsheet, so it gets neither quoted formulas
+    # nor a byte order mark.
     for_spreadsheet = to_file and not _is_special(Path(file))
     count = 0
     is_table = False
@@ -131,13 +136,16 @@ def _is_special(path: Path) -> bool:
 
 @contextmanager
 def whole_file(file: str) -> Iterator[Callable[[bytes], object]]:
-    """Yield what writes a file, which has its name only when all is written; ``-``: the output."""
+    """Yield a write function for ``file``, or for standard output if ``file`` is ``-``.
+
+    A regular file is replaced atomically when the block ends without an exception.
+    """
     if file == "-":
         with long_output() as write:
             yield write
         return
     path = Path(file).resolve()
-    # A device or pipe is written to; a file keeps what it has until there is something whole.
+    # A device or pipe cannot be replaced by renaming, so it is written directly.
     direct = _is_special(path)
     target = path if direct else path.with_name(f"{path.name}.{os.getpid()}.part")
     try:
@@ -185,11 +193,11 @@ def _json_text(data: bytes) -> str | dict[str, bytes]:
     try:
         return data.decode()
     except UnicodeDecodeError:
-        return {"base64": data}  # msgspec writes bytes as base64
+        return {"base64": data}  # msgspec encodes bytes as base64.
 
 
 def csv_lines(record: Record[bytes], quote: bool) -> bytes:
-    """Return a record as lines of CSV, one for each sibling; ``quote``: for a spreadsheet."""
+    """Return a record as CSV, one line per sibling. ``quote`` escapes spreadsheet formulas."""
     if record.found.resolution >= Resolution.SET:
         raise CommandFailed("CSV has no form for sets and maps: write JSON lines, --format jsonl")
     alive = [each for each in oldest_first(record.found) if each.value is not None]
@@ -224,12 +232,12 @@ def csv_line(cells: Iterable[str]) -> bytes:
 
 
 def without_quote(cell: str) -> str:
-    """Return a cell without the quote that keeps a spreadsheet from taking it for a formula."""
+    """Remove the leading quote that was added to escape a spreadsheet formula, if there is one."""
     return cell[1:] if cell[:1] == "'" and _QUOTED.match(cell) else cell
 
 
 def cell_bytes(name: str, cell: str, encoding: str) -> bytes:
-    """Return what stands in a cell of a row; ``encoding`` is the row's last cell."""
+    """Decode the cell of column ``name``, as described by the row's ``encoding`` column."""
     words = encoding.split()
     if words and not _WORDS.issuperset(words):
         raise ValueError(f"encoding is {encoding!r}, and none that kvorum export writes")

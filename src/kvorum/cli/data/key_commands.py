@@ -1,8 +1,8 @@
-"""``kvorum get``, ``put``, ``delete`` and ``add``: reading and writing single keys by hand.
+"""The commands for single keys: ``kvorum get``, ``put``, ``touch``, ``delete`` and ``add``.
 
-A put reads first and writes with what it has seen, as any careful program does, so that it makes
-no sibling of a value that was there. Over several siblings it puts the one new value: that is how
-they are merged by hand.
+By default, a put first reads the key and then writes with the context of that read, so that the new
+value replaces the existing one instead of becoming its sibling. It also replaces all existing
+siblings, which is how a user merges them by hand.
 """
 
 import json
@@ -54,7 +54,7 @@ Retry = Annotated[bool, "--retry", "If the outcome is in doubt, write at other n
 
 
 class WriteOptions(NamedTuple):
-    """The options of every write, as clients take them."""
+    """The options that all write commands share, named like the client's keyword arguments."""
 
     w: W = None
     durability: Durability = None
@@ -88,11 +88,11 @@ def get(
     timeout: Timeout = DEFAULT_TIMEOUT_SECONDS,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Print the value of a key, or all of its siblings, a line each.
+    """Print the value of a key, or all of its siblings, one per line.
 
     An item of a DynamoDB table (--table dynamodb.NAME) is printed as DynamoDB JSON.
 
-    Exit code 3 if the key has no value.
+    Exits with 3 if the key has no value.
     """
     key, sort_key = record.keys
     if context is not None and wait is None:
@@ -128,7 +128,8 @@ def get(
 
 def _show_item(client: Client, table: "ItemTable", record: RecordName, raw: bool) -> None:
     """Print an item of a DynamoDB table. With --json, the output is that of GetItem."""
-    from kvorum.cli.data.dynamodb_tables import get_item  # Here, so that other gets start faster.
+    # Imported here so that gets from native tables start faster.
+    from kvorum.cli.data.dynamodb_tables import get_item
 
     item = get_item(client, table, *record.keys)
     out.json({} if item is None else {"Item": item})
@@ -142,7 +143,7 @@ def _show_item(client: Client, table: "ItemTable", record: RecordName, raw: bool
 
 
 def _show(found: Found) -> None:
-    """Print the elements of a key as JSON, or its siblings, a line each."""
+    """Print a set, map or counter as JSON, or else the siblings, one per line."""
     if found.resolution >= Resolution.SET:
         out.line(elements_text(found))
     else:
@@ -154,7 +155,8 @@ def _show(found: Found) -> None:
 
 def elements_text(found: Found) -> str:
     """Return the elements of a set or map as JSON."""
-    from kvorum.client.api.crdt_types import document_of  # Here, as few tables have any.
+    # Imported here because most tables do not need it.
+    from kvorum.client.api.crdt_types import document_of
 
     return json.dumps(document_of(found), ensure_ascii=False)
 
@@ -165,7 +167,7 @@ def has_no_value(record: RecordName, found: Found) -> NotFound:
 
 
 def _as_far_as_known(found: Found) -> str:
-    """Return a note where nothing was found: owners that are away may have a value all the same."""
+    """Return a caveat for a "not found" error if an unreachable owner may have a value."""
     if not found.fallback_read:
         return ""
     return " at the nodes that answered, and too few of its owners could be asked"
@@ -185,7 +187,7 @@ def _comment(found: Found) -> None:
 
 
 def _comment_reach(found: Found) -> None:
-    """Say what may be missing from what was read."""
+    """Warn if the read may have missed acknowledged writes."""
     if found.fallback_read:
         out.note("too few of the key's owners answered; a fallback was read in an owner's stead")
     if found.may_miss_acknowledged:
@@ -209,9 +211,11 @@ def put(
     timeout: Timeout = DEFAULT_TIMEOUT_SECONDS,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Write a value: over what a get sees now, or over what --context has seen.
+    """Write a value, replacing the current value of the key and any siblings.
 
-    Says which nodes hold it, and how durably.
+    The command first reads the key to find the versions to replace, unless you pass --context,
+    --blind or --if-absent. It prints which nodes acknowledged the write, and how durably each of
+    them stored it.
     """
     data = _value_of(value, file)
     key, sort_key = record.keys
@@ -255,9 +259,9 @@ def touch(
     timeout: Timeout = DEFAULT_TIMEOUT_SECONDS,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Let the value of a key expire later, or sooner.
+    """Change the expiry time of a key's value.
 
-    Exit code 3 if the key has no value.
+    Exits with 3 if the key has no value.
     """
     key, sort_key = record.keys
     with connect_to(nodes, only_given=via, timeout_seconds=timeout) as client:
@@ -281,9 +285,10 @@ def delete(
     timeout: Timeout = DEFAULT_TIMEOUT_SECONDS,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Delete what a get sees now, or what --context has seen.
+    """Delete a key, or some elements of a set or map.
 
-    Exit code 3 if there is nothing to delete.
+    The command first reads the key and deletes the versions that it finds, unless you pass
+    --context or --blind. Exits with 3 if there is nothing to delete.
     """
     key, sort_key = record.keys
     check_one_of(context, blind)
@@ -324,10 +329,12 @@ def add(
     timeout: Timeout = DEFAULT_TIMEOUT_SECONDS,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Add to a set, a map, a counter or a number.
+    """Add elements to a set or map, or add an amount to a counter or number.
 
-    What others change at the same time is kept. To remove elements: kvorum delete KEY ELEMENT...
-    Numbers are in atomic tables, and the sum is printed.
+    Concurrent changes by other clients are preserved. To remove elements, use kvorum delete KEY
+    ELEMENT...
+
+    In an atomic table, the command adds to the number that the key holds, and prints the result.
     """
     key, sort_key = record.keys
     with connect_to(nodes, timeout_seconds=timeout) as client:
@@ -352,7 +359,7 @@ def add(
 def change(
     client: Client, record: RecordName, add: Iterable[str], remove: Iterable[str]
 ) -> Stored[Any]:
-    """Change a set, map or counter, as the table has them, by elements as they were typed."""
+    """Apply command-line elements to a set, map or counter, depending on the table's kind."""
     stored: Stored[Any] | None
     table, at = record.table, record.keys
     kind = _resolution(client, table)
@@ -363,7 +370,7 @@ def change(
         if len(amounts) != 1:
             raise BadParameter("a counter takes one number; kvorum delete KEY sets it to 0")
         stored = client.counters(table)[at].add(amounts[0])
-    else:  # The node refuses it if the table has no sets.
+    else:  # The node rejects the request if this is not a table of sets.
         stored = client.sets(table)[at].change(map(read_value, add), map(read_value, remove))
     assert stored is not None
     return stored
@@ -373,7 +380,8 @@ def _resolution(client: Client, table: str) -> str:
     try:
         return table_named(client, table).resolution
     except UnknownTable as error:
-        raise NotFound(str(error)) from None  # These commands say so by their exit code.
+        # These commands report an unknown table with the exit code for "not found".
+        raise NotFound(str(error)) from None
 
 
 def _field(text: str) -> tuple[str, Any]:
@@ -384,7 +392,7 @@ def _field(text: str) -> tuple[str, Any]:
 
 
 def read_value(text: str) -> Any:
-    """Return what a text says as JSON; if it is not JSON, the text itself."""
+    """Parse an argument as JSON, or return it unchanged if it is not valid JSON."""
     try:
         return json.loads(text, parse_constant=_refuse)
     except ValueError:
@@ -392,15 +400,15 @@ def read_value(text: str) -> Any:
 
 
 def _refuse(constant: str) -> None:
-    """Refuse NaN and the like, which JSON does not have."""
+    """Reject NaN and Infinity, which Python accepts although they are not valid JSON."""
     raise ValueError(constant)
 
 
 @contextmanager
 def reading_first(client: Client, table: str, otherwise: str) -> Iterator[None]:
-    """Say that it was the read before a write that failed, and which options avoid that read.
+    """Reword a quorum failure of the read that precedes a write, and suggest options that help.
 
-    No option helps with an atomic table, whose reads and writes need the same majority.
+    No option helps with an atomic table, because its reads and writes need the same majority.
     """
     try:
         yield
@@ -427,7 +435,7 @@ def _value_of(value: str | None, file: str | None) -> bytes:
 
 
 def check_one_of(context: str | None, blind: bool, if_absent: bool = False) -> None:
-    """Raise ``SettingsInvalid`` if more than one option says what a write may replace."""
+    """Raise ``SettingsInvalid`` if several options specify which versions a write replaces."""
     if if_absent and (blind or context is not None):
         raise SettingsInvalid("--if-absent excludes --context and --blind")
     if context is not None and blind:

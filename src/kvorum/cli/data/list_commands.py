@@ -1,4 +1,4 @@
-"""``kvorum keys``, ``range`` and ``watch``: lists, a line each, while they are made."""
+"""The commands ``kvorum keys``, ``range`` and ``watch``, which stream one result per line."""
 
 import signal
 import sys
@@ -36,10 +36,10 @@ from kvorum.model.tables import DEFAULT_TABLE
 def keys(
     table: TableName = DEFAULT_TABLE, prefix: Prefix = "", nodes: Nodes = DEFAULT_NODES
 ) -> None:
-    """List the keys of a table, a line each.
+    """List the keys of a table, one per line.
 
-    They come in no useful order, and each once, whatever sort keys it has. Bytes that are not
-    printable text are escaped; --json has them as they are.
+    The keys are not sorted. Each key is listed once, even if it has several sort keys. Unprintable
+    bytes are escaped; use --json to get the exact keys.
     """
     with connect_to(nodes) as client, long_output() as write:
         if (items := dynamodb_table(client, table)) is not None:
@@ -67,9 +67,9 @@ def read_range(
 ) -> None:
     """Print the records of a key in the order of their sort keys.
 
-    A line has the sort key, a tab and the value, that of a set or map as JSON; siblings have a
-    line each. Bytes that are not
-    printable text are escaped; --json has them as export writes them.
+    Each line has the sort key, a tab and the value. Sets and maps are printed as JSON, and each
+    sibling gets its own line. Unprintable bytes are escaped; with --json, the records have the same
+    format as in kvorum export.
     """
     with connect_to(nodes) as client, long_output() as write:
         first = None if start is None else typed_bytes(start)
@@ -101,7 +101,7 @@ def _lines(record: Record[bytes]) -> bytes:
 
 @contextmanager
 def _unwinding_on_sigterm() -> Iterator[None]:
-    """Let SIGTERM run the cleanup of ``with`` blocks before it ends the process as usual."""
+    """On SIGTERM, run the cleanup of ``with`` blocks before the signal ends the process."""
     if threading.current_thread() is not threading.main_thread():
         yield
         return

@@ -1,4 +1,4 @@
-"""``kvorum table create|list|show|set|drop``: tables and what is set for them."""
+"""The ``kvorum table`` commands, which create, list, show, change and drop tables."""
 
 from typing import Annotated
 
@@ -29,9 +29,10 @@ Name = Annotated[str, "NAME", "The table.", {"check": utf8}]
 def create(
     name: Name, options: TableOptions, limit: Limit = None, nodes: Nodes = DEFAULT_NODES
 ) -> None:
-    """Create a table; what is not given is as in the table default.
+    """Create a table. Settings that you omit have the same values as in the table "default".
 
-    Repeating it is fine, unless the table has another setting than one that is given.
+    If the table already exists, the command succeeds unless the table's settings differ from those
+    that you specify.
     """
     with connect_to(nodes) as client:
         made = client.create_table(name, limits=dict(limit or ()), **options)
@@ -39,7 +40,7 @@ def create(
 
 
 def size_cells(table: TableDescription) -> list[str]:
-    """Return the number of records of a table and their size, empty where they are not known."""
+    """Return the cells for a table's record count and size, or empty cells if they are unknown."""
     if table.records is None or table.record_bytes is None:
         return ["", ""]
     about = "about " if table.about else ""
@@ -47,7 +48,7 @@ def size_cells(table: TableDescription) -> list[str]:
 
 
 def list_tables(nodes: Nodes = DEFAULT_NODES) -> None:
-    """List all tables, with the number of their records, and the size of one copy."""
+    """List all tables with their settings, record counts and sizes before replication."""
     with connect_to(nodes) as client:
         found = client.tables()
         topology = client.topology
@@ -96,10 +97,10 @@ def show(name: Name, nodes: Nodes = DEFAULT_NODES) -> None:
 def set_table(
     name: Name, options: TableChanges, limit: Limit = None, nodes: Nodes = DEFAULT_NODES
 ) -> None:
-    """Change settings of a table; what is not given stays as it is.
+    """Change the settings of a table. Settings that you omit are kept.
 
-    The resolution of a table is fixed when it is created. Of a DynamoDB table (dynamodb.NAME), only
-    --limit can be changed.
+    The conflict resolution mode of a table is fixed when the table is created. For a DynamoDB table
+    (dynamodb.NAME), only --limit can be changed.
     """
     with connect_to(nodes) as client:
         if (items := dynamodb_table(client, name)) is None:
@@ -120,9 +121,9 @@ def drop(
     yes: Yes = False,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Drop a table with all its records, for good.
+    """Drop a table and permanently delete all of its records.
 
-    Asks first, on standard error; where there is no terminal to ask at, --yes is needed.
+    The command asks for confirmation. If there is no terminal, for example in a script, pass --yes.
     """
     try:
         wanted = None if table_id is None else table_id_bytes(table_id)
@@ -142,7 +143,7 @@ def drop(
 
 
 def _show(client: Client, *tables: TableDescription) -> None:
-    """Show a table; or all of one name, which can be two after a split of the network."""
+    """Show the tables that have one name. There can be two after a network partition."""
     topology = client.topology
     documents = [table_document(table, topology) for table in tables]
     out.json(documents[0] if len(documents) == 1 else documents)

@@ -1,4 +1,4 @@
-"""``kvorum trace get|put``: one request, step by step, as its coordinator saw it."""
+"""The ``kvorum trace`` commands, which show each step that a request's coordinator took."""
 
 from typing import Annotated
 
@@ -36,9 +36,9 @@ def trace_get(
     timeout: Timeout = DEFAULT_TIMEOUT_SECONDS,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Read a key, and show who was asked and answered when.
+    """Read a key, and show when each replica was contacted and when it responded.
 
-    Exit code 3 if the key has no value.
+    Exits with 3 if the key has no value.
     """
     key, sort_key = record.keys
     with connect_to(nodes, only_given=via, timeout_seconds=timeout) as client:
@@ -57,9 +57,9 @@ def trace_put(
     timeout: Timeout = DEFAULT_TIMEOUT_SECONDS,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Write a value, and show the steps until all owners have it.
+    """Write a value, and show each step until all owners have stored it.
 
-    The get before it, if there is one, is not traced.
+    The read that precedes the write, unless you pass --context or --blind, is not traced.
     """
     check_one_of(context, blind)
     key, sort_key = record.keys
@@ -75,7 +75,7 @@ def trace_put(
 
 
 def _show(record: RecordName, answer: TraceAnswer, topology: Topology) -> None:
-    """Show a request, and raise what it came to if it failed: also if nobody can be shown it."""
+    """Print a trace, and raise the request's error if it failed, even if printing fails too."""
     failure = _failure_of(record, answer.answer)
     try:
         _tell(record.key, answer, topology)
@@ -131,13 +131,13 @@ def _failure_of(record: RecordName, payload: bytes) -> KvorumError | None:
 
 
 def _bar(at: int, last: int) -> str:
-    """Return a bar that shows where in the whole a step lies."""
+    """Return a timeline with a marker at the time of one event, relative to the last event."""
     cell = BAR_CELLS * at // (last + 1)
     return "." * cell + "*" + "." * (BAR_CELLS - 1 - cell)
 
 
 def summary(events: list[TraceEvent], topology: Topology) -> str:
-    """Return a sentence that says when the request was answered, and who came after that."""
+    """Summarize when the coordinator responded, and which replicas responded only afterwards."""
     answered = next((event.at for event in events if event.what == "answered"), None)
     if answered is None:
         return "no answer came"

@@ -1,1 +1,1 @@
-"""``kvorum import``: reads files and other stores, and writes their rows to a table."""
+"""``kvorum import``: reads CSV and JSON files, and writes their rows to a table."""

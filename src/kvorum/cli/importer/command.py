@@ -1,7 +1,7 @@
-"""``kvorum import``: writes the records of a file, many at a time.
+"""The ``kvorum import`` command, which writes the rows of files to a table in batches.
 
-Each record takes the place of what its key has, so that a file may be imported again. An import
-that was interrupted goes on where it stopped (``resume_point.py``).
+Each row replaces the existing value of its key, so importing a file twice is harmless. An
+interrupted import resumes where it stopped (see ``resume_point.py``).
 """
 
 import gc
@@ -38,8 +38,10 @@ from kvorum.model.dynamodb_names import PREFIX, is_storage_name, native_write_re
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE, TableSettings
 
-GARBAGE_THRESHOLD: Final = 100_000  # Rows and puts are many, and not in cycles.
-ANSWER_SECONDS: Final = 60.0  # after which a row without an answer is sent anew
+# Collect garbage rarely, because an import allocates many objects but no reference cycles.
+GARBAGE_THRESHOLD: Final = 100_000
+# A row is sent again if its write has received no response within this time.
+ANSWER_SECONDS: Final = 60.0
 Rows = Iterator[Row | BadRow]
 Show = Callable[[int], object]
 Say = Callable[[str], object]
@@ -80,24 +82,25 @@ def import_records(
     from_start: Annotated[bool, "--from-start", "Begin anew after an interruption."] = False,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Write the records of a file over what their keys have.
+    """Import records from JSON or CSV files, replacing the existing values of their keys.
 
-    It takes what export writes, and JSON documents or CSV of other programs, also packed by gzip.
-    Without --key the columns or fields are called key, value and perhaps sort_key, content_type
-    and expires_at.
+    The command reads the output of kvorum export, as well as JSON and CSV from other programs.
+    Files may be compressed with gzip. Without --key, the columns or fields must be named key and
+    value, and optionally sort_key, content_type and expires_at.
 
-    A DynamoDB table (--table dynamodb.NAME) needs no --key. It takes DynamoDB JSON, such as the
+    A DynamoDB table (--table dynamodb.NAME) needs no --key. It accepts DynamoDB JSON, such as the
     folder of an export to S3, and also plain JSON or CSV.
 
-    A file may be imported again; of a key that comes twice the later row stays. Rows that cannot
-    be written are named with the cause, all others are written, and the exit code is 1.
+    It is safe to import a file again. If several rows have the same key, the last row wins. If some
+    rows cannot be written, the command lists them with the reason, writes all other rows, and exits
+    with 1.
 
-    A cluster that takes nothing for now is waited for, up to ten minutes. After an interruption the
-    same command goes on where it stopped, or begins anew if the file has changed.
+    If the cluster temporarily rejects writes, the command retries for up to ten minutes. After an
+    interruption, run the same command again to resume. It starts over if the file has changed.
     """
     gc.set_threshold(GARBAGE_THRESHOLD)
     files = data_files([file, *(more_files or ())])
-    # Bad options are refused before connecting, unless their meaning depends on the table.
+    # Reject invalid options before connecting, unless their meaning depends on the table.
     if not table.startswith(PREFIX):
         choose_columns(key, sort_key, value, expires_at, numbers)
     with connect_to(nodes, timeout_seconds=ANSWER_SECONDS) as client:
@@ -117,7 +120,8 @@ def import_records(
             written = sum(earlier.done.written for earlier in imports)
             imports.append(_FileImport(each, identity))
             imports[-1].run(target, format, encoding, from_start, written)
-    # Marks stay until now, so that the same command skips the files that were finished.
+    # Resume points are removed only now, so that a rerun after an interruption skips finished
+    # files.
     for finished in imports:
         finished.mark.remove()
     _report(imports)
@@ -166,7 +170,7 @@ class _FileImport:
     """The import of one file, and its outcome."""
 
     def __init__(self, file: str, identity: bytes) -> None:
-        """``identity`` tells imports of the same file apart: the cluster, table and options."""
+        """``identity`` distinguishes imports of the same file by cluster, table and options."""
         self._file = file
         self.name = "standard input" if file == "-" else file
         self.mark = Mark(file if file != "-" else "", identity)
@@ -181,7 +185,7 @@ class _FileImport:
         from_start: bool,
         written_before: int,
     ) -> None:
-        """Write the rows that an interrupted import of the file has not written yet."""
+        """Write the rows of the file, skipping those that an interrupted import already wrote."""
         name, mark = self.name, self.mark
         with _opened(self._file) as stream:
             if not from_start:
@@ -201,7 +205,7 @@ class _FileImport:
 
 
 def _done_before(name: str, mark: Mark, stream: BinaryIO) -> Done:
-    """Return what an interrupted import of the file has done, and say so."""
+    """Return the progress of an interrupted import of the file, and tell the user about it."""
     found, changed = mark.find(stream)
     if found is not None:
         out.note(f"going on behind line {found.line:,}, where the last import stopped")
@@ -212,7 +216,7 @@ def _done_before(name: str, mark: Mark, stream: BinaryIO) -> Done:
 
 @contextmanager
 def _saying_how_to_go_on(name: str, mark: Mark) -> Iterator[None]:
-    """Name the file in failures, and what the same command does after an interruption."""
+    """Add the file's name to errors, and explain how to continue after an interruption."""
     try:
         yield
     except ClusterFailed as error:
@@ -251,7 +255,7 @@ def _note_doubts(name: str, doubts: Doubts, has_refused_rows: bool) -> None:
 
 
 def _report(imports: list[_FileImport]) -> None:
-    """Print the outcome of all files. Raises ``CommandFailed`` if any row was refused."""
+    """Print the outcome of all files. Raises ``CommandFailed`` if any row was rejected."""
     total = Done()
     left_out: Counter[str] = Counter()
     problems: list[dict[str, object]] = []
@@ -308,7 +312,8 @@ def _opened(file: str) -> BinaryIO:
 
 
 def _table_named(client: Client, name: str) -> TableSettings:
-    found = client._run(ask_table(name)).tables  # two, after a split of the network
+    # There can be two tables with this name after a network partition.
+    found = client._run(ask_table(name)).tables
     return min(found, key=lambda table: (table.dropped, table.id))
 
 
