@@ -43,23 +43,30 @@ CLOCK_TOLERANCE: Final = timedelta(minutes=10)
 Source = Annotated[
     Path,
     "SRC",
-    "The folder, for its newest backup; or the .json file of one.",
+    "A backup folder, to use its newest backup, or the .json file of a specific backup.",
     {"check": directory},
 ]
 
 
 def backup(
     folder: Annotated[
-        Path, "DEST", "A new folder, or one with earlier backups.", {"check": directory}
+        Path,
+        "DEST",
+        "The backup folder. It must be new, empty, or contain earlier backups of this cluster.",
+        {"check": directory},
     ],
     incomplete: Annotated[
-        bool, "--incomplete", "Take what there is where most owners are gone."
+        bool,
+        "--incomplete",
+        ("Back up whatever can be read, even if most replicas of a partition are unreachable."),
     ] = False,
     every: Annotated[
-        Duration | None, "--every TIME", "Go on until you stop it, with a backup so often, as 1h."
+        Duration | None,
+        "--every TIME",
+        "Keep running, and make a backup at this interval, for example 1h.",
     ] = None,
     keep: Annotated[
-        Duration | None, "--keep TIME", "Remove backups that are older than that, as 30d."
+        Duration | None, "--keep TIME", "Remove backups that are older than this, for example 30d."
     ] = None,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
@@ -88,7 +95,9 @@ def backup(
         advice = f". {ambiguity}" if ambiguity else ""
         raise SettingsInvalid(f"--keep: must not be shorter than --every{advice}")
     if keep is not None and (count := keep.ambiguous_count) and not every.ambiguous_count:
-        out.note(f"--keep {count}m is read as minutes; for months write {30 * count}d")
+        out.note(
+            f"--keep {count}m is interpreted as minutes. If you meant months, use {30 * count}d"
+        )
 
     def attempt() -> None:
         lead = _back_up(cluster, folder, incomplete, every, keep)
@@ -142,7 +151,7 @@ def _tell(error: KvorumError, due: datetime | None = None) -> None:
     now = now_in_utc()
     document = {"failed": str(error), "kind": type(error).__name__, "at": now.isoformat()}
     out.json(document | ({"again_at": due.isoformat()} if due is not None else {}))
-    again = f"; tried again at {local_text(due)}" if due is not None else ""
+    again = f"; retrying at {local_text(due)}" if due is not None else ""
     out.line(f"{local_text(now)}: failed: {error}{again}")
 
 
@@ -166,9 +175,12 @@ def _back_up(
             try:
                 tell_nodes(client, made, None if every is None else every.delta)
             except KvorumError as error:
-                out.note(f"kvorum status does not know of this backup: {error}")
+                out.note(
+                    "the backup succeeded, but kvorum status may not show it, because "
+                    f"notifying the nodes failed: {error}"
+                )
     except KeyboardInterrupt:
-        out.note("interrupted; the same command goes on where it stopped")
+        out.note("interrupted; run the same command again to resume the backup")
         raise
     except OSError as error:
         full = is_full(error)
@@ -176,7 +188,11 @@ def _back_up(
             # Free some space now instead of after the next successful backup.
             with suppress(KvorumError):
                 _remove(folder, keep, lead)
-        way_out = "; make room, and the same command goes on where it stopped" if full else ""
+        way_out = (
+            "; free some disk space, then run the same command again to resume the backup"
+            if full
+            else ""
+        )
         raise CommandFailed(f"{describe_error(error, folder)}{way_out}") from None
     out.json(_document(path, made))
     copied = f"{size_text(made.copied_bytes)} of {size_text(made.bytes)} copied"
@@ -184,13 +200,14 @@ def _back_up(
     _warn_if_incomplete(path, made)
     if made.hints:
         out.note(
-            f"{made.hints:,} writes waited for nodes that were away. What no other owner has of "
-            "them is missing, and comes with the next backup when all nodes are back"
+            f"{made.hints:,} writes were stored as hints for unreachable nodes. Any of them that "
+            "no reachable owner has is missing from this backup, and will be in the next backup "
+            "after all nodes are back"
         )
     if made.partitions_moving:
         out.note(
-            f"{made.partitions_moving:,} partitions were written too fast: their records are "
-            "whole, but of different moments"
+            f"{made.partitions_moving:,} partitions changed too quickly to be copied as of a "
+            "single moment. Their records are intact, but were read at different times"
         )
     if abs(lead) > CLOCK_TOLERANCE:
         direction = "ahead of" if lead > timedelta() else "behind"
@@ -236,7 +253,7 @@ def _warn_if_incomplete(path: Path, manifest: Manifest) -> None:
         for other, found in readable_manifests(earlier):
             if found.is_complete:
                 ended = local_text(found.ended)
-                text += f". The last complete backup is {other.name}, ended {ended}"
+                text += f". The last complete backup is {other.name}, which ended at {ended}"
                 break
     out.note(text)
 
@@ -270,14 +287,15 @@ def verify(source: Source) -> None:
     _warn_if_incomplete(found.path, found.manifest)
     if checked.damaged:
         raise CommandFailed(
-            f"{checked.damaged:,} parts of {found.path} are damaged, and "
-            f"{records_text(checked.records)} are well. Begin a new folder, as later backups in "
-            f"this one need the same files. {'; '.join(checked.problems)}"
+            f"{checked.damaged:,} parts of {found.path} are damaged; "
+            f"{records_text(checked.records)} passed the check. Start a new backup folder, "
+            "because later backups in this folder would depend on the damaged files. "
+            f"{'; '.join(checked.problems)}"
         )
 
 
 def list_backups(
-    folder: Annotated[Path, "SRC", "The folder of the backups.", {"check": directory}],
+    folder: Annotated[Path, "SRC", "The backup folder.", {"check": directory}],
 ) -> None:
     """List the backups in a folder, oldest first, with the time at which each one ended.
 
@@ -316,16 +334,21 @@ def list_backups(
 
 def restore(
     source: Source,
-    table: Annotated[str, "--table, -t NAME", "Only this table.", {"check": utf8}] = "",
-    new_name: Annotated[str, "--as NAME", "What to call it here.", {"check": utf8}] = "",
+    table: Annotated[str, "--table, -t NAME", "Restore only this table.", {"check": utf8}] = "",
+    new_name: Annotated[
+        str, "--as NAME", "Restore the table under this name. Requires --table.", {"check": utf8}
+    ] = "",
     at: Annotated[
         BackupChoice | None,
         "--at TIME",
-        "The newest backup that had ended by this local time, or the backup with this name.",
+        "Restore the newest backup that had ended by this local time, or the backup with this "
+        "name.",
     ] = None,
     nodes: Nodes = DEFAULT_NODES,
     only_users: Annotated[
-        bool, "--only-users", "Restore only users, with their rights, limits and revoked keys."
+        bool,
+        "--only-users",
+        "Restore only the users, with their permissions, rate limits and revoked keys.",
     ] = False,
 ) -> None:
     """Restore a backup into an empty cluster, or one of its tables into any cluster.
@@ -339,7 +362,9 @@ def restore(
     duplicate values.
     """
     if new_name and not table:
-        raise SettingsInvalid("--as: name the table that is to be called so with --table")
+        raise SettingsInvalid(
+            "--as requires --table, which selects the table to restore under the new name"
+        )
     if only_users:
         if table:
             raise SettingsInvalid("--only-users and --table cannot be combined")
@@ -351,13 +376,18 @@ def restore(
         _using(source, CommandFailed),
     ):
         if at is not None:
-            out.note(f"{found.path} ended {local_text(found.manifest.ended)}")
+            out.note(
+                f"using the backup {found.path}, which ended at {local_text(found.manifest.ended)}"
+            )
         _warn_if_incomplete(found.path, found.manifest)
         work = Restore(client, found, out.count)
         try:
             done = _restore_table(work, client, found, table, new_name) if table else work.run()
         except KeyboardInterrupt:
-            out.note("interrupted; the same command begins again, and no value comes twice")
+            out.note(
+                "interrupted; run the same command again to start over. This does not create "
+                "duplicate values"
+            )
             raise
     out.json(
         {"backup": str(found.path)}
@@ -370,8 +400,8 @@ def restore(
     _show_users(work.users)
     if done.damaged:
         raise CommandFailed(
-            f"{len(done.damaged):,} parts of the backup are damaged, and records are missing: "
-            + "; ".join(done.damaged[:PROBLEMS_MAX])
+            f"some records could not be restored, because {len(done.damaged):,} parts of the "
+            "backup are damaged: " + "; ".join(done.damaged[:PROBLEMS_MAX])
         )
 
 

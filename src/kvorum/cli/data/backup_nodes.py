@@ -36,9 +36,10 @@ class FollowedCluster:
             if failure is not None and not self._has_warned:
                 self._has_warned = True
                 out.note(
-                    "the given nodes cannot be used, so the service connects to the cluster's "
-                    f"other members: {_addresses(client.topology)}. If the given nodes are gone "
-                    "for good, update --nodes or KVORUM_NODES before the service is restarted"
+                    "the configured nodes cannot be used, so the backup service connects to the "
+                    f"cluster's other members: {_addresses(client.topology)}. If the configured "
+                    "nodes were removed permanently, update --nodes or KVORUM_NODES before you "
+                    "restart the service"
                 )
             self._topology = client.topology
             return client
@@ -65,7 +66,7 @@ class FollowedCluster:
         if self._topology is not None and client.topology.cluster_id != self._topology.cluster_id:
             addresses = _addresses(client.topology)
             client.close()
-            raise SettingsInvalid(f"the nodes at {addresses} belong to another cluster now")
+            raise SettingsInvalid(f"the nodes at {addresses} now belong to a different cluster")
         return client
 
 

@@ -70,13 +70,13 @@ class TableRestore:
             begun = run_operation(self._client, "BeginRestore", request, writes=True)
         except BadRequest as error:
             raise SettingsInvalid(
-                f"{PREFIX}{target}: {error}. Give the restored table another name with --as"
+                f"{PREFIX}{target}: {error}. Use --as to restore the table under another name"
             ) from None
         restoring["storage"] = msgspec.json.decode(begun)["Storage"]
         done = Done()
         loading = ItemLoading(self._client, request, done, self._progress, out.note)
         rows = self._rows(record)
-        again = "The table is not visible yet; run the same command again"
+        again = "The table is not visible yet; run the same command again to retry"
         try:
             while loading.write(rows) and not done.failed:
                 pass
@@ -104,13 +104,13 @@ class TableRestore:
                 return record
         if self._damaged:
             raise CommandFailed(
-                f"the description of {name} is not in the readable parts of the backup: "
-                + next(iter(self._damaged))
+                f"the definition of table {name} was not found in the readable parts of the "
+                "backup: " + next(iter(self._damaged))
             )
         names = ", ".join(sorted(PREFIX + record.name for record in records)) or "none"
         raise SettingsInvalid(
-            f"--table {name}: the DynamoDB tables in the backup are: {names}. Each is restored "
-            "together with its indexes"
+            f"--table {name}: the backup has no such DynamoDB table. Indexes are restored with "
+            f"their table and cannot be selected. The DynamoDB tables in the backup are: {names}"
         )
 
     def _rows(self, record: TableRecord) -> Iterator[Row]:

@@ -25,16 +25,15 @@ def explain(record: RecordName, nodes: Nodes = DEFAULT_NODES) -> None:
     found = explain_document(record.key, topology, answer)
     out.json(found)
     out.line(
-        f"{record} of {record.table}: partition {found.partition} of "
-        f"{topology.ring_size} (epoch {found.epoch}), owners {', '.join(found.owners)}; "
-        f"ring position {found.position}"
+        f"{record} in table {record.table}: partition {found.partition} of {topology.ring_size} "
+        f"(epoch {found.epoch}), owners {', '.join(found.owners)}; ring position {found.position}"
     )
     rows = [row for replica in found.replicas for row in _rows(replica)]
     out.table(["owner", "copy", "on disk", "value", "dot", "written at", "expires"], rows)
     for hint in found.hints:
         age = duration_text(round(hint.age_seconds * 1_000_000))
         values = " | ".join(map(_text_of, hint.values))
-        out.line(f"{hint.node} keeps a hint for {', '.join(hint.owners)}, for {age}: {values}")
+        out.line(f"{hint.node} holds a hint for {', '.join(hint.owners)} (age {age}): {values}")
     out.line(found.verdict)
 
 

@@ -55,11 +55,13 @@ _NUMBER: Final = re.compile(r"-[0-9]+(\.[0-9]+)?")
 
 
 def export(
-    file: Annotated[str, "FILE", "Where to write; - is standard output."] = "-",
+    file: Annotated[str, "FILE", "The file to write, or - for standard output."] = "-",
     table: TableName = DEFAULT_TABLE,
     prefix: Prefix = "",
     format: Annotated[
-        FormatName | None, "--format", "JSON lines or CSV; else as the name of FILE ends."
+        FormatName | None,
+        "--format",
+        ("JSON lines or CSV. The default is CSV if FILE ends in .csv, and otherwise JSON lines."),
     ] = None,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
@@ -94,7 +96,8 @@ def export(
         if (items := dynamodb_table(client, table)) is not None:
             if is_csv:
                 raise SettingsInvalid(
-                    "CSV would lose the types of DynamoDB's attributes: use --format jsonl"
+                    "a DynamoDB table cannot be exported as CSV, because the attribute types "
+                    "would be lost. Use --format jsonl"
                 )
             found = dynamodb_tables.scan(client, items, typed_bytes(prefix))
             lines: Iterator[bytes] = map(dynamodb_tables.item_line, found)
@@ -115,7 +118,10 @@ def export(
         out.json({"file": text_document(file), "records": count})
         out.line(f"ok: {records_text(count)} in {file}")
     if is_table:
-        out.note(f"{file} is now a file with the table {table}. To export the table {file}:")
+        out.note(
+            f"the table {table} was exported to a file named {file}. If you meant to export "
+            f"the table {file}, run:"
+        )
         out.note(f"kvorum export --table {file}")
 
 
@@ -199,7 +205,7 @@ def _json_text(data: bytes) -> str | dict[str, bytes]:
 def csv_lines(record: Record[bytes], quote: bool) -> bytes:
     """Return a record as CSV, one line per sibling. ``quote`` escapes spreadsheet formulas."""
     if record.found.resolution >= Resolution.SET:
-        raise CommandFailed("CSV has no form for sets and maps: write JSON lines, --format jsonl")
+        raise CommandFailed("sets, maps and counters cannot be exported as CSV. Use --format jsonl")
     alive = [each for each in oldest_first(record.found) if each.value is not None]
     lines = []
     for number, each in enumerate(alive, 1):
@@ -240,7 +246,10 @@ def cell_bytes(name: str, cell: str, encoding: str) -> bytes:
     """Decode the cell of column ``name``, as described by the row's ``encoding`` column."""
     words = encoding.split()
     if words and not _WORDS.issuperset(words):
-        raise ValueError(f"encoding is {encoding!r}, and none that kvorum export writes")
+        raise ValueError(
+            f"the encoding column contains {encoding!r}, which is not an encoding that kvorum "
+            "export writes"
+        )
     if QUOTED in words:
         cell = without_quote(cell)
     if name not in words:
@@ -248,4 +257,6 @@ def cell_bytes(name: str, cell: str, encoding: str) -> bytes:
     try:
         return b64decode(cell, validate=True)
     except ValueError:
-        raise ValueError(f"{name} is not base64, as the column encoding says") from None
+        raise ValueError(
+            f"{name} is not valid base64, although the encoding column says that it is base64"
+        ) from None

@@ -43,14 +43,26 @@ if TYPE_CHECKING:
 OptionalValue = Annotated[
     str | None,
     "VALUE",
-    "The value; - reads standard input. One that begins with a dash goes behind --.",
+    "The value, or - to read it from standard input. Put -- before a value that begins with a "
+    "dash.",
 ]
 Context = Annotated[
-    str | None, "--context CONTEXT", "Write over what this context, from get --json, has seen."
+    str | None,
+    "--context CONTEXT",
+    "Replace only the versions that this context covers. get --json prints the context.",
 ]
-Blind = Annotated[bool, "--blind", "Read nothing first; what is there stays as a sibling."]
-ContentType = Annotated[str, "--content-type TYPE", "What the value is.", {"check": utf8}]
-Retry = Annotated[bool, "--retry", "If the outcome is in doubt, write at other nodes too."]
+Blind = Annotated[
+    bool, "--blind", "Write without reading the key first. An existing value is kept as a sibling."
+]
+ContentType = Annotated[
+    str,
+    "--content-type TYPE",
+    "The media type of the value, for example application/json.",
+    {"check": utf8},
+]
+Retry = Annotated[
+    bool, "--retry", "If the outcome of the write is unknown, retry it on other nodes."
+]
 
 
 class WriteOptions(NamedTuple):
@@ -70,19 +82,20 @@ def get(
     r: R = None,
     sloppy: Sloppy = None,
     one: Annotated[bool, "--one", "Fail with exit code 5 if there are siblings."] = False,
-    raw: Annotated[bool, "--raw", "Print the value's bytes and nothing else."] = False,
+    raw: Annotated[bool, "--raw", "Print only the bytes of the value, without a newline."] = False,
     wait: Annotated[
-        float | None, "--wait SECONDS", "If there is no value, wait for one so long."
+        float | None, "--wait SECONDS", "If the key has no value, wait up to this long for one."
     ] = None,
     context: Annotated[
         str | None,
         "--context CONTEXT",
-        "With --wait: until this context, from get --json, is outdated.",
+        "With --wait, wait until the key changes from the version that this context describes. "
+        "get --json prints the context.",
     ] = None,
     after: Annotated[
         str | None,
         "--after CONTEXT",
-        "Find at least what this context, from put or get --json, has seen.",
+        "Return a version at least as new as this context, which put --json and get --json print.",
     ] = None,
     via: Via = False,
     timeout: Timeout = DEFAULT_TIMEOUT_SECONDS,
@@ -96,14 +109,14 @@ def get(
     """
     key, sort_key = record.keys
     if context is not None and wait is None:
-        raise SettingsInvalid("--context goes with --wait SECONDS")
+        raise SettingsInvalid("--context requires --wait SECONDS")
     seen = context_from_text(context) if context is not None else b""
     with connect_to(nodes, only_given=via, timeout_seconds=timeout) as client:
         if (items := dynamodb_table(client, record.table)) is not None:
             if any(option is not None for option in (r, sloppy, wait, after)):
                 raise SettingsInvalid(
-                    "--r, --sloppy, --wait and --after are not for DynamoDB tables, whose reads "
-                    "always return the latest write"
+                    "--r, --sloppy, --wait and --after cannot be used with a DynamoDB table, "
+                    "whose reads always return the latest write"
                 )
             _show_item(client, items, record, raw)
             return
@@ -170,18 +183,18 @@ def _as_far_as_known(found: Found) -> str:
     """Return a caveat for a "not found" error if an unreachable owner may have a value."""
     if not found.fallback_read:
         return ""
-    return " at the nodes that answered, and too few of its owners could be asked"
+    return " on the nodes that responded, but too few of the key's owners were reachable to be sure"
 
 
 def _comment(found: Found) -> None:
     if found.expires_at is not None:
         several = len(found.values) > 1 and found.resolution < Resolution.SET
-        first = "the first one " if several else ""
+        first = "the first sibling " if several else ""
         out.note(f"{first}expires at {found.expires_at:%Y-%m-%d %H:%M:%S} UTC")
     if len(found.values) > 1 and found.resolution < Resolution.SET:
         out.note(
-            f"{len(found.values)} siblings: written concurrently, and all are kept. "
-            "To merge them: kvorum put KEY MERGED_VALUE"
+            f"{len(found.values)} siblings: these values were written concurrently, so all of "
+            "them are kept. To merge them: kvorum put KEY MERGED_VALUE"
         )
     _comment_reach(found)
 
@@ -189,21 +202,28 @@ def _comment(found: Found) -> None:
 def _comment_reach(found: Found) -> None:
     """Warn if the read may have missed acknowledged writes."""
     if found.fallback_read:
-        out.note("too few of the key's owners answered; a fallback was read in an owner's stead")
+        out.note(
+            "too few of the key's owners responded, so a fallback node was read instead. The "
+            "result may be out of date"
+        )
     if found.may_miss_acknowledged:
-        out.note("a replica that is still catching up was counted: a write may be missing here")
+        out.note(
+            "this read included a replica that is still catching up, so it may have missed a write"
+        )
 
 
 def put(
     record: RecordName,
     value: OptionalValue = None,
-    file: Annotated[str | None, "--file, -f FILE", "Take the value from FILE."] = None,
+    file: Annotated[str | None, "--file, -f FILE", "Read the value from FILE."] = None,
     context: Context = None,
     blind: Blind = False,
     if_absent: Annotated[
-        bool, "--if-absent", "Refuse if the key has a value; for atomic tables."
+        bool, "--if-absent", "Fail if the key already has a value. Only for atomic tables."
     ] = False,
-    ttl_seconds: Annotated[float | None, "--ttl SECONDS", "When the value expires."] = None,
+    ttl_seconds: Annotated[
+        float | None, "--ttl SECONDS", "Let the value expire after this many seconds."
+    ] = None,
     content_type: ContentType = "",
     r: R = None,
     write: WriteOptions = AS_USUAL,
@@ -225,7 +245,7 @@ def put(
         replaced: tuple[Sibling, ...] = ()
         seen = context_from_text(context) if context is not None else None
         if not blind and context is None and not if_absent:
-            with reading_first(client, record.table, "--blind writes without it"):
+            with reading_first(client, record.table, "--blind to write without reading first"):
                 found = rows.get(key, sort_key=sort_key, r=r, sloppy=write.sloppy)
             seen = found.context
             replaced = tuple(one for one in found.siblings if one.value is not None)
@@ -241,18 +261,21 @@ def put(
         )
         show_stored(record.key, stored, client.topology)
     if len(replaced) > 1:
-        out.note(f"in place of {len(replaced)} siblings")
+        out.note(f"replaced {len(replaced)} siblings")
 
 
 def touch(
     record: RecordName,
     ttl_seconds: Annotated[
-        float | None, "--ttl SECONDS", "From now on; else as the table says."
+        float | None,
+        "--ttl SECONDS",
+        "The new time to live, counted from now. The default is the table's time to live.",
     ] = None,
     context: Annotated[
         str | None,
         "--context CONTEXT",
-        "In an atomic table: only if the key is as this context, from get --json, has seen it.",
+        "Fail if the key has changed since get --json printed this context. Only for atomic "
+        "tables.",
     ] = None,
     write: WriteOptions = AS_USUAL,
     via: Via = False,
@@ -276,7 +299,9 @@ def touch(
 
 def delete(
     record: RecordName,
-    elements: Annotated[list[str] | None, "ELEMENT...", "Only these, of a set or map."] = None,
+    elements: Annotated[
+        list[str] | None, "ELEMENT...", "Remove only these elements from a set or map."
+    ] = None,
     context: Context = None,
     blind: Blind = False,
     r: R = None,
@@ -303,7 +328,9 @@ def delete(
         elif blind:
             seen = b""
         else:
-            with reading_first(client, record.table, "--context CONTEXT deletes without it"):
+            with reading_first(
+                client, record.table, "--context CONTEXT to delete without reading first"
+            ):
                 found = rows.get(key, sort_key=sort_key, r=r, sloppy=write.sloppy)
             _comment_reach(found)
             if not found.values:
@@ -316,16 +343,24 @@ def delete(
 Elements = Annotated[
     list[str],
     "ELEMENT...",
-    "Elements of a set, NAME=VALUE for a map, or a number for a counter or an atomic "
-    "table; each is read as JSON where it is JSON.",
+    "Elements for a set, NAME=VALUE pairs for a map, or one number for a counter or an atomic "
+    "table. Valid JSON is parsed as JSON, and anything else is a string.",
 ]
 
 
 def add(
     record: RecordName,
     elements: Elements,
-    at_least: Annotated[str | None, "--at-least NUMBER", "Refuse if the sum is less."] = None,
-    at_most: Annotated[str | None, "--at-most NUMBER", "Refuse if the sum is more."] = None,
+    at_least: Annotated[
+        str | None,
+        "--at-least NUMBER",
+        "Fail if the result would be less than this. Only for atomic tables.",
+    ] = None,
+    at_most: Annotated[
+        str | None,
+        "--at-most NUMBER",
+        "Fail if the result would be greater than this. Only for atomic tables.",
+    ] = None,
     timeout: Timeout = DEFAULT_TIMEOUT_SECONDS,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
@@ -340,7 +375,7 @@ def add(
     with connect_to(nodes, timeout_seconds=timeout) as client:
         if _resolution(client, record.table) == "atomic":
             if len(elements) != 1:
-                raise BadParameter("an atomic table adds one number at a time")
+                raise BadParameter("in an atomic table, add takes exactly one number")
             total = client.table(record.table).add(
                 key, elements[0], at_least=at_least, at_most=at_most, sort_key=sort_key
             )
@@ -351,7 +386,7 @@ def add(
             out.value(total.value)
             return
         if at_least is not None or at_most is not None:
-            raise BadParameter("--at-least and --at-most are for numbers in atomic tables")
+            raise BadParameter("--at-least and --at-most can be used only with atomic tables")
         stored = change(client, record, elements, ())
         show_stored(record.key, stored, client.topology)
 
@@ -368,7 +403,10 @@ def change(
     elif kind == "counter":
         amounts = [read_value(text) for text in add]
         if len(amounts) != 1:
-            raise BadParameter("a counter takes one number; kvorum delete KEY sets it to 0")
+            raise BadParameter(
+                "a counter is changed by adding exactly one number. To reset it to 0, use "
+                "kvorum delete KEY"
+            )
         stored = client.counters(table)[at].add(amounts[0])
     else:  # The node rejects the request if this is not a table of sets.
         stored = client.sets(table)[at].change(map(read_value, add), map(read_value, remove))
@@ -387,7 +425,7 @@ def _resolution(client: Client, table: str) -> str:
 def _field(text: str) -> tuple[str, Any]:
     name, equals, value = text.partition("=")
     if not equals:
-        raise BadParameter(f"{text!r}: a field of a map is written as NAME=VALUE")
+        raise BadParameter(f"{text!r}: write a field of a map as NAME=VALUE")
     return name, read_value(value)
 
 
@@ -413,16 +451,19 @@ def reading_first(client: Client, table: str, otherwise: str) -> Iterator[None]:
     try:
         yield
     except QuorumNotMet as error:
-        text = f"the read before the write: {error}"
+        text = f"the read before the write failed: {error}"
         with suppress(KvorumError):  # If the kind of table is unknown, give no advice.
             if table_named(client, table).resolution != "atomic":
-                text += f"; --r 1 needs only one replica to answer, {otherwise}"
+                text += f"; use --r 1 to read from a single replica, or {otherwise}"
         raise QuorumNotMet(text) from None
 
 
 def _value_of(value: str | None, file: str | None) -> bytes:
     if (value is None) == (file is None):
-        raise SettingsInvalid("give the value as an argument, as - or with --file: one of them")
+        raise SettingsInvalid(
+            "specify the value in exactly one way: as an argument, as - for standard input, "
+            "or with --file"
+        )
     if file is not None:
         with using(file), open(file, "rb") as stream:
             return stream.read()
@@ -437,9 +478,9 @@ def _value_of(value: str | None, file: str | None) -> bytes:
 def check_one_of(context: str | None, blind: bool, if_absent: bool = False) -> None:
     """Raise ``SettingsInvalid`` if several options specify which versions a write replaces."""
     if if_absent and (blind or context is not None):
-        raise SettingsInvalid("--if-absent excludes --context and --blind")
+        raise SettingsInvalid("--if-absent cannot be combined with --context or --blind")
     if context is not None and blind:
-        raise SettingsInvalid("--context and --blind exclude each other")
+        raise SettingsInvalid("--context and --blind cannot be combined")
 
 
 def show_stored(key: str, stored: Stored, topology: Topology) -> None:

@@ -51,16 +51,24 @@ def keys(
             write(json_line({"key": bytes_document(key)}) if out.as_json else text)
 
 
-First = Annotated[str | None, "--from SORT_KEY", "The first sort key; else all from the beginning."]
-End = Annotated[str | None, "--to SORT_KEY", "The end, which is excluded; else all."]
+First = Annotated[
+    str | None,
+    "--from SORT_KEY",
+    "Start at this sort key (inclusive). The default is the first record.",
+]
+End = Annotated[
+    str | None,
+    "--to SORT_KEY",
+    "Stop before this sort key (exclusive). The default is to read to the end.",
+]
 
 
 def read_range(
     key: KeyArgument,
     start: First = None,
     end: End = None,
-    reverse: Annotated[bool, "--reverse", "Begin at the end."] = False,
-    limit: Annotated[int | None, "--limit N", "At most so many records.", {"min": 1}] = None,
+    reverse: Annotated[bool, "--reverse", "Print the records in descending order."] = False,
+    limit: Annotated[int | None, "--limit N", "Print at most N records.", {"min": 1}] = None,
     table: TableName = DEFAULT_TABLE,
     r: R = None,
     nodes: Nodes = DEFAULT_NODES,

@@ -23,7 +23,7 @@ from kvorum.model.cluster.topology import Topology
 from kvorum.model.rate_limits import limits_text
 from kvorum.model.tables import TableChanges, TableOptions
 
-Name = Annotated[str, "NAME", "The table.", {"check": utf8}]
+Name = Annotated[str, "NAME", "The name of the table.", {"check": utf8}]
 
 
 def create(
@@ -117,7 +117,9 @@ def set_table(
 
 def drop(
     name: Name,
-    table_id: Annotated[str | None, "--id HEX", "Which one, if two carry the name."] = None,
+    table_id: Annotated[
+        str | None, "--id HEX", "The ID of the table to drop, if two tables have the same name."
+    ] = None,
     yes: Yes = False,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
@@ -128,9 +130,9 @@ def drop(
     try:
         wanted = None if table_id is None else table_id_bytes(table_id)
     except BadRequest:
-        text = f"--id {table_id!r}: must be 16 hexadecimal digits, as kvorum table show has them"
+        text = f"--id {table_id!r}: must be 16 hexadecimal digits, as printed by kvorum table show"
         raise SettingsInvalid(text) from None
-    question = f"Drop the table {name} and all its records, for good?"
+    question = f"Drop the table {name} and permanently delete all of its records?"
     require_consent(question, yes, "nothing was dropped")
     with connect_to(nodes) as client:
         if wanted is None and (items := dynamodb_table(client, name)) is not None:
@@ -168,6 +170,9 @@ def _show_one(table: TableDescription, topology: Topology) -> None:
         ],
     )
     if table.conflict:
-        out.note("another table carries this name: drop one of them with --id")
+        out.note(
+            "another table has the same name. Drop one of the two with kvorum table drop "
+            "NAME --id HEX"
+        )
     if unreached:
-        out.note(f"not heard of it yet: {unreached}")
+        out.note(f"not yet applied on: {unreached}")

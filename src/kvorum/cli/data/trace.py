@@ -48,7 +48,7 @@ def trace_get(
 
 def trace_put(
     record: RecordName,
-    value: Annotated[str, "VALUE", "The value."],
+    value: Annotated[str, "VALUE", "The value to write."],
     context: Context = None,
     blind: Blind = False,
     r: R = None,
@@ -66,7 +66,7 @@ def trace_put(
     with connect_to(nodes, only_given=via, timeout_seconds=timeout) as client:
         seen = context_from_text(context) if context is not None else None
         if context is None and not blind:
-            with reading_first(client, record.table, "--blind writes without it"):
+            with reading_first(client, record.table, "--blind to write without reading first"):
                 seen = client.table(record.table).get(key, sort_key=sort_key, r=r).context
         answer = client.trace(
             record.table, key, typed_bytes(value), context=seen, sort_key=sort_key, needed=w
@@ -140,18 +140,20 @@ def summary(events: list[TraceEvent], topology: Topology) -> str:
     """Summarize when the coordinator responded, and which replicas responded only afterwards."""
     answered = next((event.at for event in events if event.what == "answered"), None)
     if answered is None:
-        return "no answer came"
+        return "the coordinator did not respond"
     after = dict.fromkeys(
         member_name(topology, event.member)
         for event in events
         if event.at > answered and event.what in ("ok", "record", "late", "refused", "lost")
     )
     hedged = sum(event.what == "hedged" for event in events)
-    parts = [f"answered after {answered / 1000:.1f} ms"]
+    parts = [f"responded after {answered / 1000:.1f} ms"]
     if hedged:
-        parts.append(f"{hedged} more asked because another was slow")
+        parts.append(
+            f"{hedged} hedged request{'' if hedged == 1 else 's'} sent because a replica was slow"
+        )
     if after:
-        parts.append(f"{', '.join(after)} came later than the answer")
+        parts.append(f"{', '.join(after)} finished after the response was sent")
     return "; ".join(parts)
 
 

@@ -50,26 +50,38 @@ Say = Callable[[str], object]
 KeyColumn = Annotated[
     str | None,
     "--key COLUMN",
-    "The column or field with the keys. The others become a JSON document.",
+    "The column or field that contains the key. The other columns become a JSON object.",
 ]
 ValueColumn = Annotated[
-    str | None, "--value COLUMN", "The one with the values. The others are left out."
+    str | None,
+    "--value COLUMN",
+    "The column or field that contains the value. The other columns are not imported.",
 ]
-SortKeyColumn = Annotated[str | None, "--sort-key COLUMN", "The one with the sort keys."]
+SortKeyColumn = Annotated[
+    str | None, "--sort-key COLUMN", "The column or field that contains the sort key."
+]
 ExpiryColumn = Annotated[
     str | None,
     "--expires-at COLUMN",
-    "The one with the expiry: 2030-01-31T12:00:00Z, or Unix time.",
+    "The column or field that contains the expiry time, as 2030-01-31T12:00:00Z or Unix time.",
 ]
 Numbers = Annotated[
-    str, "--numbers COLUMN,...", "Those that are numbers in the documents; else cells are text."
+    str,
+    "--numbers COLUMN,...",
+    ("The CSV columns to store as JSON numbers. By default, all cells are stored as strings."),
 ]
-Format = Annotated[FormatName | None, "--format", "JSON documents or CSV; else as FILE begins."]
-Encoding = Annotated[str, "--encoding NAME", "Of the text, if it is neither UTF-8 nor UTF-16."]
+Format = Annotated[
+    FormatName | None,
+    "--format",
+    "JSON or CSV. By default, the format is detected from the beginning of FILE.",
+]
+Encoding = Annotated[
+    str, "--encoding NAME", "The character encoding of the file, if it is neither UTF-8 nor UTF-16."
+]
 
 
 def import_records(
-    file: Annotated[str, "FILE", "The file or folder to read; - is standard input."],
+    file: Annotated[str, "FILE", "The file or folder to read, or - for standard input."],
     more_files: Annotated[list[str] | None, "MORE...", "More files or folders."] = None,
     table: TableName = DEFAULT_TABLE,
     key: KeyColumn = None,
@@ -79,7 +91,9 @@ def import_records(
     numbers: Numbers = "",
     format: Format = None,
     encoding: Encoding = "",
-    from_start: Annotated[bool, "--from-start", "Begin anew after an interruption."] = False,
+    from_start: Annotated[
+        bool, "--from-start", "Start over instead of resuming an interrupted import."
+    ] = False,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
     """Import records from JSON or CSV files, replacing the existing values of their keys.
@@ -208,9 +222,11 @@ def _done_before(name: str, mark: Mark, stream: BinaryIO) -> Done:
     """Return the progress of an interrupted import of the file, and tell the user about it."""
     found, changed = mark.find(stream)
     if found is not None:
-        out.note(f"going on behind line {found.line:,}, where the last import stopped")
+        out.note(f"resuming after line {found.line:,}, where the last import stopped")
     elif changed:
-        out.note(f"{name} has changed since its last import stopped: all of it is written")
+        out.note(
+            f"{name} has changed since its last import was interrupted, so the import starts over"
+        )
     return found or Done()
 
 
@@ -232,25 +248,30 @@ def _note_doubts(name: str, doubts: Doubts, has_refused_rows: bool) -> None:
     """Print the warnings about one file."""
     found = doubts.all()
     for doubt in found:
-        others = f", and {doubt.rows - 1:,} more rows have the like" if doubt.rows > 1 else ""
+        others = (
+            (f" (and similarly in {doubt.rows - 1:,} more row{'' if doubt.rows == 2 else 's'})")
+            if doubt.rows > 1
+            else ""
+        )
         out.note(f"{name}, line {doubt.line}: {doubt.text}{others}")
     if found:
         written = (
-            "Such rows are written unchanged, except for the rows that are refused below"
+            "These rows were imported unchanged, except for those that are listed as rejected below"
             if has_refused_rows
-            else "All of it is written as it stands"
+            else "These rows were imported unchanged"
         )
         out.note(
-            f"{written}. If the file is not as it should be, correct it and import it again; a key "
-            "that should not be there goes by kvorum delete"
+            f"{written}. If the data is wrong, correct the file and import it again. Use kvorum "
+            "delete to remove any key that should not exist"
         )
     for field, rows in doubts.left_out.items():
-        what = f"{field!r} is" if field else "the column without a name is"
-        out.note(f"{name}: {what} left out, in {rows:,} row{'' if rows == 1 else 's'}")
+        what = f"{field!r} was" if field else "the unnamed column was"
+        out.note(f"{name}: {what} not imported ({rows:,} row{'' if rows == 1 else 's'})")
     if doubts.numbers:
         names = ",".join(doubts.numbers)
         out.note(
-            f"{name}: the documents have {names} as text, and with --numbers {names} as numbers"
+            f"{name}: the values of {names} were stored as strings. To store them as numbers, "
+            f"add --numbers {names}"
         )
 
 
@@ -292,10 +313,14 @@ def _report(imports: list[_FileImport]) -> None:
     )
     parts = [f"{'' if total.failed else 'ok: '}{records_text(total.written)} written"]
     if total.replaced:
-        which = "row had the same key" if total.replaced == 1 else "rows had the same keys"
-        parts.append(f"{total.replaced:,} earlier {which}")
+        which = (
+            "row was replaced by a later row with the same key"
+            if total.replaced == 1
+            else ("rows were replaced by later rows with the same key")
+        )
+        parts.append(f"{total.replaced:,} {which}")
     if total.expired:
-        parts.append(f"{total.expired:,} had expired")
+        parts.append(f"{total.expired:,} had already expired")
     out.line("; ".join(parts))
     if total.failed:
         count = f" (and {total.failed - 1:,} more)" if total.failed > 1 else ""
@@ -320,5 +345,5 @@ def _table_named(client: Client, name: str) -> TableSettings:
 def _way_out(mark: Mark) -> str:
     mark.write()
     if mark.kept:
-        return "The same command goes on where it stopped"
-    return "The same command begins anew, and no value comes twice"
+        return "Run the same command again to resume the import"
+    return "Run the same command again to start over. This does not create duplicate values"
