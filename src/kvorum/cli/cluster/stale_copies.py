@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Annotated, NamedTuple
 
 from kvorum.admin.json_views import instant_text, member_name, text_document
-from kvorum.cli.data.export import whole_file
+from kvorum.cli.data.export import atomic_output
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
     HexKey,
@@ -94,7 +94,7 @@ def export(
     if file.exists():
         raise SettingsInvalid(f"{file} already exists; choose another file name")
     count = 0
-    with connect_to(nodes) as client, whole_file(str(file)) as write:
+    with connect_to(nodes) as client, atomic_output(str(file)) as write:
         scan = _StaleCopyScan(client, node)
         for entry in scan:
             write(json_line(aside_document(entry)))

@@ -31,7 +31,7 @@ from kvorum.backup.restore import Restore, Restored
 from kvorum.backup.retention import remove_older
 from kvorum.backup.scheduler import Service
 from kvorum.backup.users import RestoredUsers, restore_users
-from kvorum.cli.data.backup_nodes import FollowedCluster
+from kvorum.cli.data.backup_nodes import ClusterTracker
 from kvorum.cli.framework.common_options import DEFAULT_NODES, Nodes, connect_to, directory, utf8
 from kvorum.cli.framework.output import out, records_text, size_text
 from kvorum.cli.framework.time_arguments import BackupChoice, Duration, local_text
@@ -82,14 +82,14 @@ def backup(
 
     With --every, the command runs until Ctrl-C or SIGTERM. It reports failures and retries.
     """
-    cluster = FollowedCluster(nodes)
-    ambiguity = _ambiguity(keep, every)
+    cluster = ClusterTracker(nodes)
+    ambiguity = _keep_ambiguity(keep, every)
     if every is None:
-        lead = _back_up(cluster, folder, incomplete, every, None if ambiguity else keep)
+        clock_offset = _back_up(cluster, folder, incomplete, every, None if ambiguity else keep)
         if ambiguity:
             out.note(f"no backup was removed, because {ambiguity}")
         elif keep is not None:
-            _remove(folder, keep, lead)
+            _remove_expired(folder, keep, clock_offset)
         return
     if keep is not None and keep < every:
         advice = f". {ambiguity}" if ambiguity else ""
@@ -100,22 +100,22 @@ def backup(
         )
 
     def attempt() -> None:
-        lead = _back_up(cluster, folder, incomplete, every, keep)
+        clock_offset = _back_up(cluster, folder, incomplete, every, keep)
         if keep is not None:
             try:
-                _remove(folder, keep, lead)
+                _remove_expired(folder, keep, clock_offset)
             except KvorumError as error:  # The backup itself has succeeded.
-                _tell(error)
+                _report_failure(error)
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    with _using(folder):
+    with _file_errors_as(folder):
         service = Service(folder, every.delta, now_in_utc, partial(_pause, cluster))
     with closing(service), suppress(KeyboardInterrupt):
-        service.run(attempt, _tell)
+        service.run(attempt, _report_failure)
     out.note("stopped")
 
 
-def _ambiguity(keep: Duration | None, every: Duration | None) -> str:
+def _keep_ambiguity(keep: Duration | None, every: Duration | None) -> str:
     """Return a message if ``--keep`` could mean minutes or months, and otherwise "".
 
     In ``--every 1m --keep 30m``, both values are clearly minutes. In ``--every 1h --keep 12m``, the
@@ -132,7 +132,7 @@ def _ambiguity(keep: Duration | None, every: Duration | None) -> str:
 
 
 @contextmanager
-def _using(folder: Path, failure: type[KvorumError] = SettingsInvalid) -> Iterator[None]:
+def _file_errors_as(folder: Path, failure: type[KvorumError] = SettingsInvalid) -> Iterator[None]:
     """Convert a file system error to ``failure``, naming the file that caused it."""
     try:
         yield
@@ -140,23 +140,23 @@ def _using(folder: Path, failure: type[KvorumError] = SettingsInvalid) -> Iterat
         raise failure(describe_error(error, folder)) from None
 
 
-def _pause(cluster: FollowedCluster, seconds: float) -> None:
+def _pause(cluster: ClusterTracker, seconds: float) -> None:
     out.progress("waiting for the next backup")
     sleep(seconds)
     cluster.refresh()
 
 
-def _tell(error: KvorumError, due: datetime | None = None) -> None:
+def _report_failure(error: KvorumError, due: datetime | None = None) -> None:
     """Report a failure of the backup service and, if ``due`` is given, the time of the retry."""
     now = now_in_utc()
     document = {"failed": str(error), "kind": type(error).__name__, "at": now.isoformat()}
     out.json(document | ({"again_at": due.isoformat()} if due is not None else {}))
-    again = f"; retrying at {local_text(due)}" if due is not None else ""
-    out.line(f"{local_text(now)}: failed: {error}{again}")
+    retry_text = f"; retrying at {local_text(due)}" if due is not None else ""
+    out.line(f"{local_text(now)}: failed: {error}{retry_text}")
 
 
 def _back_up(
-    cluster: FollowedCluster,
+    cluster: ClusterTracker,
     folder: Path,
     incomplete: bool,
     every: Duration | None,
@@ -167,13 +167,15 @@ def _back_up(
     If the disk is full, expired backups are removed so that the next attempt has enough space.
     """
     software = f"kvorum {kvorum.__version__}"
-    lead = timedelta()
+    clock_offset = timedelta()
     try:
         with cluster.connect() as client:
-            lead = clock_lead(client, now_in_utc)
-            path, made = make_backup(client, folder, software, incomplete, _show_copied, now_in_utc)
+            clock_offset = clock_lead(client, now_in_utc)
+            path, manifest = make_backup(
+                client, folder, software, incomplete, _show_progress, now_in_utc
+            )
             try:
-                tell_nodes(client, made, None if every is None else every.delta)
+                tell_nodes(client, manifest, None if every is None else every.delta)
             except KvorumError as error:
                 out.note(
                     "the backup succeeded, but kvorum status may not show it, because "
@@ -187,36 +189,36 @@ def _back_up(
         if full and keep is not None:
             # Free some space now instead of after the next successful backup.
             with suppress(KvorumError):
-                _remove(folder, keep, lead)
-        way_out = (
+                _remove_expired(folder, keep, clock_offset)
+        advice = (
             "; free some disk space, then run the same command again to resume the backup"
             if full
             else ""
         )
-        raise CommandFailed(f"{describe_error(error, folder)}{way_out}") from None
-    out.json(_document(path, made))
-    copied = f"{size_text(made.copied_bytes)} of {size_text(made.bytes)} copied"
-    out.line(f"{_verdict(made)}: {records_text(made.records)} in {path}, {copied}")
-    _warn_if_incomplete(path, made)
-    if made.hints:
+        raise CommandFailed(f"{describe_error(error, folder)}{advice}") from None
+    out.json(_document(path, manifest))
+    copied = f"{size_text(manifest.copied_bytes)} of {size_text(manifest.bytes)} copied"
+    out.line(f"{_verdict(manifest)}: {records_text(manifest.records)} in {path}, {copied}")
+    _warn_if_incomplete(path, manifest)
+    if manifest.hints:
         out.note(
-            f"{made.hints:,} writes were stored as hints for unreachable nodes. Any of them that "
+            f"{manifest.hints:,} writes were stored as hints for unreachable nodes. Any of them that "
             "no reachable owner has is missing from this backup, and will be in the next backup "
             "after all nodes are back"
         )
-    if made.partitions_moving:
+    if manifest.partitions_moving:
         out.note(
-            f"{made.partitions_moving:,} partitions changed too quickly to be copied as of a "
+            f"{manifest.partitions_moving:,} partitions changed too quickly to be copied as of a "
             "single moment. Their records are intact, but were read at different times"
         )
-    if abs(lead) > CLOCK_TOLERANCE:
-        direction = "ahead of" if lead > timedelta() else "behind"
+    if abs(clock_offset) > CLOCK_TOLERANCE:
+        direction = "ahead of" if clock_offset > timedelta() else "behind"
         out.note(
-            f"this machine's clock is {duration_text(abs(lead) // timedelta(microseconds=1))} "
+            f"this machine's clock is {duration_text(abs(clock_offset) // timedelta(microseconds=1))} "
             f"{direction} the cluster's, so the backup may be dated wrongly. --keep uses the "
             "earlier of the two clocks"
         )
-    return lead
+    return clock_offset
 
 
 def _verdict(manifest: Manifest) -> str:
@@ -249,21 +251,21 @@ def _warn_if_incomplete(path: Path, manifest: Manifest) -> None:
     )
     # Print the warning even if the earlier backups cannot be read.
     with suppress(OSError, SettingsInvalid):
-        earlier = [each for each in reversed(own_files(path.parent, ".json")) if each < path]
-        for other, found in readable_manifests(earlier):
-            if found.is_complete:
-                ended = local_text(found.ended)
+        earlier = [file for file in reversed(own_files(path.parent, ".json")) if file < path]
+        for other, other_manifest in readable_manifests(earlier):
+            if other_manifest.is_complete:
+                ended = local_text(other_manifest.ended)
                 text += f". The last complete backup is {other.name}, which ended at {ended}"
                 break
     out.note(text)
 
 
-def _remove(folder: Path, keep: Duration, lead: timedelta) -> None:
+def _remove_expired(folder: Path, keep: Duration, clock_offset: timedelta) -> None:
     """Remove expired backups. ``clock_offset`` is how far the local clock is ahead."""
     # A local clock that has jumped ahead would make every backup look expired.
-    retention = keep.delta + (lead if lead > CLOCK_TOLERANCE else timedelta())
+    retention = keep.delta + (clock_offset if clock_offset > CLOCK_TOLERANCE else timedelta())
     try:
-        with _using(folder, CommandFailed):
+        with _file_errors_as(folder, CommandFailed):
             cluster = read_manifest(find_backup(folder)).cluster
             with closing(Target(folder, cluster, now_in_utc)) as target:
                 removed = remove_older(target, retention)
@@ -273,21 +275,21 @@ def _remove(folder: Path, keep: Duration, lead: timedelta) -> None:
         out.note(f"{removed:,} older backup{'' if removed == 1 else 's'} removed")
 
 
-def _show_copied(percent: int, records: int) -> None:
+def _show_progress(percent: int, records: int) -> None:
     out.progress(f"{percent} %, {records_text(records)} copied")
 
 
 def verify(source: Source) -> None:
     """Check every record of a backup for damage. Exits with 1 if any record is damaged."""
-    with closing(_opened(source)) as found, _using(source, CommandFailed):
-        checked = check_backup(found, out.count)
-    out.json({"backup": str(found.path)} | checked._asdict() | _completeness(found.manifest))
+    with closing(_open_backup(source)) as opened, _file_errors_as(source, CommandFailed):
+        checked = check_backup(opened, out.count)
+    out.json({"backup": str(opened.path)} | checked._asdict() | _completeness(opened.manifest))
     if not checked.damaged:
-        out.line(f"{_verdict(found.manifest)}: {records_text(checked.records)} in {found.path}")
-    _warn_if_incomplete(found.path, found.manifest)
+        out.line(f"{_verdict(opened.manifest)}: {records_text(checked.records)} in {opened.path}")
+    _warn_if_incomplete(opened.path, opened.manifest)
     if checked.damaged:
         raise CommandFailed(
-            f"{checked.damaged:,} parts of {found.path} are damaged; "
+            f"{checked.damaged:,} parts of {opened.path} are damaged; "
             f"{records_text(checked.records)} passed the check. Start a new backup folder, "
             "because later backups in this folder would depend on the damaged files. "
             f"{'; '.join(checked.problems)}"
@@ -303,9 +305,9 @@ def list_backups(
     """
     documents: list[dict[str, object]] = []
     rows = []
-    with _using(folder):
-        found = backups_in(folder)
-    for path in found:
+    with _file_errors_as(folder):
+        paths = backups_in(folder)
+    for path in paths:
         try:
             manifest = read_manifest(path)
         except FileNotFoundError:
@@ -371,18 +373,22 @@ def restore(
         _restore_only_users(source, at, nodes)
         return
     with (
-        closing(_opened(source, at)) as found,
+        closing(_open_backup(source, at)) as opened,
         connect_to(nodes) as client,
-        _using(source, CommandFailed),
+        _file_errors_as(source, CommandFailed),
     ):
         if at is not None:
             out.note(
-                f"using the backup {found.path}, which ended at {local_text(found.manifest.ended)}"
+                f"using the backup {opened.path}, which ended at {local_text(opened.manifest.ended)}"
             )
-        _warn_if_incomplete(found.path, found.manifest)
-        work = Restore(client, found, out.count)
+        _warn_if_incomplete(opened.path, opened.manifest)
+        restorer = Restore(client, opened, out.count)
         try:
-            done = _restore_table(work, client, found, table, new_name) if table else work.run()
+            restored = (
+                _restore_table(restorer, client, opened, table, new_name)
+                if table
+                else restorer.run()
+            )
         except KeyboardInterrupt:
             out.note(
                 "interrupted; run the same command again to start over. This does not create "
@@ -390,47 +396,47 @@ def restore(
             )
             raise
     out.json(
-        {"backup": str(found.path)}
-        | done._asdict()
-        | _completeness(found.manifest)
-        | _users_document(work.users)
+        {"backup": str(opened.path)}
+        | restored._asdict()
+        | _completeness(opened.manifest)
+        | _users_document(restorer.users)
     )
-    verdict = _verdict(found.manifest)
-    out.line(f"{verdict}: {records_text(done.records)} in {', '.join(done.tables)}")
-    _show_users(work.users)
-    if done.damaged:
+    verdict = _verdict(opened.manifest)
+    out.line(f"{verdict}: {records_text(restored.records)} in {', '.join(restored.tables)}")
+    _show_users(restorer.users)
+    if restored.damaged:
         raise CommandFailed(
-            f"some records could not be restored, because {len(done.damaged):,} parts of the "
-            "backup are damaged: " + "; ".join(done.damaged[:PROBLEMS_MAX])
+            f"some records could not be restored, because {len(restored.damaged):,} parts of the "
+            "backup are damaged: " + "; ".join(restored.damaged[:PROBLEMS_MAX])
         )
 
 
 def _restore_table(
-    work: Restore, client: Client, found: Backup, table: str, new_name: str
+    restorer: Restore, client: Client, opened: Backup, table: str, new_name: str
 ) -> Restored:
     """Restore one native table or one DynamoDB table."""
     # Imported here, so that backups don't load the DynamoDB API and the server.
     from kvorum.cli.data.dynamodb_restore import TableRestore, is_dynamodb_table
 
-    if is_dynamodb_table(found, table):
-        return TableRestore(client, found, out.count).run(table, new_name)
-    return work.run_table(table, new_name)
+    if is_dynamodb_table(opened, table):
+        return TableRestore(client, opened, out.count).run(table, new_name)
+    return restorer.run_table(table, new_name)
 
 
 def _restore_only_users(source: Path, at: BackupChoice | None, nodes: str) -> None:
     with (
-        closing(_opened(source, at)) as found,
+        closing(_open_backup(source, at)) as opened,
         connect_to(nodes) as client,
-        _using(source, CommandFailed),
+        _file_errors_as(source, CommandFailed),
     ):
-        if client.topology.cluster_id.hex() == found.manifest.cluster:
+        if client.topology.cluster_id.hex() == opened.manifest.cluster:
             raise SettingsInvalid(
                 "--only-users: the backup was made from this cluster, whose users are newer than "
                 "the backup's. Change them with kvorum user"
             )
-        _warn_if_incomplete(found.path, found.manifest)
-        users = restore_users(client, found)
-    out.json({"backup": str(found.path)} | _completeness(found.manifest) | _users_document(users))
+        _warn_if_incomplete(opened.path, opened.manifest)
+        users = restore_users(client, opened)
+    out.json({"backup": str(opened.path)} | _completeness(opened.manifest) | _users_document(users))
     if not users.names:
         out.line("users restored: none")
     _show_users(users)
@@ -447,9 +453,9 @@ def _show_users(users: RestoredUsers) -> None:
         out.note(warning)
 
 
-def _opened(source: Path, at: BackupChoice | None = None) -> Backup:
+def _open_backup(source: Path, at: BackupChoice | None = None) -> Backup:
     try:
-        with _using(source):
+        with _file_errors_as(source):
             return Backup(find_backup(source, None if at is None else at.at))
     except BackupDamaged as error:
         raise CommandFailed(str(error)) from None

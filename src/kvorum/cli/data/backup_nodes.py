@@ -14,11 +14,11 @@ from kvorum.model.cluster.topology import Topology
 REFRESH_SECONDS: Final = 20.0
 
 
-class FollowedCluster:
+class ClusterTracker:
     """Connects to the configured nodes or, if that fails, to the cluster's last known members."""
 
     def __init__(self, nodes: str) -> None:
-        self._given = nodes
+        self._configured_nodes = nodes
         self._topology: Topology | None = None
         self._tried_at = monotonic()
         self._has_warned = False
@@ -54,12 +54,12 @@ class FollowedCluster:
 
     def _candidates(self) -> list[str]:
         if self._topology is None:
-            return [self._given]
+            return [self._configured_nodes]
         members = _addresses(self._topology)
-        if is_login(self._given):
-            login = read_login(self._given)
+        if is_login(self._configured_nodes):
+            login = read_login(self._configured_nodes)
             members = login_url(members, login.ca, login.user, login.key)
-        return [self._given, members]
+        return [self._configured_nodes, members]
 
     def _connect_to(self, nodes: str) -> Client:
         client = connect_to(nodes)

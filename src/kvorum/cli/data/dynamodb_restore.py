@@ -42,7 +42,7 @@ def is_dynamodb_table(backup: Backup, name: str) -> bool:
         return any(table["name"] == CATALOG_TABLE for table in tables)
     stored = (parse_storage_name(table["name"]) for table in tables)
     # Also accept the name of a DynamoDB table without the "dynamodb." prefix.
-    return any(each is not None and each.table == name for each in stored)
+    return any(parts is not None and parts.table == name for parts in stored)
 
 
 class TableRestore:
@@ -67,27 +67,29 @@ class TableRestore:
         }
         request: dict[str, Any] = {"TableName": target, "Restoring": restoring}
         try:
-            begun = run_operation(self._client, "BeginRestore", request, writes=True)
+            response = run_operation(self._client, "BeginRestore", request, writes=True)
         except BadRequest as error:
             raise SettingsInvalid(
                 f"{PREFIX}{target}: {error}. Use --as to restore the table under another name"
             ) from None
-        restoring["storage"] = msgspec.json.decode(begun)["Storage"]
+        restoring["storage"] = msgspec.json.decode(response)["Storage"]
         done = Done()
         loading = ItemLoading(self._client, request, done, self._progress, out.note)
         rows = self._rows(record)
-        again = "The table is not visible yet; run the same command again to retry"
+        retry_advice = "The table is not visible yet; run the same command again to retry"
         try:
             while loading.write(rows) and not done.failed:
                 pass
         except ClusterFailed as error:
-            raise CommandFailed(f"{str(error).partition(': ')[2]}. {again}") from None
+            raise CommandFailed(f"{str(error).partition(': ')[2]}. {retry_advice}") from None
         if done.failed:
-            raise CommandFailed(f"an item cannot be restored: {done.problems[0][1]}. {again}")
+            raise CommandFailed(
+                f"an item cannot be restored: {done.problems[0][1]}. {retry_advice}"
+            )
         run_operation(self._client, "FinishRestore", request, writes=True)
         if limits := self._backup.manifest.table_limits.get(self._ids.get(record.stored_in, "")):
-            wanted = {"TableName": target, "Limits": encode_limits(limits)}
-            run_operation(self._client, "ConfigureStorage", wanted, writes=True)
+            limits_request = {"TableName": target, "Limits": encode_limits(limits)}
+            run_operation(self._client, "ConfigureStorage", limits_request, writes=True)
         return Restored([PREFIX + target], done.written, list(self._damaged))
 
     def _description(self, name: str) -> TableRecord:
@@ -134,7 +136,7 @@ class TableRestore:
         if table not in self._ids:
             return
         table_id = bytes.fromhex(self._ids[table])
-        for content in sorted(self._backup.contents, key=lambda each: (each.file, each.offset)):
+        for content in sorted(self._backup.contents, key=lambda leaf: (leaf.file, leaf.offset)):
             try:
                 for row in self._backup.rows(content):
                     if row.engine_key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] == table_id:

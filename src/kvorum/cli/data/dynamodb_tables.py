@@ -21,7 +21,7 @@ from kvorum.retry import Patience
 from kvorum.wire.messages import TableAnswer
 
 THROTTLED_PAUSE_SECONDS: Final = 0.2
-THROTTLED_PATIENCE_SECONDS: Final = 60.0
+THROTTLED_TIMEOUT_SECONDS: Final = 60.0
 
 
 def new_call_id() -> str:
@@ -33,8 +33,8 @@ def run_operation(
     client: Client, operation: str, request: dict[str, Any], writes: bool = False
 ) -> bytes:
     """Run a DynamoDB operation, and return the JSON of its response. Raises ``KvorumError``."""
-    ask = AskDynamo(operation, request, new_call_id() if writes else "")
-    return body_of(client._run(ask), request.get("TableName", ""))
+    command = AskDynamo(operation, request, new_call_id() if writes else "")
+    return body_of(client._run(command), request.get("TableName", ""))
 
 
 def find_table(client: Client, name: str, by_storage_name: bool = False) -> ItemTable | None:
@@ -72,12 +72,12 @@ def get_item(client: Client, table: ItemTable, key: bytes, sort_key: bytes) -> I
 
 def _items(client: Client, operation: str, request: dict[str, Any]) -> Iterator[Item]:
     """Yield the items of all pages of a Scan or Query, retrying throttled requests."""
-    patience = Patience(THROTTLED_PATIENCE_SECONDS)
+    timeout = Patience(THROTTLED_TIMEOUT_SECONDS)
     while True:
         try:
             page = msgspec.json.decode(run_operation(client, operation, request), type=Page)
         except Throttled:
-            if patience.is_over(request.get("ExclusiveStartKey")):
+            if timeout.is_over(request.get("ExclusiveStartKey")):
                 raise
             sleep(THROTTLED_PAUSE_SECONDS)
             continue

@@ -20,21 +20,21 @@ def explain(record: RecordName, nodes: Nodes = DEFAULT_NODES) -> None:
     """
     key, sort_key = record.keys
     with connect_to(nodes) as client:
-        answer = client.explain(record.table, key, sort_key=sort_key)
+        response = client.explain(record.table, key, sort_key=sort_key)
         topology = client.topology
-    found = explain_document(record.key, topology, answer)
-    out.json(found)
+    explanation = explain_document(record.key, topology, response)
+    out.json(explanation)
     out.line(
-        f"{record} in table {record.table}: partition {found.partition} of {topology.ring_size} "
-        f"(epoch {found.epoch}), owners {', '.join(found.owners)}; ring position {found.position}"
+        f"{record} in table {record.table}: partition {explanation.partition} of {topology.ring_size} "
+        f"(epoch {explanation.epoch}), owners {', '.join(explanation.owners)}; ring position {explanation.position}"
     )
-    rows = [row for replica in found.replicas for row in _rows(replica)]
+    rows = [row for replica in explanation.replicas for row in _rows(replica)]
     out.table(["owner", "copy", "on disk", "value", "dot", "written at", "expires"], rows)
-    for hint in found.hints:
+    for hint in explanation.hints:
         age = duration_text(round(hint.age_seconds * 1_000_000))
         values = " | ".join(map(_text_of, hint.values))
         out.line(f"{hint.node} holds a hint for {', '.join(hint.owners)} (age {age}): {values}")
-    out.line(found.verdict)
+    out.line(explanation.verdict)
 
 
 def _text_of(value: ShownValue) -> str:

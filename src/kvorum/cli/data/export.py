@@ -47,7 +47,7 @@ CELLS: Final = ("key", "sort_key", "value")  # The columns that can contain arbi
 COLUMNS: Final = (*CELLS, "content_type", "expires_at", "sibling", "encoding")
 QUOTED: Final = "quoted"
 BASE64: Final = "base64"
-_WORDS: Final = frozenset((*CELLS, BASE64, QUOTED))
+_ENCODING_WORDS: Final = frozenset((*CELLS, BASE64, QUOTED))
 # Also matches a formula that already has leading quotes, so that removing one is lossless.
 _FORMULA: Final = re.compile(r"'*[=+\-@\t\r]")
 _QUOTED: Final = re.compile(r"'+[=+\-@\t\r]")
@@ -90,17 +90,17 @@ def export(
     # nor a byte order mark.
     for_spreadsheet = to_file and not _is_special(Path(file))
     count = 0
-    is_table = False
-    is_counted = to_file or not sys.stdout.isatty()
-    with connect_to(nodes) as client, whole_file(file) as write:
+    file_is_table_name = False
+    shows_progress = to_file or not sys.stdout.isatty()
+    with connect_to(nodes) as client, atomic_output(file) as write:
         if (items := dynamodb_table(client, table)) is not None:
             if is_csv:
                 raise SettingsInvalid(
                     "a DynamoDB table cannot be exported as CSV, because the attribute types "
                     "would be lost. Use --format jsonl"
                 )
-            found = dynamodb_tables.scan(client, items, typed_bytes(prefix))
-            lines: Iterator[bytes] = map(dynamodb_tables.item_line, found)
+            scanned = dynamodb_tables.scan(client, items, typed_bytes(prefix))
+            lines: Iterator[bytes] = map(dynamodb_tables.item_line, scanned)
         else:
             if is_csv:
                 write((BOM_UTF8 if for_spreadsheet else b"") + csv_line(COLUMNS))
@@ -111,13 +111,13 @@ def export(
         for line in lines:
             write(line)
             count += 1
-            if is_counted:
+            if shows_progress:
                 out.count(count)
-        is_table = to_file and table == DEFAULT_TABLE != file and _is_table(client, file)
+        file_is_table_name = to_file and table == DEFAULT_TABLE != file and _is_table(client, file)
     if to_file:
         out.json({"file": text_document(file), "records": count})
         out.line(f"ok: {records_text(count)} in {file}")
-    if is_table:
+    if file_is_table_name:
         out.note(
             f"the table {table} was exported to a file named {file}. If you meant to export "
             f"the table {file}, run:"
@@ -141,7 +141,7 @@ def _is_special(path: Path) -> bool:
 
 
 @contextmanager
-def whole_file(file: str) -> Iterator[Callable[[bytes], object]]:
+def atomic_output(file: str) -> Iterator[Callable[[bytes], object]]:
     """Yield a write function for ``file``, or for standard output if ``file`` is ``-``.
 
     A regular file is replaced atomically when the block ends without an exception.
@@ -155,8 +155,8 @@ def whole_file(file: str) -> Iterator[Callable[[bytes], object]]:
     direct = _is_special(path)
     target = path if direct else path.with_name(f"{path.name}.{os.getpid()}.part")
     try:
-        is_packed = file.lower().endswith(".gz")
-        with gzip.open(target, "wb") if is_packed else target.open("wb") as stream:
+        is_compressed = file.lower().endswith(".gz")
+        with gzip.open(target, "wb") if is_compressed else target.open("wb") as stream:
             yield stream.write
         if not direct:
             target.replace(path)
@@ -185,13 +185,13 @@ def record_line(record: Record[bytes]) -> bytes:
             if sibling.content_type:
                 value["content_type"] = sibling.content_type
             if sibling.expiry:
-                value["expires_at"] = _moment(sibling.expiry)
+                value["expires_at"] = _expiry_time(sibling.expiry)
             values.append(value)
     document |= values[0] if len(values) == 1 else {"siblings": values}
     return msgspec.json.encode(document) + b"\n"
 
 
-def _moment(expiry: int) -> datetime:
+def _expiry_time(expiry: int) -> datetime:
     return EPOCH + timedelta(microseconds=expiry)
 
 
@@ -206,12 +206,14 @@ def csv_lines(record: Record[bytes], quote: bool) -> bytes:
     """Return a record as CSV, one line per sibling. ``quote`` escapes spreadsheet formulas."""
     if record.found.resolution >= Resolution.SET:
         raise CommandFailed("sets, maps and counters cannot be exported as CSV. Use --format jsonl")
-    alive = [each for each in oldest_first(record.found) if each.value is not None]
+    live_versions = [version for version in oldest_first(record.found) if version.value is not None]
     lines = []
-    for number, each in enumerate(alive, 1):
+    for number, version in enumerate(live_versions, 1):
         encoding: list[str] = []
         cells = []
-        for name, data in zip(CELLS, (record.key, record.sort_key, each.value or b""), strict=True):
+        for name, data in zip(
+            CELLS, (record.key, record.sort_key, version.value or b""), strict=True
+        ):
             try:
                 cells.append(data.decode())
             except UnicodeDecodeError:
@@ -220,9 +222,9 @@ def csv_lines(record: Record[bytes], quote: bool) -> bytes:
         if quote and any(map(_is_formula, cells)):
             cells = [f"'{cell}" if _is_formula(cell) else cell for cell in cells]
             encoding.append(QUOTED)
-        expiry = _moment(each.expiry).isoformat() if each.expiry else ""
-        sibling = str(number) if len(alive) > 1 else ""
-        lines.append(csv_line((*cells, each.content_type, expiry, sibling, " ".join(encoding))))
+        expiry = _expiry_time(version.expiry).isoformat() if version.expiry else ""
+        sibling = str(number) if len(live_versions) > 1 else ""
+        lines.append(csv_line((*cells, version.content_type, expiry, sibling, " ".join(encoding))))
     return b"".join(lines)
 
 
@@ -245,7 +247,7 @@ def without_quote(cell: str) -> str:
 def cell_bytes(name: str, cell: str, encoding: str) -> bytes:
     """Decode the cell of column ``name``, as described by the row's ``encoding`` column."""
     words = encoding.split()
-    if words and not _WORDS.issuperset(words):
+    if words and not _ENCODING_WORDS.issuperset(words):
         raise ValueError(
             f"the encoding column contains {encoding!r}, which is not an encoding that kvorum "
             "export writes"

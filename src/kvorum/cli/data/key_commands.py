@@ -74,7 +74,7 @@ class WriteOptions(NamedTuple):
     retry: Retry = False
 
 
-AS_USUAL: Final = WriteOptions()
+DEFAULT_WRITE_OPTIONS: Final = WriteOptions()
 
 
 def get(
@@ -110,7 +110,7 @@ def get(
     key, sort_key = record.keys
     if context is not None and wait is None:
         raise SettingsInvalid("--context requires --wait SECONDS")
-    seen = context_from_text(context) if context is not None else b""
+    causal_context = context_from_text(context) if context is not None else b""
     with connect_to(nodes, only_given=via, timeout_seconds=timeout) as client:
         if (items := dynamodb_table(client, record.table)) is not None:
             if any(option is not None for option in (r, sloppy, wait, after)):
@@ -120,19 +120,19 @@ def get(
                 )
             _show_item(client, items, record, raw)
             return
-        rows = client.table(record.table)
-        found = rows.get(key, sort_key=sort_key, r=r, sloppy=sloppy, after=after)
-        if wait is not None and (found.context == seen if seen else not found):
-            known = found if seen else None
-            found = rows.wait(key, known, wait, sort_key=sort_key, r=r, sloppy=sloppy)
+        table = client.table(record.table)
+        found = table.get(key, sort_key=sort_key, r=r, sloppy=sloppy, after=after)
+        if wait is not None and (found.context == causal_context if causal_context else not found):
+            known = found if causal_context else None
+            found = table.wait(key, known, wait, sort_key=sort_key, r=r, sloppy=sloppy)
         topology = client.topology
     has_elements = found.resolution >= Resolution.SET
     if len(found.values) > 1 and (one or raw) and not has_elements:
         raise SiblingsError(found.values, found.context)
     out.json(found_document(record.key, found, topology))
     if not found.values:
-        _comment_reach(found)
-        raise has_no_value(record, found)
+        _warn_if_possibly_stale(found)
+        raise no_value_error(record, found)
     if raw and not has_elements:
         out.raw(found.values[0])
     else:
@@ -163,7 +163,7 @@ def _show(found: Found) -> None:
         for sibling in oldest_first(found):
             if sibling.value is not None:
                 out.value(sibling.value)
-    _comment(found)
+    _print_notes(found)
 
 
 def elements_text(found: Found) -> str:
@@ -174,19 +174,19 @@ def elements_text(found: Found) -> str:
     return json.dumps(document_of(found), ensure_ascii=False)
 
 
-def has_no_value(record: RecordName, found: Found) -> NotFound:
-    was = "was deleted or has expired" if found.deleted else "has no value"
-    return NotFound(f"{record} {was}{_as_far_as_known(found)}")
+def no_value_error(record: RecordName, found: Found) -> NotFound:
+    state = "was deleted or has expired" if found.deleted else "has no value"
+    return NotFound(f"{record} {state}{_fallback_caveat(found)}")
 
 
-def _as_far_as_known(found: Found) -> str:
+def _fallback_caveat(found: Found) -> str:
     """Return a caveat for a "not found" error if an unreachable owner may have a value."""
     if not found.fallback_read:
         return ""
     return " on the nodes that responded, but too few of the key's owners were reachable to be sure"
 
 
-def _comment(found: Found) -> None:
+def _print_notes(found: Found) -> None:
     if found.expires_at is not None:
         several = len(found.values) > 1 and found.resolution < Resolution.SET
         first = "the first sibling " if several else ""
@@ -196,10 +196,10 @@ def _comment(found: Found) -> None:
             f"{len(found.values)} siblings: these values were written concurrently, so all of "
             "them are kept. To merge them: kvorum put KEY MERGED_VALUE"
         )
-    _comment_reach(found)
+    _warn_if_possibly_stale(found)
 
 
-def _comment_reach(found: Found) -> None:
+def _warn_if_possibly_stale(found: Found) -> None:
     """Warn if the read may have missed acknowledged writes."""
     if found.fallback_read:
         out.note(
@@ -226,7 +226,7 @@ def put(
     ] = None,
     content_type: ContentType = "",
     r: R = None,
-    write: WriteOptions = AS_USUAL,
+    write: WriteOptions = DEFAULT_WRITE_OPTIONS,
     via: Via = False,
     timeout: Timeout = DEFAULT_TIMEOUT_SECONDS,
     nodes: Nodes = DEFAULT_NODES,
@@ -239,20 +239,22 @@ def put(
     """
     data = _value_of(value, file)
     key, sort_key = record.keys
-    check_one_of(context, blind, if_absent)
+    check_exclusive_write_options(context, blind, if_absent)
     with connect_to(nodes, only_given=via, timeout_seconds=timeout) as client:
-        rows = client.table(record.table)
+        table = client.table(record.table)
         replaced: tuple[Sibling, ...] = ()
-        seen = context_from_text(context) if context is not None else None
+        causal_context = context_from_text(context) if context is not None else None
         if not blind and context is None and not if_absent:
-            with reading_first(client, record.table, "--blind to write without reading first"):
-                found = rows.get(key, sort_key=sort_key, r=r, sloppy=write.sloppy)
-            seen = found.context
-            replaced = tuple(one for one in found.siblings if one.value is not None)
-        stored = rows.put(
+            with explaining_read_failure(
+                client, record.table, "--blind to write without reading first"
+            ):
+                found = table.get(key, sort_key=sort_key, r=r, sloppy=write.sloppy)
+            causal_context = found.context
+            replaced = tuple(sibling for sibling in found.siblings if sibling.value is not None)
+        stored = table.put(
             key,
             data,
-            context=seen,
+            context=causal_context,
             sort_key=sort_key,
             ttl_seconds=ttl_seconds,
             content_type=content_type,
@@ -277,7 +279,7 @@ def touch(
         "Fail if the key has changed since get --json printed this context. Only for atomic "
         "tables.",
     ] = None,
-    write: WriteOptions = AS_USUAL,
+    write: WriteOptions = DEFAULT_WRITE_OPTIONS,
     via: Via = False,
     timeout: Timeout = DEFAULT_TIMEOUT_SECONDS,
     nodes: Nodes = DEFAULT_NODES,
@@ -288,9 +290,9 @@ def touch(
     """
     key, sort_key = record.keys
     with connect_to(nodes, only_given=via, timeout_seconds=timeout) as client:
-        seen = None if context is None else context_from_text(context)
+        causal_context = None if context is None else context_from_text(context)
         stored = client.table(record.table).touch(
-            key, ttl_seconds, context=seen, sort_key=sort_key, **write._asdict()
+            key, ttl_seconds, context=causal_context, sort_key=sort_key, **write._asdict()
         )
         if stored is None:
             raise NotFound(f"{record} has no value")
@@ -305,7 +307,7 @@ def delete(
     context: Context = None,
     blind: Blind = False,
     r: R = None,
-    write: WriteOptions = AS_USUAL,
+    write: WriteOptions = DEFAULT_WRITE_OPTIONS,
     via: Via = False,
     timeout: Timeout = DEFAULT_TIMEOUT_SECONDS,
     nodes: Nodes = DEFAULT_NODES,
@@ -316,27 +318,27 @@ def delete(
     --context or --blind. Exits with 3 if there is nothing to delete.
     """
     key, sort_key = record.keys
-    check_one_of(context, blind)
+    check_exclusive_write_options(context, blind)
     with connect_to(nodes, only_given=via, timeout_seconds=timeout) as client:
         if elements:
-            removed = change(client, record, (), elements)
+            removed = change_elements(client, record, (), elements)
             show_stored(record.key, removed, client.topology)
             return
-        rows = client.table(record.table)
+        table = client.table(record.table)
         if context is not None:
-            seen = context_from_text(context)
+            causal_context = context_from_text(context)
         elif blind:
-            seen = b""
+            causal_context = b""
         else:
-            with reading_first(
+            with explaining_read_failure(
                 client, record.table, "--context CONTEXT to delete without reading first"
             ):
-                found = rows.get(key, sort_key=sort_key, r=r, sloppy=write.sloppy)
-            _comment_reach(found)
+                found = table.get(key, sort_key=sort_key, r=r, sloppy=write.sloppy)
+            _warn_if_possibly_stale(found)
             if not found.values:
-                raise NotFound(f"{record} has no value to delete{_as_far_as_known(found)}")
-            seen = found.context
-        stored = rows.delete(key, seen, sort_key=sort_key, **write._asdict())
+                raise NotFound(f"{record} has no value to delete{_fallback_caveat(found)}")
+            causal_context = found.context
+        stored = table.delete(key, causal_context, sort_key=sort_key, **write._asdict())
         show_stored(record.key, stored, client.topology)
 
 
@@ -387,19 +389,19 @@ def add(
             return
         if at_least is not None or at_most is not None:
             raise BadParameter("--at-least and --at-most can be used only with atomic tables")
-        stored = change(client, record, elements, ())
+        stored = change_elements(client, record, elements, ())
         show_stored(record.key, stored, client.topology)
 
 
-def change(
+def change_elements(
     client: Client, record: RecordName, add: Iterable[str], remove: Iterable[str]
 ) -> Stored[Any]:
     """Apply command-line elements to a set, map or counter, depending on the table's kind."""
     stored: Stored[Any] | None
-    table, at = record.table, record.keys
+    table, keys = record.table, record.keys
     kind = _resolution(client, table)
     if kind == "map":
-        stored = client.maps(table)[at].change(dict(map(_field, add)), remove)
+        stored = client.maps(table)[keys].change(dict(map(_field, add)), remove)
     elif kind == "counter":
         amounts = [read_value(text) for text in add]
         if len(amounts) != 1:
@@ -407,9 +409,9 @@ def change(
                 "a counter is changed by adding exactly one number. To reset it to 0, use "
                 "kvorum delete KEY"
             )
-        stored = client.counters(table)[at].add(amounts[0])
+        stored = client.counters(table)[keys].add(amounts[0])
     else:  # The node rejects the request if this is not a table of sets.
-        stored = client.sets(table)[at].change(map(read_value, add), map(read_value, remove))
+        stored = client.sets(table)[keys].change(map(read_value, add), map(read_value, remove))
     assert stored is not None
     return stored
 
@@ -432,18 +434,18 @@ def _field(text: str) -> tuple[str, Any]:
 def read_value(text: str) -> Any:
     """Parse an argument as JSON, or return it unchanged if it is not valid JSON."""
     try:
-        return json.loads(text, parse_constant=_refuse)
+        return json.loads(text, parse_constant=_reject_constant)
     except ValueError:
         return text
 
 
-def _refuse(constant: str) -> None:
+def _reject_constant(constant: str) -> None:
     """Reject NaN and Infinity, which Python accepts although they are not valid JSON."""
     raise ValueError(constant)
 
 
 @contextmanager
-def reading_first(client: Client, table: str, otherwise: str) -> Iterator[None]:
+def explaining_read_failure(client: Client, table: str, alternative: str) -> Iterator[None]:
     """Reword a quorum failure of the read that precedes a write, and suggest options that help.
 
     No option helps with an atomic table, because its reads and writes need the same majority.
@@ -454,7 +456,7 @@ def reading_first(client: Client, table: str, otherwise: str) -> Iterator[None]:
         text = f"the read before the write failed: {error}"
         with suppress(KvorumError):  # If the kind of table is unknown, give no advice.
             if table_named(client, table).resolution != "atomic":
-                text += f"; use --r 1 to read from a single replica, or {otherwise}"
+                text += f"; use --r 1 to read from a single replica, or {alternative}"
         raise QuorumNotMet(text) from None
 
 
@@ -475,7 +477,9 @@ def _value_of(value: str | None, file: str | None) -> bytes:
     return sys.stdin.buffer.read()
 
 
-def check_one_of(context: str | None, blind: bool, if_absent: bool = False) -> None:
+def check_exclusive_write_options(
+    context: str | None, blind: bool, if_absent: bool = False
+) -> None:
     """Raise ``SettingsInvalid`` if several options specify which versions a write replaces."""
     if if_absent and (blind or context is not None):
         raise SettingsInvalid("--if-absent cannot be combined with --context or --blind")

@@ -43,10 +43,10 @@ def keys(
     """
     with connect_to(nodes) as client, long_output() as write:
         if (items := dynamodb_table(client, table)) is not None:
-            found = dynamodb_tables.partition_keys(client, items, typed_bytes(prefix))
+            table_keys = dynamodb_tables.partition_keys(client, items, typed_bytes(prefix))
         else:
-            found = client.table(table).keys(prefix=typed_bytes(prefix))
-        for key in found:
+            table_keys = client.table(table).keys(prefix=typed_bytes(prefix))
+        for key in table_keys:
             text = shown(key, len(key)).encode() + b"\n"
             write(json_line({"key": bytes_document(key)}) if out.as_json else text)
 
@@ -83,8 +83,8 @@ def read_range(
         first = None if start is None else typed_bytes(start)
         last = None if end is None else typed_bytes(end)
         if (items := dynamodb_table(client, table)) is not None:
-            found = dynamodb_tables.query(client, items, typed_bytes(key), (first, last), reverse)
-            for item in islice(found, limit):
+            matches = dynamodb_tables.query(client, items, typed_bytes(key), (first, last), reverse)
+            for item in islice(matches, limit):
                 write(dynamodb_tables.item_line(item) if out.as_json else _item_line(items, item))
             return
         records = client.table(table).range(
@@ -103,7 +103,7 @@ def _lines(record: Record[bytes]) -> bytes:
     sort_key = shown(record.sort_key, len(record.sort_key))
     if record.found.resolution >= Resolution.SET:
         return f"{sort_key}\t{elements_text(record.found)}\n".encode()
-    values = [each.value for each in oldest_first(record.found) if each.value is not None]
+    values = [sibling.value for sibling in oldest_first(record.found) if sibling.value is not None]
     return "".join(f"{sort_key}\t{shown(value, len(value))}\n" for value in values).encode()
 
 
@@ -155,6 +155,6 @@ def watch(
                 "deleted": change.deleted,
             }
             key = shown(change.key) + (f" {shown(change.sort_key)}" if change.sort_key else "")
-            gone = "(expired)" if change.expired else "(deleted)"
-            text = f"{key}: {gone if change.value is None else shown(change.value)}"
+            removal = "(expired)" if change.expired else "(deleted)"
+            text = f"{key}: {removal if change.value is None else shown(change.value)}"
             write(json_line(document) if out.as_json else text.encode() + b"\n")

@@ -35,8 +35,8 @@ def create(
     that you specify.
     """
     with connect_to(nodes) as client:
-        made = client.create_table(name, limits=dict(limit or ()), **options)
-        _show(client, made)
+        created = client.create_table(name, limits=dict(limit or ()), **options)
+        _show(client, created)
 
 
 def size_cells(table: TableDescription) -> list[str]:
@@ -50,9 +50,9 @@ def size_cells(table: TableDescription) -> list[str]:
 def list_tables(nodes: Nodes = DEFAULT_NODES) -> None:
     """List all tables with their settings, record counts and sizes before replication."""
     with connect_to(nodes) as client:
-        found = client.tables()
+        tables = client.tables()
         topology = client.topology
-    out.json([table_document(table, topology) for table in found])
+    out.json([table_document(table, topology) for table in tables])
     out.table(
         [
             "table",
@@ -80,7 +80,7 @@ def list_tables(nodes: Nodes = DEFAULT_NODES) -> None:
                 limits_text(table.limits),
                 *size_cells(table),
             ]
-            for table in found
+            for table in tables
         ],
     )
 
@@ -128,18 +128,18 @@ def drop(
     The command asks for confirmation. If there is no terminal, for example in a script, pass --yes.
     """
     try:
-        wanted = None if table_id is None else table_id_bytes(table_id)
+        id_bytes = None if table_id is None else table_id_bytes(table_id)
     except BadRequest:
         text = f"--id {table_id!r}: must be 16 hexadecimal digits, as printed by kvorum table show"
         raise SettingsInvalid(text) from None
     question = f"Drop the table {name} and permanently delete all of its records?"
     require_consent(question, yes, "nothing was dropped")
     with connect_to(nodes) as client:
-        if wanted is None and (items := dynamodb_table(client, name)) is not None:
+        if id_bytes is None and (items := dynamodb_table(client, name)) is not None:
             request = {"TableName": items.name}
             dynamodb_tables.run_operation(client, "DeleteTable", request, writes=True)
         else:
-            client.drop_table(name, table_id=wanted)
+            client.drop_table(name, table_id=id_bytes)
     out.json({"outcome": "ok", "dropped": name})
     out.line(f"dropped {name}")
 

@@ -5,7 +5,13 @@ from typing import Annotated
 from msgspec import to_builtins
 
 from kvorum.admin.json_views import context_from_text, found_document, member_name, stored_document
-from kvorum.cli.data.key_commands import Blind, Context, check_one_of, has_no_value, reading_first
+from kvorum.cli.data.key_commands import (
+    Blind,
+    Context,
+    check_exclusive_write_options,
+    explaining_read_failure,
+    no_value_error,
+)
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_SECONDS,
@@ -26,7 +32,7 @@ from kvorum.wire.framing import GET_OK, PUT_OK, UNKNOWN
 from kvorum.wire.messages.tracing import TraceAnswer, TraceEvent
 
 BAR_CELLS = 24
-TROUBLE = ("refused", "later", "slow", "silent", "lost", "late", "hedged", "asked again")
+HIGHLIGHTED_EVENTS = ("refused", "later", "slow", "silent", "lost", "late", "hedged", "asked again")
 
 
 def trace_get(
@@ -42,8 +48,8 @@ def trace_get(
     """
     key, sort_key = record.keys
     with connect_to(nodes, only_given=via, timeout_seconds=timeout) as client:
-        answer = client.trace(record.table, key, sort_key=sort_key, needed=r)
-        _show(record, answer, client.topology)
+        trace = client.trace(record.table, key, sort_key=sort_key, needed=r)
+        _show(record, trace, client.topology)
 
 
 def trace_put(
@@ -61,24 +67,31 @@ def trace_put(
 
     The read that precedes the write, unless you pass --context or --blind, is not traced.
     """
-    check_one_of(context, blind)
+    check_exclusive_write_options(context, blind)
     key, sort_key = record.keys
     with connect_to(nodes, only_given=via, timeout_seconds=timeout) as client:
-        seen = context_from_text(context) if context is not None else None
+        causal_context = context_from_text(context) if context is not None else None
         if context is None and not blind:
-            with reading_first(client, record.table, "--blind to write without reading first"):
-                seen = client.table(record.table).get(key, sort_key=sort_key, r=r).context
-        answer = client.trace(
-            record.table, key, typed_bytes(value), context=seen, sort_key=sort_key, needed=w
+            with explaining_read_failure(
+                client, record.table, "--blind to write without reading first"
+            ):
+                causal_context = client.table(record.table).get(key, sort_key=sort_key, r=r).context
+        trace = client.trace(
+            record.table,
+            key,
+            typed_bytes(value),
+            context=causal_context,
+            sort_key=sort_key,
+            needed=w,
         )
-        _show(record, answer, client.topology)
+        _show(record, trace, client.topology)
 
 
-def _show(record: RecordName, answer: TraceAnswer, topology: Topology) -> None:
+def _show(record: RecordName, trace: TraceAnswer, topology: Topology) -> None:
     """Print a trace, and raise the request's error if it failed, even if printing fails too."""
-    failure = _failure_of(record, answer.answer)
+    failure = _failure_of(record, trace.answer)
     try:
-        _tell(record.key, answer, topology)
+        _print_trace(record.key, trace, topology)
     except OutputLost:
         if failure is None:
             raise
@@ -86,11 +99,11 @@ def _show(record: RecordName, answer: TraceAnswer, topology: Topology) -> None:
         raise failure
 
 
-def _tell(key: str, answer: TraceAnswer, topology: Topology) -> None:
-    payload = answer.answer
+def _print_trace(key: str, trace: TraceAnswer, topology: Topology) -> None:
+    payload = trace.answer
     out.json(
         {
-            "coordinator": member_name(topology, answer.coordinator),
+            "coordinator": member_name(topology, trace.coordinator),
             "outcome": _outcome_document(key, payload, topology),
             "events": [
                 {
@@ -99,11 +112,11 @@ def _tell(key: str, answer: TraceAnswer, topology: Topology) -> None:
                     "what": event.what,
                     "detail": event.detail,
                 }
-                for event in answer.events
+                for event in trace.events
             ],
         }
     )
-    last = max((event.at for event in answer.events), default=0)
+    last = max((event.at for event in trace.events), default=0)
     out.table(
         [">ms", "", "node", "what", ""],
         [
@@ -111,13 +124,13 @@ def _tell(key: str, answer: TraceAnswer, topology: Topology) -> None:
                 f"{event.at / 1000:.1f}",
                 _bar(event.at, last),
                 member_name(topology, event.member),
-                Styled(event.what, YELLOW) if event.what in TROUBLE else event.what,
+                Styled(event.what, YELLOW) if event.what in HIGHLIGHTED_EVENTS else event.what,
                 event.detail,
             ]
-            for event in answer.events
+            for event in trace.events
         ],
     )
-    out.line(summary(answer.events, topology))
+    out.line(summary(trace.events, topology))
 
 
 def _failure_of(record: RecordName, payload: bytes) -> KvorumError | None:
@@ -126,7 +139,7 @@ def _failure_of(record: RecordName, payload: bytes) -> KvorumError | None:
     if payload[0] not in (PUT_OK, GET_OK):
         return error_of(*decode_failure(payload))
     if payload[0] == GET_OK and not (found := decode_found(payload)).values:
-        return has_no_value(record, found)
+        return no_value_error(record, found)
     return None
 
 
@@ -138,22 +151,22 @@ def _bar(at: int, last: int) -> str:
 
 def summary(events: list[TraceEvent], topology: Topology) -> str:
     """Summarize when the coordinator responded, and which replicas responded only afterwards."""
-    answered = next((event.at for event in events if event.what == "answered"), None)
-    if answered is None:
+    responded_at_us = next((event.at for event in events if event.what == "answered"), None)
+    if responded_at_us is None:
         return "the coordinator did not respond"
-    after = dict.fromkeys(
+    late_nodes = dict.fromkeys(
         member_name(topology, event.member)
         for event in events
-        if event.at > answered and event.what in ("ok", "record", "late", "refused", "lost")
+        if event.at > responded_at_us and event.what in ("ok", "record", "late", "refused", "lost")
     )
     hedged = sum(event.what == "hedged" for event in events)
-    parts = [f"responded after {answered / 1000:.1f} ms"]
+    parts = [f"responded after {responded_at_us / 1000:.1f} ms"]
     if hedged:
         parts.append(
             f"{hedged} hedged request{'' if hedged == 1 else 's'} sent because a replica was slow"
         )
-    if after:
-        parts.append(f"{', '.join(after)} finished after the response was sent")
+    if late_nodes:
+        parts.append(f"{', '.join(late_nodes)} finished after the response was sent")
     return "; ".join(parts)
 
 

@@ -39,12 +39,12 @@ from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE, TableSettings
 
 # Collect garbage rarely, because an import allocates many objects but no reference cycles.
-GARBAGE_THRESHOLD: Final = 100_000
+GC_THRESHOLD: Final = 100_000
 # A row is sent again if its write has received no response within this time.
-ANSWER_SECONDS: Final = 60.0
+RESPONSE_TIMEOUT_SECONDS: Final = 60.0
 Rows = Iterator[Row | BadRow]
-Show = Callable[[int], object]
-Say = Callable[[str], object]
+ProgressCallback = Callable[[int], object]
+NoteCallback = Callable[[str], object]
 
 
 KeyColumn = Annotated[
@@ -112,12 +112,12 @@ def import_records(
     If the cluster temporarily rejects writes, the command retries for up to ten minutes. After an
     interruption, run the same command again to resume. It starts over if the file has changed.
     """
-    gc.set_threshold(GARBAGE_THRESHOLD)
+    gc.set_threshold(GC_THRESHOLD)
     files = data_files([file, *(more_files or ())])
     # Reject invalid options before connecting, unless their meaning depends on the table.
     if not table.startswith(PREFIX):
         choose_columns(key, sort_key, value, expires_at, numbers)
-    with connect_to(nodes, timeout_seconds=ANSWER_SECONDS) as client:
+    with connect_to(nodes, timeout_seconds=RESPONSE_TIMEOUT_SECONDS) as client:
         target: _Target
         if (items := dynamodb_table(client, table, by_storage_name=True)) is not None:
             partition_key = items.keys[0][0] if key is None else key
@@ -130,14 +130,14 @@ def import_records(
         choices = repr((format, encoding, columns)).encode()
         identity = b"\0".join((client.topology.cluster_id, target.table_id, choices))
         imports: list[_FileImport] = []
-        for each in files:
-            written = sum(earlier.done.written for earlier in imports)
-            imports.append(_FileImport(each, identity))
+        for data_file in files:
+            written = sum(earlier.progress.written for earlier in imports)
+            imports.append(_FileImport(data_file, identity))
             imports[-1].run(target, format, encoding, from_start, written)
     # Resume points are removed only now, so that a rerun after an interruption skips finished
     # files.
     for finished in imports:
-        finished.mark.remove()
+        finished.resume_point.remove()
     _report(imports)
 
 
@@ -154,11 +154,11 @@ class _RecordTarget:
         self._has_counters = settings.resolution == Resolution.COUNTER
         self.table_id = settings.id
 
-    def rows(self, lines: Iterator[str], kind: FormatName | None, doubts: Doubts) -> Rows:
-        return read_rows(lines, kind, self._columns, doubts)
+    def rows(self, lines: Iterator[str], kind: FormatName | None, warnings: Doubts) -> Rows:
+        return read_rows(lines, kind, self._columns, warnings)
 
-    def loading(self, done: Done, show: Show, say: Say) -> Loading:
-        return Loading(self._client, self._name, self._has_counters, done, show, say)
+    def loading(self, done: Done, show: ProgressCallback, notify: NoteCallback) -> Loading:
+        return Loading(self._client, self._name, self._has_counters, done, show, notify)
 
 
 class _ItemTarget:
@@ -170,11 +170,11 @@ class _ItemTarget:
         self._numbers = columns.numbers
         self.table_id = table.storage.encode()
 
-    def rows(self, lines: Iterator[str], kind: FormatName | None, doubts: Doubts) -> Rows:
-        return ItemReader(self._table, self._numbers, doubts).rows(lines, kind)
+    def rows(self, lines: Iterator[str], kind: FormatName | None, warnings: Doubts) -> Rows:
+        return ItemReader(self._table, self._numbers, warnings).rows(lines, kind)
 
-    def loading(self, done: Done, show: Show, say: Say) -> Loading:
-        return ItemLoading(self._client, {"TableName": self._table.name}, done, show, say)
+    def loading(self, done: Done, show: ProgressCallback, notify: NoteCallback) -> Loading:
+        return ItemLoading(self._client, {"TableName": self._table.name}, done, show, notify)
 
 
 _Target = _RecordTarget | _ItemTarget
@@ -187,9 +187,9 @@ class _FileImport:
         """``identity`` distinguishes imports of the same file by cluster, table and options."""
         self._file = file
         self.name = "standard input" if file == "-" else file
-        self.mark = Mark(file if file != "-" else "", identity)
-        self.done = Done()
-        self.doubts = Doubts()
+        self.resume_point = Mark(file if file != "-" else "", identity)
+        self.progress = Done()
+        self.warnings = Doubts()
 
     def run(
         self,
@@ -200,61 +200,61 @@ class _FileImport:
         written_before: int,
     ) -> None:
         """Write the rows of the file, skipping those that an interrupted import already wrote."""
-        name, mark = self.name, self.mark
-        with _opened(self._file) as stream:
+        name, resume_point = self.name, self.resume_point
+        with _open_input(self._file) as stream:
             if not from_start:
-                self.done = _done_before(name, mark, stream)
+                self.progress = _previous_progress(name, resume_point, stream)
             counted = CountedFile(stream)
             loading = target.loading(
-                self.done,
+                self.progress,
                 lambda count: out.count(written_before + count, counted.share),
                 lambda text: out.note(f"{name}: {text}"),
             )
-            with _saying_how_to_go_on(name, mark):
-                rows = target.rows(lines_of(counted, encoding), kind, self.doubts)
-                rows = islice(rows, self.done.rows, None)
+            with _explaining_failures(name, resume_point):
+                rows = target.rows(lines_of(counted, encoding), kind, self.warnings)
+                rows = islice(rows, self.progress.rows, None)
                 while loading.write(rows):
-                    mark.note(self.done, counted)
-        mark.write()
+                    resume_point.note(self.progress, counted)
+        resume_point.write()
 
 
-def _done_before(name: str, mark: Mark, stream: BinaryIO) -> Done:
+def _previous_progress(name: str, resume_point: Mark, stream: BinaryIO) -> Done:
     """Return the progress of an interrupted import of the file, and tell the user about it."""
-    found, changed = mark.find(stream)
-    if found is not None:
-        out.note(f"resuming after line {found.line:,}, where the last import stopped")
+    progress, changed = resume_point.find(stream)
+    if progress is not None:
+        out.note(f"resuming after line {progress.line:,}, where the last import stopped")
     elif changed:
         out.note(
             f"{name} has changed since its last import was interrupted, so the import starts over"
         )
-    return found or Done()
+    return progress or Done()
 
 
 @contextmanager
-def _saying_how_to_go_on(name: str, mark: Mark) -> Iterator[None]:
+def _explaining_failures(name: str, resume_point: Mark) -> Iterator[None]:
     """Add the file's name to errors, and explain how to continue after an interruption."""
     try:
         yield
     except ClusterFailed as error:
-        raise CommandFailed(f"{name}, {error}. {_way_out(mark)}") from None
+        raise CommandFailed(f"{name}, {error}. {_save_and_advise(resume_point)}") from None
     except CommandFailed as error:
         raise CommandFailed(f"{name}: {error}") from None
     except KeyboardInterrupt:
-        out.note(f"interrupted. {_way_out(mark)}")
+        out.note(f"interrupted. {_save_and_advise(resume_point)}")
         raise
 
 
-def _note_doubts(name: str, doubts: Doubts, has_refused_rows: bool) -> None:
+def _print_warnings(name: str, warnings: Doubts, has_refused_rows: bool) -> None:
     """Print the warnings about one file."""
-    found = doubts.all()
-    for doubt in found:
+    all_warnings = warnings.all()
+    for warning in all_warnings:
         others = (
-            (f" (and similarly in {doubt.rows - 1:,} more row{'' if doubt.rows == 2 else 's'})")
-            if doubt.rows > 1
+            (f" (and similarly in {warning.rows - 1:,} more row{'' if warning.rows == 2 else 's'})")
+            if warning.rows > 1
             else ""
         )
-        out.note(f"{name}, line {doubt.line}: {doubt.text}{others}")
-    if found:
+        out.note(f"{name}, line {warning.line}: {warning.text}{others}")
+    if all_warnings:
         written = (
             "These rows were imported unchanged, except for those that are listed as rejected below"
             if has_refused_rows
@@ -264,11 +264,11 @@ def _note_doubts(name: str, doubts: Doubts, has_refused_rows: bool) -> None:
             f"{written}. If the data is wrong, correct the file and import it again. Use kvorum "
             "delete to remove any key that should not exist"
         )
-    for field, rows in doubts.left_out.items():
+    for field, rows in warnings.left_out.items():
         what = f"{field!r} was" if field else "the unnamed column was"
         out.note(f"{name}: {what} not imported ({rows:,} row{'' if rows == 1 else 's'})")
-    if doubts.numbers:
-        names = ",".join(doubts.numbers)
+    if warnings.numbers:
+        names = ",".join(warnings.numbers)
         out.note(
             f"{name}: the values of {names} were stored as strings. To store them as numbers, "
             f"add --numbers {names}"
@@ -280,23 +280,23 @@ def _report(imports: list[_FileImport]) -> None:
     total = Done()
     left_out: Counter[str] = Counter()
     problems: list[dict[str, object]] = []
-    doubts: list[dict[str, object]] = []
+    warnings: list[dict[str, object]] = []
     refusals: list[str] = []
-    for each in imports:
-        done = each.done
-        _note_doubts(each.name, each.doubts, done.failed > 0)
+    for file_import in imports:
+        done = file_import.progress
+        _print_warnings(file_import.name, file_import.warnings, done.failed > 0)
         total.rows += done.rows
         total.written += done.written
         total.expired += done.expired
         total.failed += done.failed
-        left_out += each.doubts.left_out
-        where = {"file": text_document(each.name)} if len(imports) > 1 else {}
+        left_out += file_import.warnings.left_out
+        where = {"file": text_document(file_import.name)} if len(imports) > 1 else {}
         problems += [{**where, "line": line, "cause": cause} for line, cause in done.problems]
-        doubts += [
-            {**where, "line": doubt.line, "cause": doubt.text, "rows": doubt.rows}
-            for doubt in each.doubts.all()
+        warnings += [
+            {**where, "line": warning.line, "cause": warning.text, "rows": warning.rows}
+            for warning in file_import.warnings.all()
         ]
-        refusals += [f"{each.name}, line {line}: {cause}" for line, cause in done.problems]
+        refusals += [f"{file_import.name}, line {line}: {cause}" for line, cause in done.problems]
     for refusal in refusals[1:PROBLEMS_SHOWN]:
         out.note(refusal)
     out.json(
@@ -308,7 +308,7 @@ def _report(imports: list[_FileImport]) -> None:
             "failed": total.failed,
             "problems": problems,
             "left_out": left_out,
-            "doubts": doubts,
+            "doubts": warnings,
         }
     )
     parts = [f"{'' if total.failed else 'ok: '}{records_text(total.written)} written"]
@@ -327,7 +327,7 @@ def _report(imports: list[_FileImport]) -> None:
         raise CommandFailed(f"{refusals[0]}{count}")
 
 
-def _opened(file: str) -> BinaryIO:
+def _open_input(file: str) -> BinaryIO:
     if file == "-":
         if sys.stdin is None:
             raise SettingsInvalid("there is nothing to import: standard input is closed")
@@ -338,12 +338,12 @@ def _opened(file: str) -> BinaryIO:
 
 def _table_named(client: Client, name: str) -> TableSettings:
     # There can be two tables with this name after a network partition.
-    found = client._run(ask_table(name)).tables
-    return min(found, key=lambda table: (table.dropped, table.id))
+    tables = client._run(ask_table(name)).tables
+    return min(tables, key=lambda table: (table.dropped, table.id))
 
 
-def _way_out(mark: Mark) -> str:
-    mark.write()
-    if mark.kept:
+def _save_and_advise(resume_point: Mark) -> str:
+    resume_point.write()
+    if resume_point.kept:
         return "Run the same command again to resume the import"
     return "Run the same command again to start over. This does not create duplicate values"

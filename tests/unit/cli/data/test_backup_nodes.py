@@ -3,7 +3,7 @@
 import pytest
 
 from kvorum.cli.data import backup_nodes
-from kvorum.cli.data.backup_nodes import FollowedCluster
+from kvorum.cli.data.backup_nodes import ClusterTracker
 from kvorum.client.net.credentials import login_url, read_login
 from kvorum.errors import NoNodeReachable
 from kvorum.testing import Cluster
@@ -14,7 +14,7 @@ KEY = "k" * 27
 
 def test_service_uses_the_members_that_it_learned_while_waiting(cluster, monkeypatch):
     monkeypatch.setattr(backup_nodes, "REFRESH_SECONDS", 0)
-    following, fresh = (FollowedCluster(cluster.address("a")) for _ in range(2))
+    following, fresh = (ClusterTracker(cluster.address("a")) for _ in range(2))
     following.refresh()
     cluster.kill("a")
     with pytest.raises(NoNodeReachable):
@@ -33,7 +33,7 @@ def test_credentials_are_kept_for_the_new_addresses(cluster, monkeypatch):
         return cluster.client()
 
     monkeypatch.setattr(backup_nodes, "connect_to", connect_to)
-    following = FollowedCluster(login_url(cluster.address("a"), b"\x30\x00", "backup.1", KEY))
+    following = ClusterTracker(login_url(cluster.address("a"), b"\x30\x00", "backup.1", KEY))
     following.connect()
     following.connect()
     assert len(tried[-1].addresses) == 3
@@ -41,7 +41,7 @@ def test_credentials_are_kept_for_the_new_addresses(cluster, monkeypatch):
 
 
 def test_another_cluster_at_the_old_addresses_is_not_backed_up(cluster, monkeypatch):
-    following = FollowedCluster(cluster.address("a"))
+    following = ClusterTracker(cluster.address("a"))
     following.connect().close()
     with Cluster(seed=2) as other:
         lead_commands_to(other, monkeypatch)
