@@ -26,7 +26,7 @@ from benchmarks.requests.macro import cpu_seconds, settle
 from kvorum.cli.cluster.certificates import make_file
 from kvorum.cli.node.child_processes import LocalCluster
 from kvorum.client.async_client import AsyncClient
-from kvorum.client.net.credentials import login_url, read_ca
+from kvorum.client.net.credentials import format_connection_url, read_ca
 from kvorum.client.sync_client import Client
 
 KEYS: Final = 1000
@@ -87,7 +87,9 @@ def _logins(kind: str, cluster: LocalCluster) -> list[str]:
     with Client(cluster.addresses, secure=cluster.secure) as client:
         changed = client.change_user("bench", "add", rights={"def*": "write"})
     ca = b"".join(read_ca(cluster.secure))
-    return [login_url(address, ca, "bench.1", changed.key) for address in cluster.addresses]
+    return [
+        format_connection_url(address, ca, "bench.1", changed.key) for address in cluster.addresses
+    ]
 
 
 async def _measure(plan: Plan, clusters: dict[str, LocalCluster], console: Console) -> list[Any]:

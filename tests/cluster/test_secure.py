@@ -21,8 +21,8 @@ import pytest
 
 import kvorum
 from kvorum.cli import main
-from kvorum.client.core.node_connection import IDLE_AFTER
-from kvorum.client.net.credentials import login_url, pem_of, read_ca
+from kvorum.client.core.node_connection import IDLE_AFTER_US
+from kvorum.client.net.credentials import format_connection_url, pem_of, read_ca
 from kvorum.client.users import Right, UserChanged
 from kvorum.model.users import OWNER, key_of
 from kvorum.server.tls.certificates import ClusterFile, issue, new_cluster, read_cluster_file
@@ -73,7 +73,7 @@ def shop(secure: RunningCluster) -> Iterator[str]:
 def login_of(cluster: RunningCluster, changed: UserChanged) -> str:
     assert changed.user is not None
     name = f"{changed.user.name}.{changed.user.keys[-1]}"
-    return login_url(",".join(cluster.addresses), ca_of(cluster), name, changed.key)
+    return format_connection_url(",".join(cluster.addresses), ca_of(cluster), name, changed.key)
 
 
 @pytest.mark.parametrize("kind", CLIENTS)
@@ -97,9 +97,11 @@ def test_liveness_probe_needs_no_right(secure: RunningCluster, node_has_waits: b
         login = login_of(secure, owner.change_user("prober", "add", rights={"probed": "write"}))
         with kvorum.connect(login) as client:
             client.table("probed").set("alice", b"book")
-            for contact in client._entered().routes.contacts:
-                contact.waits = node_has_waits
-            time.sleep(IDLE_AFTER / 1_000_000)  # The next write waits for the response to a probe.
+            for contact in client._entered().routes.connections:
+                contact.supports_waits = node_has_waits
+            time.sleep(
+                IDLE_AFTER_US / 1_000_000
+            )  # The next write waits for the response to a probe.
             client.table("probed").set("alice", b"pen")
         owner.change_user("prober", "remove")
         owner.drop_table("probed")
@@ -111,11 +113,11 @@ def test_liveness_probe_needs_no_right(secure: RunningCluster, node_has_waits: b
 def test_a_client_is_told_why_it_cannot_connect(
     secure: RunningCluster, other_file: Path, shop: str, kind: str
 ) -> None:
-    url = login_url(secure.addresses[0], b"".join(read_ca(str(other_file))))
+    url = format_connection_url(secure.addresses[0], b"".join(read_ca(str(other_file))))
     for address, told in [
         (url, "another cluster's CA"),
         (secure.addresses[0], "takes only TLS: set KVORUM_SECURE"),
-        (login_url(secure.addresses[0], ca_of(secure)), "wants a login"),
+        (format_connection_url(secure.addresses[0], ca_of(secure)), "wants a login"),
         (re.sub(":.{27}@", f":{WRONG_KEY}@", shop), "the key is wrong or has ended"),
     ]:
         with pytest.raises(kvorum.NotAllowed, match=told) as refused, connected(kind, address):
@@ -285,7 +287,9 @@ def test_who_is_over_a_limit_of_bytes_is_told_when_to_come_back(
     with secure.connect() as owner:
         owner.change_user("shop", "set", limits={"bytes": 10_000})
     node = secure.processes["a"]
-    login = login_url(secure.addresses[0], ca_of(secure), *shop[9:].partition("@")[0].split(":"))
+    login = format_connection_url(
+        secure.addresses[0], ca_of(secure), *shop[9:].partition("@")[0].split(":")
+    )
     with kvorum.connect(login, only_given=True) as client:
         table = client.table("default")
         table.put("k", b"x" * 90_000)

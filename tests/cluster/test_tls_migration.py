@@ -21,7 +21,7 @@ import pytest
 
 import kvorum
 from kvorum.cli import main
-from kvorum.client.net.credentials import blocks_in, pem_of, read_login
+from kvorum.client.net.credentials import blocks_in, pem_of, read_connection_config
 from tests.compatibility.make import extract
 from tests.support.processes.broken_node import break_nodes
 from tests.support.processes.cluster import RunningCluster, running_cluster
@@ -232,7 +232,7 @@ def change_ca(operator: Operator, login: str, *options: str) -> str:
         wait_for("nodes name the old login", lambda: "old_key" in operator.cluster.logs())
     new = operator.login("key", "shop", "--new")
     assert len(blocks_in(operator.kvorum("secure", "ca"))) == 1, "an old CA may be a thief's"
-    assert pem_of(read_login(new).ca) == operator.kvorum("secure", "ca")
+    assert pem_of(read_connection_config(new).ca) == operator.kvorum("secure", "ca")
     operator.end("https")
     operator.clients["forgotten"] = operator.clients.pop("logged in")
     operator.use("logged in", new)

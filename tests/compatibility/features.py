@@ -20,7 +20,7 @@ from typing import Any
 import boto3
 
 import kvorum
-from kvorum.client.net.credentials import login_url, read_ca
+from kvorum.client.net.credentials import format_connection_url, read_ca
 from tests.support.processes.ports import free_row
 
 YEAR = 2016
@@ -197,7 +197,7 @@ def _add_user(client: kvorum.Client, secure: str) -> dict[str, str]:
 def login(nodes: PastNodes, user: dict[str, str]) -> str:
     """Return the address with which the sample's user connects."""
     ca = b"".join(read_ca(nodes.secure))
-    return login_url(",".join(nodes.addresses), ca, user["name"], user["key"])
+    return format_connection_url(",".join(nodes.addresses), ca, user["name"], user["key"])
 
 
 def _write_dynamodb(nodes: PastNodes) -> dict[str, Any]:

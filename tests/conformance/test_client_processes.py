@@ -16,7 +16,7 @@ from collections.abc import Iterator
 import pytest
 
 import kvorum
-from kvorum.client.core.session import Session
+from kvorum.client.core.session import ClientSession
 from kvorum.client.net import sockets
 from kvorum.client.net.sockets import Sockets
 from kvorum.client.sync_client import NESTING_MAX
@@ -215,11 +215,11 @@ def test_greenlets_share_a_client_that_was_used_before_gevent_patched(node, patc
 INTERRUPTED = pytest.mark.parametrize(
     ("place", "name", "is_direct"),
     [
-        (Session, "submit", True),  # with the lock
+        (ClientSession, "submit", True),  # with the lock
         (Sockets, "exchange", True),
-        (Session, "on_received", True),
-        (Session, "submit", False),
-        (Session, "on_received", False),
+        (ClientSession, "on_received", True),
+        (ClientSession, "submit", False),
+        (ClientSession, "on_received", False),
         (Sockets, "watch", False),  # as the leader, without the lock
     ],
 )
@@ -240,7 +240,7 @@ def interrupt_once(monkeypatch, place, name, handler):
 def connect(node, is_direct):
     client = kvorum.connect(node.address, timeout_seconds=60)
     client._driver.sockets.is_direct = is_direct
-    client._driver.session.is_calm = lambda: True  # so that the first request takes the shortcut
+    client._driver.session.is_idle = lambda: True  # so that the first request takes the shortcut
     return client
 
 
@@ -273,16 +273,16 @@ def test_close_in_a_handler_ends_the_interrupted_call(node, monkeypatch, place, 
 
 
 def test_endless_nesting_is_refused(node, monkeypatch):
-    submit = Session.submit
+    submit = ClientSession.submit
     with kvorum.connect(node.address) as client:
 
         def nest(session, request):
             client.table("default").get("alice")
 
-        monkeypatch.setattr(Session, "submit", nest)
+        monkeypatch.setattr(ClientSession, "submit", nest)
         with pytest.raises(kvorum.Refused, match=f"{NESTING_MAX} calls of this client"):
             client.table("default").get("alice")
-        monkeypatch.setattr(Session, "submit", submit)
+        monkeypatch.setattr(ClientSession, "submit", submit)
         assert not client.table("default").get("alice")
 
 

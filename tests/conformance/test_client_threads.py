@@ -12,7 +12,7 @@ from random import Random
 import pytest
 
 import kvorum
-from kvorum.client.core.session import Session
+from kvorum.client.core.session import ClientSession
 from kvorum.client.net import sockets
 from kvorum.client.net.driver import BlockingCall
 from kvorum.client.net.sockets import Event, Sockets
@@ -91,7 +91,7 @@ def test_a_silent_request_of_one_thread_does_not_hold_up_others(node: FakeNode) 
 
 @pytest.mark.parametrize(
     ("place", "name", "answered"),
-    [(Session, "_attend_request", False), (BlockingCall, "settled", True)],
+    [(ClientSession, "_check_request", False), (BlockingCall, "settled", True)],
 )
 def test_ctrl_c_in_the_thread_that_leads_stops_no_other(
     node: FakeNode, monkeypatch: pytest.MonkeyPatch, place: type, name: str, answered: bool

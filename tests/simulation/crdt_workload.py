@@ -14,7 +14,7 @@ import pytest
 
 from kvorum.client.api.crdt_types import Counter, Map, Set, counter_change, map_change, set_change
 from kvorum.client.arguments import JSON
-from kvorum.client.ops.control_requests import ask_create
+from kvorum.client.ops.control_requests import make_create_table
 from kvorum.client.ops.requests import Request, make_get
 from kvorum.errors import OutcomeUnknown, Refused
 from kvorum.model.quorum import Durability, Resolution
@@ -234,7 +234,7 @@ class Run:
         """Create a table; a slow network may need a second try."""
         for _ in range(TRIES):
             with suppress(OutcomeUnknown, Refused):
-                self.ask(ask_create(name, options))
+                self.ask(make_create_table(name, options))
                 return
         pytest.fail(f"table {name} could not be created")
 

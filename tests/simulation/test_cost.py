@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvorum.client.core.node_connection import IDLE_AFTER
+from kvorum.client.core.node_connection import IDLE_AFTER_US
 from kvorum.model.quorum import Durability
 from kvorum.protocol.background_scheduler import Task
 from kvorum.simulator.plans.generate import draw_plan
@@ -55,7 +55,7 @@ class Lone:
         self.world.start()
         self.clients = [self.world.add_client() for _ in range(2)]
         # After a longer silence a client would first look whether the node is still there.
-        self.world.schedule.run_until(IDLE_AFTER // 2)
+        self.world.schedule.run_until(IDLE_AFTER_US // 2)
 
     @property
     def process(self) -> Process:

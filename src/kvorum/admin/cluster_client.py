@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvorum.client.async_client import AsyncClient
 from kvorum.client.inspection_results import Statuses, answers_in
-from kvorum.client.ops.control_requests import ask_status
+from kvorum.client.ops.control_requests import make_status_request
 from kvorum.errors import NotAllowed
 from kvorum.model.cluster.topology import Topology
 
@@ -64,7 +64,7 @@ class Cluster:
         """Return each node's status with its request samples for the intervals after ``after``."""
         client = await self._connected(STATUS_TIMEOUT_SECONDS)
         members = client.topology.members
-        requests = [ask_status(member.id, after) for member in members]
+        requests = [make_status_request(member.id, after) for member in members]
         answers = await client._run_many(requests, True)
         return {member.name: answer for member, answer in zip(members, answers, strict=True)}
 

@@ -21,7 +21,7 @@ from kvorum.admin.json_views import (
 from kvorum.admin.schemas import Encoding, Key, Request, TableName, decoded, json_response
 from kvorum.client.api.crdt_types import document_of
 from kvorum.client.dynamodb import Item, ItemTable
-from kvorum.client.listing import Record, ask_keys
+from kvorum.client.listing import Record, make_keys_request
 from kvorum.client.results import Stored, oldest_first
 from kvorum.errors import BadRequest, QuorumNotMet
 from kvorum.http.exchange import Answer
@@ -120,7 +120,7 @@ async def show_keys(api: "Api", request: Request) -> Answer:
         items = await item_browser.describe(client, name)
         counts, cursor = await item_browser.count_keys(client, items, prefix, start)
     else:
-        answer = await client._run(ask_keys(name, prefix, start))
+        answer = await client._run(make_keys_request(name, prefix, start))
         if answer.text and not answer.keys:
             raise QuorumNotMet(answer.text)
         counts, cursor = Counter(key for key, _ in answer.keys), answer.start

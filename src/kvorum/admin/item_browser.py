@@ -7,7 +7,7 @@ from typing import Any, Final
 import msgspec
 
 from kvorum.client.async_client import AsyncClient
-from kvorum.client.dynamodb import AskDynamo, Item, ItemTable, Page, body_of
+from kvorum.client.dynamodb import DynamoRequest, Item, ItemTable, Page, body_of
 from kvorum.client.inspection_results import TableDescription
 from kvorum.errors import BadRequest
 from kvorum.model.dynamodb_names import PREFIX, parse_storage_name
@@ -16,7 +16,7 @@ ITEMS_SCANNED: Final = 1000  # The number of items that are scanned for one page
 
 
 async def _run(client: AsyncClient, operation: str, request: dict[str, Any]) -> bytes:
-    answer = await client._run(AskDynamo(operation, request))
+    answer = await client._run(DynamoRequest(operation, request))
     return body_of(answer, request.get("TableName", ""))
 
 

@@ -14,7 +14,7 @@ from kvorum.backup.partition_copier import HASHES_TIMEOUT, Copier, PartitionCopy
 from kvorum.backup.repository import Backup, Clock, Target, now_in_utc
 from kvorum.backup.users import read_users
 from kvorum.client.inspection_results import answers_in
-from kvorum.client.ops.control_requests import Ask
+from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.sync_client import Client
 from kvorum.errors import KvorumError
 from kvorum.model.cluster.regions import region_name
@@ -96,7 +96,7 @@ def tell_nodes(client: Client, manifest: Manifest, every: timedelta | None) -> N
         query = HashesQuery(0, [], 0, seconds, ended, manifest.missing_regions)
     asks = []
     for member in client.topology.members:
-        ask = Ask(replace(query), HashesAnswer, target=member.id)
+        ask = ControlRequest(replace(query), HashesAnswer, target=member.id)
         ask.timeout = HASHES_TIMEOUT
         asks.append(ask)
     answers: list[HashesAnswer | KvorumError] = client._run_many([*asks], True)
@@ -107,7 +107,7 @@ def tell_nodes(client: Client, manifest: Manifest, every: timedelta | None) -> N
 
 def clock_lead(client: Client, now: Clock) -> timedelta:
     """Return how far the local clock is ahead of a node's; zero if the node is too old to say."""
-    wall = client._run(Ask(HashesQuery(0, []), HashesAnswer)).wall
+    wall = client._run(ControlRequest(HashesQuery(0, []), HashesAnswer)).wall
     return now() - datetime.fromtimestamp(wall / 1_000_000, UTC) if wall else timedelta()
 
 

@@ -23,7 +23,7 @@ from time import monotonic, sleep
 from typing import Final, NamedTuple
 
 from kvorum.backup.data_file import Content, DataFile, Row
-from kvorum.client.ops.control_requests import Ask
+from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.sync_client import Client
 from kvorum.errors import PASSING, CommandFailed, KvorumError, Overloaded
 from kvorum.model.cluster.regions import entries_of
@@ -218,7 +218,7 @@ class Copier:
     def _ask_hashes(self, asked: dict[int, list[int]]) -> Iterator[tuple[int, HashesAnswer]]:
         asks = []
         for member, partitions in asked.items():
-            ask = Ask(HashesQuery(0, partitions), HashesAnswer, target=member)
+            ask = ControlRequest(HashesQuery(0, partitions), HashesAnswer, target=member)
             ask.timeout = HASHES_TIMEOUT
             asks.append(ask)
         answers: list[HashesAnswer | KvorumError] = self._client._run_many([*asks], True)
@@ -263,7 +263,7 @@ class Copier:
         """Read some leaves from a member; return False if that fails and they are still missing."""
         start = b""
         while True:
-            ask = Ask(CopyQuery(0, leaves, start), CopyAnswer, target=member)
+            ask = ControlRequest(CopyQuery(0, leaves, start), CopyAnswer, target=member)
             ask.repeatable = False  # Asked again, the member would only have more to read.
             try:
                 answer: CopyAnswer = self._client._run(ask)

@@ -21,7 +21,7 @@ from kvorum.backup.repository import Backup
 from kvorum.backup.users import RestoredUsers, restore_users
 from kvorum.client.arguments import PutOptions
 from kvorum.client.inspection_results import answers_in
-from kvorum.client.ops.control_requests import Ask
+from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.ops.requests import Put
 from kvorum.client.sync_client import Client
 from kvorum.errors import PASSING, CommandFailed, KvorumError, NotAllowed, SettingsInvalid
@@ -160,7 +160,9 @@ class Restore:
         ]
         while left:
             member, owned = left[0]
-            answer = self._client._run(Ask(HashesQuery(0, owned), HashesAnswer, target=member.id))
+            answer = self._client._run(
+                ControlRequest(HashesQuery(0, owned), HashesAnswer, target=member.id)
+            )
             if any(answer.hashes):
                 return False
             if answer.partitions == owned:
@@ -195,7 +197,9 @@ class Restore:
                 self._client.set_table(name, limits=limits)
 
     def _rename(self, name: str, new_name: str) -> None:
-        answer = self._client._run(Ask(TableSet(0, name, new_name=new_name), TableAnswer))
+        answer = self._client._run(
+            ControlRequest(TableSet(0, name, new_name=new_name), TableAnswer)
+        )
         if answer.tables[0].name != new_name:
             raise CommandFailed(
                 f"all records are in table {name!r}, but the node that was asked is too old to "

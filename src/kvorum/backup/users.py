@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from kvorum.backup.files import own_files
 from kvorum.backup.manifest import SavedUsers
 from kvorum.backup.repository import Backup, readable_manifests
-from kvorum.client.ops.control_requests import Ask
+from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.sync_client import Client
 from kvorum.errors import PASSING, BadRequest, KvorumError
 from kvorum.model.rate_limits import table_of
@@ -39,7 +39,10 @@ def read_users(client: Client, members: Sequence[int]) -> SavedUsers | None:
     Returns None if the nodes are of an earlier release and run without TLS.
     """
     targets = members or [member.id for member in client.topology.members]
-    asks = [Ask(UserList(0, everything=True), UserAnswer, target=member) for member in targets]
+    asks = [
+        ControlRequest(UserList(0, everything=True), UserAnswer, target=member)
+        for member in targets
+    ]
     for ask in asks:
         ask.timeout = ANSWER_TIMEOUT
     results: list[UserAnswer | KvorumError] = client._run_many([*asks], True)
@@ -71,7 +74,7 @@ def restore_users(client: Client, backup: Backup) -> RestoredUsers:
     registry = _with_later_revocations([users for _, users in history])
     registers = registry.all()
     try:
-        there = client._run(Ask(UserList(0, everything=True), UserAnswer))
+        there = client._run(ControlRequest(UserList(0, everything=True), UserAnswer))
     except BadRequest:  # The node is of an earlier release, and runs without TLS.
         there = UserAnswer(0, [])
     if registers and not there.is_everything:
@@ -83,7 +86,9 @@ def restore_users(client: Client, backup: Backup) -> RestoredUsers:
     unreached: tuple[int, ...] = ()
     left = iter(registers)
     while batch := list(islice(left, REGISTERS_PER_REQUEST)):
-        answer = client._run(Ask(UserChange(0, "", "restore", registers=batch), UserAnswer))
+        answer = client._run(
+            ControlRequest(UserChange(0, "", "restore", registers=batch), UserAnswer)
+        )
         unreached += tuple(answer.unreached)
     warnings = _warnings(saved, registry.users(), there.secret_id)
     if source != backup.path:

@@ -22,10 +22,10 @@ from kvorum.client import arguments
 from kvorum.client.api.async_admin_methods import AsyncStoreCalls
 from kvorum.client.api.async_table_methods import AsyncTableCalls
 from kvorum.client.arguments import BYTES, Codec, V
-from kvorum.client.core.session import Session
+from kvorum.client.core.session import ClientSession
 from kvorum.client.net import watchers
-from kvorum.client.net.addresses import Address, in_turn
-from kvorum.client.net.credentials import read_login
+from kvorum.client.net.addresses import Address, address_groups
+from kvorum.client.net.credentials import read_connection_config
 from kvorum.client.net.forks import release_after_fork
 from kvorum.client.net.sockets import Sockets
 from kvorum.client.ops import requests
@@ -118,12 +118,12 @@ class AsyncClient(AsyncStoreCalls):
         super().__init__()
         self._zone = zone
         self._region = region
-        login = self._login = read_login(addresses, secure)
-        self._trust = login.trust()
+        config = self._config = read_connection_config(addresses, secure)
+        self._trust = config.trust()
         self._only_given = only_given
         self._timeout = arguments.timeout_microseconds(timeout_seconds)
         self._software = software
-        self._session: Session | None = None
+        self._session: ClientSession | None = None
         self._loop: asyncio.AbstractEventLoop
         self._sockets: Sockets
         self._watcher: watchers.Watcher
@@ -131,8 +131,8 @@ class AsyncClient(AsyncStoreCalls):
         self._has_connected = False
         self._is_closed = False
         self._is_flushing = False  # Whether a flush is scheduled in the event loop.
-        self._alarm: asyncio.TimerHandle | None = None
-        self._alarm_at = 0
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = 0
 
     async def connect(self) -> Self:
         """Connect to the cluster and return this client. ``async with`` and ``await`` call this.
@@ -143,7 +143,7 @@ class AsyncClient(AsyncStoreCalls):
         if self._session is not None:
             raise Refused("a client can connect only once; create a new client")
         _running_loop()
-        attempts = in_turn(self._login.addresses)
+        attempts = address_groups(self._config.addresses)
         while True:
             try:
                 await self._connect(attempts.pop(0))
@@ -157,14 +157,14 @@ class AsyncClient(AsyncStoreCalls):
         self._addresses = addresses
         self._is_closed = False
         session = self._open_session()
-        session.user, session.key = self._login.user, self._login.key
+        session.user, session.key = self._config.user, self._config.key
         session.trust = self._trust
         session.routes.only_given = self._only_given
         session.routes.zone = self._zone
         session.routes.wanted_region = self._region
         try:
             session.start()
-            await self._run(session.updates.make_question())
+            await self._run(session.updates.make_request())
             for problem in (session.routes.region_problem(), session.routes.zone_problem()):
                 if problem:
                     warnings.warn(problem, stacklevel=4)  # Point at the caller of connect.
@@ -172,16 +172,18 @@ class AsyncClient(AsyncStoreCalls):
             await self.close()
             raise
 
-    def _open_session(self) -> Session:
+    def _open_session(self) -> ClientSession:
         """Create the resources that belong to one process and its running event loop."""
         loop = _running_loop()
         sockets = Sockets()
-        session = Session(sockets, self._addresses, os.urandom(8), self._software, self._timeout)
+        session = ClientSession(
+            sockets, self._addresses, os.urandom(8), self._software, self._timeout
+        )
         self._watcher = watchers.watch(loop, sockets, partial(self._on_events, session))
         self._loop, self._sockets, self._session = loop, sockets, session
         self._pid = getpid()
         self._is_flushing = False
-        self._alarm = None
+        self._timer = None
         release_after_fork(self._leave_to_parent)
         return session
 
@@ -195,12 +197,12 @@ class AsyncClient(AsyncStoreCalls):
             self._pid = 0
             self._sockets.leave(keep_selector=not self._loop.is_closed())
 
-    def _move_to_this_process(self, inherited: Session) -> Session:
+    def _move_to_this_process(self, inherited: ClientSession) -> ClientSession:
         self._leave_to_parent()
         if self._is_closed:
             raise Refused("the client is closed")
         session = self._open_session()
-        session.know(inherited)
+        session.inherit_from(inherited)
         return session
 
     async def close(self) -> None:
@@ -224,9 +226,9 @@ class AsyncClient(AsyncStoreCalls):
             self._session.close()
             self._watcher.stop()
             self._sockets.shut()
-            if self._alarm is not None:
-                self._alarm.cancel()
-                self._alarm = None
+            if self._timer is not None:
+                self._timer.cancel()
+                self._timer = None
         self._is_closed = True
 
     def __await__(self) -> Generator[Any, None, Self]:
@@ -268,27 +270,27 @@ class AsyncClient(AsyncStoreCalls):
     def _draw_id(self) -> bytes:
         return os.urandom(8)
 
-    def _entered(self) -> Session:
+    def _entered(self) -> ClientSession:
         if self._session is None:
             raise Refused("the client is not connected: use it within 'async with', or await it")
         return self._session
 
-    def _submit(self, made: list[Any], call: _Call) -> None:
+    def _submit(self, batch: list[Any], call: _Call) -> None:
         session = self._entered()
         if self._pid != getpid():
             session = self._move_to_this_process(session)
         self._check_loop()
         self._sockets.now = monotonic_ns() // 1000
-        for request in made:
+        for request in batch:
             request.on_done = call.settled
             call.open += 1
             session.submit(request)
         if not self._is_flushing:
             self._is_flushing = True
             self._loop.call_soon(self._flush, session)
-        self._set_alarm(session)
+        self._set_timer(session)
 
-    async def _wait(self, call: _Call, made: list[Any]) -> None:
+    async def _wait(self, call: _Call, batch: list[Any]) -> None:
         if call.open <= call.enough:
             return
         session = self._entered()
@@ -296,7 +298,7 @@ class AsyncClient(AsyncStoreCalls):
         try:
             await call.future
         except BaseException:
-            for request in made:
+            for request in batch:
                 session.abandon(request)
             raise
 
@@ -311,44 +313,44 @@ class AsyncClient(AsyncStoreCalls):
         if _running_loop() is not self._loop:
             raise Refused(OTHER_LOOP)
 
-    def _is_inherited(self, session: Session) -> bool:
+    def _is_inherited(self, session: ClientSession) -> bool:
         """Return whether a callback was scheduled by the parent of this forked process."""
         return session is not self._session or self._pid != getpid()
 
-    def _flush(self, session: Session) -> None:
+    def _flush(self, session: ClientSession) -> None:
         if self._is_inherited(session):
             return
         self._is_flushing = False
         self._sockets.flush()
 
-    def _on_events(self, session: Session) -> None:
+    def _on_events(self, session: ClientSession) -> None:
         """Called by the event loop when a socket is readable or writable."""
         if self._is_inherited(session):
             return
         self._sockets.now = monotonic_ns() // 1000
         self._sockets.deliver_events(self._sockets.watch(0), session)
         self._sockets.flush()
-        self._set_alarm(session)
+        self._set_timer(session)
 
-    def _on_alarm(self, session: Session) -> None:
+    def _on_timer(self, session: ClientSession) -> None:
         if self._is_inherited(session):
             return
-        self._alarm = None
+        self._timer = None
         self._sockets.now = monotonic_ns() // 1000
         session.advance()
         self._sockets.flush()
-        self._set_alarm(session)
+        self._set_timer(session)
 
-    def _set_alarm(self, session: Session) -> None:
+    def _set_timer(self, session: ClientSession) -> None:
         """Set the timer to the session's next deadline, unless it will fire earlier anyway."""
         deadline = session.next_deadline()
-        if deadline < 0 or (self._alarm is not None and self._alarm_at <= deadline):
+        if deadline < 0 or (self._timer is not None and self._timer_at <= deadline):
             return
-        if self._alarm is not None:
-            self._alarm.cancel()
-        self._alarm_at = deadline
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer_at = deadline
         delay_seconds = max(0, deadline - self._sockets.now) / 1_000_000
-        self._alarm = self._loop.call_later(delay_seconds, self._on_alarm, session)
+        self._timer = self._loop.call_later(delay_seconds, self._on_timer, session)
 
 
 refer_to_tables(AsyncClient, AsyncTable)

@@ -21,7 +21,7 @@ from kvorum.client.arguments import V
 from kvorum.client.changes import Change, Consumer
 from kvorum.client.feed_lifecycle import AsyncLifecycle
 from kvorum.client.ops import control_requests, requests
-from kvorum.client.ops.control_requests import WAIT_PATIENCE
+from kvorum.client.ops.control_requests import LONG_POLL_HEDGE_DELAY_US
 from kvorum.client.ops.requests import Request
 from kvorum.errors import (
     PASSING,
@@ -37,13 +37,13 @@ from kvorum.model.tables import CONSUMERS, LEGACY_CONSUMERS, TableOptions
 if TYPE_CHECKING:
     from kvorum.client.api.async_table_methods import AsyncCalls
 
-SAVE_INTERVAL: Final = 1_000_000  # Time between saves while a batch is being handled.
+SAVE_INTERVAL_US: Final = 1_000_000  # Time between saves while a batch is being handled.
 # Kept short, so that an outage does not delay deliveries or a shutdown.
-SAVE_TIMEOUT: Final = 3_000_000
-SAVE_RETRY_INTERVAL: Final = 5_000_000
-FIRST_RETRY_PAUSE: Final = 50_000
-LONGEST_RETRY_PAUSE: Final = 1_000_000
-LONGEST_POLL: Final = 5_000_000  # Nodes respond after this time even if nothing has changed.
+SAVE_TIMEOUT_US: Final = 3_000_000
+SAVE_RETRY_INTERVAL_US: Final = 5_000_000
+FIRST_RETRY_PAUSE_US: Final = 50_000
+LONGEST_RETRY_PAUSE_US: Final = 1_000_000
+LONGEST_POLL_US: Final = 5_000_000  # Nodes respond after this time even if nothing has changed.
 
 T = TypeVar("T")
 logger: Final = logging.getLogger("kvorum.changes")
@@ -145,8 +145,8 @@ class AsyncReader(Generic[V]):
         """Fetch a batch; return False if the deadline has passed and no change is left to read."""
         if self._needs_position:
             await self._load_position()
-        wait = LONGEST_POLL if deadline is None else max(0, deadline - self.client._now())
-        has_advanced, is_complete = await self._fetch(min(wait, LONGEST_POLL))
+        wait = LONGEST_POLL_US if deadline is None else max(0, deadline - self.client._now())
+        has_advanced, is_complete = await self._fetch(min(wait, LONGEST_POLL_US))
         if self.consumer.batch.changes or deadline is None or self.client._now() < deadline:
             return True
         if not is_complete and not has_advanced:
@@ -163,7 +163,7 @@ class AsyncReader(Generic[V]):
         end.
         """
         request = self.consumer.changes_request(wait)
-        request.patience = WAIT_PATIENCE - LONGEST_POLL + wait
+        request.hedge_delay_us = LONG_POLL_HEDGE_DELAY_US - LONGEST_POLL_US + wait
         request.timeout = wait + self.client._timeout
         try:
             answer = await self._run(request)
@@ -179,7 +179,9 @@ class AsyncReader(Generic[V]):
             logger.warning(
                 "cannot read the changes of table %r, retrying: %s", self.consumer.table, error
             )
-        self._retry_pause = min(2 * self._retry_pause or FIRST_RETRY_PAUSE, LONGEST_RETRY_PAUSE)
+        self._retry_pause = min(
+            2 * self._retry_pause or FIRST_RETRY_PAUSE_US, LONGEST_RETRY_PAUSE_US
+        )
 
     async def _pause_or_raise(self, error: KvorumError, deadline: int | None) -> None:
         """Pause after a transient error, or raise the error if the deadline has passed.
@@ -225,17 +227,17 @@ class AsyncReader(Generic[V]):
             return
         # Set before the save, so that a caller that keeps cancelling a slow save still gets
         # changes.
-        self._save_postponed_until = now + SAVE_RETRY_INTERVAL
+        self._save_postponed_until = now + SAVE_RETRY_INTERVAL_US
         try:
-            await self.save(min(SAVE_TIMEOUT, self.client._timeout))
+            await self.save(min(SAVE_TIMEOUT_US, self.client._timeout))
         except PASSING as error:
-            self._save_postponed_until = self.client._now() + SAVE_RETRY_INTERVAL
+            self._save_postponed_until = self.client._now() + SAVE_RETRY_INTERVAL_US
             logger.warning(
                 "cannot save the position of consumer %r, will retry: %s", self.consumer.key, error
             )
         else:
             self._save_postponed_until = 0
-            self._save_due_at = self.client._now() + SAVE_INTERVAL
+            self._save_due_at = self.client._now() + SAVE_INTERVAL_US
 
     async def save(self, timeout: int) -> None:
         """Store the position if it has changed."""
@@ -260,7 +262,7 @@ class AsyncReader(Generic[V]):
         try:
             await self._run(put)
         except UnknownTable:
-            create = control_requests.ask_create(table, TableOptions())
+            create = control_requests.make_create_table(table, TableOptions())
             put = self.consumer.save_request(table, position)
             create.timeout = put.timeout = timeout
             await self._run(create)
@@ -279,7 +281,7 @@ class AsyncReader(Generic[V]):
         if position is None or position == self._abandoned_position:
             return
         try:
-            await self.save(min(SAVE_TIMEOUT, self.client._timeout))
+            await self.save(min(SAVE_TIMEOUT_US, self.client._timeout))
         except KvorumError as error:
             self._abandoned_position = position
             logger.warning(

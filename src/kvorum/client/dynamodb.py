@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from kvorum.client.ops.control_requests import Ask
+from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.errors import (
     BadRequest,
     KvorumError,
@@ -22,11 +22,11 @@ from kvorum.model.dynamodb_names import PREFIX
 from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
 
 if TYPE_CHECKING:
-    from kvorum.client.core.node_connection import Contact
+    from kvorum.client.core.node_connection import NodeConnection
 
 Item = dict[str, dict[str, Any]]  # An item in DynamoDB JSON.
 # How long to wait for a responsive node before the request is also sent to another node.
-PATIENCE: Final = 8_000_000
+HEDGE_DELAY_US: Final = 8_000_000
 _ERRORS: Final[dict[str, type[KvorumError]]] = {
     "AccessDeniedException": NotAllowed,
     "InternalServerError": QuorumNotMet,
@@ -36,7 +36,7 @@ _ERRORS: Final[dict[str, type[KvorumError]]] = {
 }
 
 
-class AskDynamo(Ask[DynamoAnswer]):
+class DynamoRequest(ControlRequest[DynamoAnswer]):
     """A request for one DynamoDB operation. Pass its response to ``body_of``."""
 
     __slots__ = ()
@@ -44,15 +44,15 @@ class AskDynamo(Ask[DynamoAnswer]):
     def __init__(self, operation: str, request: dict[str, Any], call_id: str = "") -> None:
         """An operation that writes needs a unique ``call_id``, so that a retry is harmless."""
         body = msgspec.json.encode(request)
-        Ask.__init__(self, DynamoQuery(0, operation, body, call_id, 0), DynamoAnswer)
-        self.patience = PATIENCE
-        self.changes = bool(call_id)
+        ControlRequest.__init__(self, DynamoQuery(0, operation, body, call_id, 0), DynamoAnswer)
+        self.hedge_delay_us = HEDGE_DELAY_US
+        self.is_write = bool(call_id)
 
-    def frame(self, number: int, contact: Contact, lowest_open: int) -> bytes:
-        if not contact.dynamodb:
+    def frame(self, number: int, connection: NodeConnection, lowest_open: int) -> bytes:
+        if not connection.supports_dynamodb:
             return b""
-        self.question.attempt += 1
-        return Ask.frame(self, number, contact, lowest_open)
+        self.query.attempt += 1
+        return ControlRequest.frame(self, number, connection, lowest_open)
 
 
 def body_of(answer: DynamoAnswer, table: str) -> bytes:
@@ -124,7 +124,9 @@ class ItemTable(msgspec.Struct, rename="pascal", frozen=True):
         DynamoDB has no half-open range, so the response includes an item whose sort key is ``end``.
         Use ``has_sort_key`` to leave it out.
         """
-        bounds = [self.key_value(1, each) for each in (start, end) if each and len(self.keys) == 2]
+        bounds = [
+            self.key_value(1, bound) for bound in (start, end) if bound and len(self.keys) == 2
+        ]
         conditions = {self.keys[0][0]: _condition("EQ", [self.key_value(0, partition_key)])}
         if bounds:
             operator = "BETWEEN" if start and end else "GE" if start else "LT"
@@ -139,10 +141,10 @@ class ItemTable(msgspec.Struct, rename="pascal", frozen=True):
         """Return whether an item has this sort key. Numbers are compared by their values."""
         if not given or len(self.keys) == 1:
             return False
-        found = self.key_bytes(1, item)
+        actual = self.key_bytes(1, item)
         if self.keys[1][1] == "N":
-            return Decimal(found.decode()) == Decimal(given.decode())
-        return found == given
+            return Decimal(actual.decode()) == Decimal(given.decode())
+        return actual == given
 
 
 class Page(msgspec.Struct, rename="pascal"):

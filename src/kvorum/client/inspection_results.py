@@ -25,7 +25,7 @@ Statuses = dict[str, StatusAnswer | KvorumError]
 
 def answers_in(statuses: Statuses) -> dict[str, StatusAnswer]:
     """Return the statuses of the nodes that responded."""
-    return {name: one for name, one in statuses.items() if isinstance(one, StatusAnswer)}
+    return {name: status for name, status in statuses.items() if isinstance(status, StatusAnswer)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +77,7 @@ class AsideCopy:
     @property
     def values(self) -> tuple[bytes, ...]:
         """The record's values, without tombstones."""
-        return tuple(one.value for one in self.siblings if one.value is not None)
+        return tuple(sibling.value for sibling in self.siblings if sibling.value is not None)
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,13 +16,13 @@ from kvorum.client.arguments import (
     Codec,
     Key,
     V,
+    integer_argument,
     key_bytes,
     quorum,
     sloppy_code,
     sort_key_bytes,
-    whole,
 )
-from kvorum.client.ops.control_requests import Ask
+from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.ops.requests import Get, Request, decode_found, make_get
 from kvorum.client.results import Found
 from kvorum.errors import (
@@ -64,22 +64,22 @@ class Record(NamedTuple, Generic[V]):
         return cast(V, self.found.value)  # Listings and ranges leave out deleted records.
 
 
-def ask_keys(table: str, prefix: bytes, start: bytes) -> Ask[KeysAnswer]:
+def make_keys_request(table: str, prefix: bytes, start: bytes) -> ControlRequest[KeysAnswer]:
     """Return the request for one page of keys.
 
     Nodes list keys as low-priority background work, so a slow response is normal, and sending the
     request to a second node would only add load. The page is retried elsewhere only after the first
     node has failed.
     """
-    ask = Ask(KeysQuery(0, b"", prefix, start, PAGE_KEYS), KeysAnswer, table)
-    ask.repeatable = False
-    return ask
+    request = ControlRequest(KeysQuery(0, b"", prefix, start, PAGE_KEYS), KeysAnswer, table)
+    request.repeatable = False
+    return request
 
 
 class Listing:
     """Pages through the keys of a table that begin with a prefix, in ring order."""
 
-    __slots__ = ("_asked", "_failures", "_prefix", "_start", "_table", "_table_id", "done")
+    __slots__ = ("_failures", "_page", "_prefix", "_start", "_table", "_table_id", "done")
 
     def __init__(self, table: str, prefix: Key) -> None:
         self._table = table
@@ -87,22 +87,22 @@ class Listing:
         self._start = b""
         self._table_id = b""  # The table id of the first page, to detect a recreated table.
         self._failures = 0  # Failures since the last progress.
-        self._asked: Ask[KeysAnswer] | None = None
+        self._page: ControlRequest[KeysAnswer] | None = None
         self.done = False
 
-    def next_page(self) -> Ask[KeysAnswer]:
+    def next_page(self) -> ControlRequest[KeysAnswer]:
         """Return the request for the next page. Pass its result to ``read_page``."""
-        self._asked = ask_keys(self._table, self._prefix, self._start)
-        return self._asked
+        self._page = make_keys_request(self._table, self._prefix, self._start)
+        return self._page
 
     def read_page(self, result: KeysAnswer | KvorumError) -> list[KeyPair]:
         """Return the keys of the requested page, or an empty list if the page must be retried."""
-        assert self._asked is not None
+        assert self._page is not None
         if isinstance(result, KvorumError):
             self._note_failure(result)
             return []
-        self._table_id = self._table_id or self._asked.table_id
-        if self._asked.table_id != self._table_id:
+        self._table_id = self._table_id or self._page.table_id
+        if self._page.table_id != self._table_id:
             raise UnknownTable(f"table {self._table!r} was dropped while its keys were listed")
         if result.text and result.start == self._start:
             self._note_failure(QuorumNotMet(result.text))
@@ -149,7 +149,7 @@ class RecordWalk:
     """
 
     __slots__ = (
-        "_as_text", "_codec", "_count", "_gets", "_listing", "_page_asked", "_pairs", "_plain",
+        "_as_text", "_codec", "_count", "_gets", "_listing", "_page_requested", "_pairs", "_plain",
         "_r", "_sloppy", "_table",
     )  # fmt: skip
 
@@ -173,7 +173,7 @@ class RecordWalk:
         self._pairs: list[KeyPair] = []  # Keys that were listed but not yet read.
         self._count = READ_FIRST_COUNT
         self._gets: list[Get[Any]] = []
-        self._page_asked = False
+        self._page_requested = False
 
     def next_requests(self) -> list[Request[Any]]:
         """Return the next requests, or an empty list at the end. Pass the results
@@ -185,17 +185,17 @@ class RecordWalk:
             make_get(self._table, key, sort_key, self._r, self._sloppy, self._codec)
             for key, sort_key in pairs
         ]
-        self._page_asked = len(self._pairs) < self._count and not self._listing.done
-        return [self._listing.next_page(), *self._gets] if self._page_asked else [*self._gets]
+        self._page_requested = len(self._pairs) < self._count and not self._listing.done
+        return [self._listing.next_page(), *self._gets] if self._page_requested else [*self._gets]
 
     def read_page(self, results: list[Any]) -> list[Record[Any]]:
         """Return the records that were read, except those deleted since they were listed."""
-        if self._page_asked:
+        if self._page_requested:
             listed = self._listing.read_page(results[0])
             self._pairs += [pair for pair in listed if not (self._plain and pair[1])]
         records: list[Record[Any]] = []
         largest = 1
-        for get, found in zip(self._gets, results[self._page_asked :], strict=True):
+        for get, found in zip(self._gets, results[self._page_requested :], strict=True):
             if isinstance(found, KvorumError):
                 raise found
             largest = max(largest, get.answer_bytes)
@@ -228,23 +228,23 @@ def range_query(
 class RangeWalk:
     """Pages through a range of records, until the range ends or ``limit`` is reached."""
 
-    __slots__ = ("_codec", "_left", "_page", "_query", "_table", "_table_id", "done")
+    __slots__ = ("_codec", "_page", "_query", "_remaining", "_table", "_table_id", "done")
 
     def __init__(self, table: str, query: RangeQuery, limit: int | None, codec: Codec[Any]) -> None:
         self._table = table
         self._query = query  # The query for the next page.
-        self._left = None if limit is None else whole("limit", limit, 0)
+        self._remaining = None if limit is None else integer_argument("limit", limit, 0)
         self._codec = codec
         self._table_id = b""  # The table id of the first page, to detect a recreated table.
-        self._page: Ask[RangeAnswer] | None = None
-        self.done = self._left == 0
+        self._page: ControlRequest[RangeAnswer] | None = None
+        self.done = self._remaining == 0
 
-    def next_page(self) -> Ask[RangeAnswer]:
+    def next_page(self) -> ControlRequest[RangeAnswer]:
         """Return the request for the next page. Pass its result to ``read_page``."""
         query = self._query
-        if self._left is not None:
-            query.limit = min(self._left, PAGE_ROWS)
-        self._page = Ask(query, RangeAnswer, self._table, query.partition_key)
+        if self._remaining is not None:
+            query.limit = min(self._remaining, PAGE_ROWS)
+        self._page = ControlRequest(query, RangeAnswer, self._table, query.partition_key)
         return self._page
 
     def read_page(self, answer: RangeAnswer) -> list[Record[Any]]:
@@ -257,9 +257,9 @@ class RangeWalk:
             self._query.end = answer.resume
         else:
             self._query.start = answer.resume or b""
-        if self._left is not None:
-            self._left -= len(answer.rows)
-        self.done = answer.resume is None or self._left == 0
+        if self._remaining is not None:
+            self._remaining -= len(answer.rows)
+        self.done = answer.resume is None or self._remaining == 0
         return [self._record(sort_key, payload) for sort_key, payload in answer.rows]
 
     def _record(self, sort_key: bytes, payload: bytes) -> Record[Any]:

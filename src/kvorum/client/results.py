@@ -240,7 +240,7 @@ class Found(Generic[V]):
         if self.resolution is not Resolution.MAP:
             raise BadRequest("only a table with resolution map has fields; read .value instead")
         versions = sorted(self._versions, key=lambda version: (version.clock, version.dot))
-        stored = dict(unpack_field(each.data) for each in versions if not each.tombstone)
+        stored = dict(unpack_field(entry.data) for entry in versions if not entry.tombstone)
         return {
             name.decode("utf-8", "surrogateescape"): self._decode(data)
             for name, data in stored.items()
@@ -276,7 +276,7 @@ class Found(Generic[V]):
         For siblings this is the earliest expiry. For a set or map it is the latest, because the
         elements expire together.
         """
-        ends = [one.expiry for one in self._versions if not one.tombstone]
+        ends = [version.expiry for version in self._versions if not version.tombstone]
         if self.resolution >= Resolution.SET:
             end = max(ends, default=0) if all(ends) else 0
         else:
@@ -365,7 +365,7 @@ class AnyTable(Generic[V]):
 Table = AnyTable  # For annotations that accept a table of either client.
 
 
-class Store:
+class BaseClient:
     """The base class of the blocking client and the asyncio client."""
 
     def __reduce__(self) -> NoReturn:
@@ -375,10 +375,12 @@ class Store:
 
     def __dir__(self) -> list[str]:
         kind = vars(type(self))
-        return [name for name in super().__dir__() if not isinstance(kind.get(name), _OfTables)]
+        return [
+            name for name in super().__dir__() if not isinstance(kind.get(name), _TableMethodHint)
+        ]
 
 
-class _OfTables:
+class _TableMethodHint:
     """A descriptor that raises a helpful error when a table method is looked up on a client.
 
     ``__getattr__`` is not used for this, because it would slow down every attribute lookup on a
@@ -396,7 +398,7 @@ class _OfTables:
         )
 
 
-def refer_to_tables(client: type[Store], table: type[AnyTable[Any]]) -> None:
+def refer_to_tables(client: type[BaseClient], table: type[AnyTable[Any]]) -> None:
     """Add a ``_TableMethodHint`` to a client class for each method that only its tables have."""
     for name in dir(table):
         if (
@@ -404,4 +406,4 @@ def refer_to_tables(client: type[Store], table: type[AnyTable[Any]]) -> None:
             and callable(getattr(table, name))
             and not hasattr(client, name)
         ):
-            setattr(client, name, _OfTables(name))
+            setattr(client, name, _TableMethodHint(name))

@@ -23,9 +23,9 @@ from kvorum.client import arguments
 from kvorum.client.api.sync_admin_methods import StoreCalls
 from kvorum.client.api.sync_table_methods import TableCalls
 from kvorum.client.arguments import BYTES, Codec, Key, V
-from kvorum.client.core.session import Session
-from kvorum.client.net.addresses import Address, in_turn
-from kvorum.client.net.credentials import read_login
+from kvorum.client.core.session import ClientSession
+from kvorum.client.net.addresses import Address, address_groups
+from kvorum.client.net.credentials import read_connection_config
 from kvorum.client.net.driver import FORKED, BlockingCall, Driver, interrupted
 from kvorum.client.net.sockets import Sockets, uses_greenlets
 from kvorum.client.ops import requests
@@ -117,11 +117,11 @@ class Client(StoreCalls):
         self._zone = zone
         self._region = region
         # Validate the arguments before opening anything, so that an error leaves nothing to close.
-        login = self._login = read_login(addresses, secure)
-        self._trust = login.trust()
+        config = self._config = read_connection_config(addresses, secure)
+        self._trust = config.trust()
         self._timeout = arguments.timeout_microseconds(timeout_seconds)
         self._software = software
-        attempts = in_turn(login.addresses)
+        attempts = address_groups(config.addresses)
         while True:
             try:
                 self._connect(attempts.pop(0), only_given)
@@ -137,14 +137,14 @@ class Client(StoreCalls):
         self._driver = self._new_driver()
         self._drivers = {_Context(getpid(), uses_greenlets(), 0): self._driver}
         session = self._driver.session
-        session.user, session.key = self._login.user, self._login.key
+        session.user, session.key = self._config.user, self._config.key
         session.trust = self._trust
         session.routes.only_given = only_given
         session.routes.zone = self._zone
         session.routes.wanted_region = self._region
         try:
             session.start()
-            self._run(session.updates.make_question())
+            self._run(session.updates.make_request())
             for problem in (session.routes.region_problem(), session.routes.zone_problem()):
                 if problem:
                     warnings.warn(problem, stacklevel=4)  # Point at the caller of connect.
@@ -156,7 +156,9 @@ class Client(StoreCalls):
 
     def _new_driver(self) -> Driver:
         sockets = Sockets(is_direct=self._trust is None)
-        session = Session(sockets, self._addresses, os.urandom(8), self._software, self._timeout)
+        session = ClientSession(
+            sockets, self._addresses, os.urandom(8), self._software, self._timeout
+        )
         return Driver(sockets, session)
 
     def _driver_for(self, caller: int) -> Driver:
@@ -187,7 +189,7 @@ class Client(StoreCalls):
         """
         if not self._is_closed:
             created = self._new_driver()
-            created.session.know(self._driver.session)
+            created.session.inherit_from(self._driver.session)
             driver = self._drivers.setdefault(context, created)
             if driver is not created or self._is_closed:
                 created.close(caller)
@@ -229,7 +231,7 @@ class Client(StoreCalls):
     def _draw_id(self) -> bytes:
         return os.urandom(8)
 
-    def _entered(self) -> Session:
+    def _entered(self) -> ClientSession:
         if self._is_closed:
             return self._driver.session
         return self._driver_for(threading.get_ident()).session
@@ -280,21 +282,21 @@ class Client(StoreCalls):
             driver.wait(call, [request], caller)
         return request.outcome()
 
-    def _submit(self, made: list[Any], call: BlockingCall) -> None:
+    def _submit(self, batch: list[Any], call: BlockingCall) -> None:
         caller = threading.get_ident()
         if call.driver is None:
             call.driver = self._driver_for(caller)
-            if made and isinstance(made[0], requests.Put) and made[0].counter:
+            if batch and isinstance(batch[0], requests.Put) and batch[0].counter:
                 # An update sends a put again. Its id is valid only in the session that issued it.
-                call.driver = self._driver_of(made[0])
-        self._continued(call, made, caller).submit(made, call, caller)
+                call.driver = self._driver_of(batch[0])
+        self._continued(call, batch, caller).submit(batch, call, caller)
 
-    def _wait(self, call: BlockingCall, made: list[Any]) -> None:
-        if made:
+    def _wait(self, call: BlockingCall, batch: list[Any]) -> None:
+        if batch:
             caller = threading.get_ident()
-            self._continued(call, made, caller).wait(call, made, caller)
+            self._continued(call, batch, caller).wait(call, batch, caller)
 
-    def _continued(self, call: BlockingCall, made: list[Any], caller: int) -> Driver:
+    def _continued(self, call: BlockingCall, batch: list[Any], caller: int) -> Driver:
         """Return the driver on which a call continues, after checking that it is still usable.
 
         Application code, such as a merge function, may have forked or switched greenlets since the
@@ -302,9 +304,9 @@ class Client(StoreCalls):
         """
         driver = call.driver
         if driver is None or driver.pid != getpid():
-            raise interrupted(made, FORKED)
+            raise interrupted(batch, FORKED)
         if caller in driver.callers:
-            raise interrupted(made, SHARED_THREAD)
+            raise interrupted(batch, SHARED_THREAD)
         return driver
 
     def _release(self, puts: Iterable[requests.Put[Any]]) -> None:

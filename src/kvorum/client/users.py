@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final, Literal, NamedTuple
 
-from kvorum.client.arguments import number, whole
+from kvorum.client.arguments import integer_argument, number
 from kvorum.errors import BadRequest
 from kvorum.model.rate_limits import LIMITS, RATE_MAX, limit_pairs
 from kvorum.model.users import Level, Register
@@ -70,8 +70,8 @@ def encode_rights(rights: Mapping[str, str], limits: Mapping[str, int]) -> list[
     unknown = [right for right in rights.values() if right not in LEVELS]
     if unknown:
         raise BadRequest(f"right {unknown[0]!r}: must be one of {', '.join(LEVELS)}")
-    found = [(tables, int(LEVELS[right])) for tables, right in rights.items()]
-    return found + encode_limits(limits)
+    pairs = [(tables, int(LEVELS[right])) for tables, right in rights.items()]
+    return pairs + encode_limits(limits)
 
 
 def encode_limits(limits: Mapping[str, int]) -> list[tuple[str, int]]:
@@ -83,7 +83,9 @@ def encode_limits(limits: Mapping[str, int]) -> list[tuple[str, int]]:
     try:
         return limit_pairs(
             {
-                name: whole(f"limit {name}", number(name, limit), 0, RATE_MAX, str(RATE_MAX))
+                name: integer_argument(
+                    f"limit {name}", number(name, limit), 0, RATE_MAX, str(RATE_MAX)
+                )
                 for name, limit in limits.items()
             }
         )

@@ -4,11 +4,11 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from kvorum.client.api.sync_table_methods import Calls
-from kvorum.client.core.session import Session
+from kvorum.client.core.session import ClientSession
 from kvorum.client.net.addresses import Address
-from kvorum.client.net.credentials import is_login
+from kvorum.client.net.credentials import is_connection_url
 from kvorum.client.ops import requests
-from kvorum.client.ops.control_requests import Ask
+from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.ops.requests import Call, Request
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, Refused
@@ -31,7 +31,9 @@ DELIVERY_ALLOWANCE: Final = 120_000  # after a write to a polled table, until no
 
 
 def refuse_tls(addresses: str | list[str], secure: str) -> None:
-    if secure or any(map(is_login, [addresses] if isinstance(addresses, str) else addresses)):
+    if secure or any(
+        map(is_connection_url, [addresses] if isinstance(addresses, str) else addresses)
+    ):
         raise BadRequest(
             "a simulated cluster has no TLS and no logins: connect without them here, and try them "
             "with real nodes, which kvorum up --secure starts"
@@ -54,7 +56,7 @@ class SimulatedClient(Client):
         self._shell = self.cluster.join(addresses, only_given, self._timeout, self._software)
         self._session = self._shell.session
         try:
-            self._run(self._session.updates.make_question())
+            self._run(self._session.updates.make_request())
         except BaseException:
             self.close()
             raise
@@ -65,7 +67,7 @@ class SimulatedClient(Client):
             with self.cluster.turns:
                 self._shell.call_session(lambda session: session.close())
 
-    def _entered(self) -> Session:
+    def _entered(self) -> ClientSession:
         return self._session
 
     def _run(self, request: Request[T]) -> T:
@@ -108,7 +110,7 @@ class SimulatedClient(Client):
 def submit(cluster: "Cluster", shell: SimulatedIoAdapter, made: list[Any], call: Call) -> None:
     """Send requests, and count them as open for the call."""
 
-    def send(session: Session) -> None:
+    def send(session: ClientSession) -> None:
         for request in made:
             request.on_done = call.settled
             call.open += 1
@@ -126,9 +128,9 @@ def submit(cluster: "Cluster", shell: SimulatedIoAdapter, made: list[Any], call:
 def are_long_polls(made: list[Any]) -> bool:
     """Return whether all requests wait for a change, as those of ``changes`` and ``wait`` do."""
     return bool(made) and all(
-        isinstance(request, Ask)
-        and isinstance(request.question, ChangesQuery | WaitQuery)
-        and request.question.wait_ms > 0
+        isinstance(request, ControlRequest)
+        and isinstance(request.query, ChangesQuery | WaitQuery)
+        and request.query.wait_ms > 0
         for request in made
     )
 
@@ -157,6 +159,6 @@ def tell(cluster: "Cluster", shell: SimulatedIoAdapter, made: list[Any]) -> None
             )
 
 
-def abandon(session: Session, made: list[Any]) -> None:
+def abandon(session: ClientSession, made: list[Any]) -> None:
     for request in made:
         session.abandon(request)

@@ -18,7 +18,7 @@ from kvorum import Client
 from kvorum.cli.data import dynamodb_restore
 from kvorum.cli.data.dynamodb_tables import run_operation
 from kvorum.cli.node.child_processes import free_ports
-from kvorum.client.net.credentials import login_url, read_ca
+from kvorum.client.net.credentials import format_connection_url, read_ca
 from kvorum.errors import BadRequest, NotAllowed
 from kvorum.server.tls.certificates import new_cluster
 from tests.support import leaks
@@ -424,7 +424,9 @@ def test_commands_use_the_rights_of_the_user_without_any_dynamodb_port(terminal,
         for level in ("read", "write", "admin"):
             user = owner.change_user(level, "add", rights={"dynamodb.carts": level})
             ca = b"".join(read_ca(str(file)))
-            nodes = "--nodes=" + login_url(cluster.addresses[0], ca, f"{level}.1", user.key)
+            nodes = "--nodes=" + format_connection_url(
+                cluster.addresses[0], ca, f"{level}.1", user.key
+            )
             for words in [*commands["read"], *commands["write"]]:
                 is_allowed = level != "read" or words in commands["read"]
                 assert (terminal.types(*words, "-t", "dynamodb.carts", nodes) == 0) == is_allowed

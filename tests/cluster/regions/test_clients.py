@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 import kvorum
-from kvorum.client.net.credentials import read_login
+from kvorum.client.net.credentials import read_connection_config
 from tests.support.command_line import kvorum as typed
 from tests.support.processes.cluster import up
 from tests.support.processes.ports import free_row
@@ -26,7 +26,7 @@ def test_connection_url_begins_with_the_region_of_the_command(
             return json.loads(done.out)["login"]
 
         def addresses(url: str) -> list[str]:
-            return [str(address) for address in read_login(url).addresses]
+            return [str(address) for address in read_connection_config(url).addresses]
 
         assert addresses(add_user("paris", eu)) == [eu, us]
         url = add_user("boston", us)

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from kvorum.client.core.session import Session
+from kvorum.client.core.session import ClientSession
 from kvorum.client.ops.requests import Request
 from kvorum.errors import QUORUM_NOT_MET
 from kvorum.features.ranges.range_read import RangeChunkCoordinator
@@ -434,24 +434,24 @@ def founds_its_cluster_at_every_start(patch: Patch) -> None:
 
 @convicted_of("endless", seed=142)
 def waits_for_ever(patch: Patch) -> None:
-    def wait_longer(self: Session, request: Request[Any]) -> None:
+    def wait_longer(self: ClientSession, request: Request[Any]) -> None:
         request.deadline += 3_600_000_000
 
-    patch.setattr(Session, "_on_deadline", wait_longer)
+    patch.setattr(ClientSession, "_on_deadline", wait_longer)
 
 
 @convicted_of("late", seed=2)
 def postpones_its_deadlines(patch: Patch) -> None:
-    honest = Session._on_deadline
+    honest = ClientSession._on_deadline
 
-    def on_deadline(self: Session, request: Request[Any]) -> None:
-        if self.shell.now < request.submitted_at + self._request_timeout + 3_000_000:
+    def on_deadline(self: ClientSession, request: Request[Any]) -> None:
+        if self.io.now < request.submitted_at + self._request_timeout + 3_000_000:
             request.deadline += 3_000_000
             self.wake_by(request.deadline)
         else:
             honest(self, request)
 
-    patch.setattr(Session, "_on_deadline", on_deadline)
+    patch.setattr(ClientSession, "_on_deadline", on_deadline)
 
 
 @convicted_of("unavailable")

@@ -37,7 +37,7 @@ def client_reports_only_the_last_attempt(patch: Patch) -> None:
     honest = Request.fail
 
     def fail(self: Request, error: KvorumError) -> None:
-        self.doubtful = False
+        self.in_doubt = False
         honest(self, error)
 
     patch.setattr(Request, "fail", fail)

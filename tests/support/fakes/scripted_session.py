@@ -7,8 +7,8 @@ fail, reads the requests that arrived on them, and answers as it likes.
 from typing import Any
 
 from kvorum.client.arguments import PutOptions
-from kvorum.client.core.connection_pool import Shell
-from kvorum.client.core.session import Session
+from kvorum.client.core.connection_pool import IoAdapter
+from kvorum.client.core.session import ClientSession
 from kvorum.client.net.addresses import Address
 from kvorum.client.ops.requests import Get, Put, Request, make_get, make_put
 from kvorum.model.cluster.ring import Ring
@@ -90,7 +90,7 @@ class Asked:
         self.value = payload[at + type_length :]
 
 
-class ScriptedShell(Shell):
+class ScriptedShell(IoAdapter):
     """Three nodes, a, b and c, at ports 7401 to 7403, played by the test.
 
     The session is given the addresses of the first ``given``.
@@ -105,7 +105,7 @@ class ScriptedShell(Shell):
         self.topology = some_topology(3, n, partitions=8)
         self.ring = Ring(self.topology)
         self.addresses = [Address("127.0.0.1", 7401 + index) for index in range(3)]
-        self.session = Session(self, self.addresses[:given], CLIENT_ID)
+        self.session = ClientSession(self, self.addresses[:given], CLIENT_ID)
 
     # What the session asks for.
 

@@ -14,7 +14,7 @@ from kvorum.backup import create, partition_copier
 from kvorum.backup.data_file import FRAME_BYTES, BackupDamaged, DataFile
 from kvorum.backup.manifest import Manifest
 from kvorum.backup.repository import MARKER, Backup, Target, check_backup, find_backup
-from kvorum.client.ops.control_requests import Ask
+from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.errors import BadRequest, CommandFailed, InUse, SettingsInvalid
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.records.merge import merge
@@ -46,8 +46,8 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[tuple[int, str]]:
     honest = clients.submit
 
     def submit(cluster: Cluster, shell: Any, made: list[Any], call: Any) -> None:
-        asks = [each for each in made if isinstance(each, Ask)]
-        found.extend((ask.target, type(ask.question).__name__) for ask in asks)
+        asks = [each for each in made if isinstance(each, ControlRequest)]
+        found.extend((ask.target, type(ask.query).__name__) for ask in asks)
         honest(cluster, shell, made, call)
 
     monkeypatch.setattr(clients, "submit", submit)

@@ -24,15 +24,15 @@ from kvorum.client.arguments import (
 from kvorum.client.listing import RangeWalk, range_query
 from kvorum.client.net.addresses import Address, parse_address, parse_addresses
 from kvorum.client.ops.control_requests import (
-    ask_after,
-    ask_aside,
-    ask_change,
-    ask_create,
-    ask_drop,
-    ask_join,
-    ask_set,
-    ask_trace,
-    ask_user,
+    make_create_table,
+    make_drop_table,
+    make_get_after,
+    make_join_request,
+    make_list_aside,
+    make_member_change,
+    make_set_table,
+    make_trace_request,
+    make_user_change,
 )
 from kvorum.client.ops.multi_request import Update, puts_of
 from kvorum.client.ops.requests import make_delete, make_get, make_put
@@ -130,7 +130,7 @@ def test_a_context_may_be_the_text_that_it_was_shown_as() -> None:
     with pytest.raises(BadContext, match="not what a get or put gave"):
         make_delete("t", "k", "a+b/")
     with pytest.raises(BadContext, match="after is empty"):
-        ask_after("t", "k", b"", b"", None, None)
+        make_get_after("t", "k", b"", b"", None, None)
 
 
 def test_durations() -> None:
@@ -148,7 +148,7 @@ def test_keys_and_names() -> None:
     with pytest.raises(BadRequest, match="cannot be written as UTF-8"):
         table_name("\ud800")
     with pytest.raises(BadRequest, match="siblings, lww, set, map, counter or atomic"):
-        ask_create("t", {"resolution": "newest"})
+        make_create_table("t", {"resolution": "newest"})
 
 
 @pytest.mark.parametrize(
@@ -163,7 +163,7 @@ def test_keys_and_names() -> None:
 )  # fmt: skip
 def test_settings_that_no_table_can_have(name: str, wrong: Any, told: str) -> None:
     options: Any = {name: wrong}
-    for ask in (ask_create, ask_set):
+    for ask in (make_create_table, make_set_table):
         with pytest.raises(BadRequest, match=told):
             ask("t", options)
 
@@ -172,19 +172,19 @@ def test_settings_that_tables_do_not_have_are_named() -> None:
     for options in ({"size": 5}, {"resolution": "lww"}):
         wrong: Any = options
         with pytest.raises(TypeError, match="there are r, w, durability"):
-            ask_set("t", wrong)
+            make_set_table("t", wrong)
 
 
 def test_a_table_is_told_by_its_id_or_what_is_printed_of_it() -> None:
     table_id = bytes.fromhex("8527f8ff4512f22d")
     for given, sent in ((None, b""), (table_id, table_id), (table_id.hex(), table_id)):
-        question = ask_drop("t", given)
-        assert isinstance(question.question, TableDrop)
-        assert question.question.table_id == sent
+        question = make_drop_table("t", given)
+        assert isinstance(question.query, TableDrop)
+        assert question.query.table_id == sent
     wrongs: list[Any] = ["8527f8", "none", "", b"", b"short", 5]
     for wrong in wrongs:
         with pytest.raises(BadRequest, match="table_id="):
-            ask_drop("t", wrong)
+            make_drop_table("t", wrong)
 
 
 @pytest.mark.parametrize("item", [("a",), "ab", "a", ("a", b"b", None, 1), 7])
@@ -196,7 +196,7 @@ def test_what_is_no_item_of_put_many(item: Any) -> None:
 
 def test_a_time_to_live_can_be_taken_off_a_table() -> None:
     for given, sent in ((None, -1), (0, 0), (60, 60), (timedelta(minutes=1), 60)):
-        question = ask_set("t", {"ttl_seconds": given}).question
+        question = make_set_table("t", {"ttl_seconds": given}).query
         assert isinstance(question, TableSet)
         assert question.ttl_seconds == sent
 
@@ -238,25 +238,25 @@ class timedelta64:
 WITH_WHOLE_NUMBERS: dict[str, Callable[[Any], Any]] = {
     "r": lambda given: make_get("t", "k", b"", given, None).r,
     "w": lambda given: put(w=given).options.w,
-    "needed": lambda given: ask_trace("t", "k", b"", None, None, given, b"").question.quorum,
+    "needed": lambda given: make_trace_request("t", "k", b"", None, None, given, b"").query.quorum,
     "limit": lambda given: RangeWalk(
         "t", range_query("k", None, None, False, None, None), given, BYTES
-    ).next_page().question.limit,
-    "limit of a page": lambda given: ask_aside(1, b"", given).question.limit,
-    "weight": lambda given: ask_join("d", "d:1", "", given, 0).question.weight,
-    "another weight": lambda given: ask_change(
+    ).next_page().query.limit,
+    "limit of a page": lambda given: make_list_aside(1, b"", given).query.limit,
+    "weight": lambda given: make_join_request("d", "d:1", "", given, 0).query.weight,
+    "another weight": lambda given: make_member_change(
         "d", "set", "", None, given, False
-    ).question.weight,
-    "wall": lambda given: ask_join("d", "d:1", "", 1, given).question.wall,
-    "serial": lambda given: ask_user("ann", "end", [], given).question.serial,
+    ).query.weight,
+    "wall": lambda given: make_join_request("d", "d:1", "", 1, given).query.wall,
+    "serial": lambda given: make_user_change("ann", "end", [], given).query.serial,
     "amount": lambda given: int(counter_change(given)),
-    "requests": lambda given: ask_set("t", {}, {"requests": given}).question.limits[0][1],
-    "max_siblings": lambda given: ask_set("t", {"max_siblings": given}).question.max_siblings,
+    "requests": lambda given: make_set_table("t", {}, {"requests": given}).query.limits[0][1],
+    "max_siblings": lambda given: make_set_table("t", {"max_siblings": given}).query.max_siblings,
 }  # fmt: skip
 WITH_NUMBERS: dict[str, Callable[[Any], Any]] = {
     "ttl_seconds": lambda given: put(ttl_seconds=given).options.ttl / 1e6,
     "timeout_seconds": lambda given: timeout_microseconds(given) / 1e6,
-    "a table's": lambda given: ask_set("t", {"ttl_seconds": given}).question.ttl_seconds,
+    "a table's": lambda given: make_set_table("t", {"ttl_seconds": given}).query.ttl_seconds,
 }
 
 
@@ -314,7 +314,7 @@ def test_attempts_may_be_any_number() -> None:
 
 def test_limits_are_a_mapping() -> None:
     with pytest.raises(BadRequest, match="limits=500: must be as"):
-        ask_set("t", {}, cast(Any, 500))
+        make_set_table("t", {}, cast(Any, 500))
 
 
 def test_large_numbers_stay_exact() -> None:

@@ -37,7 +37,7 @@ def test_a_request_whose_answer_was_cut_short_is_asked_again(
         patch.setattr(Get, "finish", interrupt)
         with pytest.raises(KeyboardInterrupt):
             world.show(member, asked, [b"book"])
-    world.session.start_anew()
+    world.session.reconnect_and_resend()
     world.session.advance()
     world.welcome(member)
     world.show(member, world.one_asked(member), [b"book"])
@@ -50,7 +50,7 @@ def test_a_put_that_is_done_is_struck_off_however_it_was_cut_short(world: Script
     member, asked = only(world)
     with pytest.raises(KeyboardInterrupt):
         world.confirm(member, asked)
-    world.session.start_anew()
+    world.session.reconnect_and_resend()
     world.session.advance()
     world.welcome(member)
     assert put.outcome().context == b"context"
@@ -63,7 +63,7 @@ def test_nothing_is_sent_on_where_a_frame_may_have_been_cut_short(world: Scripte
     put = world.put()
     member, first = only(world)
     before = world.channel(member)
-    world.session.start_anew()
+    world.session.reconnect_and_resend()
     world.session.advance()
     assert world.channel(member) != before
     world.welcome(member)
@@ -77,7 +77,7 @@ def test_connecting_begins_anew_without_having_failed() -> None:
     world = ScriptedShell()
     world.session.start()
     get = world.get()
-    world.session.start_anew()
+    world.session.reconnect_and_resend()
     world.pass_time(SECOND)
     assert not get.done
     world.welcome(1)
@@ -91,11 +91,11 @@ def test_a_table_is_looked_up_though_the_first_to_want_it_was_cut_short(
     """All others wait for the answer to a question that may never have been sent."""
     first = make_get("carts", "alice", b"", None, None)
     with monkeypatch.context() as patch:
-        patch.setattr("kvorum.client.core.metadata_refresh.ask_table", interrupt)
+        patch.setattr("kvorum.client.core.metadata_refresh.make_table_request", interrupt)
         with pytest.raises(KeyboardInterrupt):
             world.submitted(first)
     world.session.abandon(first)
-    world.session.start_anew()
+    world.session.reconnect_and_resend()
     world.session.advance()
     world.get(table="carts")
     world.welcome(1)

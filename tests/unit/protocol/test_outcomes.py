@@ -169,7 +169,7 @@ def test_function_calls_are_counted_by_their_effect(monkeypatch: pytest.MonkeyPa
 
 def test_client_reports_a_refusal_after_a_possible_write_as_unknown() -> None:
     put = make_put("default", "key", b"value")
-    put.doubtful = True
+    put.in_doubt = True
     put.fail(QuorumNotMet("too few owners answer; nothing was written"))
     assert isinstance(put.error, OutcomeUnknown)
     assert str(put.error).endswith("too few owners answer")

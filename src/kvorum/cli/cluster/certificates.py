@@ -9,7 +9,7 @@ from kvorum.cli.framework.common_options import secure_file, utf8
 from kvorum.cli.framework.output import out
 from kvorum.cli.node.settings import write_atomically, write_new
 from kvorum.client.net.addresses import parse_address, parse_addresses
-from kvorum.client.net.credentials import login_url, pem_of, read_ca, read_users_key
+from kvorum.client.net.credentials import format_connection_url, pem_of, read_ca, read_users_key
 from kvorum.errors import BadRequest, SettingsInvalid
 from kvorum.model.cluster.host_checks import is_wildcard, refusal
 from kvorum.model.cluster.topology import MEMBER_NAME
@@ -211,7 +211,7 @@ def ca(
     if address is None:
         text = "".join(map(pem_of, certificates))
     else:
-        text = login_url(_checked_addresses(address), b"".join(certificates))
+        text = format_connection_url(_checked_addresses(address), b"".join(certificates))
     out.json({"ca": text})
     out.line(text.rstrip())
 
@@ -237,7 +237,9 @@ def key(
     secret = key_of(read_users_key(file), name, 1)
     login = f"{user}:{secret}"
     if address is not None:
-        login = login_url(_checked_addresses(address), b"".join(read_ca(file)), user, secret)
+        login = format_connection_url(
+            _checked_addresses(address), b"".join(read_ca(file)), user, secret
+        )
     out.json({"user": name, "login": login})
     out.line(login)
 

@@ -11,7 +11,7 @@ from kvorum.cli.framework.common_options import (
     secure_file,
 )
 from kvorum.cli.framework.output import out
-from kvorum.client.net.credentials import login_url, read_login
+from kvorum.client.net.credentials import format_connection_url, read_connection_config
 from kvorum.client.sync_client import Client
 from kvorum.client.users import LEVELS, User, UserAction, UserChanged
 from kvorum.errors import SettingsInvalid
@@ -119,7 +119,7 @@ def list_users(nodes: Nodes = DEFAULT_NODES) -> None:
 
 
 def _connect(nodes: str) -> Client:
-    if not read_login(nodes, secure_file()).secure:
+    if not read_connection_config(nodes, secure_file()).secure:
         raise SettingsInvalid(NO_TLS)
     return connect_to(nodes)
 
@@ -154,7 +154,7 @@ def _change(
     login = ""
     if changed.key and changed.user is not None:
         user = f"{name}.{changed.user.keys[-1]}"
-        login = login_url(addresses, changed.ca, user, changed.key)
+        login = format_connection_url(addresses, changed.ca, user, changed.key)
     missing = [members.get(member, str(member)) for member in changed.unreached]
     known = [name for member, name in members.items() if member not in changed.unreached]
     rights_now = None if changed.user is None else changed.user.rights

@@ -6,7 +6,11 @@ from typing import Final
 
 from kvorum.cli.framework.common_options import connect_to
 from kvorum.cli.framework.output import out
-from kvorum.client.net.credentials import is_login, login_url, read_login
+from kvorum.client.net.credentials import (
+    format_connection_url,
+    is_connection_url,
+    read_connection_config,
+)
 from kvorum.client.sync_client import Client
 from kvorum.errors import KvorumError, SettingsInvalid
 from kvorum.model.cluster.topology import Topology
@@ -56,9 +60,9 @@ class ClusterTracker:
         if self._topology is None:
             return [self._configured_nodes]
         members = _addresses(self._topology)
-        if is_login(self._configured_nodes):
-            login = read_login(self._configured_nodes)
-            members = login_url(members, login.ca, login.user, login.key)
+        if is_connection_url(self._configured_nodes):
+            login = read_connection_config(self._configured_nodes)
+            members = format_connection_url(members, login.ca, login.user, login.key)
         return [self._configured_nodes, members]
 
     def _connect_to(self, nodes: str) -> Client:

@@ -8,9 +8,9 @@ from typing import Any, Final
 
 import msgspec
 
-from kvorum.client.dynamodb import AskDynamo, Item, ItemTable, Page, body_of
+from kvorum.client.dynamodb import DynamoRequest, Item, ItemTable, Page, body_of
 from kvorum.client.inspection_results import TableDescription, describe_tables
-from kvorum.client.ops.control_requests import ask_table
+from kvorum.client.ops.control_requests import make_table_request
 from kvorum.client.sync_client import Client
 from kvorum.client.users import encode_limits
 from kvorum.errors import BadRequest, Throttled, UnknownTable
@@ -33,7 +33,7 @@ def run_operation(
     client: Client, operation: str, request: dict[str, Any], writes: bool = False
 ) -> bytes:
     """Run a DynamoDB operation, and return the JSON of its response. Raises ``KvorumError``."""
-    command = AskDynamo(operation, request, new_call_id() if writes else "")
+    command = DynamoRequest(operation, request, new_call_id() if writes else "")
     return body_of(client._run(command), request.get("TableName", ""))
 
 
@@ -44,7 +44,7 @@ def find_table(client: Client, name: str, by_storage_name: bool = False) -> Item
     storage table that holds the items is also accepted. Raises ``UnknownTable``.
     """
     try:
-        native = client._run(ask_table(name)).tables if TABLE_NAME.fullmatch(name) else []
+        native = client._run(make_table_request(name)).tables if TABLE_NAME.fullmatch(name) else []
     except UnknownTable:
         native = []
     if not native:

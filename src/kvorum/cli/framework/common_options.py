@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Annotated, Final, NamedTuple, Self
 
 from kvorum.cli.framework.error_handling import note_cluster_reached
 from kvorum.cli.framework.output import out, quoted, typed_bytes
-from kvorum.client.net.addresses import COPIED
+from kvorum.client.net.addresses import COPY_ADVICE
 from kvorum.client.net.addresses import DEFAULT_NODES as DEFAULT_NODES
-from kvorum.client.net.credentials import SECURE_VARIABLE, is_login, read_login
+from kvorum.client.net.credentials import SECURE_VARIABLE, is_connection_url, read_connection_config
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, NoNodeReachable, SettingsInvalid
 from kvorum.model.quorum import DurabilityName
@@ -168,7 +168,7 @@ def connect_to(
     note_cluster_reached(False)
     region = region_of_client() if region is None else region
     try:
-        login = read_login(nodes, secure)
+        login = read_connection_config(nodes, secure)
     except BadRequest as error:
         raise SettingsInvalid(f"--nodes or {NODES_VARIABLE}: {error}") from None
     try:
@@ -187,10 +187,10 @@ def connect_to(
             out.note(f"{REGION_VARIABLE if is_region else ZONE_VARIABLE}: {warning.message}")
         return client
     except NoNodeReachable as error:
-        if not is_login(nodes) or login.ca or COPIED in str(error):
+        if not is_connection_url(nodes) or login.ca or COPY_ADVICE in str(error):
             raise
         raise NoNodeReachable(
-            f"{error}; a connection URL must end with ?ca=...: {COPIED}"
+            f"{error}; a connection URL must end with ?ca=...: {COPY_ADVICE}"
         ) from None
 
 
@@ -203,9 +203,9 @@ def tables_named(client: Client, name: str) -> "list[TableDescription]":
     from kvorum.client.inspection_results import (
         describe_tables,  # Imported here so that gets and puts start faster.
     )
-    from kvorum.client.ops.control_requests import ask_table
+    from kvorum.client.ops.control_requests import make_table_request
 
-    return describe_tables(client._run(ask_table(name)))
+    return describe_tables(client._run(make_table_request(name)))
 
 
 def table_named(client: Client, name: str) -> "TableDescription":

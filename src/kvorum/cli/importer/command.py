@@ -31,7 +31,7 @@ from kvorum.cli.importer.resume_point import CountedFile, Mark
 from kvorum.cli.importer.row_mapping import Columns, Row, choose_columns, read_rows
 from kvorum.cli.importer.writer import PROBLEMS_SHOWN, ClusterFailed, Done, Loading
 from kvorum.client.dynamodb import ItemTable
-from kvorum.client.ops.control_requests import ask_table
+from kvorum.client.ops.control_requests import make_table_request
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, CommandFailed, SettingsInvalid
 from kvorum.model.dynamodb_names import PREFIX, is_storage_name, native_write_refusal
@@ -338,7 +338,7 @@ def _open_input(file: str) -> BinaryIO:
 
 def _table_named(client: Client, name: str) -> TableSettings:
     # There can be two tables with this name after a network partition.
-    tables = client._run(ask_table(name)).tables
+    tables = client._run(make_table_request(name)).tables
     return min(tables, key=lambda table: (table.dropped, table.id))
 
 

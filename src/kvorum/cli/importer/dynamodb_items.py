@@ -16,7 +16,7 @@ from kvorum.cli.importer.foreign_formats import Fields, is_typed
 from kvorum.cli.importer.readers import NOT_UTF8, BadRow, listed, read_documents, read_table
 from kvorum.cli.importer.row_mapping import NO_NUMBERS, Columns, Row, RowValue, detect_format
 from kvorum.cli.importer.writer import Done, Loading, RefusedRow
-from kvorum.client.dynamodb import AskDynamo, ItemTable, body_of, error_of
+from kvorum.client.dynamodb import DynamoRequest, ItemTable, body_of, error_of
 from kvorum.client.sync_client import Client
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.schema.key_encoding import KeyAttribute, KeySchema
@@ -190,9 +190,9 @@ class ItemLoading(Loading):
                     refused[row.key, row.sort_key] = row, error
         return list(refused.values())
 
-    def _ask(self, batch: list[Row]) -> AskDynamo:
+    def _ask(self, batch: list[Row]) -> DynamoRequest:
         items = [Raw(row.values[0].data) for row in batch]
-        return AskDynamo("LoadItems", self._request | {"Items": items}, new_call_id())
+        return DynamoRequest("LoadItems", self._request | {"Items": items}, new_call_id())
 
     def _outcomes(self, answer: Any, count: int) -> list[KvorumError | None]:
         """Return None or an error for each item of a batch."""

@@ -280,7 +280,7 @@ class Loading:
                 put.brief = True
         except KvorumError as error:
             return error
-        put.patience = ANSWER_PATIENCE
+        put.hedge_delay_us = ANSWER_PATIENCE
         self._last_put = put
         return put
 

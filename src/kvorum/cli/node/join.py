@@ -17,7 +17,7 @@ from kvorum.cli.framework.common_options import CHANGE_TIMEOUT_SECONDS, connect_
 from kvorum.cli.framework.output import out
 from kvorum.cli.node.settings import read_address, read_topology, write_atomically
 from kvorum.client.net.addresses import Address
-from kvorum.client.net.credentials import read_login
+from kvorum.client.net.credentials import read_connection_config
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, KvorumError, NoNodeReachable, SettingsInvalid
 from kvorum.model.cluster.host_checks import refusal
@@ -135,7 +135,7 @@ def _check_addresses(join: str, listen: str) -> None:
     if text := refusal(own.host, ()):
         raise SettingsInvalid(f"--listen: {text}")
     try:
-        nodes = read_login(join).addresses
+        nodes = read_connection_config(join).addresses
     except BadRequest as error:
         raise SettingsInvalid(f"--join: {error}") from None
     if nodes == [own]:

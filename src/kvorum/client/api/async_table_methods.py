@@ -25,7 +25,7 @@ from kvorum.client.arguments import (
     PutItems,
     RecordKey,
     V,
-    absent,
+    absent_context,
     no_default,
     no_such_argument,
     put_options,
@@ -53,11 +53,11 @@ class AsyncCalls(AsyncRuntime):
     _call: type[Call]  # The class that waits for this client's requests.
 
     @abstractmethod
-    def _submit(self, made: list[Any], call: Any) -> None:
+    def _submit(self, batch: list[Any], call: Any) -> None:
         """Send requests, and add them to the call's count of open requests."""
 
     @abstractmethod
-    async def _wait(self, call: Any, made: list[Any]) -> None:
+    async def _wait(self, call: Any, batch: list[Any]) -> None:
         """Wait until at most ``call.enough`` of the requests are still open."""
 
     @abstractmethod
@@ -79,7 +79,7 @@ class AsyncCalls(AsyncRuntime):
 
     async def _run_many(
         self,
-        made: Iterable[Request[Any] | KvorumError],
+        batch: Iterable[Request[Any] | KvorumError],
         return_exceptions: bool,
         window: int = multi_request.WINDOW,
     ) -> list[Any]:
@@ -90,7 +90,7 @@ class AsyncCalls(AsyncRuntime):
         """
         if self._starting_feeds:
             await self._wait_for_feeds()
-        pipeline = multi_request.Pipeline(made, window)
+        pipeline = multi_request.Pipeline(batch, window)
         call = self._call()
         while not pipeline.finished:
             for part in pipeline.refill():
@@ -111,9 +111,9 @@ class AsyncCalls(AsyncRuntime):
                 await self._wait(call, [update.request])
                 if not update.advance(is_in_time=self._now() < deadline):
                     return update.outcome()
-                if update.backoff:
+                if update.backoff_us:
                     left = max(0, deadline - self._now())
-                    await self._sleep(min(self._random_below(update.backoff), left))
+                    await self._sleep(min(self._random_below(update.backoff_us), left))
         finally:
             self._release(update.puts)
 
@@ -164,7 +164,9 @@ class AsyncTableCalls(AnyTable[V]):
             raise no_such_argument(self.get, unknown)
         if after is not None:
             return await self._client._run(
-                control_requests.ask_after(self.name, key, sort_key, after, r, sloppy, self._values)
+                control_requests.make_get_after(
+                    self.name, key, sort_key, after, r, sloppy, self._values
+                )
             )
         return await self._client._run(
             requests.make_get(self.name, key, sort_key, r, sloppy, self._values)
@@ -194,8 +196,8 @@ class AsyncTableCalls(AnyTable[V]):
         """
         if unknown:
             raise no_such_argument(self.set, unknown)
-        kind = content_type or self._values.content_type
-        options = put_options(w, durability, sloppy, retry, ttl_seconds, kind)
+        stored_type = content_type or self._values.content_type
+        options = put_options(w, durability, sloppy, retry, ttl_seconds, stored_type)
         return await self._client._run(
             requests.make_put(
                 self.name, key, value, None, sort_key, options, READ_FIRST, self._values
@@ -245,10 +247,10 @@ class AsyncTableCalls(AnyTable[V]):
         """
         if unknown:
             raise no_such_argument(self.put, unknown)
-        kind = content_type or self._values.content_type
-        options = put_options(w, durability, sloppy, retry, ttl_seconds, kind)
+        stored_type = content_type or self._values.content_type
+        options = put_options(w, durability, sloppy, retry, ttl_seconds, stored_type)
         if if_absent:
-            context = absent(context)
+            context = absent_context(context)
         return await self._client._run(
             requests.make_put(self.name, key, value, context, sort_key, options, 0, self._values)
         )
@@ -306,9 +308,9 @@ class AsyncTableCalls(AnyTable[V]):
         if unknown:
             raise no_such_argument(self.delete, unknown)
         options = put_options(w, durability, sloppy, retry)
-        made = requests.make_delete(self.name, key, context, sort_key, options)
-        made.codec = self._values
-        return await self._client._run(made)
+        batch = requests.make_delete(self.name, key, context, sort_key, options)
+        batch.codec = self._values
+        return await self._client._run(batch)
 
     async def touch(
         self,
@@ -336,9 +338,9 @@ class AsyncTableCalls(AnyTable[V]):
         if unknown:
             raise no_such_argument(self.touch, unknown)
         options = put_options(w, durability, sloppy, retry, ttl_seconds)
-        made = requests.make_touch(self.name, key, context, sort_key, options)
-        made.codec = self._values
-        stored: Stored[V] = await self._client._run(made)
+        batch = requests.make_touch(self.name, key, context, sort_key, options)
+        batch.codec = self._values
+        stored: Stored[V] = await self._client._run(batch)
         return stored if stored.acks else None
 
     async def update(
@@ -372,8 +374,8 @@ class AsyncTableCalls(AnyTable[V]):
         """
         if unknown:
             raise no_such_argument(self.update, unknown)
-        kind = content_type or self._values.content_type
-        options = put_options(w, durability, sloppy, True, ttl_seconds, kind)
+        stored_type = content_type or self._values.content_type
+        options = put_options(w, durability, sloppy, True, ttl_seconds, stored_type)
         get = requests.make_get(self.name, key, sort_key, r, sloppy, self._values)
         return await self._client._run_update(multi_request.Update(get, merge, options, attempts))
 
@@ -397,20 +399,20 @@ class AsyncTableCalls(AnyTable[V]):
         """
         if found is not None and not isinstance(found, Found):
             raise BadRequest(f"found={found!r}: must be the result of a get, or None")
-        limit = timeout_microseconds(timeout_seconds)
-        began = -1
-        question = control_requests.ask_mark(self.name, key, sort_key)
+        timeout_us = timeout_microseconds(timeout_seconds)
+        started_at = -1
+        poll = control_requests.make_wait_request(self.name, key, sort_key)
         while True:
             # Fetch the key's change marker before the get, so that a write between the two requests
             # is not missed.
-            mark = (await self._client._run(question)).mark
-            began = question.submitted_at if began < 0 else began
+            mark = (await self._client._run(poll)).mark
+            started_at = poll.submitted_at if started_at < 0 else started_at
             get = requests.make_get(self.name, key, sort_key, r, sloppy, self._values)
-            present: Found[V] = await self._client._run(get)
-            left = began + limit - get.submitted_at
-            if left <= 0 or (bool(present) if found is None else present != found):
-                return present
-            question = control_requests.ask_mark(self.name, key, sort_key, mark, left)
+            current: Found[V] = await self._client._run(get)
+            remaining_us = started_at + timeout_us - get.submitted_at
+            if remaining_us <= 0 or (bool(current) if found is None else current != found):
+                return current
+            poll = control_requests.make_wait_request(self.name, key, sort_key, mark, remaining_us)
 
     @overload
     async def get_many(
@@ -449,8 +451,8 @@ class AsyncTableCalls(AnyTable[V]):
         Every key is read even if some reads fail, and the first failure is raised at the end. With
         ``return_exceptions``, the list contains the exception for each failed key instead.
         """
-        made = multi_request.gets_of(self.name, keys, r, sloppy, self._values, after)
-        return await self._client._run_many(made, return_exceptions)
+        batch = multi_request.gets_of(self.name, keys, r, sloppy, self._values, after)
+        return await self._client._run_many(batch, return_exceptions)
 
     @overload
     async def set_many(
@@ -502,10 +504,10 @@ class AsyncTableCalls(AnyTable[V]):
         """
         if unknown:
             raise no_such_argument(self.set_many, unknown)
-        kind = content_type or self._values.content_type
-        options = put_options(w, durability, sloppy, retry, ttl_seconds, kind)
-        made = multi_request.puts_of(self.name, items, options, READ_FIRST, self._values)
-        return await self._client._run_many(made, return_exceptions)
+        stored_type = content_type or self._values.content_type
+        options = put_options(w, durability, sloppy, retry, ttl_seconds, stored_type)
+        batch = multi_request.puts_of(self.name, items, options, READ_FIRST, self._values)
+        return await self._client._run_many(batch, return_exceptions)
 
     @overload
     async def put_many(
@@ -557,10 +559,10 @@ class AsyncTableCalls(AnyTable[V]):
         """
         if unknown:
             raise no_such_argument(self.put_many, unknown)
-        kind = content_type or self._values.content_type
-        options = put_options(w, durability, sloppy, retry, ttl_seconds, kind)
-        made = multi_request.puts_of(self.name, items, options, 0, self._values)
-        return await self._client._run_many(made, return_exceptions)
+        stored_type = content_type or self._values.content_type
+        options = put_options(w, durability, sloppy, retry, ttl_seconds, stored_type)
+        batch = multi_request.puts_of(self.name, items, options, 0, self._values)
+        return await self._client._run_many(batch, return_exceptions)
 
     @overload
     async def delete_many(
@@ -605,8 +607,8 @@ class AsyncTableCalls(AnyTable[V]):
         if unknown:
             raise no_such_argument(self.delete_many, unknown)
         options = put_options(w, durability, sloppy, retry)
-        made = multi_request.deletes_of(self.name, keys, options)
-        return await self._client._run_many(made, return_exceptions)
+        batch = multi_request.deletes_of(self.name, keys, options)
+        return await self._client._run_many(batch, return_exceptions)
 
     async def keys(self, *, prefix: Key = b"") -> AsyncIterator[Any]:
         """Yield each key that begins with ``prefix`` once, in no particular order.
@@ -632,8 +634,8 @@ class AsyncTableCalls(AnyTable[V]):
         that have a sort key are skipped; use ``records`` to include them.
         """
         walk = RecordWalk(self.name, prefix, r, sloppy, self._values, True)
-        while made := walk.next_requests():
-            for record in walk.read_page(await self._client._run_many(made, True)):
+        while batch := walk.next_requests():
+            for record in walk.read_page(await self._client._run_many(batch, True)):
                 yield record.key, record.found
 
     async def records(
@@ -645,8 +647,8 @@ class AsyncTableCalls(AnyTable[V]):
         ``keys``, and read as in ``get`` with ``r`` and ``sloppy``.
         """
         walk = RecordWalk(self.name, prefix, r, sloppy, self._values, False)
-        while made := walk.next_requests():
-            for record in walk.read_page(await self._client._run_many(made, True)):
+        while batch := walk.next_requests():
+            for record in walk.read_page(await self._client._run_many(batch, True)):
                 yield record
 
     async def range(

@@ -20,8 +20,8 @@ from collections.abc import (
 from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar, cast
 
 from kvorum.client.arguments import (
+    INTEGER_MAX,
     JSON,
-    WHOLE_MAX,
     After,
     Codec,
     Context,
@@ -30,16 +30,16 @@ from kvorum.client.arguments import (
     PutOptions,
     RecordKey,
     V,
+    checked_keys,
     codec_of,
+    integer_argument,
     number,
-    several,
     split_key,
     table_name,
     ttl_microseconds,
-    whole,
 )
 from kvorum.client.ops import requests
-from kvorum.client.ops.control_requests import ask_after
+from kvorum.client.ops.control_requests import make_get_after
 from kvorum.client.ops.requests import Request
 from kvorum.client.results import Found, Stored, oldest_first
 from kvorum.errors import BadRequest
@@ -91,8 +91,8 @@ class AnyElementTable(Generic[E]):
 
     def __setitem__(self, key: RecordKey, changed: AnyElements[Any]) -> None:
         """Accept the assignment that ends ``tags["alice"] |= {"vip"}``, and refuse any other."""
-        there: Any = self[key]
-        if not isinstance(changed, AnyElements) or changed.place != there.place:
+        current: Any = self[key]
+        if not isinstance(changed, AnyElements) or changed.place != current.place:
             name = f"{self._name}[{key!r}]"
             raise TypeError(
                 f"{name} cannot be assigned to; change it with its methods, such as {name}.clear()"
@@ -139,7 +139,7 @@ class ElementTable(AnyElementTable[E]):
 
         A missing key gives an empty set or dict, or 0. ``after`` is as in ``Table.get_many``.
         """
-        keys = list(several(keys))
+        keys = list(checked_keys(keys))
         results = self._table.get_many(keys, after=after)
         return [self[key]._contents(found) for key, found in zip(keys, results, strict=True)]
 
@@ -174,7 +174,7 @@ class AsyncElementTable(AnyElementTable[E]):
 
         A missing key gives an empty set or dict, or 0. ``after`` is as in ``Table.get_many``.
         """
-        keys = list(several(keys))
+        keys = list(checked_keys(keys))
         results = await self._table.get_many(keys, after=after)
         return [self[key]._contents(found) for key, found in zip(keys, results, strict=True)]
 
@@ -205,7 +205,7 @@ class AnyElements(Generic[V]):
     def _get(self, after: Context | None) -> Request[Any]:
         table, key, sort_key = self.place
         if after is not None:
-            return ask_after(table, key, sort_key, after, None, None, self._values)
+            return make_get_after(table, key, sort_key, after, None, None, self._values)
         return requests.make_get(table, key, sort_key, None, None, self._values)
 
     def _checked(self, found: Found[V]) -> Found[V]:
@@ -240,12 +240,12 @@ class AnyElements(Generic[V]):
 
 def set_change(values: Codec[V], add: Iterable[V], remove: Iterable[V]) -> bytes:
     """Encode a change of a set. Raises ``BadRequest`` if an element cannot be encoded."""
-    kind = _kind_of(values)
+    kind = _element_content_type(values)
     parts = [removed(kind, values.encoded(element)) for element in remove]
     return b"".join(parts + [written(kind, values.encoded(element)) for element in add])
 
 
-def _kind_of(values: Codec[Any]) -> bytes:
+def _element_content_type(values: Codec[Any]) -> bytes:
     """Return the content type to store with an element.
 
     It is omitted for JSON, because it would be longer than a typical element.
@@ -267,7 +267,7 @@ def map_change(values: Codec[V], write: Mapping[str, V], remove: Iterable[str]) 
     """Encode a change of a map. Raises ``BadRequest`` for an invalid field name or value."""
     if isinstance(remove, str):
         raise BadRequest(f"remove must be a list of field names, not the single name {remove!r}")
-    kind = _kind_of(values)
+    kind = _element_content_type(values)
     parts = [removed(b"", pack_field(_name_bytes(name), b"")) for name in remove]
     for name, value in write.items():
         parts.append(written(kind, pack_field(_name_bytes(name), values.encoded(value))))
@@ -289,19 +289,23 @@ def _name_bytes(name: str) -> bytes:
 def counter_change(amount: int) -> bytes:
     """Encode a change of a counter. Raises ``BadRequest`` unless the amount is an integer."""
     given = number("amount", amount)
-    return b"%d" % whole("amount", given, -WHOLE_MAX, WHOLE_MAX, "9223372036854775807")
+    return b"%d" % integer_argument(
+        "amount", given, -INTEGER_MAX, INTEGER_MAX, "9223372036854775807"
+    )
 
 
 def document_of(found: Found[bytes]) -> Any:
     """Return a set as a list, or a map as a dict, in a form that can be written as JSON."""
-    alive = [(each, each.value) for each in oldest_first(found) if each.value is not None]
+    alive = [
+        (sibling, sibling.value) for sibling in oldest_first(found) if sibling.value is not None
+    ]
     if found.resolution is not Resolution.MAP:
-        return [_plain(data, each.content_type) for each, data in alive]
-    fields = [(*unpack_field(data), each.content_type) for each, data in alive]
-    return {name.decode("utf-8", "replace"): _plain(data, kind) for name, data, kind in fields}
+        return [_json_value(data, sibling.content_type) for sibling, data in alive]
+    fields = [(*unpack_field(data), sibling.content_type) for sibling, data in alive]
+    return {name.decode("utf-8", "replace"): _json_value(data, kind) for name, data, kind in fields}
 
 
-def _plain(data: bytes, content_type: str) -> Any:
+def _json_value(data: bytes, content_type: str) -> Any:
     """Decode an element as JSON or text. Other bytes become ``{"base64": ...}``."""
     try:
         return data.decode() if content_type else JSON.decode(data)
@@ -344,15 +348,15 @@ class Set(AnySet[V], MutableSet[V]):
     """
 
     _client: Calls
-    _held: set[V] | None = None  # The result of the last read.
+    _cached: set[V] | None = None  # The result of the last read.
 
     def read(self, *, after: Context | None = None) -> set[V]:
         """Fetch the elements, and return them as a plain set. A missing key gives an empty set.
 
         ``after`` is as in ``Table.get``. Raises ``BadRequest`` if this is not a table of sets.
         """
-        self._held = self._contents(self._client._run(self._get(after)))
-        return set(self._held)
+        self._cached = self._contents(self._client._run(self._get(after)))
+        return set(self._cached)
 
     def change(
         self,
@@ -369,7 +373,7 @@ class Set(AnySet[V], MutableSet[V]):
         Returns a ``Stored``, or None if there was nothing to change. Raises ``OutcomeUnknown`` if
         the change may or may not have been applied.
         """
-        self._held = None
+        self._cached = None
         change = set_change(self._values, add, remove)
         return self._client._run(self._change(change, ttl_seconds)) if change else None
 
@@ -383,12 +387,12 @@ class Set(AnySet[V], MutableSet[V]):
 
     def clear(self) -> None:
         """Remove all elements. Elements that other clients add concurrently are kept."""
-        self._held = None
+        self._cached = None
         self._client._run(self._delete())
 
     @property
     def _elements(self) -> set[V]:
-        return self.read() if self._held is None else self._held
+        return self.read() if self._cached is None else self._cached
 
     def __contains__(self, element: object) -> bool:
         return element in self._elements
@@ -419,15 +423,15 @@ class Map(AnyMap[V], MutableMapping[str, V]):
     """
 
     _client: Calls
-    _held: dict[str, V] | None = None  # The result of the last read.
+    _cached: dict[str, V] | None = None  # The result of the last read.
 
     def read(self, *, after: Context | None = None) -> dict[str, V]:
         """Fetch the fields, and return them as a plain dict. A missing key gives an empty dict.
 
         ``after`` is as in ``Table.get``. Raises ``BadRequest`` if this is not a table of maps.
         """
-        self._held = self._contents(self._client._run(self._get(after)))
-        return dict(self._held)
+        self._cached = self._contents(self._client._run(self._get(after)))
+        return dict(self._cached)
 
     def change(
         self,
@@ -445,13 +449,13 @@ class Map(AnyMap[V], MutableMapping[str, V]):
         Returns a ``Stored``, or None if there was nothing to change. Raises ``OutcomeUnknown`` if
         the change may or may not have been applied.
         """
-        self._held = None
+        self._cached = None
         change = map_change(self._values, write, remove)
         return self._client._run(self._change(change, ttl_seconds)) if change else None
 
     def clear(self) -> None:
         """Remove all fields. Fields that other clients write concurrently are kept."""
-        self._held = None
+        self._cached = None
         self._client._run(self._delete())
 
     def update(self, *fields: Any, **named: V) -> None:
@@ -460,7 +464,7 @@ class Map(AnyMap[V], MutableMapping[str, V]):
 
     @property
     def _fields(self) -> dict[str, V]:
-        return self.read() if self._held is None else self._held
+        return self.read() if self._cached is None else self._cached
 
     def __getitem__(self, name: str) -> V:
         return self._fields[name]

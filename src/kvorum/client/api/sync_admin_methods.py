@@ -9,7 +9,7 @@ from kvorum.client.api.sync_table_methods import Calls
 from kvorum.client.arguments import JSON, Codec, Key, MemberAction, V
 from kvorum.client.inspection_results import decode_aside, decode_copies, describe_tables
 from kvorum.client.ops import control_requests
-from kvorum.client.results import Store
+from kvorum.client.results import BaseClient
 from kvorum.client.users import (
     User,
     UserAction,
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from kvorum.client.inspection_results import AsideCopy, LocalCopy, TableDescription
 
 
-class StoreCalls(Store, Calls):
+class StoreCalls(BaseClient, Calls):
     """The methods of a client that manage and inspect the cluster."""
 
     @property
@@ -106,9 +106,9 @@ class StoreCalls(Store, Calls):
         application can make it at every start. Raises ``BadRequest`` if a setting is invalid or
         differs from that of the existing table. Use ``set_table`` to change settings.
         """
-        return describe_tables(self._run(control_requests.ask_create(name, options, limits)))[
-            0
-        ]
+        return describe_tables(
+            self._run(control_requests.make_create_table(name, options, limits))
+        )[0]
 
     def set_table(
         self, name: str, *, limits: Mapping[str, int] | None = None, **options: Unpack[TableChanges]
@@ -121,7 +121,9 @@ class StoreCalls(Store, Calls):
         Raises ``UnknownTable`` if the table does not exist, and ``BadRequest`` for an invalid
         setting.
         """
-        return describe_tables(self._run(control_requests.ask_set(name, options, limits)))[0]
+        return describe_tables(
+            self._run(control_requests.make_set_table(name, options, limits))
+        )[0]
 
     def drop_table(self, name: str, *, table_id: bytes | str | None = None) -> None:
         """Permanently delete a table and all its records.
@@ -129,11 +131,11 @@ class StoreCalls(Store, Calls):
         If two tables have the same name, ``table_id`` selects one of them. Give it as bytes or as a
         hexadecimal string. Raises ``UnknownTable`` if the table does not exist.
         """
-        self._run(control_requests.ask_drop(name, table_id))
+        self._run(control_requests.make_drop_table(name, table_id))
 
     def tables(self) -> list[TableDescription]:
         """Return a description of every table, sorted by name."""
-        return describe_tables(self._run(control_requests.ask_tables()))
+        return describe_tables(self._run(control_requests.make_list_tables()))
 
     def status(self, node: str | int) -> StatusAnswer:
         """Return the status that one node reports about itself.
@@ -141,24 +143,24 @@ class StoreCalls(Store, Calls):
         ``node`` is the node's name or member id. Raises ``BadRequest`` if there is no such member,
         and ``NoNodeReachable`` if the node does not respond.
         """
-        return self._run(control_requests.ask_status(self._member_named(node)))
+        return self._run(control_requests.make_status_request(self._member_id(node)))
 
     def statuses(self) -> dict[str, StatusAnswer | KvorumError]:
         """Return the status of every node, in a dict keyed by node name.
 
         If the request to a node fails, its entry is the exception, which is not raised.
         """
-        answers: dict[int, Any] = {}
+        results: dict[int, Any] = {}
         while True:  # Repeat, because members may have joined during the previous round.
             members = self.topology.members
-            new = [member.id for member in members if member.id not in answers]
-            if not new:
-                return {member.name: answers[member.id] for member in members}
-            asks: list[Any] = [
-                control_requests.ask_topology(),
-                *map(control_requests.ask_status, new),
+            unasked = [member.id for member in members if member.id not in results]
+            if not unasked:
+                return {member.name: results[member.id] for member in members}
+            batch: list[Any] = [
+                control_requests.make_topology_request(),
+                *map(control_requests.make_status_request, unasked),
             ]
-            answers |= zip(new, (self._run_many(asks, True))[1:], strict=True)
+            results |= zip(unasked, (self._run_many(batch, True))[1:], strict=True)
 
     def learn_topology(self) -> Topology:
         """Fetch the current topology from a node, and return it.
@@ -166,11 +168,11 @@ class StoreCalls(Store, Calls):
         The topology lists the members, the owners of each partition, and the moves that are in
         progress.
         """
-        self._run(self._entered().updates.make_question())
+        self._run(self._entered().updates.make_request())
         # Not the response itself, because another node may have sent a newer one.
         return self.topology
 
-    def _member_named(self, node: str | int) -> int:
+    def _member_id(self, node: str | int) -> int:
         """Return a member's id, refreshing the topology first if the member is unknown."""
         routes = self._entered().routes
         if routes.member_named(node) is None:
@@ -201,7 +203,9 @@ class StoreCalls(Store, Calls):
         Returns the cluster's response, which contains the new topology. Raises a subclass of
         ``Refused`` if the cluster does not admit the node.
         """
-        return self._run(control_requests.ask_join(name, address, zone, weight, wall, region))
+        return self._run(
+            control_requests.make_join_request(name, address, zone, weight, wall, region)
+        )
 
     def change_member(
         self,
@@ -230,7 +234,7 @@ class StoreCalls(Store, Calls):
         """
         return (
             self._run(
-                control_requests.ask_change(
+                control_requests.make_member_change(
                     name, action, address, zone, weight, fewer_copies, of_region
                 )
             )
@@ -238,7 +242,7 @@ class StoreCalls(Store, Calls):
 
     def users(self) -> list[User]:
         """Return all users, with their rights, valid key numbers and rate limits."""
-        return decode_users((self._run(control_requests.ask_users())).users)
+        return decode_users((self._run(control_requests.make_list_users())).users)
 
     def change_user(
         self,
@@ -267,7 +271,7 @@ class StoreCalls(Store, Calls):
         """
         return decode_change(
             self._run(
-                control_requests.ask_user(
+                control_requests.make_user_change(
                     name, action, encode_rights(rights or {}, limits or {}), serial
                 )
             )
@@ -288,7 +292,7 @@ class StoreCalls(Store, Calls):
 
         Raises a subclass of ``Refused`` if the cluster rejects the change.
         """
-        return (self._run(control_requests.ask_recovery(without, regions))).epoch
+        return (self._run(control_requests.make_recovery_request(without, regions))).epoch
 
     def trace(
         self,
@@ -309,7 +313,7 @@ class StoreCalls(Store, Calls):
         ``OutcomeUnknown`` if no response arrives.
         """
         return self._run(
-            control_requests.ask_trace(
+            control_requests.make_trace_request(
                 table, key, sort_key, value, context, needed, self._draw_id()
             )
         )
@@ -322,9 +326,9 @@ class StoreCalls(Store, Calls):
         ``node`` is the node's name or member id. No other node is read, and no read repair takes
         place. Raises ``TooLarge`` if there are too many keys.
         """
-        member = self._member_named(node)
+        member = self._member_id(node)
         return decode_copies(
-            self._run(control_requests.ask_local(table, keys, sort_key, member))
+            self._run(control_requests.make_local_get(table, keys, sort_key, member))
         )
 
     def list_aside(
@@ -339,8 +343,8 @@ class StoreCalls(Store, Calls):
         To get the next page, pass the last record's ``position`` followed by a zero byte as
         ``start``. An empty page marks the end of the list.
         """
-        member = self._member_named(node)
-        return decode_aside(self._run(control_requests.ask_aside(member, start, limit)))
+        member = self._member_id(node)
+        return decode_aside(self._run(control_requests.make_list_aside(member, start, limit)))
 
     def discard_aside(self, node: str | int, copies: Iterable[AsideCopy]) -> int:
         """Permanently delete records that a node has set aside, and return how many it deleted.
@@ -348,12 +352,12 @@ class StoreCalls(Store, Calls):
         ``node`` is the node's name or member id, and ``copies`` are results of ``list_aside``.
         Raises ``TooLarge`` if there are more than 256.
         """
-        member = self._member_named(node)
-        return (self._run(control_requests.ask_discard(member, copies))).count
+        member = self._member_id(node)
+        return (self._run(control_requests.make_discard_aside(member, copies))).count
 
     def explain(self, table: str, key: Key, *, sort_key: Key = b"") -> ExplainAnswer:
         """Return the owners of a key and the record that each one stores, without read repair.
 
         Raises ``UnknownTable`` if the table does not exist.
         """
-        return self._run(control_requests.ask_explain(table, key, sort_key))
+        return self._run(control_requests.make_explain_request(table, key, sort_key))

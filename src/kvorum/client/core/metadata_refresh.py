@@ -13,7 +13,11 @@ from __future__ import annotations
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, Final
 
-from kvorum.client.ops.control_requests import Ask, ask_table, ask_topology
+from kvorum.client.ops.control_requests import (
+    ControlRequest,
+    make_table_request,
+    make_topology_request,
+)
 from kvorum.client.ops.requests import Put, Request
 from kvorum.errors import UnknownTable
 from kvorum.model.cluster.topology import decode_topology
@@ -24,12 +28,12 @@ from kvorum.wire.messages import TableAnswer, TableDrop, TableQuery, TableSet, T
 from kvorum.wire.messages.membership_changes import JoinAnswer, MemberChanged
 
 if TYPE_CHECKING:
-    from kvorum.client.core.session import Session
+    from kvorum.client.core.session import ClientSession
 
-LEADER_PATIENCE: Final = 1_000_000
-PART_AGAIN: Final = 50_000
+LEADER_HEDGE_DELAY_US: Final = 1_000_000
+CONNECTION_RECHECK_US: Final = 50_000
 # A stale topology is harmless meanwhile, because former owners forward requests.
-ASK_AGAIN: Final = 1_000_000
+REFRESH_INTERVAL_US: Final = 1_000_000
 # The clients of one process share the most recently decoded topology.
 _decode: Final = lru_cache(maxsize=1)(decode_topology)
 
@@ -39,7 +43,7 @@ class TableNames:
 
     __slots__ = ("_atomic", "_session", "_waiting", "ids")
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: ClientSession) -> None:
         self._session = session
         self.ids: dict[str, bytes] = {DEFAULT_TABLE: DEFAULT_TABLE_ID, "": b""}
         self._atomic = session.routes.atomic  # The ids of the known atomic tables.
@@ -49,7 +53,7 @@ class TableNames:
         """Set a request's table id. Returns False if the request must wait for a lookup."""
         table_id = self.ids.get(request.table)
         if table_id is None:
-            self._ask_for_table(request)
+            self._look_up_table(request)
             return False
         request.table_id = table_id
         if table_id in self._atomic and isinstance(request, Put):
@@ -57,7 +61,7 @@ class TableNames:
             # refusal is certain only if no other node has the put, so a responsive node gets time
             # to find the next leader first.
             request.repeatable = True
-            request.patience = LEADER_PATIENCE
+            request.hedge_delay_us = LEADER_HEDGE_DELAY_US
         return True
 
     def learn_from(self, answer: ClientAnswer) -> None:
@@ -73,26 +77,26 @@ class TableNames:
                 if entry.resolution == Resolution.ATOMIC:
                     self._atomic[entry.id] = None
 
-    def on_passed_on(self, request: Request[Any], member: int) -> None:
+    def on_forwarded(self, request: Request[Any], member: int) -> None:
         """Remember the Raft leader if a request for an atomic table was forwarded to ``member``."""
         if request.table_id in self._atomic:
             self._session.routes.learn_leader(request, member)
 
-    def _ask_for_table(self, request: Request[Any]) -> None:
+    def _look_up_table(self, request: Request[Any]) -> None:
         waiting = self._waiting.get(request.table)
         if waiting is not None:
             waiting.append(request)
             return
         self._waiting[request.table] = [request]
-        question = ask_table(request.table)
-        question.tried = list(request.tried)
-        question.on_done = partial(self._on_answer, request.table, question)
-        self._session.submit(question)
+        lookup = make_table_request(request.table)
+        lookup.tried = list(request.tried)
+        lookup.on_done = partial(self._on_lookup_done, request.table, lookup)
+        self._session.submit(lookup)
 
-    def _on_answer(self, name: str, question: Ask[TableAnswer]) -> None:
+    def _on_lookup_done(self, name: str, lookup: ControlRequest[TableAnswer]) -> None:
         """Dispatch or fail the requests that were waiting for this table's id."""
         waiting = self._waiting.pop(name, [])
-        error = question.error
+        error = lookup.error
         if error is None and name not in self.ids:
             error = UnknownTable(f"there is no table {name!r}")
         for request in waiting:
@@ -101,7 +105,7 @@ class TableNames:
             if error is None:
                 self._session.dispatch(request)
             else:
-                self._session.conclude(request, error)
+                self._session.fail_request(request, error)
 
     def forget_waiting(self) -> None:
         """Abandon all lookups. The waiting requests start new ones when they are
@@ -109,46 +113,52 @@ class TableNames:
         """
         self._waiting = {}
 
-    def may_ask_again(self, request: Request[Any]) -> bool:
+    def may_retry_unknown_table(self, request: Request[Any]) -> bool:
         """Return whether to retry a request that was refused because its table is unknown.
 
         One retry is allowed, because the table may be new to that node, or may have been recreated
         with another id.
         """
-        if request.table_asked or request.doubtful:
+        if request.table_retried or request.in_doubt:
             return False
-        request.table_asked = True
+        request.table_retried = True
         if request.table and request.table != DEFAULT_TABLE:
             self.ids.pop(request.table, None)
             request.table_id = b""
             return True
-        names_a_table = isinstance(request, Ask) and isinstance(
-            request.question, TableQuery | TableSet | TableDrop
+        names_a_table = isinstance(request, ControlRequest) and isinstance(
+            request.query, TableQuery | TableSet | TableDrop
         )
         session = self._session
-        return names_a_table and session.routes.choose(request, session.shell.now) is not None
+        return names_a_table and session.routes.choose(request, session.io.now) is not None
 
 
 class TopologyUpdates:
     """Tracks the newest epoch that nodes have reported, and fetches the topology when needed."""
 
-    __slots__ = ("_asked_at", "_newest_epoch", "_parts", "_question", "_session")
+    __slots__ = (
+        "_must_check_connections",
+        "_newest_epoch",
+        "_request",
+        "_requested_at",
+        "_session",
+    )
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: ClientSession) -> None:
         self._session = session
         self._newest_epoch = 0
-        self._asked_at = -ASK_AGAIN
-        self._question: Ask[TopologyAnswer] | None = None
+        self._requested_at = -REFRESH_INTERVAL_US
+        self._request: ControlRequest[TopologyAnswer] | None = None
         # Whether connections must be checked against a new list of lost regions.
-        self._parts = False
+        self._must_check_connections = False
 
-    def make_question(self) -> Ask[TopologyAnswer]:
+    def make_request(self) -> ControlRequest[TopologyAnswer]:
         """Return a request for the topology. No automatic refresh starts while it is pending."""
-        self._asked_at = self._session.shell.now
-        self._question = ask_topology()
-        return self._question
+        self._requested_at = self._session.io.now
+        self._request = make_topology_request()
+        return self._request
 
-    def hear_of(self, epoch: int) -> None:
+    def note_epoch(self, epoch: int) -> None:
         """Record an epoch that a node has reported, and refresh the topology if it is newer."""
         self._newest_epoch = max(self._newest_epoch, epoch)
         self.refresh()
@@ -158,8 +168,8 @@ class TopologyUpdates:
 
         The delay is skipped because members may have moved to other addresses.
         """
-        self._asked_at = -ASK_AGAIN
-        self.hear_of(epoch)
+        self._requested_at = -REFRESH_INTERVAL_US
+        self.note_epoch(epoch)
 
     def learn_from(self, message: ClientAnswer) -> None:
         """Process a response, if it contains a topology or an epoch."""
@@ -170,17 +180,17 @@ class TopologyUpdates:
             self.refresh()
             if routes.removals != before:
                 # Defer the check, because it may close the connection that is being read right now.
-                self._parts = True
-                self._session.wake_by(self._session.shell.now)
+                self._must_check_connections = True
+                self._session.wake_by(self._session.io.now)
         elif isinstance(message, MemberChanged):
-            self.hear_of(message.epoch)
+            self.note_epoch(message.epoch)
 
     def advance(self) -> None:
         """Close the connections that the topology has made obsolete, and refresh it if needed."""
-        if self._parts:
-            self._parts = self._session.leave_given_up()
-            if self._parts:
-                self._session.wake_by(self._session.shell.now + PART_AGAIN)
+        if self._must_check_connections:
+            self._must_check_connections = self._session.close_outdated_connections()
+            if self._must_check_connections:
+                self._session.wake_by(self._session.io.now + CONNECTION_RECHECK_US)
         self.refresh()
 
     def refresh(self) -> None:
@@ -188,9 +198,9 @@ class TopologyUpdates:
         session = self._session
         if self._newest_epoch <= session.routes.epoch:
             return
-        now = session.shell.now
-        due = self._asked_at + ASK_AGAIN
+        now = session.io.now
+        due = self._requested_at + REFRESH_INTERVAL_US
         if now < due and session.routes.epoch:
             session.wake_by(due)
-        elif self._question is None or self._question.done:
-            session.submit(self.make_question())
+        elif self._request is None or self._request.done:
+            session.submit(self.make_request())

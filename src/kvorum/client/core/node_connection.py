@@ -15,30 +15,30 @@ if TYPE_CHECKING:
     from kvorum.client.net.tls import TlsStream
 
 # A response can contain all siblings of a key, so allow a gibibyte plus headers.
-ANSWER_BYTES_MAX: Final = (1 << 30) + (1 << 20)
+RESPONSE_BYTES_MAX: Final = (1 << 30) + (1 << 20)
 # Other nodes are preferred once a node has had requests outstanding for this long without sending
 # anything.
-DOUBT_AFTER: Final = 100_000
+OVERDUE_AFTER_US: Final = 100_000
 # Other nodes are preferred for this long after a node has refused a request for lack of a quorum.
-SHORT_FOR: Final = 1_000_000
+QUORUM_FAILURE_PENALTY_US: Final = 1_000_000
 # The value of ``quorum_failed_at`` for a fenced node, which is avoided until it serves a request
 # again.
-STANDS_STILL: Final = 1 << 62
-BACK_OFF_FIRST: Final = 50_000
-BACK_OFF_MAX: Final = 2_000_000
+FENCED: Final = 1 << 62
+BACKOFF_FIRST_US: Final = 50_000
+BACKOFF_MAX_US: Final = 2_000_000
 # A connection that has been idle for this long may be dead, so it is probed.
-IDLE_AFTER: Final = 500_000
+IDLE_AFTER_US: Final = 500_000
 # How long to wait for the response to a probe before opening a spare connection.
-PROBE_PATIENCE: Final = 250_000
-PROBE_PATIENCE_MAX: Final = 1_000_000  # The upper limit of the probe timeout, for distant nodes.
+PROBE_TIMEOUT_US: Final = 250_000
+PROBE_TIMEOUT_MAX_US: Final = 1_000_000  # The upper limit of the probe timeout, for distant nodes.
 # Extra probe time for each request byte in flight, which assumes half a megabit per second.
-UPLOAD_PATIENCE: Final = 16
+UPLOAD_US_PER_BYTE: Final = 16
 # Even a node that is usually slow gets no more time than this before another node is tried.
-USUAL_WAIT_MAX: Final = 300_000
+ADAPTIVE_TIMEOUT_MAX_US: Final = 300_000
 LAST_NUMBER: Final = 0xFFFF_FFFF
 
 
-class Contact:
+class NodeConnection:
     """A node's address, and the state of the connection to it.
 
     The connection is closed (``channel`` is 0), opening (it has a channel but is not ``ready``) or
@@ -53,12 +53,44 @@ class Contact:
     """
 
     __slots__ = (
-        "address", "after", "barred", "cause", "channel", "clock_offset", "dynamodb", "failed_at",
+        "address",
+        "awaiting_since",
+        "cause",
+        "channel",
+        "clock_offset",
+        "failed_at",
         "failures",
-        "frame_bytes_max", "given_up_at", "heard_at", "in_flight", "incarnation", "latency",
-        "line", "member", "next_address_at", "number", "opened_at", "owing_since", "patience",
-        "probe", "probed_at", "ranges", "reader", "ready", "regions", "retry_at", "retry_window",
-        "short_at", "silent_since", "spare", "spare_after", "spare_of", "target", "tls", "waits",
+        "frame_bytes_max",
+        "in_flight",
+        "last_received_at",
+        "latency",
+        "lineage",
+        "member",
+        "next_address_at",
+        "number",
+        "opened_at",
+        "probe_deadline",
+        "probe_number",
+        "probe_timeout_us",
+        "probed_at",
+        "quorum_failed_at",
+        "reader",
+        "ready",
+        "rejected",
+        "retry_at",
+        "retry_window",
+        "silent_since",
+        "spare",
+        "spare_after",
+        "spare_of",
+        "start_id",
+        "supports_after",
+        "supports_dynamodb",
+        "supports_ranges",
+        "supports_regions",
+        "supports_waits",
+        "target",
+        "tls",
         "wanted",
     )  # fmt: skip
 
@@ -74,109 +106,109 @@ class Contact:
         self.in_flight: dict[int, Request[Any] | None] = {}
         self.number = 0
         # Identifies the node's process: its store id, and a nonce that changes at each start.
-        self.incarnation = b""
+        self.start_id = b""
         # The node's cluster id, followed by the regions that it knows were declared lost.
-        self.line = b""
+        self.lineage = b""
         self.clock_offset = 0  # The node's put-id clock minus the client's ``now``.
         self.frame_bytes_max = 0
         self.retry_window = 0
-        self.ranges = False  # Whether the node supports ``RangeQuery``.
-        self.waits = False  # Whether the node supports ``WaitQuery``.
-        self.after = False  # Whether the node supports ``AfterQuery``.
-        self.dynamodb = False  # Whether the node supports ``DynamoQuery``.
-        self.regions = False  # Whether the node supports regions.
+        self.supports_ranges = False  # Whether the node supports ``RangeQuery``.
+        self.supports_waits = False  # Whether the node supports ``WaitQuery``.
+        self.supports_after = False  # Whether the node supports ``AfterQuery``.
+        self.supports_dynamodb = False  # Whether the node supports ``DynamoQuery``.
+        self.supports_regions = False  # Whether the node supports regions.
         self.opened_at = 0
         self.next_address_at = 0  # When to try the host name's next address, or 0 once connected.
-        self.heard_at = 0
+        self.last_received_at = 0
         self.latency = Latency()
         # When the first request since the last received data was sent, or 0 if there is none.
-        self.owing_since = 0
+        self.awaiting_since = 0
         # When an overdue request was sent, if nothing has arrived since. Otherwise 0.
         self.silent_since = 0
         # When the node last refused a request because it could not reach a quorum.
-        self.short_at = -SHORT_FOR
+        self.quorum_failed_at = -QUORUM_FAILURE_PENALTY_US
         self.probed_at = 0  # When the pending liveness probe was sent, or 0 if there is none.
-        self.probe = 0  # The request number of that probe.
-        self.given_up_at = 0  # When to open a spare connection if the probe is still unanswered.
-        self.patience = PROBE_PATIENCE
-        self.spare: Contact | None = None
+        self.probe_number = 0  # The request number of that probe.
+        self.probe_deadline = 0  # When to open a spare connection if the probe is still unanswered.
+        self.probe_timeout_us = PROBE_TIMEOUT_US
+        self.spare: NodeConnection | None = None
         self.spare_after = 0  # The earliest time for the next spare connection.
-        self.spare_of: Contact | None = None
+        self.spare_of: NodeConnection | None = None
         self.failures = 0
         self.failed_at = -1  # When an attempt to connect last failed.
         self.retry_at = 0
         self.cause = ""  # The reason for the last failure.
-        self.barred = False  # Whether TLS or authentication failed, as opposed to the network.
+        self.rejected = False  # Whether TLS or authentication failed, as opposed to the network.
         self.wanted = True  # Whether to reconnect after the connection is lost.
 
-    def is_doubtful(self, now: int) -> bool:
+    def is_overdue(self, now: int) -> bool:
         """Return whether requests are outstanding and the node has been silent for
         unusually long.
         """
-        return self.silent_since > 0 or 0 < self.owing_since < now - DOUBT_AFTER
+        return self.silent_since > 0 or 0 < self.awaiting_since < now - OVERDUE_AFTER_US
 
-    def is_short(self, now: int) -> bool:
+    def lacks_quorum(self, now: int) -> bool:
         """Return whether the node has recently refused a request for lack of a quorum."""
-        return now - self.short_at < SHORT_FOR
+        return now - self.quorum_failed_at < QUORUM_FAILURE_PENALTY_US
 
     @property
-    def stands_still(self) -> bool:
+    def is_fenced(self) -> bool:
         """Whether the node refuses all requests because its region was declared lost."""
-        return self.short_at == STANDS_STILL
+        return self.quorum_failed_at == FENCED
 
-    def is_quiet(self, now: int) -> bool:
+    def is_idle(self, now: int) -> bool:
         """Return whether nothing has arrived for so long that the connection may be dead."""
-        return now - self.heard_at > IDLE_AFTER
+        return now - self.last_received_at > IDLE_AFTER_US
 
     @property
-    def usual_wait(self) -> int:
+    def adaptive_timeout_us(self) -> int:
         """How long to wait for this node before also trying others, based on its latency."""
-        return min(4 * self.latency.mean, USUAL_WAIT_MAX)
+        return min(4 * self.latency.mean, ADAPTIVE_TIMEOUT_MAX_US)
 
     def probed(self, number: int, now: int) -> None:
         """Record a probe, and set its deadline to allow for the requests queued ahead of it."""
-        self.probe = number
+        self.probe_number = number
         uploaded = sum(request.size for request in self.in_flight.values() if request is not None)
         self.probed_at = now
-        self.given_up_at = now + self.patience + UPLOAD_PATIENCE * uploaded
+        self.probe_deadline = now + self.probe_timeout_us + UPLOAD_US_PER_BYTE * uploaded
 
     def opening(self, channel: int, now: int) -> None:
         self.channel = channel
-        self.barred = False
+        self.rejected = False
         self.tls = None
         self.reader = FrameReader()
         self.opened_at = now
 
-    def excuse(self, late: int, now: int) -> None:
+    def extend_deadlines(self, late: int, now: int) -> None:
         """Shift the timers by ``late``, a period in which the client did not read responses."""
         if not self.ready:
             self.opened_at = min(self.opened_at + late, now)
-        if self.owing_since:
-            self.owing_since = min(self.owing_since + late, now)
+        if self.awaiting_since:
+            self.awaiting_since = min(self.awaiting_since + late, now)
         if self.silent_since:
             self.silent_since = min(self.silent_since + late, now)
         if self.probed_at:
-            self.given_up_at = max(
-                self.given_up_at, min(self.given_up_at + late, now + self.patience)
+            self.probe_deadline = max(
+                self.probe_deadline, min(self.probe_deadline + late, now + self.probe_timeout_us)
             )
 
     def welcomed(self, welcome: Welcome, now: int) -> None:
         self.ready = True
-        self.reader.payload_bytes_max = ANSWER_BYTES_MAX
+        self.reader.payload_bytes_max = RESPONSE_BYTES_MAX
         self.member = welcome.member
-        self.incarnation = welcome.start.store_id + welcome.start.nonce
-        self.line = welcome.cluster_id
+        self.start_id = welcome.start.store_id + welcome.start.nonce
+        self.lineage = welcome.cluster_id
         self.clock_offset = welcome.steady - now
         self.frame_bytes_max = welcome.frame_bytes_max
         self.retry_window = welcome.retry_window
-        self.ranges = welcome.ranges
-        self.waits = welcome.waits
-        self.after = welcome.after
-        self.dynamodb = welcome.dynamodb
-        self.regions = welcome.topology_format >= REGIONS_FORMAT
-        self.heard_at = now
+        self.supports_ranges = welcome.ranges
+        self.supports_waits = welcome.waits
+        self.supports_after = welcome.after
+        self.supports_dynamodb = welcome.dynamodb
+        self.supports_regions = welcome.topology_format >= REGIONS_FORMAT
+        self.last_received_at = now
         round_trip = now - self.opened_at
-        self.patience = min(max(PROBE_PATIENCE, 4 * round_trip), PROBE_PATIENCE_MAX)
+        self.probe_timeout_us = min(max(PROBE_TIMEOUT_US, 4 * round_trip), PROBE_TIMEOUT_MAX_US)
 
     def lost(self, cause: str, now: int) -> list[Request[Any]]:
         """Record that the connection, or the attempt to open it, has failed.
@@ -187,13 +219,13 @@ class Contact:
             self.failed_at = now
         # Reconnect without a backoff if the connection was healthy until now.
         worked = self.ready and not self.failures
-        back_off = min(BACK_OFF_FIRST << min(self.failures, 10), BACK_OFF_MAX)
+        back_off = min(BACKOFF_FIRST_US << min(self.failures, 10), BACKOFF_MAX_US)
         self.retry_at = now if worked else now + back_off
         waiting = [
             request
             for number, request in self.in_flight.items()
             if request is not None and not request.done
-            if request.contact is self and request.number == number
+            if request.connection is self and request.number == number
         ]
         self.forget_connection()
         self.cause = cause
@@ -206,42 +238,42 @@ class Contact:
         self.number = 0
         self.channel = 0
         self.ready = False
-        self.owing_since = 0
+        self.awaiting_since = 0
         self.silent_since = 0
         self.probed_at = 0
 
-    def take_back(self) -> list[Request[Any]]:
+    def detach_unstarted_writes(self) -> list[Request[Any]]:
         """Detach and return the pending writes, after the node has said that it did not start them.
 
         They can safely be sent to another node. Reads are not included, because they can always be
         retried.
         """
-        changes = [
+        writes = [
             request
             for request in self.in_flight.values()
-            if request is not None and not request.done and request.contact is self
-            if request.changes and not request.doubtful
+            if request is not None and not request.done and request.connection is self
+            if request.is_write and not request.in_doubt
         ]
-        for change in changes:
-            change.contact = None
-        return changes
+        for write in writes:
+            write.connection = None
+        return writes
 
-    def unread(self, size: int) -> list[Request[Any]]:
+    def unreceived_writes(self, size: int) -> list[Request[Any]]:
         """Return the writes that were wholly or partly in the last ``size`` bytes sent.
 
         The search stops at the first frame whose size is unknown. With TLS the result is empty,
         because encryption changes the sizes.
         """
-        changes: list[Request[Any]] = []
+        writes: list[Request[Any]] = []
         for number, request in list(self.in_flight.items())[::-1]:
             if size <= 0 or self.tls is not None:
                 break
-            if request is None or request.contact is not self or request.number != number:
+            if request is None or request.connection is not self or request.number != number:
                 break
             size -= request.frame_bytes
-            if request.changes and not request.done and not request.doubtful:
-                changes.append(request)
-        return changes[::-1]
+            if request.is_write and not request.done and not request.in_doubt:
+                writes.append(request)
+        return writes[::-1]
 
     def next_number(self) -> int:
         number = self.number

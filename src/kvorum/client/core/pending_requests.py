@@ -6,17 +6,17 @@ from collections import OrderedDict
 from heapq import heappush
 from typing import Any, Final
 
-from kvorum.client.core.connection_pool import NEVER, Connections, Shell
-from kvorum.client.core.node_connection import Contact
+from kvorum.client.core.connection_pool import NEVER, ConnectionPool, IoAdapter
+from kvorum.client.core.node_connection import NodeConnection
 from kvorum.client.net.addresses import Address
-from kvorum.client.ops.requests import MUTE_AGAIN_TIMEOUT, Put, Request
+from kvorum.client.ops.requests import RETRY_ATTEMPT_TIMEOUT_US, Put, Request
 from kvorum.errors import KvorumError, OutcomeUnknown, Refused
 
 # Latencies below this are not tracked, because the minimum attempt timeout is longer anyway.
-FAST: Final = MUTE_AGAIN_TIMEOUT // 5
+LATENCY_FLOOR_US: Final = RETRY_ATTEMPT_TIMEOUT_US // 5
 
 
-class OpenRequests(Connections):
+class PendingRequests(ConnectionPool):
     """The requests that one client is waiting for.
 
     ``_timers`` is a heap of the times at which requests must be checked next, so that requests
@@ -24,12 +24,12 @@ class OpenRequests(Connections):
     removed lazily, when they reach the top of the heap.
     """
 
-    def __init__(self, shell: Shell, addresses: list[Address], software: str) -> None:
-        Connections.__init__(self, shell, addresses, software)
+    def __init__(self, io: IoAdapter, addresses: list[Address], software: str) -> None:
+        ConnectionPool.__init__(self, io, addresses, software)
         self._open: dict[int, Request[Any]] = {}  # All open requests, by sequence number.
         # The open requests that are waiting to be sent.
         self._waiting: dict[int, Request[Any]] = {}
-        self._looks: list[tuple[int, int]] = []  # Pairs of time and sequence number.
+        self._timers: list[tuple[int, int]] = []  # Pairs of time and sequence number.
         # Open puts by counter. With a plain dict, finding the first item would scan all deleted
         # slots.
         self._open_puts: OrderedDict[int, Put] = OrderedDict()
@@ -40,18 +40,18 @@ class OpenRequests(Connections):
         if put.done:
             self._open_puts.pop(put.counter, None)
 
-    def is_calm(self) -> bool:
+    def is_idle(self) -> bool:
         """Return whether no request is open, and no connection is being opened or probed."""
         if self._open:
             return False
         if self._wake_at == NEVER:
             return True
-        return self.shell.now < self._wake_at and all(
-            contact.ready and not contact.probed_at for contact in self._channels.values()
+        return self.io.now < self._wake_at and all(
+            connection.ready and not connection.probed_at for connection in self._channels.values()
         )
 
     def next_deadline(self) -> int:
-        due = self._looks[0][0] if self._looks else NEVER
+        due = self._timers[0][0] if self._timers else NEVER
         if self._wake_at < due:
             due = self._wake_at
         return due if due != NEVER else -1
@@ -65,41 +65,41 @@ class OpenRequests(Connections):
             )
             self._forget(request)
 
-    def _look_by(self, request: Request[Any], time: int) -> None:
+    def _schedule_check(self, request: Request[Any], time: int) -> None:
         """Make sure that the request is checked no later than ``time``."""
-        if time < request.look_at:
-            request.look_at = time
-            heappush(self._looks, (time, request.sequence))
+        if time < request.check_at:
+            request.check_at = time
+            heappush(self._timers, (time, request.sequence))
 
-    def _strike_off(self, request: Request[Any], contact: Contact) -> None:
+    def _unregister_answered(self, request: Request[Any], connection: NodeConnection) -> None:
         """Unregister a request whose current attempt has succeeded, and record its latency."""
-        del contact.in_flight[request.number]
-        contact.failures = 0
-        elapsed = self.shell.now - request.sent_at
-        if elapsed > FAST or contact.latency.mean > FAST:
-            contact.latency.observe(elapsed)
+        del connection.in_flight[request.number]
+        connection.failures = 0
+        elapsed = self.io.now - request.sent_at
+        if elapsed > LATENCY_FLOOR_US or connection.latency.mean > LATENCY_FLOOR_US:
+            connection.latency.observe(elapsed)
         if request.__class__ is Put:
             self._open_puts.pop(request.counter, None)
         del self._open[request.sequence]
         if not self._open:
-            self._looks.clear()
+            self._timers.clear()
 
-    def _give_up(self, request: Request[Any], text: str, certain: type[KvorumError]) -> None:
+    def _give_up(self, request: Request[Any], text: str, error_type: type[KvorumError]) -> None:
         """Fail a request that got no usable response.
 
         The error is ``OutcomeUnknown`` for a write that a node may have applied. Otherwise it is
         the last refusal, or an error of the given type.
         """
-        if request.contact is not None:
-            request.doubtful = True
-        if request.changes and request.doubtful:
-            self.conclude(request, OutcomeUnknown(text, request.put_id))
-        elif request.refusal is not None and certain is not Refused:
-            self.conclude(request, request.refusal)
+        if request.connection is not None:
+            request.in_doubt = True
+        if request.is_write and request.in_doubt:
+            self.fail_request(request, OutcomeUnknown(text, request.put_id))
+        elif request.refusal is not None and error_type is not Refused:
+            self.fail_request(request, request.refusal)
         else:
-            self.conclude(request, certain(text))
+            self.fail_request(request, error_type(text))
 
-    def conclude(self, request: Request[Any], error: KvorumError) -> None:
+    def fail_request(self, request: Request[Any], error: KvorumError) -> None:
         """Fail a request with an error, and unregister it."""
         request.fail(error)
         self._forget(request)
@@ -111,9 +111,9 @@ class OpenRequests(Connections):
         can strike between the two steps. The caller of a request that is unregistered but not done
         would wait forever.
         """
-        contact = request.contact
-        if contact is not None and contact.in_flight.get(request.number) is request:
-            contact.in_flight[request.number] = None
+        connection = request.connection
+        if connection is not None and connection.in_flight.get(request.number) is request:
+            connection.in_flight[request.number] = None
         self._waiting.pop(request.sequence, None)
         if isinstance(request, Put) and not request.held:
             self._open_puts.pop(request.counter, None)

@@ -10,7 +10,7 @@ from kvorum.text_encoding import bare
 DEFAULT_PORT: Final = 7401
 # The addresses of ``kvorum up``, which clients and commands use if they are given none.
 DEFAULT_NODES: Final = "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403"
-COPIED: Final = (
+COPY_ADVICE: Final = (
     "check that it was copied completely"  # Advice for a damaged connection URL or CA file.
 )
 
@@ -42,7 +42,7 @@ def parse_addresses(given: str | list[str] | tuple[str, ...]) -> list[Address]:
     return list(addresses)
 
 
-def in_turn(addresses: list[Address]) -> list[list[Address]]:
+def address_groups(addresses: list[Address]) -> list[list[Address]]:
     """Return the groups of addresses to try, one group after another, until a node responds.
 
     The first default address is tried alone, because it may be a single-node cluster while the
@@ -59,10 +59,10 @@ def parse_address(text: str, default_port: int = DEFAULT_PORT) -> Address:
         text = "..." + text[text.rindex("@") :]
         if not is_url:
             raise BadRequest(
-                f"address {text!r}: a URL with credentials must begin with kvorum://; {COPIED}"
+                f"address {text!r}: a URL with credentials must begin with kvorum://; {COPY_ADVICE}"
             )
     if "?ca=" in text:
-        raise BadRequest(f"a URL with ?ca= must begin with kvorum://; {COPIED}")
+        raise BadRequest(f"a URL with ?ca= must begin with kvorum://; {COPY_ADVICE}")
     if is_url:
         raise BadRequest(f"address {text!r}: must be HOST:PORT, without {scheme}://")
     if re.search(r"\s", text):

@@ -11,7 +11,7 @@ import re
 from binascii import a2b_base64, b2a_base64
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from kvorum.client.net.addresses import COPIED, Address, parse_addresses
+from kvorum.client.net.addresses import COPY_ADVICE, Address, parse_addresses
 from kvorum.errors import BadRequest, SettingsInvalid
 from kvorum.text_encoding import as_utf8, from_base64url, to_base64url
 
@@ -39,7 +39,7 @@ _WRAPPED: Final = re.compile(r"\s*[\r\n]\s*")
 _AROUND: Final = " \t\r\n\"'`<>"
 
 
-class Login(NamedTuple):
+class ConnectionConfig(NamedTuple):
     """The addresses, CA and credentials with which a client connects."""
 
     addresses: list[Address]
@@ -62,7 +62,7 @@ class Login(NamedTuple):
         return Trust(self.ca)
 
 
-def is_login(text: str) -> bool:
+def is_connection_url(text: str) -> bool:
     """Return whether a text is a ``kvorum://`` connection URL."""
     return _unwrapped(text).startswith(SCHEME)
 
@@ -71,7 +71,9 @@ def _unwrapped(text: str) -> str:
     return _WRAPPED.sub("", text.strip(_AROUND))
 
 
-def read_login(given: str | list[str] | tuple[str, ...], secure_file: str = "") -> Login:
+def read_connection_config(
+    given: str | list[str] | tuple[str, ...], secure_file: str = ""
+) -> ConnectionConfig:
     """Parse a connection URL, or plain addresses whose CA is in ``secure_file``."""
     if isinstance(given, list | tuple) and SCHEME in "".join(map(str, given)):
         if len(given) > 1:
@@ -80,23 +82,23 @@ def read_login(given: str | list[str] | tuple[str, ...], secure_file: str = "") 
                 "addresses"
             )
         given = given[0]
-    if isinstance(given, str) and is_login(given):
+    if isinstance(given, str) and is_connection_url(given):
         return _read_url(_unwrapped(given).removeprefix(SCHEME))
     addresses = parse_addresses(given)
     if not secure_file:
-        return Login(addresses)
+        return ConnectionConfig(addresses)
     text = _read_pem(secure_file)
     ca = b"".join(blocks_in(text))
     users_keys = blocks_in(text, USERS_KEY)
     if not users_keys:
         if "PRIVATE KEY" in text and CA_NAME.encode() in ca:
-            raise SettingsInvalid(f"{secure_file} is truncated: {COPIED}")
-        return Login(addresses, True, ca)
+            raise SettingsInvalid(f"{secure_file} is truncated: {COPY_ADVICE}")
+        return ConnectionConfig(addresses, True, ca)
     # Imported here because most clients do not need it.
     from kvorum.model.users import OWNER, key_of
 
     # During a key rotation, some nodes may know only the old key, which is the last one.
-    return Login(addresses, True, ca, OWNER, key_of(users_keys[-1], OWNER, 0))
+    return ConnectionConfig(addresses, True, ca, OWNER, key_of(users_keys[-1], OWNER, 0))
 
 
 def read_users_key(file: str) -> bytes:
@@ -119,9 +121,9 @@ def lasting_ca(text: str) -> list[bytes]:
 
     During a CA rotation the old CA is excluded, because its key may have been stolen.
     """
-    found = blocks_in(text)
-    is_changed = f"BEGIN {BRIDGE}" in text or text.count(f"BEGIN {NODE}") > 1
-    return found[:1] if is_changed else found
+    certificates = blocks_in(text)
+    is_rotating = f"BEGIN {BRIDGE}" in text or text.count(f"BEGIN {NODE}") > 1
+    return certificates[:1] if is_rotating else certificates
 
 
 def _read_pem(file: str) -> str:
@@ -150,19 +152,19 @@ def read_pem(file: str) -> str:
     try:
         # Secret stores and JSON escape line breaks as a backslash and a letter.
         text = as_utf8(data).decode("ascii", "replace").replace("\\r", "").replace("\\n", "\n")
-        blocks = [_whole_block(found) for found in _BLOCK.finditer(text)]
+        blocks = [_normalize_block(block) for block in _BLOCK.finditer(text)]
         if _PART_OF_LINE.search(_BLOCK.sub("", text)):
             raise ValueError("the file contains a fragment of a PEM block")
     except ValueError:
-        raise SettingsInvalid(f"{file} is truncated or damaged: {COPIED}") from None
+        raise SettingsInvalid(f"{file} is truncated or damaged: {COPY_ADVICE}") from None
     return "".join(blocks)
 
 
-def _whole_block(found: re.Match[str]) -> str:
+def _normalize_block(block: re.Match[str]) -> str:
     """Return a PEM block in its standard format. Raises ``ValueError`` if it is incomplete."""
-    label, text = found.groups()
+    label, text = block.groups()
     if ":" in text:
-        return found[0] + "\n"  # An encrypted block has headers, and is left unchanged.
+        return block[0] + "\n"  # An encrypted block has headers, and is left unchanged.
     digits = re.sub(r"[^A-Za-z0-9+/]", "", text)
     data = a2b_base64(digits + "=" * (-len(digits) % 4))
     if label != USERS_KEY:
@@ -199,39 +201,39 @@ def pem_of(data: bytes, label: str = "CERTIFICATE") -> str:
     return "\n".join([f"-----BEGIN {label}-----", *lines, f"-----END {label}-----", ""])
 
 
-def login_url(addresses: str, ca: bytes, user: str = "", key: str = "") -> str:
+def format_connection_url(addresses: str, ca: bytes, user: str = "", key: str = "") -> str:
     """Return the ``kvorum://`` connection URL for these nodes, CA and optional credentials."""
-    login = f"{user}:{key}@" if user else ""
-    return f"{SCHEME}{login}{addresses}/?ca={to_base64url(ca).decode()}"
+    credentials = f"{user}:{key}@" if user else ""
+    return f"{SCHEME}{credentials}{addresses}/?ca={to_base64url(ca).decode()}"
 
 
-def _read_url(text: str) -> Login:
+def _read_url(text: str) -> ConnectionConfig:
     # Errors must not quote the URL, because it contains the key.
     nodes, _, rest = text.partition("/")
-    login, at, nodes = nodes.rpartition("@")
-    user, _, key = "".join(login.split()).partition(":")
+    credentials, at, nodes = nodes.rpartition("@")
+    user, _, key = "".join(credentials.split()).partition(":")
     if at and not (user and key):
-        raise BadRequest(f"a {SCHEME} URL must have NAME:KEY before the @: {COPIED}")
+        raise BadRequest(f"a {SCHEME} URL must have NAME:KEY before the @: {COPY_ADVICE}")
     if at and len(key) < KEY_LENGTH:
-        raise BadRequest(f"the key in the connection URL is truncated: {COPIED}")
+        raise BadRequest(f"the key in the connection URL is truncated: {COPY_ADVICE}")
     name, _, ca = "".join(rest.split()).removeprefix("?").partition("=")
     if rest and not (name == "ca" and ca):
         raise BadRequest(
-            f"a {SCHEME} URL must end after its node addresses or with /?ca=...: {COPIED}"
+            f"a {SCHEME} URL must end after its node addresses or with /?ca=...: {COPY_ADVICE}"
         )
     try:
         left = der = from_base64url(ca.encode())
         while left:
             left = left[len(_first_der(left)) :]
     except ValueError:
-        raise BadRequest(f"the CA in the connection URL is damaged: {COPIED}") from None
+        raise BadRequest(f"the CA in the connection URL is damaged: {COPY_ADVICE}") from None
     try:
-        return Login(parse_addresses(nodes), True, der, user, key)
+        return ConnectionConfig(parse_addresses(nodes), True, der, user, key)
     except BadRequest as error:
         if at:
-            raise BadRequest(f"{error}: {COPIED}") from None
+            raise BadRequest(f"{error}: {COPY_ADVICE}") from None
         # If the URL was truncated before the @, NAME:KEY looks like HOST:PORT, and the original
         # error would quote the key.
         raise BadRequest(
-            f"a {SCHEME} URL must contain HOST:PORT or NAME:KEY@HOST:PORT: {COPIED}"
+            f"a {SCHEME} URL must contain HOST:PORT or NAME:KEY@HOST:PORT: {COPY_ADVICE}"
         ) from None

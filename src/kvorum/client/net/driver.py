@@ -26,14 +26,14 @@ from time import monotonic_ns
 from typing import Any, Final
 
 from kvorum.client.core.connection_pool import NEVER
-from kvorum.client.core.session import Session
+from kvorum.client.core.session import ClientSession
 from kvorum.client.net.forks import release_after_fork
 from kvorum.client.net.sockets import Sockets
 from kvorum.client.ops.requests import Call, Put, Request
 from kvorum.errors import KvorumError, OutcomeUnknown, Refused
 
 # After contention between threads, this many requests are made without trying the shortcut.
-CROWDED: Final = 100
+SHORTCUT_PAUSE_REQUESTS: Final = 100
 FORKED: Final = "the process forked during this call, which continues only in the parent process"
 
 
@@ -62,7 +62,7 @@ class Driver:
     The ``caller`` argument of its methods identifies the calling thread or greenlet.
     """
 
-    def __init__(self, sockets: Sockets, session: Session) -> None:
+    def __init__(self, sockets: Sockets, session: ClientSession) -> None:
         self.sockets = sockets
         self.session = session
         self.pid = getpid()  # Set to 0 in a child that has released the inherited descriptors.
@@ -75,7 +75,7 @@ class Driver:
         self._watch_until = NEVER  # When the leader wakes up if nothing arrives.
         # If this is still set when a turn begins, the previous turn was interrupted.
         self._in_turn = False
-        self._crowded = 0  # The number of requests until the shortcut is tried again.
+        self._shortcut_pause = 0  # The number of requests until the shortcut is tried again.
         self._is_closing = False
         release_after_fork(self.leave_to_parent)
 
@@ -138,9 +138,9 @@ class Driver:
         if not sockets.is_direct:
             return False
         if self._mutex.locked() or self._leader is not None:
-            self._crowded = CROWDED
-        if self._crowded:
-            self._crowded -= 1
+            self._shortcut_pause = SHORTCUT_PAUSE_REQUESTS
+        if self._shortcut_pause:
+            self._shortcut_pause -= 1
             return False
         session = self.session
         call = None
@@ -148,15 +148,15 @@ class Driver:
         try:
             with self._mutex:
                 sockets.now = monotonic_ns() // 1000
-                if self._leader is not None or self._in_turn or not session.is_calm():
+                if self._leader is not None or self._in_turn or not session.is_idle():
                     return False
                 # Sending and receiving are one turn, so that an exception between the arrival of
                 # the response and its processing is noticed by the next turn.
                 self._in_turn = True
                 session.submit(request)
-                contact = request.contact
-                if contact is not None:
-                    sockets.exchange(contact.channel, session)
+                connection = request.connection
+                if connection is not None:
+                    sockets.exchange(connection.channel, session)
                 if sockets.unflushed and not session.closed:
                     sockets.flush()
                 self._in_turn = False
@@ -175,7 +175,7 @@ class Driver:
                 self._exit_closing(caller)
         return True
 
-    def submit(self, made: list[Any], call: BlockingCall, caller: int) -> None:
+    def submit(self, batch: list[Any], call: BlockingCall, caller: int) -> None:
         """Send requests, and add them to the call's count of open requests."""
         self.callers[caller] = None
         try:
@@ -183,7 +183,7 @@ class Driver:
                 self._begin_turn()
                 if self._leader is None:
                     self._look_up()
-                for request in made:
+                for request in batch:
                     request.on_done = call.settled
                     call.open += 1
                     self.session.submit(request)
@@ -194,20 +194,20 @@ class Driver:
                 ):
                     self.sockets.wake()
         except BaseException as error:
-            self._withdraw(call, made, error)
+            self._withdraw(call, batch, error)
             raise
         finally:
             del self.callers[caller]
             if self._is_closing:
                 self._exit_closing(caller)
 
-    def wait(self, call: BlockingCall, made: list[Any], caller: int) -> None:
+    def wait(self, call: BlockingCall, batch: list[Any], caller: int) -> None:
         """Wait until at most ``call.enough`` of the requests are still open."""
         self.callers[caller] = None
         try:
-            self._wait(call, made)
+            self._wait(call, batch)
         except BaseException as error:
-            self._withdraw(call, made, error)
+            self._withdraw(call, batch, error)
             raise
         finally:
             del self.callers[caller]
@@ -226,25 +226,25 @@ class Driver:
             if self._is_closing:
                 self._exit_closing(caller)
 
-    def _wait(self, call: BlockingCall, made: list[Any]) -> None:
-        while self._has_to_wait(call, made):
+    def _wait(self, call: BlockingCall, batch: list[Any]) -> None:
+        while self._has_to_wait(call, batch):
             signal = call.signal
             if self._leader is call:
-                self._lead(made)
+                self._lead(batch)
             elif signal is not None:  # Without a signal, the call has already been woken.
                 signal.acquire()
 
-    def _has_to_wait(self, call: BlockingCall, made: list[Any]) -> bool:
+    def _has_to_wait(self, call: BlockingCall, batch: list[Any]) -> bool:
         """Return whether the call must keep waiting. If so, make it the leader or a follower."""
         if not self.pid:
-            raise _forked(made)
+            raise _forked(batch)
         with self._mutex:
             if self._is_closing:
                 self._close_now()
             if self._leader is not call:
                 # Recount, because a turn may have been interrupted before it counted a finished
                 # request.
-                call.open = sum(not request.done for request in made)
+                call.open = sum(not request.done for request in batch)
             if call.open <= call.enough:
                 self._leave(call)
                 return False
@@ -261,13 +261,13 @@ class Driver:
                 call.signal.acquire()
             return True
 
-    def _lead(self, made: list[Any]) -> None:
+    def _lead(self, batch: list[Any]) -> None:
         """Wait for a socket event or a deadline, and then process it on behalf of all threads."""
         sockets = self.sockets
         until = self._watch_until
         events = sockets.watch(None if until == NEVER else max(0, until - sockets.now) / 1_000_000)
         if not self.pid:
-            raise _forked(made)
+            raise _forked(batch)
         with self._mutex:
             self._begin_turn()
             if not self.session.closed:
@@ -288,16 +288,16 @@ class Driver:
                     follower.wake()
                     break
 
-    def _withdraw(self, call: BlockingCall, made: list[Any], error: BaseException) -> None:
+    def _withdraw(self, call: BlockingCall, batch: list[Any], error: BaseException) -> None:
         """End a call that an exception has interrupted."""
         if self.pid != getpid():
             # A signal handler forked during the call, and its sockets were closed under it.
             if isinstance(error, OSError | ValueError):
-                raise _forked(made) from error
+                raise _forked(batch) from error
             return
         with self._mutex:
             self._leave(call)
-            for request in made:
+            for request in batch:
                 self.session.abandon(request)
             if self._in_turn and not self.session.closed:
                 self.sockets.wake()  # The leader, if there is one, reopens the connections.
@@ -308,7 +308,7 @@ class Driver:
     def _begin_turn(self) -> None:
         self.sockets.now = monotonic_ns() // 1000
         if self._in_turn and not self.session.closed:
-            self.session.start_anew()
+            self.session.reconnect_and_resend()
         self._in_turn = True
 
     def _look_up(self) -> None:
@@ -327,13 +327,13 @@ class Driver:
         self._in_turn = False
 
 
-def _forked(made: list[Any]) -> KvorumError:
-    return interrupted(made, FORKED)
+def _forked(batch: list[Any]) -> KvorumError:
+    return interrupted(batch, FORKED)
 
 
-def interrupted(made: list[Any], text: str) -> KvorumError:
+def interrupted(batch: list[Any], text: str) -> KvorumError:
     """Return the error for requests that were sent, but whose responses cannot be waited for."""
-    for request in made:
+    for request in batch:
         if request.changes:
             return OutcomeUnknown(text, request.put_id)
     return Refused(text)

@@ -33,29 +33,29 @@ def parse_numeric(address: Address) -> list[Endpoint]:
         return []
 
 
-def resolve(address: Address, turn: int) -> list[Endpoint]:
+def resolve(address: Address, rotation: int) -> list[Endpoint]:
     """Resolve a host name, which can take seconds. Raises ``Unreachable`` on failure.
 
     The list is rotated by ``rotation``, so that successive attempts start with different endpoints.
     """
     try:
-        found = _look_up(address, 0)
+        endpoints = _look_up(address, 0)
     except OSError as error:
         cause = f"the host name cannot be resolved: {error.strerror or error}"
         raise Unreachable([cause]) from error
     except UnicodeError as error:
         cause = f"{address.host!r} is not a valid host name: {error}"
         raise Unreachable([cause]) from error
-    first = turn % len(found) if found else 0
-    return found[first:] + found[:first]
+    first = rotation % len(endpoints) if endpoints else 0
+    return endpoints[first:] + endpoints[:first]
 
 
 def _look_up(address: Address, flags: int) -> list[Endpoint]:
     host: str | bytes = address.host
     if flags & socket.AI_NUMERICHOST:
         host = address.host.encode()  # Passing a str would make Python load the IDNA codec.
-    found = socket.getaddrinfo(host, address.port, type=socket.SOCK_STREAM, flags=flags)
-    return [(family, endpoint) for family, _, _, _, endpoint in found]
+    endpoints = socket.getaddrinfo(host, address.port, type=socket.SOCK_STREAM, flags=flags)
+    return [(family, endpoint) for family, _, _, _, endpoint in endpoints]
 
 
 def text_of_code(code: int) -> str:

@@ -19,8 +19,8 @@ from collections import deque
 from time import monotonic_ns
 from typing import Final
 
-from kvorum.client.core.connection_pool import Shell
-from kvorum.client.core.session import Session
+from kvorum.client.core.connection_pool import IoAdapter
+from kvorum.client.core.session import ClientSession
 from kvorum.client.net.addresses import Address
 from kvorum.client.net.forks import file_identity, keep_forever, socket_identity
 from kvorum.client.net.resolver import (
@@ -39,7 +39,7 @@ RECEIVE_BYTES = 1 << 16
 CLOSED: Final = "the node closed the connection"
 Event = tuple[selectors.SelectorKey, int]
 # Sockets are blocking where ``exchange`` is used. This flag makes all other calls return at once.
-AT_ONCE: Final = getattr(socket, "MSG_DONTWAIT", 0)
+DONT_WAIT: Final = getattr(socket, "MSG_DONTWAIT", 0)
 # The receive timeout in ``exchange``, which Linux rounds up to one timer tick. It must not be
 # longer: Python repeats a recv() that a signal has interrupted, and the timeout then starts again,
 # so frequent signals would keep two ticks from ever passing within one call. A single tick always
@@ -54,7 +54,7 @@ def uses_greenlets() -> bool:
     return socket.socket.__module__.partition(".")[0] in ("gevent", "eventlet")
 
 
-class Connection:
+class SocketConnection:
     """One connection's socket and send queue. While connecting, it has a socket per attempt."""
 
     __slots__ = (
@@ -75,7 +75,7 @@ class Connection:
         self.mask = 0  # The events for which the socket is registered with the selector.
 
 
-class Sockets(Shell):
+class Sockets(IoAdapter):
     """All connections of one client, and the selector that watches them."""
 
     def __init__(self, is_direct: bool = False) -> None:
@@ -84,10 +84,12 @@ class Sockets(Shell):
         # Only Linux reports how much of a request the node has not received (``_unread_bytes``).
         # With greenlets, waiting for one socket would keep all other greenlets out of the client.
         self.is_direct = (
-            is_direct and sys.platform == "linux" and AT_ONCE != 0 and not uses_greenlets()
+            is_direct and sys.platform == "linux" and DONT_WAIT != 0 and not uses_greenlets()
         )
-        self._connections: dict[int, Connection] = {}
-        self.unflushed: dict[int, Connection] = {}  # The connections that ``flush`` must write to.
+        self._connections: dict[int, SocketConnection] = {}
+        self.unflushed: dict[
+            int, SocketConnection
+        ] = {}  # The connections that ``flush`` must write to.
         # Failed connections, which ``deliver_events`` reports to the session.
         self._failed: deque[tuple[int, str, bool]] = deque()
         # The results of the resolver threads.
@@ -114,8 +116,8 @@ class Sockets(Shell):
 
     # The ``IoAdapter`` methods, called by the session.
 
-    def open(self, channel: int, address: Address, turn: int) -> None:
-        connection = Connection(channel, address)
+    def open(self, channel: int, address: Address, rotation: int) -> None:
+        connection = SocketConnection(channel, address)
         self._connections[channel] = connection
         connection.endpoints = parse_numeric(address)
         if connection.endpoints:
@@ -124,14 +126,14 @@ class Sockets(Shell):
             # Resolve the host name in a thread, because that can take seconds.
             resolver = threading.Thread(
                 target=self._resolve_name,
-                args=(channel, address, turn),
+                args=(channel, address, rotation),
                 name="kvorum-resolve",
                 daemon=True,
             )
             try:
                 resolver.start()
             except RuntimeError:  # No thread can be started, as during interpreter shutdown.
-                self._resolve_name(channel, address, turn)
+                self._resolve_name(channel, address, rotation)
 
     def try_next_address(self, channel: int) -> None:
         connection = self._connections.get(channel)
@@ -184,10 +186,10 @@ class Sockets(Shell):
         with contextlib.suppress(BlockingIOError):
             self._waker_out.send(b"\0")
 
-    def deliver_events(self, events: list[Event], session: Session) -> None:
+    def deliver_events(self, events: list[Event], session: ClientSession) -> None:
         """Process the events that ``watch`` returned, and notify the session."""
         for key, mask in events:
-            connection: Connection | None = key.data
+            connection: SocketConnection | None = key.data
             if connection is None:
                 with contextlib.suppress(BlockingIOError):
                     self._waker_in.recv(4096)
@@ -201,13 +203,13 @@ class Sockets(Shell):
                 if mask & selectors.EVENT_READ:
                     self._receive(connection, session)
         while self._resolved:
-            channel, found = self._resolved.popleft()
+            channel, resolved = self._resolved.popleft()
             named = self._connections.get(channel)
             if named is not None:
-                if isinstance(found, Unreachable):
-                    named.causes.append(str(found))
+                if isinstance(resolved, Unreachable):
+                    named.causes.append(str(resolved))
                 else:
-                    named.endpoints = found
+                    named.endpoints = resolved
                 self._try_next(named)
         while self._failed:
             channel, cause, refused = self._failed.popleft()
@@ -220,7 +222,7 @@ class Sockets(Shell):
             if connection.socket is not None:
                 self._write(connection)
 
-    def exchange(self, channel: int, session: Session) -> None:
+    def exchange(self, channel: int, session: ClientSession) -> None:
         """Send the queued data of one connection, and wait briefly for the response.
 
         The connection is not checked first. If the node had already closed it, ``_end`` tells the
@@ -278,34 +280,34 @@ class Sockets(Shell):
 
     # Connecting.
 
-    def _resolve_name(self, channel: int, address: Address, turn: int) -> None:
+    def _resolve_name(self, channel: int, address: Address, rotation: int) -> None:
         try:
-            self._resolved.append((channel, resolve(address, turn)))
+            self._resolved.append((channel, resolve(address, rotation)))
         except Unreachable as error:
             self._resolved.append((channel, error))
         with contextlib.suppress(OSError):  # The client may be closed by now.
             self.wake()
 
-    def _try_next(self, connection: Connection) -> None:
+    def _try_next(self, connection: SocketConnection) -> None:
         """Start connecting to the next endpoint, or report a failure if all
         attempts have failed.
         """
         while connection.endpoints:
             endpoint = connection.endpoints.pop(0)
             try:
-                made = socket.socket(endpoint[0], socket.SOCK_STREAM)
+                sock = socket.socket(endpoint[0], socket.SOCK_STREAM)
             except OSError as error:
                 connection.causes.append(text_of(error))
                 continue
-            made.setblocking(False)
-            code = made.connect_ex(endpoint[1])
+            sock.setblocking(False)
+            code = sock.connect_ex(endpoint[1])
             if code in CONNECTING:
-                self._identities[made] = socket_identity(made)
-                connection.attempts[made] = endpoint
-                self._selector.register(made, selectors.EVENT_WRITE, connection)
+                self._identities[sock] = socket_identity(sock)
+                connection.attempts[sock] = endpoint
+                self._selector.register(sock, selectors.EVENT_WRITE, connection)
                 self._note_change()
                 return
-            made.close()
+            sock.close()
             self._note_failure(connection, endpoint, code)
         if not connection.attempts:
             self._connections.pop(connection.channel, None)
@@ -313,7 +315,7 @@ class Sockets(Shell):
             self._failed.append((connection.channel, cause, connection.refused))
             self.wake()
 
-    def _note_failure(self, connection: Connection, endpoint: Endpoint, code: int) -> None:
+    def _note_failure(self, connection: SocketConnection, endpoint: Endpoint, code: int) -> None:
         """Record why connecting to an endpoint failed, and cancel all attempts for
         that endpoint.
         """
@@ -321,36 +323,38 @@ class Sockets(Shell):
         connection.refused |= code == errno.ECONNREFUSED
         self._close_attempts(connection, endpoint)
 
-    def _finish_connect(self, connection: Connection, made: object, session: Session) -> None:
+    def _finish_connect(
+        self, connection: SocketConnection, sock: object, session: ClientSession
+    ) -> None:
         """Handle the result of a connection attempt, unless another attempt has
         already succeeded.
         """
-        if not isinstance(made, socket.socket) or made not in connection.attempts:
+        if not isinstance(sock, socket.socket) or sock not in connection.attempts:
             return
-        code = made.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+        code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         if code:
-            self._note_failure(connection, connection.attempts[made], code)
+            self._note_failure(connection, connection.attempts[sock], code)
             self._try_next(connection)
             return
         # Assign this first, so that the socket is still closed if Ctrl-C interrupts the next steps.
-        connection.socket = made
-        del connection.attempts[made]
+        connection.socket = sock
+        del connection.attempts[sock]
         connection.mask = selectors.EVENT_WRITE
         self._close_attempts(connection)
-        self._identities[made] = socket_identity(made)  # Its local address is final now.
-        made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self._identities[sock] = socket_identity(sock)  # Its local address is final now.
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if self.is_direct:
-            made.setblocking(True)
-            _set_receive_timeout(made, EXCHANGE_MICROSECONDS)
+            sock.setblocking(True)
+            _set_receive_timeout(sock, EXCHANGE_MICROSECONDS)
         self._watch_for(connection, selectors.EVENT_READ)
         session.on_opened(connection.channel)
 
     # Reading and writing.
 
-    def _receive(self, connection: Connection, session: Session) -> None:
+    def _receive(self, connection: SocketConnection, session: ClientSession) -> None:
         assert connection.socket is not None
         try:
-            data = connection.socket.recv(RECEIVE_BYTES, AT_ONCE)
+            data = connection.socket.recv(RECEIVE_BYTES, DONT_WAIT)
         except (BlockingIOError, InterruptedError):
             return
         except OSError as error:
@@ -361,7 +365,7 @@ class Sockets(Shell):
         else:
             self._end(connection, session, CLOSED, True)
 
-    def _write(self, connection: Connection) -> None:
+    def _write(self, connection: SocketConnection) -> None:
         assert connection.socket is not None
         queue = connection.queue
         if not queue:
@@ -373,7 +377,7 @@ class Sockets(Shell):
         if len(queue) > 1 and not alone:
             data = b"".join(queue)
         try:
-            sent = connection.socket.send(data, AT_ONCE)
+            sent = connection.socket.send(data, DONT_WAIT)
         except (BlockingIOError, InterruptedError):
             sent = 0
         except OSError:
@@ -396,7 +400,7 @@ class Sockets(Shell):
         write = selectors.EVENT_WRITE if rest else 0
         self._watch_for(connection, selectors.EVENT_READ | write)
 
-    def _watch_for(self, connection: Connection, mask: int) -> None:
+    def _watch_for(self, connection: SocketConnection, mask: int) -> None:
         if connection.mask != mask:
             assert connection.socket is not None
             connection.mask = mask
@@ -410,7 +414,11 @@ class Sockets(Shell):
             self.wake()
 
     def _end(
-        self, connection: Connection, session: Session, cause: str, is_complete: bool = False
+        self,
+        connection: SocketConnection,
+        session: ClientSession,
+        cause: str,
+        is_complete: bool = False,
     ) -> None:
         unread = _unread_bytes(connection, is_complete)
         if unread:
@@ -418,20 +426,22 @@ class Sockets(Shell):
         self.close(connection.channel)
         session.on_closed(connection.channel, cause)
 
-    def _close_attempts(self, connection: Connection, endpoint: Endpoint | None = None) -> None:
+    def _close_attempts(
+        self, connection: SocketConnection, endpoint: Endpoint | None = None
+    ) -> None:
         """Cancel all connection attempts, or only those to ``endpoint``."""
-        for made, tried in list(connection.attempts.items()):
+        for sock, tried in list(connection.attempts.items()):
             if endpoint in (None, tried):
-                self._close_socket(made)
-                del connection.attempts[made]
+                self._close_socket(sock)
+                del connection.attempts[sock]
 
-    def _close_socket(self, made: socket.socket) -> None:
+    def _close_socket(self, sock: socket.socket) -> None:
         # If Ctrl-C interrupted an earlier call, the socket may already be unregistered or closed.
         with contextlib.suppress(KeyError, ValueError):
-            self._selector.unregister(made)
+            self._selector.unregister(sock)
             self._note_change()
-        made.close()
-        self._identities.pop(made, None)
+        sock.close()
+        self._identities.pop(sock, None)
 
 
 def _set_receive_timeout(opened: socket.socket, microseconds: int) -> None:
@@ -442,7 +452,7 @@ def _set_receive_timeout(opened: socket.socket, microseconds: int) -> None:
     opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, timeval)
 
 
-def _unread_bytes(connection: Connection, is_complete: bool) -> int:
+def _unread_bytes(connection: SocketConnection, is_complete: bool) -> int:
     """Return how many of the last bytes queued for the node it has certainly not received.
 
     ``is_complete`` means that the node closed the connection cleanly. Its FIN acknowledges

@@ -12,7 +12,7 @@ import contextlib
 import ssl
 from typing import Any, Final
 
-from kvorum.client.net.addresses import COPIED, Address
+from kvorum.client.net.addresses import COPY_ADVICE, Address
 from kvorum.errors import BadRequest
 
 NODE_URI: Final = "kvorum://node/"  # The prefix of the member name in a node's certificate.
@@ -23,7 +23,7 @@ NO_TLS: Final = "the node does not use TLS, because it runs without --secure"
 OTHER_CLUSTER: Final = "{} was signed by another cluster's CA, or by no CA"
 UNKNOWN_HERE: Final = (
     "the peer's certificate is not signed by a CA that this system trusts. A kvorum:// URL "
-    f"normally ends with the cluster's CA, as /?ca=...; {COPIED}"
+    f"normally ends with the cluster's CA, as /?ca=...; {COPY_ADVICE}"
 )
 _HOST_MISMATCH: Final = (62, 64)  # X509_V_ERR_HOSTNAME_MISMATCH, X509_V_ERR_IP_ADDRESS_MISMATCH
 _NOT_YET_VALID: Final = 9
@@ -49,7 +49,7 @@ class SpeaksPlain(TlsFailed):
 class TlsStream:
     """One side of one TLS connection."""
 
-    __slots__ = ("_incoming", "_is_answered", "_outgoing", "_tls", "ended", "is_open")
+    __slots__ = ("_incoming", "_outgoing", "_peer_uses_tls", "_tls", "ended", "is_open")
 
     def __init__(
         self, context: ssl.SSLContext, *, accepted: bool = False, host: str | None = None
@@ -63,13 +63,13 @@ class TlsStream:
             self._incoming, self._outgoing, server_side=accepted, server_hostname=host
         )
         # Whether the check that the peer uses TLS is done or unnecessary.
-        self._is_answered = accepted
+        self._peer_uses_tls = accepted
         self.is_open = False  # Whether the handshake has succeeded.
         self.ended = False  # Whether the peer has ended the TLS stream.
 
     def start(self) -> bytes:
         """Start the handshake as the client, and return the bytes to send."""
-        self._shake_hands()
+        self._advance_handshake()
         return self._outgoing.read()
 
     def receive(self, data: bytes) -> bytes:
@@ -77,11 +77,11 @@ class TlsStream:
         incoming, tls = self._incoming, self._tls
         incoming.write(data)
         if not self.is_open:
-            if not self._is_answered:
+            if not self._peer_uses_tls:
                 if data[:2] not in TLS_STARTS:
                     raise SpeaksPlain(NO_TLS)
-                self._is_answered = True
-            if not self._shake_hands():
+                self._peer_uses_tls = True
+            if not self._advance_handshake():
                 return b""
         pieces = []
         try:
@@ -127,7 +127,7 @@ class TlsStream:
         """The member name in the peer's certificate, or "" if it is not a node certificate."""
         return node_of(self._tls.getpeercert())
 
-    def _shake_hands(self) -> bool:
+    def _advance_handshake(self) -> bool:
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
@@ -178,7 +178,7 @@ class Trust:
         try:
             context.load_verify_locations(cadata=ca)
         except ssl.SSLError:
-            raise BadRequest(f"the cluster's CA is damaged: {COPIED}") from None
+            raise BadRequest(f"the cluster's CA is damaged: {COPY_ADVICE}") from None
 
     def connect(self, address: Address) -> TlsStream:
         return TlsStream(self._context, host=address.host if self._by_host else None)

@@ -11,16 +11,16 @@ from kvorum.client.arguments import (
     Context,
     Key,
     MemberAction,
+    checked_keys,
     context_bytes,
+    integer_argument,
     key_bytes,
     quorum,
-    several,
     sloppy_code,
     sort_key_bytes,
     table_id_bytes,
     table_name,
     table_options,
-    whole,
 )
 from kvorum.client.net.addresses import Address, parse_address
 from kvorum.client.ops.requests import Request, decode_found
@@ -71,29 +71,31 @@ from kvorum.wire.messages.tracing import TraceAnswer, TraceQuery
 from kvorum.wire.messages.users import UserAnswer, UserChange, UserList
 
 if TYPE_CHECKING:
-    from kvorum.client.core.node_connection import Contact
+    from kvorum.client.core.node_connection import NodeConnection
     from kvorum.client.inspection_results import AsideCopy
 
 # Control requests can take real work, so a responsive node gets more time before another is tried.
-QUESTION_PATIENCE: Final = 200_000
-CHANGE_PATIENCE: Final = 9_000_000  # The voters have 8 s to agree on a membership change.
+CONTROL_HEDGE_DELAY_US: Final = 200_000
+MEMBER_CHANGE_HEDGE_DELAY_US: Final = (
+    9_000_000  # The voters have 8 s to agree on a membership change.
+)
 # The node may have to wait for unreachable members. Even a silent node gets an eighth of this time,
 # one second, before another node is tried.
-AFTER_PATIENCE: Final = 8_000_000
+AFTER_HEDGE_DELAY_US: Final = 8_000_000
 # A node responds to a long poll after 5 s, even if nothing has changed.
-WAIT_PATIENCE: Final = 7_000_000
+LONG_POLL_HEDGE_DELAY_US: Final = 7_000_000
 
 Answer = TypeVar("Answer", bound=ClientAnswer)
 
 
-class Ask(Request[Answer]):
+class ControlRequest(Request[Answer]):
     """A request that consists of one control message and its response."""
 
-    __slots__ = ("answer_type", "question")
+    __slots__ = ("query", "response_type")
 
     def __init__(
         self,
-        question: Any,
+        query: Any,
         answer_type: type[Answer],
         table: str = "",
         key: bytes = b"",
@@ -104,52 +106,51 @@ class Ask(Request[Answer]):
         """
         # These requests must not be repeated on another node. For example, creating a table on both
         # sides of a network partition would create two tables.
-        changes = isinstance(question, TableCreate | TableSet | TableDrop | UserChange) or (
-            isinstance(question, TraceQuery) and question.put
+        changes = isinstance(query, TableCreate | TableSet | TableDrop | UserChange) or (
+            isinstance(query, TraceQuery) and query.put
         )
         Request.__init__(self, table, key, not changes)
         self.target = target
-        self.patience = QUESTION_PATIENCE
-        self.changes = changes or isinstance(question, AsideDiscard)
-        if isinstance(question, JoinQuery | MemberChange | RecoverQuery):
-            self.patience = CHANGE_PATIENCE
-        self.question = question
-        self.answer_type = answer_type
+        self.hedge_delay_us = CONTROL_HEDGE_DELAY_US
+        self.is_write = changes or isinstance(query, AsideDiscard)
+        if isinstance(query, JoinQuery | MemberChange | RecoverQuery):
+            self.hedge_delay_us = MEMBER_CHANGE_HEDGE_DELAY_US
+        self.query = query
+        self.response_type = answer_type
 
-    def frame(self, number: int, contact: Contact, lowest_open: int) -> bytes:
-        question = self.question
-        question.request = number
+    def frame(self, number: int, connection: NodeConnection, lowest_open: int) -> bytes:
+        query = self.query
+        query.request = number
         if self.table:
-            question.table_id = self.table_id
+            query.table_id = self.table_id
         # A node that is too old for range reads would silently ignore rate limits too.
-        has_limits = isinstance(question, TableCreate | TableSet) and question.limits
-        if (isinstance(question, RangeQuery) or has_limits) and not contact.ranges:
+        has_limits = isinstance(query, TableCreate | TableSet) and query.limits
+        if (isinstance(query, RangeQuery) or has_limits) and not connection.supports_ranges:
             return b""
-        if isinstance(question, WaitQuery) and not contact.waits:
+        if isinstance(query, WaitQuery) and not connection.supports_waits:
             return b""
-        if isinstance(question, AfterQuery) and not contact.after:
+        if isinstance(query, AfterQuery) and not connection.supports_after:
             return b""
-        if isinstance(question, JoinQuery) and question.region and not contact.regions:
+        if isinstance(query, JoinQuery) and query.region and not connection.supports_regions:
             return b""
-        return encode(question)
+        return encode(query)
 
     def read(self, payload: bytes, message: ClientAnswer | None) -> Answer:
-        if not isinstance(message, self.answer_type):
+        if not isinstance(message, self.response_type):
             raise MessageInvalid(
-                f"{type(message).__name__} is not a valid response to "
-                f"{type(self.question).__name__}"
+                f"{type(message).__name__} is not a valid response to {type(self.query).__name__}"
             )
         return message
 
 
-class AskAfter(Ask[Any]):
+class GetAfter(ControlRequest[Any]):
     """A get whose result must include the writes in a given context (read-your-writes)."""
 
     __slots__ = ("_codec",)
 
-    def __init__(self, question: AfterQuery, table: str, codec: Codec[Any]) -> None:
-        Ask.__init__(self, question, ControlRefused, table, question.partition_key)
-        self.patience = AFTER_PATIENCE
+    def __init__(self, query: AfterQuery, table: str, codec: Codec[Any]) -> None:
+        ControlRequest.__init__(self, query, ControlRefused, table, query.partition_key)
+        self.hedge_delay_us = AFTER_HEDGE_DELAY_US
         self._codec = codec
 
     def read(self, payload: bytes, message: ClientAnswer | None) -> Found[Any]:
@@ -158,7 +159,7 @@ class AskAfter(Ask[Any]):
         return decode_found(payload, self._codec, self.partition_key)
 
 
-def ask_after(
+def make_get_after(
     table: str,
     key: Key,
     sort_key: Key,
@@ -166,47 +167,47 @@ def ask_after(
     r: int | None,
     sloppy: bool | None,
     codec: Codec[Any] = BYTES,
-) -> AskAfter:
+) -> GetAfter:
     seen = context_bytes(after)
     if not seen:
         raise BadContext("after is empty: pass the context of a get or write")
-    question = AfterQuery(
+    query = AfterQuery(
         0, b"", key_bytes(key), sort_key_bytes(sort_key), seen, quorum("r", r), sloppy_code(sloppy)
     )
-    return AskAfter(question, table, codec)
+    return GetAfter(query, table, codec)
 
 
-def ask_mark(
+def make_wait_request(
     table: str, key: Key, sort_key: Key, mark: int | None = None, wait: int = 0
-) -> Ask[WaitAnswer]:
+) -> ControlRequest[WaitAnswer]:
     """Return a long poll for a key's change marker, a number that changes with each write.
 
     The node responds when the marker differs from ``mark``, or after at most ``wait`` microseconds.
     It may also respond earlier.
     """
-    question = WaitQuery(0, b"", key_bytes(key), sort_key_bytes(sort_key), mark, wait // 1000)
-    ask = Ask(question, WaitAnswer, table, question.partition_key)
+    query = WaitQuery(0, b"", key_bytes(key), sort_key_bytes(sort_key), mark, wait // 1000)
+    request = ControlRequest(query, WaitAnswer, table, query.partition_key)
     if wait:
-        ask.patience = WAIT_PATIENCE
-        ask.timeout = 2 * WAIT_PATIENCE
-    return ask
+        request.hedge_delay_us = LONG_POLL_HEDGE_DELAY_US
+        request.timeout = 2 * LONG_POLL_HEDGE_DELAY_US
+    return request
 
 
-def ask_topology() -> Ask[TopologyAnswer]:
-    return Ask(TopologyQuery(0, REGIONS_FORMAT), TopologyAnswer)
+def make_topology_request() -> ControlRequest[TopologyAnswer]:
+    return ControlRequest(TopologyQuery(0, REGIONS_FORMAT), TopologyAnswer)
 
 
-def ask_table(name: str) -> Ask[TableAnswer]:
-    return Ask(TableQuery(0, table_name(name)), TableAnswer)
+def make_table_request(name: str) -> ControlRequest[TableAnswer]:
+    return ControlRequest(TableQuery(0, table_name(name)), TableAnswer)
 
 
-def ask_tables() -> Ask[TableAnswer]:
-    return Ask(TableList(0), TableAnswer)
+def make_list_tables() -> ControlRequest[TableAnswer]:
+    return ControlRequest(TableList(0), TableAnswer)
 
 
-def ask_join(
+def make_join_request(
     name: str, address: str, zone: str, weight: int, wall: int, region: str = ""
-) -> Ask[JoinAnswer]:
+) -> ControlRequest[JoinAnswer]:
     at = parse_address(address)
     query = JoinQuery(
         0,
@@ -214,14 +215,14 @@ def ask_join(
         at.host,
         at.port,
         zone,
-        whole("weight", weight, 0),
-        whole("wall", wall, 0),
+        integer_argument("weight", weight, 0),
+        integer_argument("wall", wall, 0),
         region_from_text(region),
     )
-    return Ask(query, JoinAnswer)
+    return ControlRequest(query, JoinAnswer)
 
 
-def ask_change(
+def make_member_change(
     name: str,
     action: MemberAction,
     address: str,
@@ -229,58 +230,70 @@ def ask_change(
     weight: int | None,
     fewer_copies: bool,
     of_region: bool = False,
-) -> Ask[MemberChanged]:
+) -> ControlRequest[MemberChanged]:
     at = parse_address(address) if address else Address("", 0)
-    found = whole("weight", weight, 0)
-    change = MemberChange(0, name, action, at.host, at.port, zone, found, fewer_copies, of_region)
-    return Ask(change, MemberChanged)
+    checked_weight = integer_argument("weight", weight, 0)
+    change = MemberChange(
+        0, name, action, at.host, at.port, zone, checked_weight, fewer_copies, of_region
+    )
+    return ControlRequest(change, MemberChanged)
 
 
-def ask_users() -> Ask[UserAnswer]:
-    return Ask(UserList(0), UserAnswer)
+def make_list_users() -> ControlRequest[UserAnswer]:
+    return ControlRequest(UserList(0), UserAnswer)
 
 
-def ask_user(name: str, action: str, rights: list[tuple[str, int]], serial: int) -> Ask[UserAnswer]:
-    return Ask(UserChange(0, name, action, rights, whole("serial", serial, 0)), UserAnswer)
+def make_user_change(
+    name: str, action: str, rights: list[tuple[str, int]], serial: int
+) -> ControlRequest[UserAnswer]:
+    return ControlRequest(
+        UserChange(0, name, action, rights, integer_argument("serial", serial, 0)), UserAnswer
+    )
 
 
-def ask_recovery(without: Iterable[str], regions: Iterable[str] = ()) -> Ask[MemberChanged]:
-    return Ask(RecoverQuery(0, list(without), list(regions)), MemberChanged)
+def make_recovery_request(
+    without: Iterable[str], regions: Iterable[str] = ()
+) -> ControlRequest[MemberChanged]:
+    return ControlRequest(RecoverQuery(0, list(without), list(regions)), MemberChanged)
 
 
-def ask_status(member: int, samples_after: int = -1) -> Ask[StatusAnswer]:
-    return Ask(StatusQuery(0, samples_after), StatusAnswer, target=member)
+def make_status_request(member: int, samples_after: int = -1) -> ControlRequest[StatusAnswer]:
+    return ControlRequest(StatusQuery(0, samples_after), StatusAnswer, target=member)
 
 
-def ask_explain(table: str, key: Key, sort_key: Key) -> Ask[ExplainAnswer]:
-    question = ExplainQuery(0, b"", key_bytes(key), sort_key_bytes(sort_key))
-    return Ask(question, ExplainAnswer, table_name(table), question.partition_key)
+def make_explain_request(table: str, key: Key, sort_key: Key) -> ControlRequest[ExplainAnswer]:
+    query = ExplainQuery(0, b"", key_bytes(key), sort_key_bytes(sort_key))
+    return ControlRequest(query, ExplainAnswer, table_name(table), query.partition_key)
 
 
-def ask_local(table: str, keys: Iterable[Key], sort_key: Key, member: int) -> Ask[LocalAnswer]:
-    pairs = [(key_bytes(key), sort_key_bytes(sort_key)) for key in several(keys)]
+def make_local_get(
+    table: str, keys: Iterable[Key], sort_key: Key, member: int
+) -> ControlRequest[LocalAnswer]:
+    pairs = [(key_bytes(key), sort_key_bytes(sort_key)) for key in checked_keys(keys)]
     if len(pairs) > LOCAL_KEYS_MAX:
         raise TooLarge(
             f"{len(pairs)} keys were given, but at most {LOCAL_KEYS_MAX} can be read at once"
         )
-    return Ask(LocalQuery(0, b"", pairs), LocalAnswer, table_name(table), target=member)
+    return ControlRequest(LocalQuery(0, b"", pairs), LocalAnswer, table_name(table), target=member)
 
 
-def ask_aside(member: int, start: bytes, limit: int) -> Ask[AsideAnswer]:
-    return Ask(AsideQuery(0, start, whole("limit", limit, 0)), AsideAnswer, target=member)
+def make_list_aside(member: int, start: bytes, limit: int) -> ControlRequest[AsideAnswer]:
+    return ControlRequest(
+        AsideQuery(0, start, integer_argument("limit", limit, 0)), AsideAnswer, target=member
+    )
 
 
-def ask_discard(member: int, copies: Iterable[AsideCopy]) -> Ask[AsideDiscarded]:
+def make_discard_aside(member: int, copies: Iterable[AsideCopy]) -> ControlRequest[AsideDiscarded]:
     named = [(copy.position, copy.digest) for copy in copies]
     if len(named) > ASIDE_PAGE_MAX:
         raise TooLarge(
             f"{len(named)} records were given, but at most {ASIDE_PAGE_MAX} can be discarded "
             "at once"
         )
-    return Ask(AsideDiscard(0, named), AsideDiscarded, target=member)
+    return ControlRequest(AsideDiscard(0, named), AsideDiscarded, target=member)
 
 
-def ask_trace(
+def make_trace_request(
     table: str,
     key: Key,
     sort_key: Key,
@@ -288,8 +301,8 @@ def ask_trace(
     context: bytes | None,
     needed: int | None,
     client_id: bytes,
-) -> Ask[TraceAnswer]:
-    question = TraceQuery(
+) -> ControlRequest[TraceAnswer]:
+    query = TraceQuery(
         0,
         b"",
         key_bytes(key),
@@ -300,23 +313,27 @@ def ask_trace(
         quorum("w" if value is not None else "r", needed),
         client_id,
     )
-    return Ask(question, TraceAnswer, table_name(table), question.partition_key)
+    return ControlRequest(query, TraceAnswer, table_name(table), query.partition_key)
 
 
-def ask_create(
+def make_create_table(
     name: str, options: TableOptions, limits: Mapping[str, int] | None = None
-) -> Ask[TableAnswer]:
+) -> ControlRequest[TableAnswer]:
     wanted = table_options(options, TableOptions)
-    return Ask(TableCreate.of(table_name(name), wanted, encode_limits(limits or {})), TableAnswer)
+    return ControlRequest(
+        TableCreate.of(table_name(name), wanted, encode_limits(limits or {})), TableAnswer
+    )
 
 
-def ask_set(
+def make_set_table(
     name: str, options: TableChanges, limits: Mapping[str, int] | None = None
-) -> Ask[TableAnswer]:
+) -> ControlRequest[TableAnswer]:
     wanted = table_options(options, TableChanges)
-    return Ask(TableSet.of(table_name(name), wanted, encode_limits(limits or {})), TableAnswer)
+    return ControlRequest(
+        TableSet.of(table_name(name), wanted, encode_limits(limits or {})), TableAnswer
+    )
 
 
-def ask_drop(name: str, table_id: bytes | str | None) -> Ask[TableAnswer]:
+def make_drop_table(name: str, table_id: bytes | str | None) -> ControlRequest[TableAnswer]:
     wanted = b"" if table_id is None else table_id_bytes(table_id)
-    return Ask(TableDrop(0, table_name(name), wanted), TableAnswer)
+    return ControlRequest(TableDrop(0, table_name(name), wanted), TableAnswer)

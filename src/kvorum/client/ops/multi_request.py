@@ -12,33 +12,35 @@ from typing import Any, Final, Generic, TypeVar
 from msgspec.structs import replace
 
 from kvorum.client.arguments import (
-    AS_THE_TABLE,
     BYTES,
     DEFAULT_ATTEMPTS,
+    TABLE_DEFAULTS,
     Codec,
     Merge,
     PutOptions,
     V,
+    checked_keys,
     contexts_by_key,
     number,
-    several,
     split_key,
 )
-from kvorum.client.ops.control_requests import ask_after
+from kvorum.client.ops.control_requests import make_get_after
 from kvorum.client.ops.requests import Get, Given, Put, Request, make_delete, make_get, make_put
 from kvorum.client.results import Stored
 from kvorum.errors import BadRequest, Conflict, KvorumError, OutcomeUnknown
 from kvorum.wire.client_frames import READ_FIRST
 
 WINDOW: Final = 256  # The maximum number of requests in flight.
-PARTS: Final = 16  # The smallest batch of requests is the window divided by this number.
+BATCHES_PER_WINDOW: Final = (
+    16  # The smallest batch of requests is the window divided by this number.
+)
 # The maximum bytes of the requests in flight and their expected responses.
 WINDOW_BYTES: Final = 8 << 20
 # The assumed size of a get's response, until responses have arrived.
-ANSWER_BYTES: Final = 512 << 10
+ASSUMED_RESPONSE_BYTES: Final = 512 << 10
 # Limits of the random pause after a conflict, in microseconds. The limit doubles each time.
-FIRST_BACKOFF: Final = 4_000
-LONGEST_BACKOFF: Final = 500_000
+FIRST_BACKOFF_US: Final = 4_000
+LONGEST_BACKOFF_US: Final = 500_000
 
 T = TypeVar("T")
 
@@ -63,9 +65,9 @@ class Update(Generic[V]):
         self._merge = merge
         self._attempts = attempts
         self._conflicts = 0
-        self.backoff = 0  # The upper bound of the next pause, in microseconds.
+        self.backoff_us = 0  # The upper bound of the next pause, in microseconds.
         self.puts: list[Put[Any]] = []  # All puts so far. They are released when the update ends.
-        self._doubted: Put[V] | None = None  # The last put whose outcome was unknown.
+        self._put_in_doubt: Put[V] | None = None  # The last put whose outcome was unknown.
         self._get = get  # The first get, from which later gets are copied.
         self.request: Get[V] | Put[V] = get
 
@@ -75,11 +77,11 @@ class Update(Generic[V]):
         If ``backoff_us`` is not 0 afterwards, the caller pauses for a random time below it.
         """
         request = self.request
-        self.backoff = 0
+        self.backoff_us = 0
         if isinstance(request, Get):
             if request.error is not None:
                 return False
-            self._go_on_from(request)
+            self._prepare_put(request)
             return True
         if isinstance(request.error, Conflict):
             self._conflicts += 1
@@ -87,22 +89,24 @@ class Update(Generic[V]):
                 self._attempts += 1  # These retries are limited only by the timeout.
             if not self._attempts or (self._retries_conflicts and not is_in_time):
                 return False
-            self.backoff = min(FIRST_BACKOFF << min(self._conflicts - 1, 16), LONGEST_BACKOFF)
-            self.request = self._get.anew()
+            self.backoff_us = min(
+                FIRST_BACKOFF_US << min(self._conflicts - 1, 16), LONGEST_BACKOFF_US
+            )
+            self.request = self._get.clone()
             return True
         if isinstance(request.error, OutcomeUnknown):
-            self._doubted = request
+            self._put_in_doubt = request
             if self._attempts:
-                self.request = self._get.anew()
+                self.request = self._get.clone()
                 return True
         return False
 
-    def _go_on_from(self, request: Get[V]) -> None:
+    def _prepare_put(self, request: Get[V]) -> None:
         found = request.outcome()
         self._attempts -= 1
-        shown = found.put_ids
+        applied_ids = found.put_ids
         for put in self.puts[::-1]:
-            if put.put_id in shown:
+            if put.put_id in applied_ids:
                 # The put was applied. Resend it, so that the response confirms the requested
                 # quorum.
                 self.request = put
@@ -111,19 +115,19 @@ class Update(Generic[V]):
         context = found.context
         try:
             merged = self._merge(found.values)
-            made: Put[V]
+            write: Put[V]
             if merged is None:
                 options = replace(self._options, ttl=0, content_type=b"")
-                made = make_delete(table, key, context, sort_key, options)
+                write = make_delete(table, key, context, sort_key, options)
             else:
                 options = self._options
-                made = make_put(table, key, merged, context, sort_key, options, 0, request.codec)
+                write = make_put(table, key, merged, context, sort_key, options, 0, request.codec)
         except KvorumError as error:
             self._check_doubt(error)
             raise
-        made.held = True
-        self.puts.append(made)
-        self.request = made
+        write.held = True
+        self.puts.append(write)
+        self.request = write
 
     def outcome(self) -> Stored[V]:
         request = self.request
@@ -145,7 +149,7 @@ class Update(Generic[V]):
         """Raise ``OutcomeUnknown`` in place of ``error`` if an earlier put may have
         been applied.
         """
-        doubted = self._doubted
+        doubted = self._put_in_doubt
         if doubted is not None and not isinstance(error, OutcomeUnknown):
             what = (
                 "the key could not be read again"
@@ -171,7 +175,7 @@ class Pipeline(Generic[T]):
 
     def __init__(self, requests: Iterable[Request[T] | KvorumError], window: int = WINDOW) -> None:
         self._window = window  # The maximum number of requests in flight.
-        self._part = max(1, window // PARTS)
+        self._batch_min = max(1, window // BATCHES_PER_WINDOW)
         self._source: Iterator[Request[T] | KvorumError] = iter(requests)
         self._results: list[T | KvorumError | None] = []
         self._open: dict[int, Request[T]] = {}  # Keyed by the index in the results.
@@ -181,7 +185,7 @@ class Pipeline(Generic[T]):
         self._next: Request[Any] | KvorumError | None = None
         # The keys of the open puts that read before they write.
         self._replaced: set[tuple[bytes, bytes]] = set()
-        self._answer_bytes = ANSWER_BYTES
+        self._answer_bytes = ASSUMED_RESPONSE_BYTES
 
     def refill(self) -> Iterator[list[Request[T]]]:
         """Yield batches of requests to submit, until the window is full.
@@ -190,39 +194,39 @@ class Pipeline(Generic[T]):
         costs system calls, so batches grow with the number of requests that the nodes already have.
         """
         size = self._take_results()
-        made: list[Request[T]] = []
+        batch: list[Request[T]] = []
         while (
             not self._exhausted
             and len(self._open) < self._window
             and size + self._gets * self._answer_bytes < WINDOW_BYTES
         ):
-            following = self._next or next(self._source, None)
+            candidate = self._next or next(self._source, None)
             self._next = None
-            if following is None:
+            if candidate is None:
                 self._exhausted = True
                 break
-            if isinstance(following, Put) and following.flags & READ_FIRST:
+            if isinstance(candidate, Put) and candidate.flags & READ_FIRST:
                 # Two concurrent sets of one key would not see each other, and would create
                 # siblings.
-                place = (following.partition_key, following.sort_key)
-                if place in self._replaced:
-                    self._next = following
+                record_key = (candidate.partition_key, candidate.sort_key)
+                if record_key in self._replaced:
+                    self._next = candidate
                     break
-                self._replaced.add(place)
-            elif isinstance(following, KvorumError):
-                self._results.append(following)
+                self._replaced.add(record_key)
+            elif isinstance(candidate, KvorumError):
+                self._results.append(candidate)
                 continue
-            request: Request[Any] = following
+            request: Request[Any] = candidate
             self._gets += isinstance(request, Get)
             self._open[len(self._results)] = request
             self._results.append(None)
-            made.append(request)
+            batch.append(request)
             size += request.size
-            if len(made) >= self._part and 2 * len(made) >= len(self._open):
-                yield made
-                made = []
-        if made:
-            yield made
+            if len(batch) >= self._batch_min and 2 * len(batch) >= len(self._open):
+                yield batch
+                batch = []
+        if batch:
+            yield batch
 
     def _take_results(self) -> int:
         """Collect the results of finished requests to free their memory.
@@ -277,7 +281,7 @@ def gets_of(
     after: Given = None,
 ) -> Iterator[Request[Any] | KvorumError]:
     contexts = {} if after is None else contexts_by_key(after)
-    for given in several(keys):
+    for given in checked_keys(keys):
         try:
             key, sort_key = split_key(given) if isinstance(given, tuple) else (given, b"")
             get = make_get(table, key, sort_key, r, sloppy, codec)
@@ -285,13 +289,13 @@ def gets_of(
             if context is None:
                 yield get
             else:
-                yield ask_after(table, key, sort_key, context, r, sloppy, codec)
+                yield make_get_after(table, key, sort_key, context, r, sloppy, codec)
         except KvorumError as error:
             yield error
 
 
 def deletes_of(table: str, keys: Given, options: PutOptions) -> Iterator[Put[Any] | KvorumError]:
-    for given in several(keys):
+    for given in checked_keys(keys):
         try:
             key, sort_key = split_key(given) if isinstance(given, tuple) else (given, b"")
             yield make_delete(table, key, None, sort_key, options)
@@ -302,7 +306,7 @@ def deletes_of(table: str, keys: Given, options: PutOptions) -> Iterator[Put[Any
 def puts_of(
     table: str,
     items: Given,
-    options: PutOptions = AS_THE_TABLE,
+    options: PutOptions = TABLE_DEFAULTS,
     flags: int = 0,
     codec: Codec[Any] = BYTES,
 ) -> Iterator[Put[Any] | KvorumError]:
@@ -314,8 +318,8 @@ def puts_of(
                 )
             key, value = item[0], item[1]
             context = item[2] if len(item) == 3 else None
-            made = make_put(table, key, value, context, b"", options, flags, codec)
-            made.given = None  # Otherwise the list of results would keep all values in memory.
-            yield made
+            put = make_put(table, key, value, context, b"", options, flags, codec)
+            put.given = None  # Otherwise the list of results would keep all values in memory.
+            yield put
         except KvorumError as error:
             yield error

@@ -20,9 +20,9 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 from mypy_extensions import mypyc_attr
 
 from kvorum.client.arguments import (
-    AS_THE_TABLE,
     BYTES,
     KEY_BYTES_MAX,
+    TABLE_DEFAULTS,
     Codec,
     PutOptions,
     V,
@@ -60,13 +60,13 @@ from kvorum.wire.codec import ClientAnswer, MessageInvalid
 from kvorum.wire.framing import GET_OK, PUT_OK
 
 if TYPE_CHECKING:
-    from kvorum.client.core.node_connection import Contact
+    from kvorum.client.core.node_connection import NodeConnection
 
 VALUE_BYTES_MAX: Final = 1 << 30
 # After these timeouts, a repeatable request is also sent to the next node. A late response still
 # counts. A node that is usually slow gets longer (``NodeConnection.adaptive_timeout_us``).
-MUTE_TIMEOUT: Final = 120_000  # For the first attempt.
-MUTE_AGAIN_TIMEOUT: Final = 100_000  # For later attempts.
+FIRST_ATTEMPT_TIMEOUT_US: Final = 120_000  # For the first attempt.
+RETRY_ATTEMPT_TIMEOUT_US: Final = 100_000  # For later attempts.
 # The shared result of bulk puts whose callers do not need the details.
 WRITTEN: Final[Stored[Any]] = Stored(b"", (), 0, 0, b"")
 
@@ -105,49 +105,76 @@ class Request(Generic[T]):
     """
 
     __slots__ = (
-        "attempt_deadline", "changes", "contact", "deadline", "done", "doubt",
-        "doubtful", "elsewhere_until", "error", "frame_bytes", "left", "look_at", "number",
-        "on_done", "partition_key", "patience", "refusal", "refused_at", "repeatable", "result",
+        "attempt_deadline",
+        "check_at",
+        "connection",
+        "deadline",
+        "done",
+        "doubt_reason",
+        "elsewhere_until",
+        "error",
+        "frame_bytes",
+        "hedge_delay_us",
+        "in_doubt",
+        "is_write",
+        "number",
+        "on_done",
+        "partition_key",
+        "refusal",
+        "refused_at",
+        "repeatable",
+        "result",
         "resume_at",
-        "sent_at", "sequence", "submitted_at", "table", "table_asked", "table_id", "target",
-        "timeout", "to_owner", "tried",
+        "sent_at",
+        "sequence",
+        "submitted_at",
+        "table",
+        "table_id",
+        "table_retried",
+        "target",
+        "timed_out",
+        "timeout",
+        "to_owner",
+        "tried",
     )  # fmt: skip
 
     def __init__(self, table: str, partition_key: bytes, repeatable: bool = True) -> None:
         # Whether the request may be sent to another node while its outcome is unknown.
         self.repeatable = repeatable
-        self.changes = not repeatable  # Whether the request changes data.
+        self.is_write = not repeatable  # Whether the request changes data.
         self.table = table  # Empty if the request does not concern a table.
         self.partition_key = partition_key  # Empty if any node can serve the request.
         self.table_id = DEFAULT_TABLE_ID if table == DEFAULT_TABLE else b""
         # Whether the one retry after an "unknown table" refusal has been used.
-        self.table_asked = False
+        self.table_retried = False
         self.target = 0  # The only member that can serve the request, or 0 for any member.
         self.timeout = 0  # 0 selects the session's timeout.
         # The minimum time before the request is also sent to another node. A node from which
         # nothing has arrived since the request was sent gets only an eighth of this time.
-        self.patience = 0
+        self.hedge_delay_us = 0
         self.sequence = 0
         self.submitted_at = 0
         self.deadline = 0
         self.attempt_deadline = 0
-        self.look_at = 0  # The latest time at which the session checks this request next.
+        self.check_at = 0  # The latest time at which the session checks this request next.
         self.resume_at = 0  # The earliest time at which the request may be resent.
         # Until when a refused request waits for other nodes to connect, or 0 if it is not waiting.
         self.elsewhere_until = 0
         self.sent_at = -1
-        self.contact: Contact | None = None  # The connection of the current attempt.
+        self.connection: NodeConnection | None = None  # The connection of the current attempt.
         self.number = 0  # The request number on that connection.
         self.frame_bytes = 0  # The size of the frame that was last sent.
         self.to_owner = False
-        self.tried: list[Contact] = []
-        self.left: list[Contact] = []  # The tried connections that did not respond in time.
+        self.tried: list[NodeConnection] = []
+        self.timed_out: list[
+            NodeConnection
+        ] = []  # The tried connections that did not respond in time.
         # The last refusal, which is reported if no other node serves the request.
         self.refusal: KvorumError | None = None
         self.refused_at = 0  # When the last refusal arrived.
         # Whether a node may have executed the request without the client knowing.
-        self.doubtful = False
-        self.doubt = ""  # The message of the last response that reported an unknown outcome.
+        self.in_doubt = False
+        self.doubt_reason = ""  # The message of the last response that reported an unknown outcome.
         self.done = False
         self.result: Any = None
         self.error: KvorumError | None = None
@@ -155,7 +182,7 @@ class Request(Generic[T]):
         self.on_done: Callable[[], object] | None = None
 
     @abstractmethod
-    def frame(self, number: int, contact: Contact, lowest_open: int) -> bytes:
+    def frame(self, number: int, connection: NodeConnection, lowest_open: int) -> bytes:
         """Return the frame to send, or empty bytes if the node's version is too old for it."""
 
     @abstractmethod
@@ -167,7 +194,7 @@ class Request(Generic[T]):
         self.done = True
         if self.tried:
             self.tried = []
-            self.left = []
+            self.timed_out = []
         if self.on_done is not None:
             self.on_done()
 
@@ -177,7 +204,7 @@ class Request(Generic[T]):
         Every failure passes through here, so that a write which an earlier attempt may have applied
         is never reported as refused. A conflict is decided for all attempts, and stays a conflict.
         """
-        may_be_applied = self.changes and self.doubtful
+        may_be_applied = self.is_write and self.in_doubt
         if may_be_applied and isinstance(error, Refused) and not isinstance(error, Conflict):
             text = f"an earlier attempt may have been applied, and the last one failed: {error}"
             error = OutcomeUnknown(text, self.put_id)
@@ -185,14 +212,14 @@ class Request(Generic[T]):
         self.finish(None)
 
     @property
-    def in_doubt_at_one(self) -> bool:
+    def is_pinned(self) -> bool:
         """Whether a node may have executed the request, so that no other node may be tried."""
-        return self.doubtful and not self.repeatable
+        return self.in_doubt and not self.repeatable
 
-    def is_only_with(self, contact: Contact) -> bool:
+    def is_only_with(self, connection: NodeConnection) -> bool:
         """Return whether a late refusal counts, because this read is pending on no other node."""
-        others = [self.contact, *[each for each in self.left if each.ready]]
-        return not self.changes and all(each in (None, contact) for each in others)
+        others = [self.connection, *[other for other in self.timed_out if other.ready]]
+        return not self.is_write and all(other in (None, connection) for other in others)
 
     def outcome(self) -> T:
         """Return the result, or raise the error."""
@@ -202,11 +229,11 @@ class Request(Generic[T]):
         result: T = self.result
         return result
 
-    def may_return(self, now: int, window: int) -> bool:
+    def may_resend(self, now: int, window: int) -> bool:
         """Return whether a request that is in doubt can safely be resent to the same node."""
         return False
 
-    def take_back(self) -> None:
+    def mark_unsent(self) -> None:
         """Treat the request as never sent, because the node has not executed it and never will.
 
         This has no effect if an earlier attempt is in doubt.
@@ -242,11 +269,11 @@ class Get(Request[Found[V]]):
         self.sloppy = sloppy
         self.answer_bytes = 0
 
-    def anew(self) -> Get[V]:
+    def clone(self) -> Get[V]:
         """Return a new request that reads the same record again."""
         return Get(self.table, self.partition_key, self.sort_key, self.r, self.sloppy, self.codec)
 
-    def frame(self, number: int, contact: Contact, lowest_open: int) -> bytes:
+    def frame(self, number: int, connection: NodeConnection, lowest_open: int) -> bytes:
         return get_frame(
             number, 0, self.table_id, self.partition_key, self.sort_key, self.r, self.sloppy
         )
@@ -277,7 +304,7 @@ class Put(Request[Stored[V]]):
         options: PutOptions,
     ) -> None:
         Request.__init__(self, table, partition_key, options.retry)
-        self.changes = True
+        self.is_write = True
         self.sort_key = sort_key
         self.value = value
         self.context = context
@@ -303,28 +330,28 @@ class Put(Request[Stored[V]]):
     def size(self) -> int:
         return len(self.partition_key) + len(self.value)
 
-    def is_young(self, now: int, window: int) -> bool:
+    def is_in_retry_window(self, now: int, window: int) -> bool:
         """Return whether a node that remembers puts for ``window`` microseconds still knows this
         one.
         """
         return not window or now - self.first_sent_at < window
 
-    def may_return(self, now: int, window: int) -> bool:
+    def may_resend(self, now: int, window: int) -> bool:
         # Only an owner is safe, because another node might forward the put to a different owner.
-        return self.to_owner and self.is_young(now, window)
+        return self.to_owner and self.is_in_retry_window(now, window)
 
-    def take_back(self) -> None:
-        if not self.doubtful:
+    def mark_unsent(self) -> None:
+        if not self.in_doubt:
             self.first_sent_at = -1
             self.first_sent_to = b""
 
-    def frame(self, number: int, contact: Contact, lowest_open: int) -> bytes:
+    def frame(self, number: int, connection: NodeConnection, lowest_open: int) -> bytes:
         again = self.first_sent_at >= 0
-        if self.first_sent_to != contact.incarnation:
+        if self.first_sent_to != connection.start_id:
             if not again:
                 self.first_sent_at = self.sent_at
-            self.first_sent = max(0, self.first_sent_at + contact.clock_offset)
-            self.first_sent_to = contact.incarnation
+            self.first_sent = max(0, self.first_sent_at + connection.clock_offset)
+            self.first_sent_to = connection.start_id
         flags = self.flags | REPEATABLE if self.repeatable else self.flags
         options = self.options
         return put_frame(
@@ -388,7 +415,7 @@ def make_put(
     value: Any,
     context: Given = None,
     sort_key: Given = b"",
-    options: PutOptions = AS_THE_TABLE,
+    options: PutOptions = TABLE_DEFAULTS,
     flags: int = 0,
     codec: Codec[Any] = BYTES,
 ) -> Put[Any]:
@@ -396,7 +423,7 @@ def make_put(
     data = value if codec is BYTES and value.__class__ is bytes else codec.encoded(value)
     if len(data) > VALUE_BYTES_MAX:
         raise TooLarge(f"the value has {len(data)} bytes; the limit is {VALUE_BYTES_MAX}")
-    made: Put[Any] = Put(
+    put: Put[Any] = Put(
         table,
         _key_of(key),
         _sort_key_of(sort_key),
@@ -405,9 +432,9 @@ def make_put(
         flags,
         options,
     )
-    made.given = value
-    made.codec = codec
-    return made
+    put.given = value
+    put.codec = codec
+    return put
 
 
 def make_add(
@@ -421,12 +448,12 @@ def make_add(
     codec: Codec[Any] = BYTES,
 ) -> Put[Any]:
     """Return a request that adds to the number under a key of an atomic table."""
-    bounds = ["" if each is None else number_text(each) for each in (at_least, at_most)]
-    made = make_delete(table, key, None, sort_key, options)
-    made.flags |= CHANGE
-    made.value = " ".join([number_text(number), *bounds]).encode()
-    made.codec = codec
-    return made
+    bounds = ["" if bound is None else number_text(bound) for bound in (at_least, at_most)]
+    put = make_delete(table, key, None, sort_key, options)
+    put.flags |= CHANGE
+    put.value = " ".join([number_text(number), *bounds]).encode()
+    put.codec = codec
+    return put
 
 
 def make_delete(
@@ -434,7 +461,7 @@ def make_delete(
     key: Given,
     context: Given = None,
     sort_key: Given = b"",
-    options: PutOptions = AS_THE_TABLE,
+    options: PutOptions = TABLE_DEFAULTS,
 ) -> Put[Any]:
     """Return a delete of the versions in ``context``, or of all versions if there is no context."""
     flags = TOMBSTONE if context is not None else TOMBSTONE | READ_FIRST
@@ -459,10 +486,10 @@ def make_touch(
 
     Its result has no acks if the key has no value.
     """
-    made = make_delete(table, key, context, sort_key, options)
-    made.flags |= TOUCH | READ_FIRST
-    made.value = ANY_VALUE
-    return made
+    put = make_delete(table, key, context, sort_key, options)
+    put.flags |= TOUCH | READ_FIRST
+    put.value = ANY_VALUE
+    return put
 
 
 def decode_failure(payload: bytes) -> tuple[int, str]:

@@ -11,7 +11,7 @@ from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from kvorum.client.core.session import Session
+    from kvorum.client.core.session import ClientSession
 
 
 class BaseRuntime(ABC):
@@ -26,7 +26,7 @@ class BaseRuntime(ABC):
         self._starting_feeds: dict[Any, None] = {}
 
     @abstractmethod
-    def _entered(self) -> Session:
+    def _entered(self) -> ClientSession:
         """Return the session of a client that is connected."""
 
     @abstractmethod

@@ -27,7 +27,7 @@ Only plans with ``prompt`` set are checked, because their disks, network and pro
 
 from typing import TYPE_CHECKING, Final
 
-from kvorum.client.core.node_connection import IDLE_AFTER
+from kvorum.client.core.node_connection import IDLE_AFTER_US
 from kvorum.client.ops.requests import Get, Put
 from kvorum.errors import QuorumNotMet
 from kvorum.protocol.replicas.reap_generations import CONFIRM_TIMEOUT_US
@@ -138,11 +138,11 @@ class LivenessChecker:
 
     def _went_to_recently_seen_node(self, client: "SimulatedClient", put: Put) -> bool:
         """Return whether the put went to an unreachable node that had responded shortly before."""
-        contact = put.contact
+        contact = put.connection
         return (
             contact is not None
             and self._reachable_since.get((client.host, contact.member)) == NEVER
-            and put.sent_at - contact.heard_at < IDLE_AFTER
+            and put.sent_at - contact.last_received_at < IDLE_AFTER_US
         )
 
     def _check(self, operation: "WorkloadOperation") -> None:
@@ -169,8 +169,8 @@ class LivenessChecker:
         ):
             return
         began = max(operation.started_at, since, self._failed_at)
-        if isinstance(request, Put) and request.contact is not None:
-            began = max(began, self._waited_at.get(request.contact.member, 0))
+        if isinstance(request, Put) and request.connection is not None:
+            began = max(began, self._waited_at.get(request.connection.member, 0))
         took = self._world.schedule.now - began
         if took > LIMIT_US * max(needed - 1, 1) and operation not in self._reported:
             self._reported[operation] = None

@@ -9,7 +9,7 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
-from kvorum.client.ops.control_requests import Ask
+from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.errors import KvorumError
 from kvorum.features.rebalancing.feature import Rebalancing
 from kvorum.model.cluster.lost_regions import GIVEN_UP
@@ -42,7 +42,7 @@ class MembershipRequest:
     def __init__(
         self,
         world: "World",
-        ask: Callable[[], Ask[Any]],
+        ask: Callable[[], ControlRequest[Any]],
         on_done: Callable[[Any], None],
         only: int = 0,
     ) -> None:
@@ -63,7 +63,7 @@ class MembershipRequest:
         request = self._ask()
         self._client.ask(request, lambda: self._on_answer(request))
 
-    def _on_answer(self, request: Ask[Any]) -> None:
+    def _on_answer(self, request: ControlRequest[Any]) -> None:
         error = request.error
         if error is None:
             self.done = True
@@ -122,11 +122,11 @@ def add_member(world: "World") -> str:
     number = len(world.all_machines) + sum(not wish.done for wish in world.membership_requests)
     name = world.new_name()
 
-    def ask() -> Ask[JoinAnswer]:
+    def ask() -> ControlRequest[JoinAnswer]:
         address = world.address_of(name)
         zone, region = world.plan.zone_of(number + 1), world.plan.region_of(number + 1)
         query = JoinQuery(0, name, address.host, address.port, zone, region=region)
-        return Ask(query, JoinAnswer)
+        return ControlRequest(query, JoinAnswer)
 
     def start(answer: JoinAnswer) -> None:
         topology = decode_topology(answer.document)
@@ -154,8 +154,8 @@ def decommission(world: "World", machine: Machine) -> str:
     """Request that a member leaves the cluster, and return its name."""
     name = machine.name
 
-    def ask() -> Ask[MemberChanged]:
-        return Ask(MemberChange(0, name, "leave"), MemberChanged)
+    def ask() -> ControlRequest[MemberChanged]:
+        return ControlRequest(MemberChange(0, name, "leave"), MemberChanged)
 
     MembershipRequest(world, ask, lambda _: world.count("members told to leave"))
     return name
@@ -178,7 +178,9 @@ def recover(world: "World") -> None:
     if not topology.voters or 2 * len(able) > len(topology.voters):
         return
     world.count("topologies recovered")
-    MembershipRequest(world, lambda: Ask(RecoverQuery(0, []), MemberChanged), lambda _: None)
+    MembershipRequest(
+        world, lambda: ControlRequest(RecoverQuery(0, []), MemberChanged), lambda _: None
+    )
 
 
 class DeclareLostRequest(MembershipRequest):
@@ -190,7 +192,7 @@ class DeclareLostRequest(MembershipRequest):
         """Send the request only to member ``by``, because two members could each apply it."""
         self._regions = regions
         self._lost = lost
-        wish = partial(Ask, RecoverQuery(0, [], regions), MemberChanged)
+        wish = partial(ControlRequest, RecoverQuery(0, [], regions), MemberChanged)
         super().__init__(world, wish, lambda _: world.count("regions given up"), by)
 
     def send(self) -> None:
@@ -223,7 +225,7 @@ class DeclareLostRequest(MembershipRequest):
             if machine.member in world.machines:
                 lost = MemberChange(0, machine.name, "lose", fewer_copies=True)
                 done = partial(self._on_lost, machine)
-                MembershipRequest(world, partial(Ask, lost, MemberChanged), done)
+                MembershipRequest(world, partial(ControlRequest, lost, MemberChanged), done)
 
     def _on_lost(self, machine: Machine, _: MemberChanged) -> None:
         self._world.depart(machine)

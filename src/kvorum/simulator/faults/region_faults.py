@@ -10,7 +10,7 @@ from dataclasses import replace
 from random import Random
 from typing import TYPE_CHECKING, Final
 
-from kvorum.client.ops.control_requests import Ask
+from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.model.cluster.regions import region_name
 from kvorum.simulator.faults.membership_changes import MembershipRequest, declare_lost
 from kvorum.simulator.faults.network_faults import cut_regions
@@ -67,8 +67,8 @@ def leave_region(world: "World", fault: PlannedFault, random: Random) -> str:
     machines = _machines(world, fault)
     for name in [machine.name for machine in machines]:
 
-        def ask(name: str = name) -> Ask[MemberChanged]:
-            return Ask(MemberChange(0, name, "leave", fewer_copies=True), MemberChanged)
+        def ask(name: str = name) -> ControlRequest[MemberChanged]:
+            return ControlRequest(MemberChange(0, name, "leave", fewer_copies=True), MemberChanged)
 
         MembershipRequest(world, ask, lambda _: world.count("members told to leave"))
     return _names(machines)
@@ -118,8 +118,8 @@ def move_home(world: "World", fault: PlannedFault, random: Random) -> str:
     )
     name = region_name(region)
 
-    def ask() -> Ask[MemberChanged]:
-        return Ask(MemberChange(0, name, "home"), MemberChanged)
+    def ask() -> ControlRequest[MemberChanged]:
+        return ControlRequest(MemberChange(0, name, "home"), MemberChanged)
 
     MembershipRequest(world, ask, lambda _: world.count("changes of home"))
     return name

@@ -10,7 +10,7 @@ TLS itself is not simulated. Instead, the simulated network knows which host ope
 
 from typing import TYPE_CHECKING, Any, Final
 
-from kvorum.client.ops.control_requests import Ask, ask_user
+from kvorum.client.ops.control_requests import ControlRequest, make_user_change
 from kvorum.client.ops.requests import Request, make_get
 from kvorum.errors import NotAllowed, Refused
 from kvorum.model.tables import DEFAULT_TABLE
@@ -137,10 +137,10 @@ class UserWorkload:
             change.serial = random.choice(serials or [1])
         self.checks.changes.append(change)
         owner = self._client(OWNER, key_of(SECRET, OWNER, 0), change.maker)
-        ask = ask_user(name, what, rights, change.serial)
+        ask = make_user_change(name, what, rights, change.serial)
         owner.ask(ask, lambda: self._changed(change, ask))
 
-    def _changed(self, change: UserEdit, ask: Ask[UserAnswer]) -> None:
+    def _changed(self, change: UserEdit, ask: ControlRequest[UserAnswer]) -> None:
         world = self._world
         change.refused = isinstance(ask.error, Refused)
         answer = ask.result
@@ -180,7 +180,7 @@ class UserWorkload:
         world = self._world
         refused = isinstance(request.error, NotAllowed)
         world.schedule.tell(f"{login.name} at {member}: {request.error or 'served'}")
-        if any(contact.barred for contact in client.session.routes.given):
+        if any(contact.rejected for contact in client.session.routes.given):
             # A rejected client does not reconnect, but its key may become valid later, so discard
             # the client.
             if self._clients.get((login.name, member)) is client:

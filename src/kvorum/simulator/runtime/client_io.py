@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from mypy_extensions import mypyc_attr
 
-from kvorum.client.core.connection_pool import Shell
-from kvorum.client.core.session import Session
+from kvorum.client.core.connection_pool import IoAdapter
+from kvorum.client.core.session import ClientSession
 from kvorum.client.net.addresses import Address
 from kvorum.client.ops.requests import Request
 from kvorum.simulator.runtime.network import Attempt, End, Receiver
@@ -47,7 +47,7 @@ class Channel(Receiver):
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class SimulatedIoAdapter(Shell):
+class SimulatedIoAdapter(IoAdapter):
     """Drives one client session, and opens its connections from the client's own host."""
 
     def __init__(
@@ -64,7 +64,7 @@ class SimulatedIoAdapter(Shell):
         self.channels: dict[int, Channel] = {}
         self.now = CLOCK_START_US
         self._wakes_at = -1
-        self.session = Session(self, addresses, client_id, software, timeout)
+        self.session = ClientSession(self, addresses, client_id, software, timeout)
 
     def ask(self, request: Request[Any], then: Callable[[], None]) -> None:
         """Submit a request. When it completes, ``then`` is called as a separate event."""

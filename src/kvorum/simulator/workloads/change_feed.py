@@ -5,8 +5,8 @@ The consumer must receive exactly the committed changes, in order for each key.
 
 from typing import TYPE_CHECKING, Final
 
-from kvorum.client.changes import ask_changes
-from kvorum.client.ops.control_requests import Ask
+from kvorum.client.changes import make_changes_request
+from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.errors import BadRequest, KvorumError
 from kvorum.model.records.stored_record import record_of
 from kvorum.simulator.plans.plan import SECOND
@@ -37,10 +37,10 @@ class FeedConsumer:
         self._ask([0] * world.ring.partitions)
 
     def _ask(self, position: list[int]) -> None:
-        read = ask_changes(self._table, position, SECOND)
+        read = make_changes_request(self._table, position, SECOND)
         self._client.ask(read, lambda: self._on_response(read, position))
 
-    def _on_response(self, read: Ask[ChangesAnswer], position: list[int]) -> None:
+    def _on_response(self, read: ControlRequest[ChangesAnswer], position: list[int]) -> None:
         if read.error is not None:
             self._world.schedule.tell(f"changes: {read.error}")
             if isinstance(read.error, BadRequest):

@@ -16,7 +16,12 @@ from mypy_extensions import mypyc_attr
 from kvorum.client.arguments import BYTES, put_options
 from kvorum.client.listing import PAGE_ROWS, RangeWalk, range_query
 from kvorum.client.net.addresses import Address
-from kvorum.client.ops.control_requests import Ask, AskAfter, ask_after, ask_drop
+from kvorum.client.ops.control_requests import (
+    ControlRequest,
+    GetAfter,
+    make_drop_table,
+    make_get_after,
+)
 from kvorum.client.ops.requests import (
     Get,
     Put,
@@ -152,9 +157,9 @@ class SimulatedClient(SimulatedIoAdapter):
         key, _, sort_key = operation.key.partition("/")
         # The final reads must reach the owners, not fallback nodes.
         sloppy = False if operation.kind == "final" else None
-        request: Get | AskAfter
+        request: Get | GetAfter
         if after:
-            request = ask_after(operation.table.name, key, sort_key, after, r, sloppy)
+            request = make_get_after(operation.table.name, key, sort_key, after, r, sloppy)
         else:
             request = make_get(operation.table.name, key, sort_key, r, sloppy)
         request.target = target
@@ -180,7 +185,9 @@ class SimulatedClient(SimulatedIoAdapter):
         request.target = target
         self._submit(operation, request)
 
-    def _submit(self, operation: WorkloadOperation, request: Get | Put | Ask[RangeAnswer]) -> None:
+    def _submit(
+        self, operation: WorkloadOperation, request: Get | Put | ControlRequest[RangeAnswer]
+    ) -> None:
         operation.started_at = self.world.schedule.now
         operation.request = request
         request.on_done = partial(self.world.schedule.after, 0, self._conclude, operation)
@@ -263,12 +270,12 @@ class SimulatedClient(SimulatedIoAdapter):
 
     def drop_table(self, table: TablePlan) -> None:
         """Drop a table."""
-        drop = ask_drop(table.name, None)
+        drop = make_drop_table(table.name, None)
         self.world.checks.drop_begun[table.name] = None
         began = self.world.schedule.now
         self.ask(drop, lambda: self._on_dropped(table.name, drop, began))
 
-    def _on_dropped(self, table: str, drop: Ask[TableAnswer], began: int) -> None:
+    def _on_dropped(self, table: str, drop: ControlRequest[TableAnswer], began: int) -> None:
         """Handle the response to a drop, and tell the checkers if every node has confirmed it."""
         world = self.world
         world.checks.check_deadline(f"the drop of {table}", began)
@@ -303,10 +310,10 @@ class SimulatedClient(SimulatedIoAdapter):
         found = request.outcome()
         self.world.count("get ok")
         key = self._engine_key(request)
-        if isinstance(request, AskAfter):
-            after = request.question.context
+        if isinstance(request, GetAfter):
+            after = request.query.context
             check_get_after(self.world, key, operation.name, operation.started_at, after, found)
-        elif isinstance(request, Ask):
+        elif isinstance(request, ControlRequest):
             self._check_range(operation, request, found)
             return
         shown = b", ".join(sibling.value or b"-" for sibling in found.siblings)[:80].decode()
@@ -326,7 +333,10 @@ class SimulatedClient(SimulatedIoAdapter):
         return not self.world.all_machines[coordinator].is_declared_lost
 
     def _check_range(
-        self, operation: WorkloadOperation, request: Ask[RangeAnswer], answer: RangeAnswer
+        self,
+        operation: WorkloadOperation,
+        request: ControlRequest[RangeAnswer],
+        answer: RangeAnswer,
     ) -> None:
         """Check each row of a range like a get, and check that the omitted keys were deleted."""
         world = self.world
@@ -350,7 +360,7 @@ class SimulatedClient(SimulatedIoAdapter):
         if ring is None or not agreed:
             return
         if answer.resume is None and not answer.flags & (MAY_MISS | FALLBACK_READ):
-            r = min(request.question.r or table.r, world.plan.n)
+            r = min(request.query.r or table.r, world.plan.n)
             world.checks.check_omitted_keys(prefix, shown, table, operation.started_at, ring, r)
 
     def _ring_that_answered(self, request: Request[Any]) -> Ring | None:
@@ -361,14 +371,14 @@ class SimulatedClient(SimulatedIoAdapter):
         """
         if not self.world.plan.regions:
             return self.world.ring
-        if request.contact is None or not self._is_checked(request.contact.member):
+        if request.connection is None or not self._is_checked(request.connection.member):
             return None
-        return self.world.ring_of_member(request.contact.member)
+        return self.world.ring_of_member(request.connection.member)
 
     def _engine_key(self, request: Request[Any]) -> bytes:
         sort_key = request.sort_key if isinstance(request, Get | Put) else b""
-        if isinstance(request, AskAfter):
-            sort_key = request.question.sort_key
+        if isinstance(request, GetAfter):
+            sort_key = request.query.sort_key
         return engine_key(
             self.world.ring.hash_key, request.table_id, request.partition_key, sort_key
         )

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from kvorum.client.net.credentials import NODE, blocks_in, read_login
+from kvorum.client.net.credentials import NODE, blocks_in, read_connection_config
 from kvorum.model.users import key_of
 from kvorum.server.tls.certificates import HERE, read_cluster_file
 from tests.support.command_line import kvorum
@@ -16,7 +16,7 @@ def test_secure_key_prints_credentials_before_user_exists(tmp_path: Path) -> Non
     file = tmp_path / "cluster.pem"
     assert kvorum("secure", "init", str(file)).code == 0
     result = kvorum("secure", "key", "shop", str(file), "--address", "10.0.0.1:7401")
-    login = read_login(result.out.strip())
+    login = read_connection_config(result.out.strip())
     (users_key,) = read_cluster_file(file).users_keys
     assert (login.user, login.key) == ("shop.1", key_of(users_key, "shop", 1))
     assert kvorum("secure", "key", "Shop!", str(file)).code == 2

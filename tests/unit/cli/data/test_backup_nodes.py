@@ -4,7 +4,7 @@ import pytest
 
 from kvorum.cli.data import backup_nodes
 from kvorum.cli.data.backup_nodes import ClusterTracker
-from kvorum.client.net.credentials import login_url, read_login
+from kvorum.client.net.credentials import format_connection_url, read_connection_config
 from kvorum.errors import NoNodeReachable
 from kvorum.testing import Cluster
 from tests.support.command_line import lead_commands_to
@@ -27,13 +27,15 @@ def test_credentials_are_kept_for_the_new_addresses(cluster, monkeypatch):
     tried = []
 
     def connect_to(nodes):
-        tried.append(read_login(nodes))
+        tried.append(read_connection_config(nodes))
         if len(tried) == 2:
             raise NoNodeReachable("the given node is gone")
         return cluster.client()
 
     monkeypatch.setattr(backup_nodes, "connect_to", connect_to)
-    following = ClusterTracker(login_url(cluster.address("a"), b"\x30\x00", "backup.1", KEY))
+    following = ClusterTracker(
+        format_connection_url(cluster.address("a"), b"\x30\x00", "backup.1", KEY)
+    )
     following.connect()
     following.connect()
     assert len(tried[-1].addresses) == 3

@@ -3,15 +3,15 @@
 import msgspec
 import pytest
 
-from kvorum.client.core.connection_pool import NEXT_ADDRESS_AFTER
-from kvorum.client.core.node_connection import IDLE_AFTER, PROBE_PATIENCE, UPLOAD_PATIENCE
-from kvorum.client.ops.control_requests import ask_status
-from kvorum.client.ops.requests import MUTE_TIMEOUT, Put
+from kvorum.client.core.connection_pool import NEXT_ADDRESS_DELAY_US
+from kvorum.client.core.node_connection import IDLE_AFTER_US, PROBE_TIMEOUT_US, UPLOAD_US_PER_BYTE
+from kvorum.client.ops.control_requests import make_status_request
+from kvorum.client.ops.requests import FIRST_ATTEMPT_TIMEOUT_US, Put
 from kvorum.errors import NoNodeReachable
 from kvorum.wire.messages import LocalQuery, StatusQuery, TableAnswer
 from tests.support.fakes.scripted_session import ScriptedShell, error_of, everywhere
 
-GIVEN_UP = PROBE_PATIENCE + 100 * UPLOAD_PATIENCE  # after a probe, with little on its way
+GIVEN_UP = PROBE_TIMEOUT_US + 100 * UPLOAD_US_PER_BYTE  # after a probe, with little on its way
 
 
 @pytest.fixture
@@ -23,7 +23,7 @@ def alone() -> ScriptedShell:
 
 
 def put_after_a_pause(world: ScriptedShell) -> Put:
-    world.pass_time(IDLE_AFTER)
+    world.pass_time(IDLE_AFTER_US)
     return world.put()
 
 
@@ -55,7 +55,7 @@ def test_a_put_that_never_left_is_written_at_a_node_that_was_restarted(
 def test_a_put_under_way_is_settled_on_a_new_connection_under_its_id(alone: ScriptedShell) -> None:
     put = alone.put()
     lost = alone.one_asked(1)
-    alone.pass_time(MUTE_TIMEOUT + GIVEN_UP)
+    alone.pass_time(FIRST_ATTEMPT_TIMEOUT_US + GIVEN_UP)
     alone.welcome(1)
     again = alone.one_asked(1)
     assert (again.client, again.counter) == (lost.client, lost.counter)
@@ -67,7 +67,7 @@ def test_a_put_under_way_is_settled_on_a_new_connection_under_its_id(alone: Scri
 def test_a_get_after_a_pause_is_asked_at_once_and_again_on_a_new_connection(
     alone: ScriptedShell,
 ) -> None:
-    alone.pass_time(IDLE_AFTER)
+    alone.pass_time(IDLE_AFTER_US)
     get = alone.get()
     alone.one_asked(1)
     alone.pass_time(GIVEN_UP)
@@ -82,7 +82,7 @@ def test_a_put_goes_to_another_owner_while_the_first_one_proves_nothing(
     put = put_after_a_pause(world)
     first, second = world.owners_of(b"alice")[:2]
     assert world.questions(first)
-    world.pass_time(PROBE_PATIENCE - 1)
+    world.pass_time(PROBE_TIMEOUT_US - 1)
     (probe,) = world.questions(second)
     world.reply(second, TableAnswer(getattr(probe, "request", 0), []))
     world.confirm(second, world.one_asked(second))
@@ -102,11 +102,11 @@ def test_a_cluster_that_was_made_anew_is_to_be_connected_to_anew(alone: Scripted
 def test_a_names_next_address_is_tried_when_the_first_one_is_slow() -> None:
     world = ScriptedShell()
     world.session.start()
-    world.pass_time(NEXT_ADDRESS_AFTER)
+    world.pass_time(NEXT_ADDRESS_DELAY_US)
     assert world.hurried == [world.channel(member) for member in (1, 2, 3)]
     for member in (1, 2, 3):
         world.welcome(member)
-    world.pass_time(NEXT_ADDRESS_AFTER)
+    world.pass_time(NEXT_ADDRESS_DELAY_US)
     assert len(world.hurried) == 3
 
 
@@ -121,7 +121,7 @@ def test_a_member_is_found_at_the_address_that_it_has_moved_to() -> None:
     world.pass_time(0)
     world.welcome(1)
     world.tell_topology(1)
-    world.submitted(ask_status(3))
+    world.submitted(make_status_request(3))
     assert world.is_open(9)
 
 
@@ -137,7 +137,7 @@ def test_a_member_is_awaited_at_a_given_address_that_the_topology_does_not_have(
     world.session.start()
     world.welcome(1)
     world.tell_topology(1)
-    ask = world.submitted(ask_status(3))
+    ask = world.submitted(make_status_request(3))
     world.refuse(9)
     assert not ask.done
     if is_there:

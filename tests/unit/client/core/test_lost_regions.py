@@ -2,7 +2,7 @@
 
 import msgspec
 
-from kvorum.client.ops.control_requests import ask_topology
+from kvorum.client.ops.control_requests import make_topology_request
 from kvorum.errors import QUORUM_NOT_MET
 from kvorum.features.rebalancing.transitions import recovered, successor_of
 from kvorum.model.cluster.lost_regions import GIVEN_UP, line_of
@@ -34,7 +34,7 @@ def connected() -> ScriptedShell:
 
 def hear(world: ScriptedShell, topology: Topology) -> None:
     """Have the client ask for the topology, and a node answer with this one."""
-    world.session.submit(ask_topology())
+    world.session.submit(make_topology_request())
     member, question = world.one_question()
     world.reply(member, TopologyAnswer(question.request, encode_topology(topology)))
 
@@ -47,7 +47,7 @@ def test_a_client_leaves_a_region_that_was_given_up() -> None:
     # All are greeted anew; one of them has yet to hear of it.
     for member, line in ((1, b"us/"), (2, b""), (3, b"us/")):
         world.welcome(member, cluster_id=CLUSTER_ID + line)
-    assert [each.member for each in world.session.routes.contacts if each.ready] == [1, 3]
+    assert [each.member for each in world.session.routes.connections if each.ready] == [1, 3]
 
 
 def test_a_node_that_greets_after_the_first_topology_is_not_taken_for_outdated() -> None:
@@ -63,7 +63,7 @@ def test_a_node_that_greets_after_the_first_topology_is_not_taken_for_outdated()
     world.tell_topology(1)
     world.pass_time(0)
     world.welcome(3, cluster_id=line)
-    assert [each.member for each in world.session.routes.contacts if each.ready] == [1, 3]
+    assert [each.member for each in world.session.routes.connections if each.ready] == [1, 3]
 
 
 def test_a_wanted_region_that_was_declared_lost_gives_a_warning_and_no_error() -> None:

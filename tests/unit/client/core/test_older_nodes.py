@@ -2,7 +2,7 @@
 
 from kvorum.client.arguments import BYTES
 from kvorum.client.listing import RangeWalk, range_query
-from kvorum.client.ops.control_requests import ask_after, ask_create
+from kvorum.client.ops.control_requests import make_create_table, make_get_after
 from kvorum.errors import QuorumNotMet
 from kvorum.wire.client_frames import FOUND, get_ok_frame
 from kvorum.wire.codec import encode
@@ -39,7 +39,7 @@ def test_a_limit_is_refused_by_who_would_leave_it_out() -> None:
     shell.session.start()
     shell.welcome(1)
     shell.tell_topology(1)
-    limited = ask_create("t", {}, {"requests": 5})
+    limited = make_create_table("t", {}, {"requests": 5})
     shell.session.submit(limited)
     shell.pass_time(5 * SECOND)
     assert isinstance(limited.error, QuorumNotMet)
@@ -51,14 +51,14 @@ def test_a_read_after_a_write_goes_to_a_node_that_heeds_it_or_is_refused() -> No
     shell.session.start()
     shell.welcome(1)
     shell.tell_topology(1)
-    refused = ask_after("default", "alice", b"", b"context", None, None)
+    refused = make_get_after("default", "alice", b"", b"context", None, None)
     shell.session.submit(refused)
     shell.pass_time(5 * SECOND)
     assert isinstance(refused.error, QuorumNotMet)
     assert "older version" in str(refused.error)
     assert shell.questions(1) == [], "it might have been answered as any get"
     shell.welcome(2, after=True)
-    read = ask_after("default", "alice", b"", b"context", 2, False)
+    read = make_get_after("default", "alice", b"", b"context", 2, False)
     shell.session.submit(read)
     (query,) = shell.questions(2)
     assert isinstance(query, AfterQuery)

@@ -1,6 +1,6 @@
 """What becomes of a request that a node has refused, or not begun as it stops."""
 
-from kvorum.client.ops.control_requests import ask_create
+from kvorum.client.ops.control_requests import make_create_table
 from kvorum.client.ops.requests import Put
 from kvorum.errors import (
     BAD_CONTEXT,
@@ -78,7 +78,7 @@ def test_who_could_not_be_reached_is_not_waited_for(world: ScriptedShell) -> Non
 
 
 def test_a_node_that_ends_a_connection_says_why(world: ScriptedShell) -> None:
-    (contact,) = [one for one in world.session.routes.contacts if one.member == 2]
+    (contact,) = [one for one in world.session.routes.connections if one.member == 2]
     world.reply(2, Reject("malformed", "a frame of kind 127 came"))
     assert not contact.ready
     assert contact.cause == "rejected: a frame of kind 127 came"
@@ -111,7 +111,7 @@ def test_a_table_that_a_stopping_node_has_not_begun_to_create_is_created_elsewhe
     world: ScriptedShell,
 ) -> None:
     """A node that stops says of all that it has begun what came of it."""
-    world.submitted(ask_create("carts", {}))
+    world.submitted(make_create_table("carts", {}))
     member, _ = world.one_question()
     world.reply(member, Reject(STOPPING, "this node is stopping"))
     other, question = world.one_question()

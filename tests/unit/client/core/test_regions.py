@@ -2,11 +2,11 @@
 
 import pytest
 
-from kvorum.client.core.routing import REGION_GRACE
-from kvorum.client.core.session import Session
+from kvorum.client.core.routing import REGION_GRACE_US
+from kvorum.client.core.session import ClientSession
 from kvorum.client.net.addresses import Address
-from kvorum.client.ops.control_requests import ask_topology
-from kvorum.client.ops.requests import MUTE_TIMEOUT, make_get
+from kvorum.client.ops.control_requests import make_topology_request
+from kvorum.client.ops.requests import FIRST_ATTEMPT_TIMEOUT_US, make_get
 from kvorum.errors import QUORUM_NOT_MET, UNKNOWN_TABLE, BadRequest, QuorumNotMet
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import encode_topology
@@ -44,7 +44,7 @@ def started(addresses: list[Address], first: int, region: str = "") -> ScriptedS
     """A client of these addresses that only member ``first`` has greeted so far."""
     world = ScriptedShell()
     world.topology = some_topology(3, 3, partitions=8, regions=("eu", "us"))
-    world.session = Session(world, addresses, CLIENT_ID)
+    world.session = ClientSession(world, addresses, CLIENT_ID)
     world.session.routes.wanted_region = region
     world.session.start()
     world.welcome(first)
@@ -76,7 +76,7 @@ def test_requests_go_to_the_region_of_the_first_address_whoever_greets_first(fir
 def test_the_first_write_waits_briefly_for_the_first_address(address: Address) -> None:
     world = started([address, listed(FAR)], first=FAR)
     world.put()
-    world.pass_time(REGION_GRACE // 2)
+    world.pass_time(REGION_GRACE_US // 2)
     assert everywhere(world) == []
     world.welcome(1)
     assert only(world)[0] == 1
@@ -86,7 +86,7 @@ def test_the_first_write_waits_briefly_for_the_first_address(address: Address) -
 def test_a_client_that_starts_during_an_outage_moves_to_its_region_later(address: Address) -> None:
     world = started([address, listed(FAR)], first=FAR)
     put = world.put()
-    world.pass_time(REGION_GRACE)
+    world.pass_time(REGION_GRACE_US)
     (probe,) = world.questions(FAR)  # The connection has been idle meanwhile.
     world.reply(FAR, ControlRefused(probe.request, UNKNOWN_TABLE, "no such table"))
     world.confirm(FAR, world.one_asked(FAR))
@@ -100,7 +100,7 @@ def test_a_client_that_starts_during_an_outage_moves_to_its_region_later(address
 def test_waiting_for_the_region_leaves_time_for_a_short_timeout() -> None:
     world = started([listed(1), listed(FAR)], first=FAR)
     get = make_get("default", "alice", b"", None, None)
-    get.timeout = REGION_GRACE // 2
+    get.timeout = REGION_GRACE_US // 2
     world.session.submit(get)
     world.pass_time(get.timeout // 4)
     assert only(world)[0] == FAR
@@ -124,8 +124,8 @@ def test_an_unknown_region_is_refused_with_the_known_ones() -> None:
 def test_the_session_of_a_forked_process_keeps_the_region_of_an_alias() -> None:
     addresses = [alias(FAR), listed(1)]
     parent = started(addresses, first=FAR)
-    child = Session(ScriptedShell(), addresses, b"client-2")
-    child.know(parent.session)
+    child = ClientSession(ScriptedShell(), addresses, b"client-2")
+    child.inherit_from(parent.session)
     assert child.routes.region == "us"
 
 
@@ -163,7 +163,7 @@ def test_a_client_leaves_a_region_that_has_gone_mute() -> None:
     world = in_two_regions(given=1)
     get = world.get()
     assert only(world)[0] == 1
-    world.pass_time(MUTE_TIMEOUT)
+    world.pass_time(FIRST_ATTEMPT_TIMEOUT_US)
     assert world.is_open(FAR), "nobody connects to the other region"
     world.welcome(FAR)
     world.pass_time(SECOND)
@@ -174,7 +174,7 @@ def test_a_client_leaves_a_region_that_has_gone_mute() -> None:
 def test_an_answer_may_end_the_connection_on_which_it_came() -> None:
     """Its node was welcomed before a region was given up, as the answer before has told."""
     world = in_two_regions(given=1)
-    questions = [ask_topology(), ask_topology()]
+    questions = [make_topology_request(), make_topology_request()]
     for each in questions:
         world.session.submit(each)
     world.topology = next_epoch(world.topology, removals=("africa",))

@@ -2,7 +2,11 @@
 
 import msgspec
 
-from kvorum.client.ops.control_requests import ask_change, ask_join, ask_status
+from kvorum.client.ops.control_requests import (
+    make_join_request,
+    make_member_change,
+    make_status_request,
+)
 from kvorum.errors import NoNodeReachable
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Member, encode_topology
@@ -148,13 +152,13 @@ def test_who_lets_a_node_join_or_changes_one_knows_of_it(world: ScriptedShell) -
     newcomer = Member(4, "d", "127.0.0.1", 7404)
     members = (*world.topology.members, newcomer)
     world.topology = msgspec.structs.replace(world.topology, epoch=2, members=members)
-    join = world.submitted(ask_join("d", "127.0.0.1:7404", "", 1, 0))
+    join = world.submitted(make_join_request("d", "127.0.0.1:7404", "", 1, 0))
     member, question = world.one_question()
     document = encode_topology(world.topology)
     world.reply(member, JoinAnswer(question.request, newcomer.id, document))
     assert join.outcome().member == newcomer.id
     assert world.session.routes.member_named("d") == newcomer
-    world.submitted(ask_change("d", "leave", "", None, None, False))
+    world.submitted(make_member_change("d", "leave", "", None, None, False))
     member, question = world.one_question()
     world.reply(member, MemberChanged(question.request, 3))
     world.pass_time(SECOND)
@@ -190,7 +194,7 @@ def test_contexts_are_passed_on_and_never_added(world: ScriptedShell) -> None:
 
 
 def test_a_status_is_asked_of_its_member_alone(world: ScriptedShell) -> None:
-    ask = world.submitted(ask_status(3))
+    ask = world.submitted(make_status_request(3))
     (question,) = world.questions(3)
     assert isinstance(question, StatusQuery)
     world.lose(3)

@@ -2,9 +2,18 @@
 
 import pytest
 
-from kvorum.client.core.connection_pool import CONNECT_TIMEOUT, LATE_AFTER, NEXT_ADDRESS_AFTER
-from kvorum.client.core.session import REQUEST_TIMEOUT
-from kvorum.client.ops.control_requests import QUESTION_PATIENCE, ask_create, ask_drop, ask_status
+from kvorum.client.core.connection_pool import (
+    CONNECT_TIMEOUT_US,
+    NEXT_ADDRESS_DELAY_US,
+    STALL_THRESHOLD_US,
+)
+from kvorum.client.core.session import REQUEST_TIMEOUT_US
+from kvorum.client.ops.control_requests import (
+    CONTROL_HEDGE_DELAY_US,
+    make_create_table,
+    make_drop_table,
+    make_status_request,
+)
 from kvorum.errors import (
     OUT_OF_TIME,
     UNKNOWN_TABLE,
@@ -86,7 +95,7 @@ def test_a_node_that_nobody_watched_has_time_to_greet() -> None:
     world.now += 60 * SECOND  # The caller does something else.
     world.session.advance()
     attempt = world.channel(1)
-    world.pass_time(CONNECT_TIMEOUT - NEXT_ADDRESS_AFTER - 1)  # since it was last looked at
+    world.pass_time(CONNECT_TIMEOUT_US - NEXT_ADDRESS_DELAY_US - 1)  # since it was last looked at
     assert world.channel(1) == attempt
     world.pass_time(SECOND)
     assert world.channel(1) != attempt
@@ -103,7 +112,7 @@ def test_a_client_that_was_late_itself_does_not_blame_the_node(world: ScriptedSh
     assert get.outcome().value == b"x"
 
 
-@pytest.mark.parametrize("late", [LATE_AFTER + 1, SECOND])
+@pytest.mark.parametrize("late", [STALL_THRESHOLD_US + 1, SECOND])
 def test_a_client_that_is_always_late_gives_up_all_the_same(
     world: ScriptedShell, late: int
 ) -> None:
@@ -115,7 +124,7 @@ def test_a_client_that_is_always_late_gives_up_all_the_same(
         world.session.advance()
         asked.update(member for member, _ in everywhere(world))
     assert len(asked) == 3
-    assert world.now - begun < 5 * REQUEST_TIMEOUT
+    assert world.now - begun < 5 * REQUEST_TIMEOUT_US
 
 
 def test_the_first_sending_is_told_on_the_coordinators_clock() -> None:
@@ -212,7 +221,7 @@ def test_with_retry_a_put_in_doubt_goes_to_another_node_under_its_id(world: Scri
     asked = world.one_asked(first)
     world.lose(first)
     world.one_asked(second)
-    world.pass_time(QUESTION_PATIENCE)
+    world.pass_time(CONTROL_HEDGE_DELAY_US)
     again = world.one_asked(third)
     assert (again.client, again.counter) == (asked.client, asked.counter)
     assert again.first_sent == asked.first_sent
@@ -255,7 +264,7 @@ def test_a_table_that_one_node_does_not_know_yet_is_dropped_at_another(
     world: ScriptedShell,
 ) -> None:
     """As where it is created while that node restarts."""
-    ask = world.submitted(ask_drop("carts", None))
+    ask = world.submitted(make_drop_table("carts", None))
     first, question = world.one_question()
     world.reply(first, ControlRefused(question.request, UNKNOWN_TABLE, "no table"))
     second, question = world.one_question()
@@ -279,7 +288,7 @@ def test_a_table_dropped_and_created_again_is_found(world: ScriptedShell) -> Non
 
 def test_creating_a_table_is_never_repeated(world: ScriptedShell) -> None:
     """Two nodes that do not hear each other would make two tables of one name."""
-    ask = world.submitted(ask_create("carts", {"r": 2, "w": 2}))
+    ask = world.submitted(make_create_table("carts", {"r": 2, "w": 2}))
     member, question = world.one_question()
     assert isinstance(question, TableCreate)
     world.lose(member)
@@ -358,7 +367,7 @@ def test_what_is_meant_for_one_member_goes_to_no_other_at_its_address() -> None:
     world.pass_time(SECOND)
     world.welcome(1, member=3)
     for member in (1, 2):
-        world.submitted(ask_status(member))
+        world.submitted(make_status_request(member))
     assert world.questions(1) == []
     world.welcome(2)
     (question,) = world.questions(2)

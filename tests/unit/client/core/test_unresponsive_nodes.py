@@ -6,10 +6,14 @@ from typing import Any
 
 import pytest
 
-from kvorum.client.core.node_connection import DOUBT_AFTER
-from kvorum.client.core.session import Session
-from kvorum.client.ops.control_requests import QUESTION_PATIENCE, ask_change, ask_explain
-from kvorum.client.ops.requests import MUTE_AGAIN_TIMEOUT, MUTE_TIMEOUT
+from kvorum.client.core.node_connection import OVERDUE_AFTER_US
+from kvorum.client.core.session import ClientSession
+from kvorum.client.ops.control_requests import (
+    CONTROL_HEDGE_DELAY_US,
+    make_explain_request,
+    make_member_change,
+)
+from kvorum.client.ops.requests import FIRST_ATTEMPT_TIMEOUT_US, RETRY_ATTEMPT_TIMEOUT_US
 from kvorum.errors import (
     QUORUM_NOT_MET,
     UNKNOWN_TABLE,
@@ -33,7 +37,7 @@ def test_a_get_goes_on_elsewhere_when_it_waits_too_long(world: ScriptedShell) ->
     get = world.get()
     first, second = world.owners_of(b"alice")[:2]
     late = world.one_asked(first)
-    world.pass_time(MUTE_TIMEOUT)
+    world.pass_time(FIRST_ATTEMPT_TIMEOUT_US)
     world.show(second, world.one_asked(second), [b"x"])
     assert get.outcome().value == b"x"
     world.show(first, late, [b"late"])
@@ -50,7 +54,7 @@ def test_a_late_refusal_counts_where_only_that_node_is_in_reach() -> None:
         world.refuse(gone)
     get = world.get()
     late = world.one_asked(1)
-    world.pass_time(MUTE_TIMEOUT)
+    world.pass_time(FIRST_ATTEMPT_TIMEOUT_US)
     assert not get.done
     world.refuse_request(1, late.number, QUORUM_NOT_MET)
     assert isinstance(error_of(get), QuorumNotMet)
@@ -68,7 +72,7 @@ def test_an_unknown_table_is_told_where_every_answer_is_late(world: ScriptedShel
         if len(asked) > 1:
             late, request = asked.pop(0)
             world.reply(late, ControlRefused(request, UNKNOWN_TABLE, "no table"))
-        world.pass_time(QUESTION_PATIENCE)
+        world.pass_time(CONTROL_HEDGE_DELAY_US)
     assert isinstance(error_of(get), UnknownTable)
 
 
@@ -76,7 +80,7 @@ def test_a_node_that_owes_answers_is_avoided_until_it_is_heard(world: ScriptedSh
     world.get()
     first, second = world.owners_of(b"alice")[:2]
     late = world.one_asked(first)
-    world.pass_time(DOUBT_AFTER)
+    world.pass_time(OVERDUE_AFTER_US)
     world.get()
     assert only(world)[0] == first, "an answer may take so long"
     world.pass_time(1)
@@ -96,12 +100,12 @@ def test_a_question_is_left_longer_with_a_node_that_is_heard_and_a_get_is_not(
     quick = world.one_asked(first)
     world.get()
     world.one_asked(first)
-    world.submitted(ask_explain("default", "alice", b""))
+    world.submitted(make_explain_request("default", "alice", b""))
     world.pass_time(1)
     world.show(first, quick, [])
-    world.pass_time(MUTE_TIMEOUT - 1)
+    world.pass_time(FIRST_ATTEMPT_TIMEOUT_US - 1)
     assert only(world)[0] == second
-    world.pass_time(QUESTION_PATIENCE - MUTE_TIMEOUT - 1)
+    world.pass_time(CONTROL_HEDGE_DELAY_US - FIRST_ATTEMPT_TIMEOUT_US - 1)
     others = [one for one in (1, 2, 3) if one != first]
     assert not [one for one in others if world.questions(one)]
     world.pass_time(1)
@@ -120,7 +124,7 @@ def test_a_get_goes_round_among_those_that_live() -> None:
             visited += [member] * len(world.asked(member))
             for probe in world.questions(member) if member != first else ():
                 world.reply(member, TableAnswer(probe.request, []))
-        world.pass_time(MUTE_AGAIN_TIMEOUT // 2)
+        world.pass_time(RETRY_ATTEMPT_TIMEOUT_US // 2)
     assert visited[0] == first
     assert len(visited) > 5
     assert sorted(set(visited[1:])) == sorted(others)
@@ -134,7 +138,7 @@ def test_busy_nodes_are_not_asked_more_than_before(world: ScriptedShell) -> None
     queues: dict[int, list[Asked]] = {1: [], 2: [], 3: []}
     sent = 0
     while any(not get.done for get in gets):
-        world.pass_time(MUTE_AGAIN_TIMEOUT)
+        world.pass_time(RETRY_ATTEMPT_TIMEOUT_US)
         for member, queue in queues.items():
             arrived = world.asked(member)
             sent += len(arrived)
@@ -147,11 +151,11 @@ def test_busy_nodes_are_not_asked_more_than_before(world: ScriptedShell) -> None
 
 def test_a_late_answer_to_a_question_is_an_answer(world: ScriptedShell) -> None:
     """A node may take longer for it than any is waited for."""
-    ask = world.submitted(ask_explain("default", "alice", b""))
+    ask = world.submitted(make_explain_request("default", "alice", b""))
     member = world.owners_of(b"alice")[0]
     (question,) = world.questions(member)
     assert isinstance(question, ExplainQuery)
-    world.pass_time(QUESTION_PATIENCE)
+    world.pass_time(CONTROL_HEDGE_DELAY_US)
     assert not ask.done
     assert [one for one in (1, 2, 3) if one != member and world.questions(one)]
     answer = ExplainAnswer(question.request, b"p" * 16, 0, 1, [member], [], [])
@@ -160,10 +164,10 @@ def test_a_late_answer_to_a_question_is_an_answer(world: ScriptedShell) -> None:
 
 
 def test_a_node_that_shows_signs_of_life_has_time_to_decide_a_change(world: ScriptedShell) -> None:
-    world.submitted(ask_change("b", "leave", "", None, None, False))
+    world.submitted(make_member_change("b", "leave", "", None, None, False))
     asked = next(one for one in (1, 2, 3) if world.questions(one))
     others = [one for one in (1, 2, 3) if one != asked]
-    world.pass_time(MUTE_TIMEOUT)
+    world.pass_time(FIRST_ATTEMPT_TIMEOUT_US)
     (probe,) = world.questions(asked)
     world.reply(asked, TableAnswer(probe.request, []))
     world.pass_time(8 * SECOND)
@@ -180,7 +184,7 @@ def test_with_retry_a_put_takes_whichever_node_confirms_it(world: ScriptedShell)
     put = world.put(retry=True)
     first = world.owners_of(b"alice")[0]
     late = world.one_asked(first)
-    world.pass_time(MUTE_TIMEOUT)
+    world.pass_time(FIRST_ATTEMPT_TIMEOUT_US)
     other, again = only(world)
     world.confirm(first, late)
     assert put.outcome().coordinator == first
@@ -192,16 +196,16 @@ def test_puts_that_wait_for_a_mute_node_are_only_looked_at_when_they_are_due(
     world: ScriptedShell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     looks: Counter[int] = Counter()
-    attend = Session._attend_request
+    attend = ClientSession._check_request
 
-    def counted(session: Session, request: Any, now: int) -> None:
+    def counted(session: ClientSession, request: Any, now: int) -> None:
         looks[request.sequence] += 1
         attend(session, request, now)
 
-    monkeypatch.setattr(Session, "_attend_request", counted)
+    monkeypatch.setattr(ClientSession, "_check_request", counted)
     puts = [world.put() for _ in range(20)]
     mute, second = world.owners_of(b"alice")[:2]
-    world.pass_time(2 * MUTE_TIMEOUT)
+    world.pass_time(2 * FIRST_ATTEMPT_TIMEOUT_US)
     for _ in range(50):
         get = world.get()
         world.show(second, world.one_asked(second), [b"x"])

@@ -5,7 +5,12 @@ from pathlib import Path
 import pytest
 
 from kvorum.client.net.addresses import Address
-from kvorum.client.net.credentials import Login, login_url, pem_of, read_login
+from kvorum.client.net.credentials import (
+    ConnectionConfig,
+    format_connection_url,
+    pem_of,
+    read_connection_config,
+)
 from kvorum.errors import BadRequest, KvorumError, SettingsInvalid
 from kvorum.server.tls.certificates import new_cluster
 
@@ -14,25 +19,32 @@ KEY = "r6ldofyq0-_" + 16 * "K"
 
 
 def test_one_text_has_the_nodes_and_the_ca() -> None:
-    url = login_url("a:1,[::1]:2", CA)
-    wanted = Login([Address("a", 1), Address("::1", 2)], True, CA)
-    assert read_login(url) == read_login([url]) == read_login(f'"{url}"\r') == wanted
-    assert read_login(login_url("a:1", CA, "shop.1", KEY)) == Login(
-        [Address("a", 1)], True, CA, "shop.1", KEY
+    url = format_connection_url("a:1,[::1]:2", CA)
+    wanted = ConnectionConfig([Address("a", 1), Address("::1", 2)], True, CA)
+    assert (
+        read_connection_config(url)
+        == read_connection_config([url])
+        == read_connection_config(f'"{url}"\r')
+        == wanted
     )
-    assert read_login("kvorum://a:1") == Login([Address("a", 1)], True, b"")
+    assert read_connection_config(
+        format_connection_url("a:1", CA, "shop.1", KEY)
+    ) == ConnectionConfig([Address("a", 1)], True, CA, "shop.1", KEY)
+    assert read_connection_config("kvorum://a:1") == ConnectionConfig([Address("a", 1)], True, b"")
 
 
 def test_a_file_names_the_ca_for_plain_addresses(tmp_path: Path) -> None:
     file = tmp_path / "ca.pem"
     file.write_text("a remark\n" + pem_of(CA) + pem_of(b"\x04\x04next"))
-    assert read_login("a:1", str(file)) == Login([Address("a", 1)], True, CA + b"\x04\x04next")
-    assert read_login("a:1") == Login([Address("a", 1)])
+    assert read_connection_config("a:1", str(file)) == ConnectionConfig(
+        [Address("a", 1)], True, CA + b"\x04\x04next"
+    )
+    assert read_connection_config("a:1") == ConnectionConfig([Address("a", 1)])
     file.write_text("nothing")
     with pytest.raises(SettingsInvalid, match="has no certificate: name the"):
-        read_login("a:1", str(file))
+        read_connection_config("a:1", str(file))
     with pytest.raises(SettingsInvalid, match="No such file"):
-        read_login("a:1", str(tmp_path / "b.pem"))
+        read_connection_config("a:1", str(tmp_path / "b.pem"))
 
 
 @pytest.mark.parametrize(
@@ -54,20 +66,20 @@ def test_a_file_names_the_ca_for_plain_addresses(tmp_path: Path) -> None:
 )
 def test_what_is_wrong_is_said_without_quoting_a_secret(given: str | list[str], told: str) -> None:
     with pytest.raises(BadRequest, match=told) as refused:
-        read_login(given)
+        read_connection_config(given)
     assert "secret" not in str(refused.value)
 
 
-def read_or_refuse(given: str, file: Path | None = None) -> Login | str:
+def read_or_refuse(given: str, file: Path | None = None) -> ConnectionConfig | str:
     """What a text comes to, or the error."""
     try:
-        return read_login(given, str(file or ""))
+        return read_connection_config(given, str(file or ""))
     except KvorumError as refused:
         return str(refused)
 
 
 def test_wherever_a_login_is_cut_short_the_error_asks_whether_all_was_copied() -> None:
-    url = login_url("a:1,b:2", CA, "shop.1", KEY)
+    url = format_connection_url("a:1,b:2", CA, "shop.1", KEY)
     for length in range(url.index(KEY), len(url)):
         read = read_or_refuse(url[:length])
         if isinstance(read, str):
@@ -79,7 +91,7 @@ def test_wherever_a_login_is_cut_short_the_error_asks_whether_all_was_copied() -
 
 
 def test_a_login_is_read_as_terminals_and_mails_break_it() -> None:
-    url = login_url("a:1,b:2", CA, "shop.1", KEY)
+    url = format_connection_url("a:1,b:2", CA, "shop.1", KEY)
     for text in (
         "\r\n".join(url[start : start + 60] for start in range(0, len(url), 60)),
         "\n  ".join(url[start : start + 7] for start in range(0, len(url), 7)),
@@ -87,7 +99,7 @@ def test_a_login_is_read_as_terminals_and_mails_break_it() -> None:
         f'"{url}',
         url.replace("?ca=MII", "?ca=MII "),
     ):
-        assert read_login(text) == read_login(url)
+        assert read_connection_config(text) == read_connection_config(url)
 
 
 def test_a_file_is_read_as_secret_stores_and_editors_write_it(tmp_path: Path) -> None:
@@ -103,14 +115,14 @@ def test_a_file_is_read_as_secret_stores_and_editors_write_it(tmp_path: Path) ->
         text[1:].encode(),
     ):
         file.write_bytes(copied)
-        assert read_login("a:1", str(file)).ca == CA + CA[:-1] + b"x"
+        assert read_connection_config("a:1", str(file)).ca == CA + CA[:-1] + b"x"
 
 
 def test_wherever_a_file_is_cut_short_the_error_asks_whether_all_was_copied(tmp_path: Path) -> None:
     file = tmp_path / "cluster.pem"
     whole = new_cluster().encode().decode()
     file.write_text(whole)
-    owner = read_login("a:1", str(file))
+    owner = read_connection_config("a:1", str(file))
     other_blocks = whole.index("-----BEGIN PRIVATE")
     for start, end in [(0, end) for end in range(1, len(whole))] + [
         (start, len(whole)) for start in range(1, other_blocks)

@@ -6,7 +6,7 @@ from typing import Any, TypeVar, cast
 import pytest
 
 from kvorum.client.arguments import PutOptions
-from kvorum.client.ops.control_requests import ask_local
+from kvorum.client.ops.control_requests import make_local_get
 from kvorum.client.ops.multi_request import (
     WINDOW,
     Pipeline,
@@ -70,7 +70,7 @@ class Story:
         for member in (1, 2, 3):
             if not self.world.is_open(member):
                 self.world.pass_time(2 * SECOND)
-            if not self.world.session.routes.contacts[member - 1].ready:
+            if not self.world.session.routes.connections[member - 1].ready:
                 self.world.welcome(member)
 
 
@@ -244,4 +244,4 @@ def test_one_key_is_not_taken_for_a_key_a_letter(key: Any) -> None:
     with pytest.raises(BadRequest, match="not the one key"):
         list(gets_of("default", key, None, None))
     with pytest.raises(BadRequest, match="not the one key"):
-        ask_local("default", key, b"", 1)
+        make_local_get("default", key, b"", 1)

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from kvorum.client.net.addresses import Address
-from kvorum.client.net.credentials import blocks_in, lasting_ca, read_login
+from kvorum.client.net.credentials import blocks_in, lasting_ca, read_connection_config
 from kvorum.client.net.tls import TlsFailed, TlsStream
 from kvorum.errors import SettingsInvalid
 from kvorum.server.process import SecureOptions
@@ -67,7 +67,9 @@ def test_old_logins_hold_until_the_end(tmp_path: Path) -> None:
     assert both.users_keys[1:] == old.users_keys
     assert finished(both).users_keys == both.users_keys[:1]
     (tmp_path / "old.pem").write_bytes(old.encode())
-    logins = [read_login("a:1", str(tmp_path / f"{name}.pem")) for name in ("old", "both")]
+    logins = [
+        read_connection_config("a:1", str(tmp_path / f"{name}.pem")) for name in ("old", "both")
+    ]
     assert logins[0].key == logins[1].key
     assert logins[1].ca.endswith(logins[0].ca)
     # But a login that is made now holds also when the old CA is a thief's.
@@ -123,7 +125,7 @@ def test_proxies_may_speak_tls_1_2_with_its_good_ciphers(tmp_path: Path) -> None
 
 def test_a_login_without_its_end_leads_to_a_question(tmp_path: Path) -> None:
     """It trusts the CAs of the system then, which know no cluster."""
-    trust = read_login("kvorum://localhost:1").trust()
+    trust = read_connection_config("kvorum://localhost:1").trust()
     assert trust is not None
     client = trust.connect(Address("localhost", 1))
     node = TlsStream(security_of(tmp_path, "a", new_cluster()).members, accepted=True)
@@ -159,8 +161,8 @@ def test_a_node_can_do_without_the_cas_key_also_while_the_ca_is_changed(tmp_path
     assert meet(b, security_of(tmp_path, "c", old)) == ("c", "b")
     assert 27 < (b.ends - time.time()) / 86_400 < 30
     assert (
-        read_login("a:1", str(tmp_path / "a.pem")).key
-        == read_login("a:1", str(tmp_path / "c.pem")).key
+        read_connection_config("a:1", str(tmp_path / "a.pem")).key
+        == read_connection_config("a:1", str(tmp_path / "c.pem")).key
     )
     with pytest.raises(SettingsInvalid, match="is one node's"):
         read_cluster_file(tmp_path / "a.pem")
