@@ -52,7 +52,7 @@ from kvorum.wire.messages import ControlRefused
 from kvorum.wire.messages.union import Control
 
 if TYPE_CHECKING:
-    from kvorum.dynamodb.service import DynamoApi
+    from kvorum.dynamodb.server_state import ApiServerState
 
 T = TypeVar("T")
 Steps: TypeAlias = Generator[None, None, T]
@@ -112,7 +112,7 @@ class ApiCall(Exchange):
 
     def __init__(
         self,
-        api: "DynamoApi",
+        api: "ApiServerState",
         connection: HttpConnection,
         headers: Headers,
         operation: Operation,
@@ -566,7 +566,7 @@ class ApiCall(Exchange):
         return response
 
 
-def internal_connection(api: "DynamoApi") -> HttpConnection:
+def internal_connection(api: "ApiServerState") -> HttpConnection:
     """Return a connection without a socket, which receives the node's responses and
     never closes.
     """
@@ -634,12 +634,12 @@ def failure_for_code(code: int, text: str) -> Failure:
     return Failure("InternalServerError", text)
 
 
-def build_response(api: "DynamoApi", status: int, body: bytes) -> Answer:
+def build_response(api: "ApiServerState", status: int, body: bytes) -> Answer:
     """Build a response with the headers that AWS SDKs check."""
     return Answer(status, response_headers(api, zlib.crc32(body)), body)
 
 
-def response_headers(api: "DynamoApi", checksum: int) -> bytes:
+def response_headers(api: "ApiServerState", checksum: int) -> bytes:
     """Return the header lines of a response whose body has the given CRC-32."""
     api.last_request_id += 1
     return b"x-amzn-RequestId: %052X\r\nx-amz-crc32: %d\r\n%bContent-Type: %b\r\n" % (
@@ -650,6 +650,6 @@ def response_headers(api: "DynamoApi", checksum: int) -> bytes:
     )
 
 
-def error_response(api: "DynamoApi", failure: Failure, status: int = 0) -> Answer:
+def error_response(api: "ApiServerState", failure: Failure, status: int = 0) -> Answer:
     """Build the error response for a failure. A nonzero ``status`` overrides its HTTP status."""
     return build_response(api, status or failure.status, msgspec.json.encode(failure.document()))

@@ -7,7 +7,8 @@ import msgspec
 
 from kvorum.dynamodb import tool_operations
 from kvorum.dynamodb.api_call import ApiCall, Operation
-from kvorum.dynamodb.service import OPERATIONS, DynamoApi
+from kvorum.dynamodb.routes import OPERATIONS
+from kvorum.dynamodb.service import DynamoApi
 from kvorum.errors import BadRequest, Overloaded, QuorumNotMet, Refused
 from kvorum.http.connection import HttpConnection
 from kvorum.protocol.connections.authorization import Caller

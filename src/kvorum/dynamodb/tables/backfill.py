@@ -67,7 +67,7 @@ def index_of(call: ApiCall, table: DynamoTable, name: str) -> Steps[SecondaryInd
     if all(index.name != name or index.is_filled for index in table.indexes):
         return table.index(name)
     catalog, env = call.api.catalog, call.connection.turns.env
-    call.api.maintenance.schedule(table.name)
+    call.api.backfills.schedule(table.name)
     deadline = env.now + INDEX_WAIT_US
     while True:
         _, record = yield from catalog.read(call, table.name, Level.READ)
@@ -75,7 +75,7 @@ def index_of(call: ApiCall, table: DynamoTable, name: str) -> Steps[SecondaryInd
             raise not_found()
         if _is_readable(record, name) or catalog.size_of(record.stored_in)[0] >= LARGE_TABLE_ITEMS:
             break
-        if call.api.maintenance.is_running_step(record.name):
+        if call.api.backfills.is_running_step(record.name):
             yield from call.pause(WAIT_SECONDS)
         else:
             record = yield from _assist(call, record, max(0, deadline - env.now))
@@ -99,7 +99,7 @@ def fill_if_small(call: ApiCall, record: TableRecord) -> Steps[TableRecord]:
     if not record.needs_backfill:
         return record
     catalog = call.api.catalog
-    call.api.maintenance.schedule(record.name)
+    call.api.backfills.schedule(record.name)
     if catalog.size_of(record.stored_in)[0] > SMALL_TABLE_ITEMS:
         return record
     if not _is_settled(call, record) and catalog.is_empty(record.stored_in):
@@ -143,7 +143,7 @@ def run_step(call: ApiCall, record: TableRecord, duration: int) -> Steps[TableRe
 
     Return the new description, or None if another call has advanced or changed the work meanwhile.
     """
-    with call.api.maintenance.running_step(record.name):
+    with call.api.backfills.running_step(record.name):
         if record.needs_backfill:
             advanced = yield from _backfill(call, record, duration)
         else:

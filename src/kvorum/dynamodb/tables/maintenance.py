@@ -6,20 +6,15 @@ can safely run twice, a node stops working on a table when another node overtake
 takes over a table whose work has not advanced between two polls.
 """
 
-from collections import Counter
-from collections.abc import Iterator
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvorum.dynamodb.api_call import RESOURCE_NOT_FOUND, ApiCall, Steps, internal_connection
 from kvorum.dynamodb.errors import Failure
+from kvorum.dynamodb.server_state import ApiServerState
 from kvorum.dynamodb.store.lineage import Lineage
 from kvorum.dynamodb.tables import backfill
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.users import Level
-
-if TYPE_CHECKING:
-    from kvorum.dynamodb.service import DynamoApi
 
 TICK_SECONDS: Final = 1.0  # Each tick starts a round, unless the previous round is still running.
 POLL_INTERVAL_US: Final = 5_000_000  # Interval between reads of all table descriptions.
@@ -30,13 +25,10 @@ ALL_TABLES: Final = "*"  # Logged in place of a table name when the descriptions
 class Maintenance:
     """The API's background work on one node. Each round runs one step for each scheduled table."""
 
-    def __init__(self, api: "DynamoApi") -> None:
+    def __init__(self, api: ApiServerState) -> None:
         self._api = api
         self._turns = api.turns
-        self._scheduled: dict[str, None] = {}  # Names of the tables that this node works on.
-        self._steps: Counter[str] = (
-            Counter()
-        )  # Running steps by table, including those of requests.
+        self._backfills = api.backfills
         # The progress of each table that had pending work at the last poll.
         self._progress: dict[str, object] = {}
         # The last failure that was logged for each table, so that it is not logged repeatedly.
@@ -49,29 +41,12 @@ class Maintenance:
         """Start working in the background, until the API closes."""
         self._turns.loop.call_later(TICK_SECONDS, self._tick)
 
-    def schedule(self, name: str) -> None:
-        """Work on a table from the next round on, without waiting for a poll to find it."""
-        self._scheduled[name] = None
-
-    def is_running_step(self, name: str) -> bool:
-        """Return whether some call at this node is running a step for the table."""
-        return name in self._steps
-
-    @contextmanager
-    def running_step(self, name: str) -> Iterator[None]:
-        """Note a running step, so that other calls can wait for it instead of repeating it."""
-        self._steps[name] += 1
-        try:
-            yield
-        finally:
-            self._steps -= Counter([name])
-
     def _tick(self) -> None:
         if self._api.closing:
             return
         self._turns.loop.call_later(TICK_SECONDS, self._tick)
         self._turns.begin()
-        if not self._is_in_round and (self._scheduled or self._is_poll_due):
+        if not self._is_in_round and (self._backfills.scheduled or self._is_poll_due):
             self._is_in_round = True
             ApiCall(self._api, internal_connection(self._api), {}, self._round).begin()
 
@@ -88,8 +63,8 @@ class Maintenance:
         try:
             if self._is_poll_due:
                 yield from self._logging_failures(call, ALL_TABLES, self._poll(call))
-            for name in list(self._scheduled):
-                if not self._api.closing and not self.is_running_step(name):
+            for name in self._backfills.scheduled:
+                if not self._api.closing and not self._backfills.is_running_step(name):
                     yield from self._logging_failures(call, name, self._work_on(call, name))
         finally:
             self._is_in_round = False
@@ -131,7 +106,7 @@ class Maintenance:
                 if record.has_pending_work or catalog.in_current_lineage(record) is not record:
                     reached = progress[record.name] = backfill.progress_of(record)
                     if self._progress.get(record.name, reached) == reached:
-                        self.schedule(record.name)
+                        self._backfills.schedule(record.name)
             if len(page) < PAGE_TABLES:
                 break
             after = page[-1].name
@@ -141,7 +116,7 @@ class Maintenance:
     def _work_on(self, call: ApiCall, name: str) -> Steps[None]:
         """Run the next step of a table, and keep the table scheduled if another step follows."""
         catalog = self._api.catalog
-        del self._scheduled[name]
+        self._backfills.unschedule(name)
         self._progress.setdefault(name, None)  # Keeps polls going, in case this step fails.
         # An update without changes stores the current lineage.
         record = yield from catalog.update(
@@ -155,4 +130,4 @@ class Maintenance:
                 self._turns.env.report("dynamodb_backfill_finished", table=name)
             record = advanced
         if record.needs_backfill or backfill.is_due(call, record):
-            self.schedule(name)
+            self._backfills.schedule(name)

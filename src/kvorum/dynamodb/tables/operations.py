@@ -390,7 +390,7 @@ def update_table(call: ApiCall) -> Steps[bytes]:
     complete = [each.name for each in old.indexes if each.filled_to is None]
     record = yield from change(call, name, changed)
     if record.needs_backfill:
-        call.api.maintenance.schedule(name)
+        call.api.backfills.schedule(name)
     if request.stream_specification is not None and record.streams[-1].ended:
         table = yield from call.api.catalog.open(call, record)
         yield from expire_orders(call, table.id.hex(), record.streams[-1])

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from kvorum.dynamodb import api_call, leader_functions, service
+from kvorum.dynamodb import api_call, leader_functions, routes
 from kvorum.dynamodb.items import batch
 from kvorum.model.rate_limits import REQUESTS
 from kvorum.wire.messages import TableSet
@@ -276,7 +276,7 @@ def test_an_exception_in_an_operation_is_answered(
         yield from ()
         raise ZeroDivisionError
 
-    monkeypatch.setitem(service.OPERATIONS, b"ListTables", broken)
+    monkeypatch.setitem(routes.OPERATIONS, b"ListTables", broken)
     answer = node.call("ListTables", b"{}")
     assert answer.status == 500
     assert b"#InternalServerError" in answer.body
