@@ -29,10 +29,10 @@ PLAIN_TEXT: Final = b"Content-Type: text/plain\r\n"
 ORIGIN_REFUSED: Final = Answer(
     403,
     PLAIN_TEXT,
-    b"The node's setting dynamodb_cors_origin names the origin whose web pages may call this port,"
-    b" or * for all\n",
+    b"Web pages from this origin may not call this port. To allow them, set the node's"
+    b" dynamodb_cors_origin setting to their origin, or to * for all origins\n",
 )
-UNKNOWN_PATH: Final = Answer(404, PLAIN_TEXT, b"DynamoDB's API takes POST requests at /\n")
+UNKNOWN_PATH: Final = Answer(404, PLAIN_TEXT, b"The DynamoDB API accepts only POST requests to /\n")
 
 
 class DynamoApi(ApiServerState):

@@ -48,10 +48,10 @@ def test_a_request_for_nothing_is_told_what_is_missing(monkeypatch: pytest.Monke
     monkeypatch.setattr(api_call, "BODY_BYTES_MAX", 50)
     for reply, status, text in (
         (node.call("ExportTableToPointInTime", b"{}"), 400, "no operation ExportTableToPointInTi"),
-        (ask(node, "POST"), 400, "X-Amz-Target names no operation"),
+        (ask(node, "POST"), 400, "does not name an operation"),
         (node.call("ListTables", b" " * 51), 413, "Too large"),
         (node.call("ListTables", gzip.compress(b" " * 51), **ZIPPED), 413, "Too large: unpacked"),
-        (node.call("ListTables", gzip.compress(b"{}")[:-1], **ZIPPED), 400, "cut short"),
+        (node.call("ListTables", gzip.compress(b"{}")[:-1], **ZIPPED), 400, "is truncated"),
         (
             ask(node, "POST", "host.docker.internal:8000"),
             400,

@@ -163,8 +163,8 @@ def composite_keys(schema: list[KeySchemaElement]) -> tuple[list[str], int]:
         )
     if not 1 <= hashes <= KEY_ATTRIBUTES_MAX or len(schema) - hashes > KEY_ATTRIBUTES_MAX:
         raise invalid(
-            f"Invalid KeySchema: An index has 1 to {KEY_ATTRIBUTES_MAX} HASH and at most {KEY_ATTRIBUTES_MAX} RANGE"
-            " key elements"
+            f"Invalid KeySchema: An index has 1 to {KEY_ATTRIBUTES_MAX} HASH and at most"
+            f" {KEY_ATTRIBUTES_MAX} RANGE key elements"
         )
     names = [element.attribute_name for element in schema]
     for position, name in enumerate(names):

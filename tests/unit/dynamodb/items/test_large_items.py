@@ -43,7 +43,7 @@ def test_a_write_ends_although_others_keep_changing_its_item(
         patch.setattr(writes, "outcome_of", lambda *_: leader_functions.NO_OUTCOME)
         answer = node.call("UpdateItem", ADD)
     assert answer.status == 503
-    assert b"Others keep changing the item" in answer.body
+    assert b"The item is being changed too often" in answer.body
     assert b'"n":{"N":"1"}' in node.call("UpdateItem", ADD).body
 
 

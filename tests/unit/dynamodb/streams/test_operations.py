@@ -299,7 +299,7 @@ def test_what_no_stream_has_is_refused(table: Streamed) -> None:
         table.iterator(wrong)
     with pytest.raises(ClientError, match="SequenceNumber"):
         table.iterator(table.shards[0], "AT_SEQUENCE_NUMBER")
-    with pytest.raises(ClientError, match="SequenceNumber does not go with"):
+    with pytest.raises(ClientError, match="SequenceNumber cannot be used with"):
         table.iterator(table.shards[0], "LATEST", SequenceNumber="9" * 21)
     assert "Invalid StreamArn" in refused(streams.describe_stream, StreamArn="x" * 40)
     with pytest.raises(ClientError, match="Invalid SequenceNumber"):

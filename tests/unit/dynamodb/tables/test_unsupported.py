@@ -51,7 +51,7 @@ REFUSED: list[tuple[str, dict[str, Any], str]] = [
     (
         "create_backup",
         {"TableName": "tab", "BackupName": "one"},
-        "ContinuousBackupsUnavailableException.* kvorum backup copies",
+        "ContinuousBackupsUnavailableException.* Use kvorum backup to",
     ),
     ("create_backup", {"TableName": "none", "BackupName": "one"}, "TableNotFoundException"),
     ("describe_continuous_backups", {"TableName": "none"}, "TableNotFoundException.*: none"),
@@ -59,7 +59,7 @@ REFUSED: list[tuple[str, dict[str, Any], str]] = [
     (
         "restore_table_to_point_in_time",
         {"SourceTableName": "tab", "TargetTableName": "two"},
-        "PointInTimeRecoveryUnavailableException.* kvorum backup copies",
+        "PointInTimeRecoveryUnavailableException.* Use kvorum backup to",
     ),
     ("describe_contributor_insights", {"TableName": "none"}, "ResourceNotFoundException"),
     (
@@ -70,12 +70,12 @@ REFUSED: list[tuple[str, dict[str, Any], str]] = [
     (
         "update_contributor_insights",
         {"TableName": "tab", "ContributorInsightsAction": "ENABLE"},
-        "ValidationException.* does not offer contributor insights",
+        "ValidationException.* does not support Contributor Insights",
     ),
     (
         "put_resource_policy",
         {"ResourceArn": f"{ARN}tab", "Policy": "{}"},
-        "ValidationException.* kvorum user gives rights",
+        "ValidationException.* kvorum user to grant rights",
     ),
     ("get_resource_policy", {"ResourceArn": f"{ARN}tab"}, "PolicyNotFoundException"),
     ("get_resource_policy", {"ResourceArn": f"{ARN}none"}, "ResourceNotFoundException"),
