@@ -1,14 +1,11 @@
-"""DynamoDB's API, for programs and tools that are written for it.
+"""A DynamoDB-compatible API, for applications and tools that were written for Amazon DynamoDB.
 
-``service`` has the operations. Values, conditions and updates beneath them are pure functions on
-the JSON of items. A request's expressions share their placeholders::
+``service.py`` accepts HTTP requests, ``routes.py`` maps them to operations, and ``api_call.py``
+runs each operation. The operations are in ``items/``, ``tables/``, ``streams/`` and ``partiql/``.
+They read and write atomic tables through ``store/``. ``schema/`` and ``expressions/`` contain pure
+functions on the JSON of requests and items.
 
-    check_places(names, values)                # as the client sent them
-    places = Places(names, values)
-    condition = parse_condition(text, places)  # condition.holds(item)
-    update = parse_update(text, places)        # update.apply(item) is the changed item
-    places.check_all_used()
-
-Each of these raises ``Failure``, whose ``document()`` is the answer. To carry a condition or update
-to another node, send the texts, names and values, and parse them there without the checks.
+The node that receives a write validates its expressions. It then sends their text and placeholder
+values to the item's Raft leader, which parses them again and applies them
+(see ``leader_functions.py``).
 """

@@ -382,9 +382,7 @@ class ApiCall(Exchange):
             self._leave_queue()
 
     def _leave_queue(self) -> None:
-        """Leave the queue of ``run_exclusively`` if this call is in it, and resume
-        the next call.
-        """
+        """Leave the queue of ``run_exclusively``, if queued, and resume the next call."""
         queue = self.api.exclusive_calls
         if self not in queue:
             return
@@ -439,9 +437,7 @@ class ApiCall(Exchange):
         return [context_of(payload) for payload in payloads], values
 
     def try_send_all(self, requests: Sequence[NodeRequest]) -> Steps[list[bytes | Failure | None]]:
-        """Like ``send_all``, but return the ``Failure`` of a refused request
-        instead of raising it.
-        """
+        """Like ``send_all``, but return each ``Failure`` instead of raising it."""
         payloads = yield from self._send_and_wait(requests)
         results: list[bytes | Failure | None] = []
         for payload in payloads:
@@ -567,9 +563,7 @@ class ApiCall(Exchange):
 
 
 def internal_connection(api: "ApiServerState") -> HttpConnection:
-    """Return a connection without a socket, which receives the node's responses and
-    never closes.
-    """
+    """Return a socketless connection that receives the node's responses and never closes."""
     connection = HttpConnection(api)
     # The limit protects against a peer that does not read, and there is no peer here.
     connection.output_bytes_max = sys.maxsize
@@ -622,9 +616,7 @@ def context_of(payload: bytes) -> bytes:
 
 
 def failure_for_code(code: int, text: str) -> Failure:
-    """Translate an error code of the node into a DynamoDB error, which SDKs retry if it is
-    transient.
-    """
+    """Translate an error code of the node into the corresponding DynamoDB error."""
     if code == UNKNOWN_TABLE:
         return Failure(RESOURCE_NOT_FOUND, "Requested resource not found")
     if code == THROTTLED:

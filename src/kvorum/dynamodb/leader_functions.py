@@ -1,5 +1,4 @@
-"""Functions that a partition's Raft leader runs to change an item or a table description
-atomically.
+"""Functions that a Raft leader runs to change an item or a table description atomically.
 
 Every node registers these functions, even if its DynamoDB port is closed. The functions are
 deterministic: the same value and argument give the same result, so that a retried call gets the
@@ -139,9 +138,7 @@ def _estimate_passes(argument: bytes) -> int:
 
 
 def outcome_of(name: bytes, argument: bytes, binary: str | None) -> bytes:
-    """Run a leader function on a Base64-encoded value, and encode the result for
-    ``store_outcome``.
-    """
+    """Run a leader function on a Base64 value, and encode the result for ``store_outcome``."""
     value = None if binary is None else b64decode(binary)
     changed, refusal = None, None
     try:
@@ -430,9 +427,7 @@ def store_outcome(value: bytes | None, argument: bytes) -> Changed:
 
 @leader_function(DECIDE)
 def decide(value: bytes | None, argument: bytes) -> Changed:
-    """Record a transaction's decision unless one exists already, and return the
-    recorded decision.
-    """
+    """Record a transaction's decision if it has none yet, and return the recorded decision."""
     return Changed(value or argument, value or argument)
 
 
@@ -463,9 +458,7 @@ def release_entry(value: bytes | None, argument: bytes) -> Changed:
 
 @leader_function(CHANGE_TABLE)
 def change_table(value: bytes | None, argument: bytes) -> Changed:
-    """Replace a table description if it still equals the one that the caller read
-    (compare-and-set).
-    """
+    """Replace a table description if it still equals the expected one (compare-and-set)."""
     expected, replacement = msgspec.msgpack.decode(argument)
     if value != expected:
         raise Failure(TABLE_CHANGED, "The table was changed by a concurrent request. Try again")

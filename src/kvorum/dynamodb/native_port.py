@@ -77,9 +77,7 @@ class NativePort(Feature):
         return settings if is_atomic else None
 
     def _means_dynamodb_table(self, name: str) -> bool:
-        """Return whether a name such as ``dynamodb.carts`` refers to a DynamoDB table, not a native
-        one.
-        """
+        """Return whether a name like ``dynamodb.carts`` refers to a DynamoDB table."""
         if not name.startswith(PREFIX) or self._registry.by_name(name) is not None:
             return False
         stored = (parse_storage_name(table.name) for table in self._registry.tables())

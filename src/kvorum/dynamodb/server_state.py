@@ -41,7 +41,7 @@ class ApiServerState(HttpServer):
         # The request id counter starts at a random value, so that ids differ between nodes and
         # restarts.
         self.last_request_id = int.from_bytes(turns.env.entropy(REQUEST_ID_BYTES))
-        # CORS header lines that are added to every response, so that browsers accept it.
+        # The CORS header lines of every response, which let the allowed web pages read it.
         self.cors_headers = b""
         if config.dynamodb_cors_origin:
             self.cors_headers = CORS_HEADERS % config.dynamodb_cors_origin.encode()

@@ -68,9 +68,7 @@ def signature_of(headers: Headers, digest: str, now: float) -> Signature:
 
 
 def _parse_authorization(header: str, date: str) -> dict[str, str]:
-    """Parse the parameters of the ``Authorization`` header. Raises ``Failure`` if
-    any is missing.
-    """
+    """Parse the ``Authorization`` header. Raises ``Failure`` if a parameter is missing."""
     if not header:
         text = "Request is missing Authentication Token"
         raise Failure("MissingAuthenticationTokenException", text)

@@ -214,9 +214,7 @@ def begin_restore(call: ApiCall) -> Steps[bytes]:
 
 
 def finish_restore(call: ApiCall) -> Steps[bytes]:
-    """FinishRestore: store the description. An enabled stream starts now, without
-    the loaded items.
-    """
+    """FinishRestore: store the description. Any stream starts now, without the loaded items."""
     request = _request_of(call)
     catalog = call.api.catalog
     _, existing = yield from catalog.read(call, request.table_name, Level.ADMIN)

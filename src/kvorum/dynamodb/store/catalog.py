@@ -91,9 +91,7 @@ class StreamRecord(msgspec.Struct, omit_defaults=True):
     ordered: list[int] = []
 
     def belongs_to(self, cluster: str, ends: list[int]) -> bool:
-        """Return whether the stream belongs to the cluster with this id and these
-        log end indexes.
-        """
+        """Return whether the stream belongs to the cluster with this id and these log ends."""
         if self.cluster:
             return self.cluster == cluster
         return len(self.starts) == len(ends) and all(
@@ -179,9 +177,7 @@ class TableRecord(msgspec.Struct, omit_defaults=True):
         return self.schema_of(self.keys)
 
     def schema_of(self, keys: list[str], hashes: int = 1) -> KeySchema:
-        """Return the key schema of the table or of an index, given the names of its
-        key attributes.
-        """
+        """Return the key schema of the table or index that has these key attributes."""
         attributes = tuple([KeyAttribute(name, self.definitions[name]) for name in keys])
         return KeySchema(attributes[:hashes], attributes[hashes:])
 
@@ -238,16 +234,12 @@ class DynamoTable:
         self.read_at = read_at  # When the table's description was read.
 
     def check_indexed(self, item: Item, is_update: bool = False) -> None:
-        """Raise ``Failure`` if the item has a value that is invalid as a key of one
-        of the indexes.
-        """
+        """Raise ``Failure`` if the item has a value that is invalid as an index key."""
         for index in reversed(self.indexes):
             check_keys(index.name, index.schema, item, is_update)
 
     def check_scalars(self, nested: Collection[str]) -> None:
-        """Raise ``Failure`` if a key attribute is among ``nested``, the attributes used as maps or
-        lists.
-        """
+        """Raise ``Failure`` if a key is in ``nested``, the attributes used as maps or lists."""
         if not nested:
             return
         schemas = [self.schema, *[index.schema for index in self.indexes]]
@@ -262,9 +254,7 @@ class DynamoTable:
         return any(index.name == name and index.is_filled for index in self.indexes)
 
     def index(self, name: str) -> SecondaryIndex:
-        """Return the index with this name. Raises ``Failure`` if it is missing or
-        not readable yet.
-        """
+        """Return the named index. Raises ``Failure`` if it is missing or not readable yet."""
         for index in self.indexes:
             if index.name == name:
                 if index.is_repairing:
@@ -370,8 +360,7 @@ class Catalog:
     def read(
         self, call: ApiCall, name: str, level: Level
     ) -> Steps[tuple[bytes | None, TableRecord | None]]:
-        """Return a table's description, both encoded and decoded, or two Nones if it does not
-        exist.
+        """Return a table's description, both encoded and decoded, or two Nones if missing.
 
         Raises ``Failure`` if the caller lacks ``level`` on the table.
         """
@@ -404,8 +393,7 @@ class Catalog:
         return None if settings is None else lineage_of(self._node.ring.topology, settings)
 
     def in_current_lineage(self, record: TableRecord) -> TableRecord:
-        """Adjust a stored description to the current lineage, or return it as is if nothing
-        changed.
+        """Adjust a description to the current lineage, returning the same object if unchanged.
 
         After a restore or a failover, all indexes need a backfill from the beginning.
         """
@@ -541,9 +529,7 @@ class Catalog:
             yield from call.send_control(TableDrop(0, settings.name, settings.id))
 
     def records(self, call: ApiCall, after: str, count: int) -> Steps[list[TableRecord]]:
-        """Return the descriptions of up to ``count`` tables whose names follow
-        ``after``, in order.
-        """
+        """Return up to ``count`` table descriptions in name order, starting after ``after``."""
         call.check(Level.READ, MONITOR)
         settings = self._node.registry.by_name(CATALOG)
         if settings is None:

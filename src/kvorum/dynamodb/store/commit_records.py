@@ -1,6 +1,4 @@
-"""Commit records, which tell a request that finds a lock how its transaction ended
-(``locks.py``).
-"""
+"""Commit records, which store the outcome of each transaction (see ``locks.py``)."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -57,9 +55,7 @@ def read_decisions(call: ApiCall, lock_times: dict[bytes, int]) -> Steps[dict[by
 
 
 def resolve_locks(call: ApiCall, values: Sequence[bytes | None]) -> Steps[list[bytes | None]]:
-    """Resolve the locks in stored values, giving the new item if committed and the old one
-    otherwise.
-    """
+    """Replace each locked value by its new item if committed, and otherwise by its old item."""
     locks = {position: lock for position, value in enumerate(values) if (lock := lock_of(value))}
     items = list(values)
     if locks:

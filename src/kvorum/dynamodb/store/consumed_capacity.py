@@ -20,9 +20,7 @@ def read_units(size: int, consistent: bool | None) -> float:
 
 
 def write_units(size: int) -> float:
-    """Return the capacity units of a write. ``size`` is the larger of the old and
-    new item sizes.
-    """
+    """Return the capacity units of a write, given the larger of the old and new item sizes."""
     return float(max(1, -(-size // WRITE_BYTES)))
 
 

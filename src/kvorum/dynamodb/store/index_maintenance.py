@@ -64,9 +64,7 @@ class IndexKeys(msgspec.Struct, array_like=True):
     gigabytes: int = 1  # An upper bound on the size of any item collection in the table.
 
     def project(self, item: Item | None) -> Item | None:
-        """Return the item's projection into this index, or None if the index does not contain the
-        item.
-        """
+        """Return the item's projected attributes, or None if it is not in this index."""
         if item is None or not all(name in item for name in self.schema.names):
             return None
         if self.attributes is None:
@@ -127,9 +125,7 @@ def index_entry_key(schema: KeySchema, item: Item | None, digest: bytes) -> Stor
 
 
 def escaped(sort_key: bytes) -> bytes:
-    """Escape zero bytes without changing the sort order, so that two zeros can act
-    as a terminator.
-    """
+    """Escape zero bytes, preserving the sort order, so that two zeros can be a terminator."""
     return sort_key.replace(b"\0", b"\0\xff")
 
 
@@ -165,9 +161,7 @@ def token_expiry(token: str) -> int:
 
 
 def token_covers(token: str, expiry: int) -> bool:
-    """Return whether a token's claims outlast an item with this expiry, and expire if the item
-    does.
-    """
+    """Return whether a token's claims outlast the item, and expire only if the item does."""
     end = token_expiry(token)
     return expiry < end if expiry else not end
 
@@ -261,9 +255,7 @@ class IndexEntry(msgspec.Struct):
 
 
 def expiry_of_entry(entry: IndexEntry) -> int:
-    """Return when the last claim on an entry expires, in microseconds since 1970,
-    or 0 for never.
-    """
+    """Return when an entry's last claim expires, in microseconds since 1970, or 0 for never."""
     ends = [token_expiry(token) for token in entry.claims]
     return max(ends) if all(ends) else 0
 

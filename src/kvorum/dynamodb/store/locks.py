@@ -47,9 +47,7 @@ def lock_of(value: bytes | None) -> Lock | None:
 
 
 def unlocked(value: bytes, is_committed: bool) -> bytes | None:
-    """Return the new item of a locked value if its transaction committed, and otherwise the old
-    item.
-    """
+    """Return a locked value's new item if ``is_committed``, and otherwise its old item."""
     old, _, packed = value.partition(LOCK_SEPARATOR)
     return _unpack(packed).new if is_committed else old or None
 
@@ -64,7 +62,5 @@ class LockRequest(msgspec.Struct, array_like=True):
 
 
 def conflict_fields(lock: Lock) -> dict[str, Any]:
-    """Return the fields of a ``LOCKED`` failure, which the blocked request needs to resolve the
-    lock.
-    """
+    """Return the fields of a ``LOCKED`` failure, which are needed to resolve the lock."""
     return {"Decision": lock.decision.hex(), "At": lock.at}

@@ -50,8 +50,7 @@ class LogEntryReader:
         return reads
 
     def _read_from_owners(self, spans: Sequence[Span]) -> Steps[list[LeaderScanResult]]:
-        """Read each span from the owner that has the oldest entries, because the leader may lack
-        them.
+        """Read each span from the owner with the oldest entries, which the leader may lack.
 
         Raises ``Failure`` if an owner that may have older entries does not respond.
         """
@@ -96,8 +95,7 @@ def end_of(read: LeaderScanResult) -> int:
 
 
 def log_request(table: bytes, partition: int, first: int, end: int, owner: int = 0) -> NodeRequest:
-    """Build a request for a table's changes in a Raft log, from ``first`` up to but excluding
-    ``end``.
+    """Build a request for a table's changes in the Raft log range [``first``, ``end``).
 
     If ``owner`` is 0, the leader responds. Otherwise ``owner`` is the 1-based position of the
     responding node among the partition's owners.
@@ -107,9 +105,7 @@ def log_request(table: bytes, partition: int, first: int, end: int, owner: int =
 
 
 def log_ends(call: ApiCall, partitions: Sequence[int] = ()) -> Steps[list[int]]:
-    """Return the next log index of each of the given partitions, or of all
-    partitions by default.
-    """
+    """Return the next log index of each given partition, or of all partitions by default."""
     table = yield from call.api.catalog.catalog_table_id(call)
     partitions = partitions or range(call.connection.turns.node.ring.partitions)
     ends: list[int] = []

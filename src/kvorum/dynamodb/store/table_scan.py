@@ -24,16 +24,12 @@ class _PendingRange:
     def __init__(self, start: bytes, end: bytes) -> None:
         self.start = start
         self.end = end
-        self.read: LeaderScanResult | None = (
-            # The next slice of the range, buffered until all earlier ranges have been processed.
-            None
-        )
+        # The next slice of the range, buffered until all earlier ranges have been processed.
+        self.read: LeaderScanResult | None = None
 
 
 def ring_segment_start(part: int, parts: int) -> bytes:
-    """Divide the ring into ``parts`` equal segments, and return the first engine key of one of
-    them.
-    """
+    """Return the first engine key of segment ``part`` when the ring is split into ``parts``."""
     position = int.from_bytes(SPACE_RECORDS, "big") * POSITIONS + POSITIONS * part // parts
     return position.to_bytes(1 + POSITION_BYTES, "big")
 

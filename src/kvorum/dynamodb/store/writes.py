@@ -82,7 +82,8 @@ class PendingWrite:
             indexes = [index.keys for index in table.indexes]
             at = call.connection.turns.env.wall // 1_000_000
             if function == TOUCH_ITEM:
-                at -= EXPIRY_GRACE_SECONDS  # No client expects to read this write, so expiry is not delayed.
+                # No client expects to read this write, so its expiry is not postponed.
+                at -= EXPIRY_GRACE_SECONDS
             indexed_write = IndexedWrite(
                 function,
                 argument,
@@ -103,9 +104,7 @@ class PendingWrite:
         )(number)
 
     def age(self, call: ApiCall) -> int:
-        """Return the age from which the leader decides whether it would still
-        recognize the put id.
-        """
+        """Return the write's age, which tells the leader if it may have forgotten the put id."""
         # A touch is idempotent, so its age does not matter.
         return 0 if self.write.function == TOUCH_ITEM else call.age
 

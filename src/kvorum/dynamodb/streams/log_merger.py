@@ -197,9 +197,7 @@ class LogMerger:
         )
 
     def read_to(self, ends: Mapping[PartitionLogCursor, int]) -> Steps[None]:
-        """Fetch more entries for logs with empty buffers, each up to its index in ``ends``
-        (exclusive).
-        """
+        """Refill the logs whose buffers are empty, each up to its end index in ``ends``."""
         to_fetch = [
             (log, end) for log, end in ends.items() if not log.entries and log.next_index < end
         ]
@@ -221,9 +219,7 @@ class LogMerger:
         ]
 
     def _read(self, limit: int, until: int) -> Steps[None]:
-        """Fetch enough entries to determine the next page, without going past any log's current
-        end.
-        """
+        """Fetch enough entries to determine the next page, up to each log's current end."""
         for log in self.logs:
             log.begin(2 + 2 * limit // len(self.logs))
         before = FOREVER, 0
@@ -264,9 +260,7 @@ class LogMerger:
                 yield from self._block_at_lock(log, locked)
 
     def _limit_to_current_ends(self, logs: Sequence[PartitionLogCursor]) -> Steps[None]:
-        """Limit this round to the logs' current ends, because writes to other tables may never
-        stop.
-        """
+        """Stop this round at the logs' current ends, because other tables may keep growing."""
         if logs:
             ends = yield from log_ends(self._call, [log.partition for log in logs])
             for log, end in zip(logs, ends, strict=True):
@@ -274,9 +268,7 @@ class LogMerger:
                 log.has_more = log.next_index < log.bound
 
     def _check_gap(self, log: PartitionLogCursor, read: LeaderScanResult) -> None:
-        """Record a gap if the next entries were trimmed, and raise ``Failure`` unless gaps are
-        allowed.
-        """
+        """Detect trimmed entries, and raise ``Failure`` unless gaps are allowed."""
         if start_of(read) > log.next_index > log.first:
             self.has_gap = True
             if not self.may_have_gaps:

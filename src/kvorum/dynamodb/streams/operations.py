@@ -220,9 +220,7 @@ def list_streams(call: ApiCall) -> Steps[bytes]:
 def _stream_summaries(
     call: ApiCall, records: Iterable[TableRecord], after: tuple[str, str]
 ) -> list[dict[str, str]]:
-    """List the streams of these tables that sort after ``after``, a table name and
-    a stream label.
-    """
+    """List the streams of these tables whose (table name, label) sorts after ``after``."""
     return [
         {
             "StreamArn": f"{arn_of(call, record.name)}/stream/{stream.label}",
@@ -269,9 +267,7 @@ def get_shard_iterator(call: ApiCall) -> Steps[bytes]:
 
 
 def _iterator_of(call: ApiCall, reader: ShardReader, name: str, label: str, shard: int) -> str:
-    """Encode a reader's position as a shard iterator. As in AWS, it starts with the
-    stream's ARN.
-    """
+    """Encode a reader's position as a shard iterator, which starts with the stream's ARN."""
     turns = call.connection.turns
     begin = name, label, shard, turns.env.wall // 1_000_000, reader.passed
     # Use the old format, because nodes of an earlier release must be able to decode it.

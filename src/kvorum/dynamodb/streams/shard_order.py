@@ -81,9 +81,7 @@ class ShardOrder:
     )
 
     def __init__(self, call: ApiCall, table: bytes, name: str, partitions: range) -> None:
-        """``table`` is the id of the catalog table, and ``name`` identifies the
-        shard permanently.
-        """
+        """``table`` is the catalog table's id, and ``name`` is the shard's permanent name."""
         node = call.connection.turns.node
         self.partitions = partitions  # The partitions whose logs form the shard.
         self._call = call
@@ -156,9 +154,7 @@ class ShardOrder:
         return next(iter(self._pages_in(read.rows)), None)
 
     def pages_after(self, log_index: int, last: StoredPage) -> Steps[list[StoredPage]]:
-        """Return one or more of the next pages after a log index, skipping any that
-        were trimmed.
-        """
+        """Return one or more pages that follow a log index, skipping trimmed pages."""
         if last.page.before == log_index:
             return [last]
         start = max(log_index + 1, last.page.first)
@@ -171,9 +167,7 @@ class ShardOrder:
         return [last]
 
     def last_before(self, time: int, last: StoredPage) -> Steps[int]:
-        """Return the log index of the last page that ends before ``time``, or 0 if
-        there is none.
-        """
+        """Return the log index of the last page that ends before ``time``, or 0 if none."""
         log_index, low, high = 0, last.page.first or last.log_index, last.log_index
         while low < high:
             middle = (low + high) // 2
@@ -237,9 +231,7 @@ def order_of(call: ApiCall, table: bytes, stream: StreamRecord, shard: int) -> S
 
 
 def expire_orders(call: ApiCall, table: str, stream: StreamRecord) -> Steps[None]:
-    """Make the shard orders of an ended stream expire. ``table`` is the storage
-    table's id in hex.
-    """
+    """Make an ended stream's shard orders expire. ``table`` is the storage table id in hex."""
     for shard in shards_of(stream):
         order = yield from order_of(call, bytes.fromhex(table), stream, shard)
         yield from order.expire(stream.ended)

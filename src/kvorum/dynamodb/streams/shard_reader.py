@@ -62,9 +62,7 @@ class ShardReader:
         is_fresh: bool = True,
         at_once: int = FEW_LOGS,
     ) -> None:
-        """Start after ``page`` with ``passed`` entries of each log consumed, or at the oldest
-        changes.
-        """
+        """Start at the position given by ``page`` and ``passed``, or at the oldest changes."""
         positions = passed or [0] * len(order.partitions)
         logs = [
             PartitionLogCursor(stream, *start)
@@ -165,8 +163,7 @@ class ShardReader:
         return any(map(lt, self.passed, self._legacy_counts))
 
     def _consume_legacy_entries(self, limit: int, until: int) -> Steps[list[NumberedEntry]]:
-        """Consume the next legacy entries in timestamp order, and give them their old sequence
-        numbers.
+        """Consume the next legacy entries in timestamp order, with their old sequence numbers.
 
         While the stream has no order, new legacy entries can still appear. Only entries from before
         this search began are returned, so that no older entry can turn up later.
@@ -192,9 +189,7 @@ class ShardReader:
     def _consume_as_new_page(
         self, last: StoredPage, entries: list[StreamLogEntry]
     ) -> Steps[list[NumberedEntry]]:
-        """Append entries as the next page and consume them, unless another request
-        appends first.
-        """
+        """Append entries as a new page and consume them, unless another request was first."""
         logs, begin = self._logs.logs, self._order.partitions[0]
         visible = [entry for entry in entries if may_yield_record(entry.content)]
         runs: list[Run] = []

@@ -108,9 +108,7 @@ def fill_if_small(call: ApiCall, record: TableRecord) -> Steps[TableRecord]:
 
 
 def _assist(call: ApiCall, record: TableRecord, duration: int) -> Steps[TableRecord]:
-    """Work on the backfill for a request, and return the description that is valid for that
-    request.
-    """
+    """Work on the backfill for a request, and return the description that it should use."""
     if _is_settled(call, record):
         return (yield from run_step(call, record, min(duration, STEP_DURATION_US))) or record
     position = yield from _visit_items(call, record, "", duration)
@@ -179,9 +177,7 @@ def _with_progress_of(advanced: TableRecord, stored: TableRecord) -> TableRecord
 
 
 def _is_settled(call: ApiCall, record: TableRecord) -> bool:
-    """Return whether enough time has passed for every node to write according to
-    this description.
-    """
+    """Return whether enough time has passed for every node to use this description."""
     turns = call.connection.turns
     changes = [index.created for index in record.indexes if index.filled_to is not None]
     if record.expiry_filled_to is not None:

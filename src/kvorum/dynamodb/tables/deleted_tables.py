@@ -38,9 +38,7 @@ def _storage_key(name: str, label: str) -> tuple[bytes, bytes]:
 
 
 def delete(call: ApiCall, stored: bytes | None, record: TableRecord) -> Steps[None]:
-    """Delete a table if its description still equals ``stored``, and keep its
-    stream descriptions.
-    """
+    """Delete a table if its description still equals ``stored``, but keep its streams."""
     catalog = call.api.catalog
     settings = call.connection.turns.node.registry.by_name(record.stored_in)
     streams = readable_streams(record.streams, call.connection.turns.env.wall)
@@ -94,9 +92,7 @@ def find_deleted_table(call: ApiCall, name: str, label: str) -> Steps[DynamoTabl
 
 
 def list_deleted_tables(call: ApiCall, name: str | None) -> Steps[list[TableRecord]]:
-    """Return the deleted tables with this name, or all if it is None, with one
-    record per stream.
-    """
+    """Return one record per stream of the deleted tables, optionally filtered by name."""
     node = call.connection.turns.node
     settings = node.registry.by_name(CATALOG)
     if settings is None:

@@ -31,9 +31,7 @@ IndexDefinition = LocalSecondaryIndex | GlobalSecondaryIndex
 
 
 def index_records(request: CreateTable, keys: list[str], billing: str) -> list[IndexRecord]:
-    """Validate the indexes of a CreateTable request and return their records.
-    Raises ``Failure``.
-    """
+    """Validate the indexes of a CreateTable request, and return their records."""
     local, global_indexes = request.local_secondary_indexes, request.global_secondary_indexes
     for kind, listed in (("Local", local), ("Global", global_indexes)):
         if listed is not None and not listed:

@@ -92,9 +92,7 @@ class Maintenance:
             self._failures.pop(name, None)
 
     def _poll(self, call: ApiCall) -> Steps[None]:
-        """Schedule the tables that have pending work, unless another node is making progress on
-        them.
-        """
+        """Schedule the tables with pending work that no other node is making progress on."""
         catalog = self._api.catalog
         self._poll_at = self._turns.env.now + POLL_INTERVAL_US
         lineage = catalog.lineage

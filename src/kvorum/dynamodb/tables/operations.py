@@ -79,9 +79,7 @@ def _read_table_request(call: ApiCall, kind: type[TableRequestT]) -> Steps[Table
 
 
 def checked_name(name: str | None, is_new: bool = False) -> str:
-    """Validate the TableName of a table operation, which may be an ARN, and return
-    the plain name.
-    """
+    """Validate a request's TableName, which may be an ARN, and return the plain name."""
     if name is None:
         raise invalid("The parameter 'TableName' is required but was not present in the request")
     name = table_named(name)
@@ -317,9 +315,7 @@ def describe_table(call: ApiCall) -> Steps[bytes]:
 
 
 def delete_table(call: ApiCall) -> Steps[bytes]:
-    """DeleteTable: delete a table with its items and indexes. Its streams stay
-    readable for a day.
-    """
+    """DeleteTable: delete a table and its indexes. Its streams stay readable for a day."""
     name = checked_name((yield from read(call, NamedTable)).table_name)
     for _ in range(UPDATE_ATTEMPTS - 1):
         try:
@@ -447,9 +443,7 @@ def _requested_table(call: ApiCall) -> Steps[TableRecord]:
 
 
 def update_time_to_live(call: ApiCall) -> Steps[bytes]:
-    """UpdateTimeToLive: enable or disable expiry. A backfill applies the change to
-    existing items.
-    """
+    """UpdateTimeToLive: enable or disable expiry. A backfill updates the existing items."""
     request = yield from read(call, request_types.UpdateTimeToLive)
     wanted = request.time_to_live_specification
 

@@ -1,6 +1,4 @@
-"""Throughput settings of tables and indexes. They are validated and reported, but
-have no effect.
-"""
+"""Throughput settings of tables and indexes, which are stored and reported but not enforced."""
 
 from typing import Any, Final, TypeVar
 

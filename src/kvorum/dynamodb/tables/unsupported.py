@@ -29,9 +29,7 @@ NO_BACKUPS_MESSAGE: Final = (
 def _record(
     call: ApiCall, table_name: str | None, missing: str = RESOURCE_NOT_FOUND
 ) -> Steps[TableRecord]:
-    """Return a table's description. If there is none, raise the ``Failure`` named
-    by ``missing``.
-    """
+    """Return a table's description, or raise the ``Failure`` named by ``missing``."""
     name = checked_name(table_name)
     _, record = yield from call.api.catalog.read(call, name, Level.READ)
     if record is None:
