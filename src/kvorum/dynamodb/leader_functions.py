@@ -149,7 +149,7 @@ def outcome_of(name: bytes, argument: bytes, binary: str | None) -> bytes:
 
 
 def leader_function(
-    name: bytes, meets_locks: bool = False
+    name: bytes, accepts_locked: bool = False
 ) -> Callable[[LeaderFunctionT], LeaderFunctionT]:
     """Return a decorator that registers a leader function under ``name``.
 
@@ -160,7 +160,7 @@ def leader_function(
     def register(function: LeaderFunctionT) -> LeaderFunctionT:
         def called(value: bytes | None, argument: bytes) -> Changed:
             try:
-                lock = None if meets_locks else lock_of(value)
+                lock = None if accepts_locked else lock_of(value)
                 if lock is not None:
                     raise Failure(LOCKED, "", **locks.conflict_fields(lock))
                 return function(value, argument)
@@ -232,9 +232,9 @@ class _WriteEvaluation:
         if wanted is not None:
             size = max([size_of(item) for item in (self.old, new) if item] or [0])
             units = {
-                each.name: (each.is_global, self._units_in(each, new)) for each in self.indexes
+                index.name: (index.is_global, self._units_in(index, new)) for index in self.indexes
             }
-            changed = {name: each for name, each in units.items() if each[1]}
+            changed = {name: usage for name, usage in units.items() if usage[1]}
             capacity = consumed_capacity_of(
                 wanted, self.write.table_name, write_units(size), changed
             )
@@ -379,7 +379,7 @@ def write_indexed(value: bytes | None, argument: bytes) -> Changed:
     return Changed(new, answer, expiry_of(item, write.expiry, write.at))
 
 
-@leader_function(LOCK_ITEM, meets_locks=True)
+@leader_function(LOCK_ITEM, accepts_locked=True)
 def lock_item(value: bytes | None, argument: bytes) -> Changed:
     """Lock an item for a transaction, and store the result of the write in the lock."""
     request = msgspec.msgpack.decode(argument, type=LockRequest)
@@ -400,7 +400,7 @@ def lock_item(value: bytes | None, argument: bytes) -> Changed:
     return Changed(locked(value, lock), answer)
 
 
-@leader_function(UNLOCK_ITEM, meets_locks=True)
+@leader_function(UNLOCK_ITEM, accepts_locked=True)
 def unlock_item(value: bytes | None, argument: bytes) -> Changed:
     """Remove a lock, keeping the new item on commit or the old one on abort.
 
@@ -414,7 +414,7 @@ def unlock_item(value: bytes | None, argument: bytes) -> Changed:
     return Changed(unlocked(value, is_committed), lock.answer, expiry)
 
 
-@leader_function(STORE_OUTCOME, meets_locks=True)
+@leader_function(STORE_OUTCOME, accepts_locked=True)
 def store_outcome(value: bytes | None, argument: bytes) -> Changed:
     """Apply the result of ``outcome_of``, provided that the value has not changed since."""
     expected_digest, changed, refusal = msgspec.msgpack.decode(argument)

@@ -122,19 +122,19 @@ def load_items(call: ApiCall) -> Steps[bytes]:
             if outcome is not None and outcome.name == "ValidationException":
                 item = request.items[number]
                 outcomes[number] = yield from _put_unindexable(call, record, table, item)
-    return encode([None if each is None else each.document() for each in outcomes])
+    return encode([None if error is None else error.document() for error in outcomes])
 
 
 def _put_items(
     call: ApiCall, table: DynamoTable, items: list[msgspec.Raw]
 ) -> Steps[list[Failure | None]]:
-    prepared = yield from call.compute(call.body, lambda: [_put_of(table, each) for each in items])
-    writes = [each for each in prepared if isinstance(each, ItemWrite)]
-    if len({each.place for each in writes}) < len(writes):
+    prepared = yield from call.compute(call.body, lambda: [_put_of(table, item) for item in items])
+    writes = [put for put in prepared if isinstance(put, ItemWrite)]
+    if len({write.place for write in writes}) < len(writes):
         raise invalid("Provided list of item keys contains duplicates")
     answers = iter((yield from write_all(call, writes)))
-    outcomes = [next(answers) if isinstance(each, ItemWrite) else each for each in prepared]
-    return [each if isinstance(each, Failure) else None for each in outcomes]
+    outcomes = [next(answers) if isinstance(put, ItemWrite) else put for put in prepared]
+    return [outcome if isinstance(outcome, Failure) else None for outcome in outcomes]
 
 
 def _put_of(table: DynamoTable, item: msgspec.Raw) -> ItemWrite | Failure:

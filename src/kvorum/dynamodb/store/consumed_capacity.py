@@ -39,16 +39,18 @@ def consumed_capacity_of(
     if wanted in (None, "NONE"):
         return None
 
-    def told(units: float) -> dict[str, Any]:
+    def unit_members(units: float) -> dict[str, Any]:
         return {f"{prefix}CapacityUnits": units for prefix in dict.fromkeys(("", kind))}
 
-    capacity = {"TableName": table} | told(
+    capacity = {"TableName": table} | unit_members(
         units + sum([index_units for _, index_units in indexes.values()])
     )
     if wanted == "INDEXES":
-        capacity["Table"] = told(units)
+        capacity["Table"] = unit_members(units)
         for name, (is_global, index_units) in indexes.items():
-            capacity.setdefault(_GLOBAL if is_global else _LOCAL, {})[name] = told(index_units)
+            capacity.setdefault(_GLOBAL if is_global else _LOCAL, {})[name] = unit_members(
+                index_units
+            )
     return capacity
 
 

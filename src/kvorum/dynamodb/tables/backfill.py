@@ -199,8 +199,8 @@ def _filled_to(record: TableRecord, position: str | None) -> TableRecord:
 
 
 def _backfill(call: ApiCall, record: TableRecord, duration: int) -> Steps[TableRecord]:
-    positions = [record.expiry_filled_to, *[each.filled_to for each in record.indexes]]
-    start = min(each for each in positions if each is not None)
+    positions = [record.expiry_filled_to, *[index.filled_to for index in record.indexes]]
+    start = min(reached for reached in positions if reached is not None)
     position = yield from _visit_items(call, record, start, duration)
     advanced = _filled_to(record, position)
     if position is None and record.is_repairing:

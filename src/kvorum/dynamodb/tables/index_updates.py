@@ -50,10 +50,10 @@ def with_updates(
     ``complete`` names the indexes that the caller has just found to be fully backfilled.
     """
     updates = request.global_secondary_index_updates or []
-    changed = [each for each in updates if each.update is None]
-    incomplete = [each.name for each in record.indexes if each.filled_to is not None]
+    changed = [update for update in updates if update.update is None]
+    incomplete = [index.name for index in record.indexes if index.filled_to is not None]
     filling = [name for name in incomplete if name not in complete]
-    deleted = [each.delete.index_name for each in changed if each.delete is not None]
+    deleted = [update.delete.index_name for update in changed if update.delete is not None]
     if len(changed) > 1 or (changed and filling and filling != deleted):
         raise Failure(
             "LimitExceededException",
@@ -73,14 +73,15 @@ def with_updates(
 def _with_update(
     record: TableRecord, request: UpdateTable, update: GlobalSecondaryIndexUpdate, now: float
 ) -> TableRecord:
-    indexes = {each.name: each for each in record.indexes}
+    indexes = {index.name: index for index in record.indexes}
     changes: dict[str, Any] = {}
     if update.create is not None:
         number = record.last_index + 1
         if update.create.index_name in indexes:
             raise invalid("Attempting to create an index which already exists")
         definitions = {
-            each.attribute_name: each.attribute_type for each in request.attribute_definitions or ()
+            definition.attribute_name: definition.attribute_type
+            for definition in request.attribute_definitions or ()
         }
         check_defined(update.create.key_schema, list(definitions))
         created = index_record(update.create, number, record.keys, record.billing, record.indexes)
@@ -92,7 +93,7 @@ def _with_update(
             )
         created.created, created.filled_to = now, ""
         indexes[created.name] = created
-        if len([each for each in indexes.values() if each.is_global]) > GLOBAL_MAX:
+        if len([index for index in indexes.values() if index.is_global]) > GLOBAL_MAX:
             raise Failure(
                 "LimitExceededException",
                 "Subscriber limit exceeded: Number of global secondary indexes exceeds per-table"
@@ -110,7 +111,7 @@ def _with_update(
             raise _blocked()
         if update.delete is not None:
             del indexes[name]
-            keys = {key for each in indexes.values() for key in each.keys} | set(record.keys)
+            keys = {key for index in indexes.values() for key in index.keys} | set(record.keys)
             remaining = {key: kind for key, kind in record.definitions.items() if key in keys}
             changes = {
                 "definitions": remaining,

@@ -358,7 +358,7 @@ def update_table(call: ApiCall) -> Steps[bytes]:
         request.warm_throughput,
         request.global_secondary_index_updates or None,
     )
-    if all(each is None for each in settings):
+    if all(setting is None for setting in settings):
         raise invalid(
             "At least one of ProvisionedThroughput, BillingMode, UpdateStreamEnabled,"
             " GlobalSecondaryIndexUpdates or SSESpecification or ReplicaUpdates is required"
@@ -381,9 +381,9 @@ def update_table(call: ApiCall) -> Steps[bytes]:
     stored, old = yield from call.api.catalog.read(call, name, Level.ADMIN)
     if stored is None or old is None:
         raise not_found(name)
-    if any(each.update is None for each in request.global_secondary_index_updates or ()):
+    if any(update.update is None for update in request.global_secondary_index_updates or ()):
         old = yield from fill_if_small(call, old)
-    complete = [each.name for each in old.indexes if each.filled_to is None]
+    complete = [index.name for index in old.indexes if index.filled_to is None]
     record = yield from change(call, name, changed)
     if record.needs_backfill:
         call.api.backfills.schedule(name)
@@ -397,14 +397,16 @@ def update_table(call: ApiCall) -> Steps[bytes]:
     reported = old if old.billing == record.billing else record
     description["ProvisionedThroughput"] = described_units(reported, now)
     for index in old.indexes:
-        if index.number not in [each.number for each in record.indexes]:
+        if index.number not in [remaining.number for remaining in record.indexes]:
             deleted = described_index(index, description["TableArn"], (0, 0), "DELETING", now)
             description.setdefault("GlobalSecondaryIndexes", []).append(deleted)
             yield from call.api.catalog.drop_table(call, record.entries_in(index))
-    updates = [each.update for each in request.global_secondary_index_updates or () if each.update]
-    units = {each.name: described_units(each, now) for each in reported.indexes}
+    updates = [
+        update.update for update in request.global_secondary_index_updates or () if update.update
+    ]
+    units = {index.name: described_units(index, now) for index in reported.indexes}
     for index_description in description.get("GlobalSecondaryIndexes", ()):
-        if index_description["IndexName"] in [each.index_name for each in updates]:
+        if index_description["IndexName"] in [update.index_name for update in updates]:
             index_description["IndexStatus"] = "UPDATING"
             index_description["ProvisionedThroughput"] = units[index_description["IndexName"]]
     return encode({"TableDescription": description})

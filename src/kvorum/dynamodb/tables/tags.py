@@ -52,10 +52,10 @@ def tag_resource(call: ApiCall) -> Steps[bytes]:
     if not request.tags:
         raise invalid("Atleast one Tag needs to be provided as Input.")
 
-    def made(tags: dict[str, str]) -> dict[str, str]:
+    def edit_tags(tags: dict[str, str]) -> dict[str, str]:
         return with_tags(tags, request.tags)
 
-    return (yield from _change_tags(call, request.resource_arn, made))
+    return (yield from _change_tags(call, request.resource_arn, edit_tags))
 
 
 def untag_resource(call: ApiCall) -> Steps[bytes]:
@@ -64,10 +64,10 @@ def untag_resource(call: ApiCall) -> Steps[bytes]:
     if not request.tag_keys:
         raise invalid("Atleast one Tag Key needs to be provided as Input.")
 
-    def made(tags: dict[str, str]) -> dict[str, str]:
+    def edit_tags(tags: dict[str, str]) -> dict[str, str]:
         return {key: value for key, value in tags.items() if key not in request.tag_keys}
 
-    return (yield from _change_tags(call, request.resource_arn, made))
+    return (yield from _change_tags(call, request.resource_arn, edit_tags))
 
 
 def list_tags_of_resource(call: ApiCall) -> Steps[bytes]:
