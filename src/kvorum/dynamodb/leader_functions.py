@@ -90,7 +90,7 @@ encode_in_order: Final = msgspec.json.Encoder(order="deterministic").encode
 _decode_tokens: Final = msgspec.json.Decoder(Tokens).decode
 decode_entry: Final = msgspec.json.Decoder(IndexEntry).decode
 _functions: Final[dict[bytes, Function]] = {}
-LeaderFunctionT = TypeVar("Own", bound=Callable[..., Changed])
+LeaderFunctionT = TypeVar("LeaderFunctionT", bound=Callable[..., Changed])
 
 
 def json_of(value: bytes) -> bytes:

@@ -47,7 +47,9 @@ class _SingleCall(HttpConnection):
 
     def on_closed(self) -> None:
         super().on_closed()
-        self._on_response(500, b'{"message":"the node aborted the request; its log says why"}')
+        self._on_response(
+            500, b'{"message":"The node aborted the request. See its log for details"}'
+        )
 
 
 class NativeCalls:

@@ -47,7 +47,11 @@ def test_a_request_for_nothing_is_told_what_is_missing(monkeypatch: pytest.Monke
     node = DynamoNode()
     monkeypatch.setattr(api_call, "BODY_BYTES_MAX", 50)
     for reply, status, text in (
-        (node.call("ExportTableToPointInTime", b"{}"), 400, "no operation ExportTableToPointInTi"),
+        (
+            node.call("ExportTableToPointInTime", b"{}"),
+            400,
+            "does not support the operation ExportTableToPointInTi",
+        ),
         (ask(node, "POST"), 400, "does not name an operation"),
         (node.call("ListTables", b" " * 51), 413, "Too large"),
         (node.call("ListTables", gzip.compress(b" " * 51), **ZIPPED), 413, "Too large: unpacked"),

@@ -45,7 +45,7 @@ from kvorum.dynamodb.tables.throughput import (
 from kvorum.model.users import Level
 
 T = TypeVar("T", bound=request_types.Shape)
-TableRequestT = TypeVar("Wish", CreateTable, UpdateTable)
+TableRequestT = TypeVar("TableRequestT", CreateTable, UpdateTable)
 ACCOUNT: Final = "000000000000"
 LISTED_MAX: Final = 100
 TAGS_MAX: Final = 50

@@ -242,7 +242,7 @@ def test_an_index_can_come_to_items_and_go(
     made = client.update_table(**wanted)
     assert statuses(made["TableDescription"])["late"] == ("CREATING", False)
     with monkeypatch.context() as patch:
-        for name in ("SHARE", "PATIENCE"):
+        for name in ("STEP_DURATION_US", "INDEX_WAIT_US"):
             patch.setattr(backfill, name, 0)  # There are too many items for one request.
         with pytest.raises(ClientError, match="Only 1 online index can be created or deleted"):
             client.update_table(**wanted)

@@ -55,7 +55,11 @@ def with_items(indexed: bool) -> DynamoNode:
 @pytest.fixture
 def large(monkeypatch: pytest.MonkeyPatch) -> None:
     """Every table counts as too large for requests to work on, and needs many steps."""
-    for name, value in (("SMALL", -1), ("LARGE", 0), ("SHARE", 0)):
+    for name, value in (
+        ("SMALL_TABLE_ITEMS", -1),
+        ("LARGE_TABLE_ITEMS", 0),
+        ("STEP_DURATION_US", 0),
+    ):
         monkeypatch.setattr(backfill, name, value)
 
 

@@ -68,7 +68,7 @@ def test_settings_and_tags_are_kept(client: Any) -> None:
     many = [{"Key": str(number), "Value": ""} for number in range(50)]
     for tags, text in (
         ([{"Key": "aws:a", "Value": "1"}], "are reserved"),
-        ([{"Key": "ä +-=._:/1", "Value": "a!"}], "and not of '!'"),
+        ([{"Key": "ä +-=._:/1", "Value": "a!"}], "but not '!'"),
         (many, "at most 50"),
     ):
         assert text in refused(client.tag_resource, ResourceArn=arn, Tags=tags)
@@ -101,12 +101,12 @@ def test_settings_and_tags_are_kept(client: Any) -> None:
 
 
 def test_a_setting_without_effect_that_matters_is_refused(client: Any) -> None:
-    assert "does not offer ResourcePolicy" in refused(
+    assert "does not support ResourcePolicy" in refused(
         create, client=client, name="guarded", ResourcePolicy="{}"
     )
     create(client, "local")
     updates = [{"Create": {"RegionName": "eu-west-1"}}]
-    assert "does not offer ReplicaUpdates" in refused(
+    assert "does not support ReplicaUpdates" in refused(
         client.update_table, TableName="local", ReplicaUpdates=updates
     )
 
