@@ -1,12 +1,12 @@
-"""The hints of this node: records that it keeps for owners that did not answer.
+"""Stores this node's hints, the records that it keeps for owners that did not respond.
 
-A hint is stored under the key of its record, in an engine space of its own. There is one hint for
-each key, however many puts and owners it stands for (``model/records/hint.py``). Handoff sends hints to
-their owners (``handoff.py``). For that an index in memory lists the keys that wait for each owner,
-oldest first; it is rebuilt in slices at every start.
+A hint is stored under the key of its record, in a separate key space of the engine. There is one
+hint per key, however many puts and owners it represents (``model/records/hint.py``). ``handoff.py``
+sends the hints to their owners. For that purpose, an in-memory index lists the keys that wait for
+each owner, oldest first. The index is rebuilt incrementally at every start.
 
-Hints are limited in bytes, in total and for each owner. Beyond a limit a new or longer hint is
-refused, and the coordinator looks for another fallback.
+The size of the hints is limited, both in total and per owner. A hint that would exceed a limit is
+refused, and the coordinator tries another fallback node.
 """
 
 from bisect import bisect_left, insort
@@ -37,24 +37,26 @@ from kvorum.storage.engine import EngineFailed
 from kvorum.wire.batch_client import MALFORMED, NOT_TAKEN, OK, OVERLOADED, UNWRITABLE
 from kvorum.wire.client_frames import PutRequest
 
-AGE_SHIFT: Final = 24  # microseconds >> 24: one group for 17 seconds
+# Hints are grouped by creation time into intervals of 2**24 microseconds, or about 17 seconds.
+AGE_SHIFT: Final = 24
 
 
 class Backlog:
-    """The keys of the hints that wait for one owner, by age.
+    """The keys of the hints that wait for one owner, ordered by age.
 
-    An owner that is away for hours can have a million hints waiting. So no call here walks through
-    all of them or sorts them. Keys are grouped by age, and only the groups are in order. The groups
-    hold nothing but bytes, which the garbage collector need not visit.
+    An owner that is down for hours can have a million hints waiting, so no method visits or sorts
+    all of them. Keys are grouped by creation time, and only the groups are sorted. The groups
+    contain only bytes, which the garbage collector does not need to visit.
     """
 
     __slots__ = ("_ages", "_groups", "_since", "bytes")
 
     def __init__(self) -> None:
         self._since: dict[bytes, int] = {}
-        self._groups: dict[int, dict[bytes, None]] = {}  # age -> keys, in the order of arrival
-        self._ages: list[int] = []  # ascending
-        self.bytes = 0  # size of the hints; whoever changes one keeps it right
+        # The keys of each age group, in order of arrival.
+        self._groups: dict[int, dict[bytes, None]] = {}
+        self._ages: list[int] = []  # The age groups in ascending order.
+        self.bytes = 0  # Total size of the hints. ``Hints`` updates it whenever a hint changes.
 
     def __len__(self) -> int:
         return len(self._since)
@@ -63,7 +65,10 @@ class Backlog:
         return key in self._since
 
     def add(self, key: bytes, since: int) -> None:
-        """Add a key, which must not be in the backlog, with the wall clock of its hint."""
+        """Add a key that is not in the backlog.
+
+        ``since`` is the wall time at which its hint was created.
+        """
         age = since >> AGE_SHIFT
         group = self._groups.get(age)
         if group is None:
@@ -97,20 +102,23 @@ class Backlog:
 
     @property
     def oldest(self) -> int:
-        """Since when the oldest key has waited; 0 if there is none."""
+        """The creation time of the first hint in the oldest age group, or 0 if the backlog is
+        empty.
+        """
         for key in self.some(0, 1):
             return self._since[key]
         return 0
 
 
-MINTED_EXTRA: Final = 1024  # bytes that a new version can take beyond the old hint and the put
-LOAD_SLICE: Final = 128  # hints indexed in one step after a start
+# Upper bound on the bytes that a new version adds beyond the old hint and the put's payload.
+MINTED_EXTRA: Final = 1024
+LOAD_SLICE: Final = 128  # Number of hints that are indexed in one step after a start.
 FOREVER: Final = 1 << 60
 NO_BACKLOG: Final = Backlog()
 
 
 class Hints:
-    """All hints of one store. Callers name a hint by the engine key of its record."""
+    """All hints in one store. A hint is identified by the engine key of its record."""
 
     __slots__ = (
         "_by_partition",
@@ -142,29 +150,33 @@ class Hints:
         self._version_writer = version_writer
         self._bytes_max = shared.config.hint_bytes_max
         self._bytes_per_peer_max = shared.config.hint_bytes_per_peer_max
-        self._by_partition: dict[int, dict[bytes, int]] = {}  # partition -> key -> size
-        # By owner: what waits for it. Others read it by ``backlog``, which makes no new ones.
+        # For each partition, the size of each hint by key.
+        self._by_partition: dict[int, dict[bytes, int]] = {}
+        # The backlog of each owner. Use ``backlog`` to look one up without creating it.
         self.backlogs: defaultdict[int, Backlog] = defaultdict(Backlog)
-        self.bytes = 0  # size of all hints
-        self.refusal = ""  # why ``keep_hint`` has refused the last hint
-        self.refused_at = -FOREVER  # when a hint was last refused for lack of room
-        # Partitions whose hints may wait for members that do not own them any more, and the keys
-        # that are still to be looked at; None: all.
+        self.bytes = 0  # Total size of all hints.
+        self.refusal = ""  # The reason for the last refusal by ``keep_hint``.
+        self.refused_at = -FOREVER  # When a hint was last refused for lack of space.
+        # The partitions whose hints may be addressed to former owners. Each maps to the keys that
+        # remain to be checked, or to None if all must be checked.
         self.outdated: dict[int, list[bytes] | None] = {}
-        self._walk = Scanner(shared.store, SPACE_HINTS, BEYOND_HINTS)  # of ``load``
-        self.loaded = False  # the index is complete
+        # The scan that ``load`` continues.
+        self._walk = Scanner(shared.store, SPACE_HINTS, BEYOND_HINTS)
+        self.loaded = False  # Whether the index has been fully rebuilt since the start.
 
     # Reading.
 
     def read(self, key: bytes, partition_key: bytes) -> bytes | None:
-        """Return the record in the hint for a key: None if there is none, empty if damaged."""
+        """Return the record in a key's hint: None if there is no hint, or empty if
+        it is damaged.
+        """
         held = self._records.get_hinted(key)
         if not held:
             return held
         return record_if_key_matches(held, partition_key)
 
     def hint(self, key: bytes) -> Hint | None:
-        """Return the hint for a key; None if there is none or it is damaged."""
+        """Return the hint for a key, or None if it is missing or damaged."""
         stored = self._shared.store.get(SPACE_HINTS + key[1:])
         return decode_hint(stored) if stored else None
 
@@ -195,9 +207,10 @@ class Hints:
     # Writing.
 
     def keep_hint(self, key: bytes, owner: int, w: int, disks: int, copy: bytes) -> int:
-        """Keep a record for an owner. Returns ``OK`` or the status of a refusal.
+        """Store a record as a hint for an owner. Returns ``OK`` or a refusal status.
 
-        ``w`` and ``disks`` are what the put has asked for; eviction respects them.
+        ``w`` and ``disks`` are the numbers of replicas and disks that the put required. They
+        determine when the hint may be evicted.
         """
         shared = self._shared
         partition = shared.ring.partition_of_engine_key(key)
@@ -254,9 +267,10 @@ class Hints:
         w: int,
         disks: int,
     ) -> CreatedVersion:
-        """Store the new value of a put that this node coordinates as a fallback.
+        """Store the new version for a put that this node coordinates as a fallback node.
 
-        The hint gets a local actor of its own, and waits for all owners. Raises ``NotWritten``.
+        The hint gets its own local actor, and is addressed to all owners. Raises ``NotWritten`` if
+        the put is refused.
         """
         shared = self._shared
         stored = shared.store.get(SPACE_HINTS + key[1:])
@@ -280,11 +294,11 @@ class Hints:
         return version
 
     def on_topology(self, changed: list[int]) -> None:
-        """Note that these partitions have changed hands; ``reassign`` is to be called for them."""
+        """Mark partitions whose assignment has changed, so that handoff reassigns their hints."""
         self.outdated |= dict.fromkeys(each for each in changed if each in self._by_partition)
 
     def reassign(self, key: bytes, held: Hint) -> None:
-        """Keep a hint for all present owners, if one that it waits for is none any more."""
+        """Readdress a hint to all current owners if it is addressed to a former owner."""
         shared = self._shared
         partition = shared.ring.partition_of_engine_key(key)
         takers = shared.ring.takers(partition)
@@ -294,18 +308,20 @@ class Hints:
             self._keep_for(sorted({*owners}), key, held)
 
     def drop(self, partition: int) -> None:
-        """Remove all hints of a partition that this node holds no more."""
+        """Remove all hints of a partition that this node no longer holds."""
         for key in self.keys_of(partition):
             self.forget(key)
 
     def note_refusal(self) -> None:
-        """Note that a hint was refused for lack of room, and try to evict others."""
+        """Record that a hint was refused for lack of space, and trigger eviction."""
         self._shared.env.counters.hints_refused += 1
         self.refused_at = self._shared.env.now
         self._on_full()
 
     def has_room(self, key: bytes, owners: tuple[int, ...], size: int) -> bool:
-        """Return whether there is room for a hint of ``size`` bytes in place of the present one."""
+        """Return whether the key's hint can be replaced by one of ``size`` bytes
+        within the limits.
+        """
         partition = self._shared.ring.partition_of_engine_key(key)
         size += len(key)
         before = self._by_partition.get(partition, {}).get(key, 0)
@@ -318,14 +334,15 @@ class Hints:
         )
 
     def _owners_by_index(self, key: bytes) -> list[int]:
-        """Return the owners that the hint for a key waits for, without reading the hint."""
+        """Return the owners to which a key's hint is addressed, without reading the hint."""
         return [owner for owner, keys in self.backlogs.items() if key in keys]
 
     # Removing.
     def settle(self, key: bytes, owner: int, copy: bytes) -> bool:
-        """Remove an owner from a hint: it has ``copy`` on its disk.
+        """Remove an owner from a hint, because the owner has stored the record ``copy``.
 
-        Returns False, and changes nothing, if the hint has received another write meanwhile.
+        Returns False, and changes nothing, if another write has been merged into the hint since
+        then.
         """
         held = self.hint(key)
         if held is None or owner not in held.owners:
@@ -338,7 +355,7 @@ class Hints:
         return True
 
     def _keep_for(self, owners: list[int], key: bytes, held: Hint) -> None:
-        """Keep a hint for these owners; remove it if there are none."""
+        """Address a hint to exactly these owners, or remove it if there are none."""
         held.owners = tuple(owners)
         if owners:
             self._write(key, held.owners, held.created, held.encode())
@@ -346,14 +363,14 @@ class Hints:
             self.forget(key)
 
     def give_up(self, key: bytes) -> None:
-        """Remove a damaged hint. Exchange brings its owners up to date."""
+        """Remove a damaged hint. Anti-entropy will bring its owners up to date instead."""
         if self._shared.store.buffer.away:
-            return  # It is not damaged.
+            return  # The read failed because the engine is unavailable, so the hint may be intact.
         self._shared.env.counters.hints_damaged += 1
         self.forget(key)
 
     def evict(self, key: bytes) -> None:
-        """Remove a hint that enough owners cover, though the one it waits for does not."""
+        """Remove an undelivered hint whose write is already stored on enough other owners."""
         self._shared.env.counters.hints_shed += 1
         self._shared.env.faults.crash("hint.before_shed")
         self.forget(key)
@@ -391,9 +408,9 @@ class Hints:
             if owner in owners:
                 backlog.bytes += size
 
-    # After a start.
+    # Rebuilding the index after a start.
     def load(self) -> None:
-        """Index the next slice of hints; ``loaded`` is set after the last one."""
+        """Index the next chunk of hints, and set ``loaded`` after the last chunk."""
         shared = self._shared
         try:
             rows = self._walk.read(LOAD_SLICE)
@@ -406,12 +423,14 @@ class Hints:
             partition = shared.ring.partition_of_engine_key(key)
             takers = shared.ring.takers(partition)
             if any(owner not in takers for owner in hint.owners):
-                self.outdated[partition] = None  # The topology has changed before this start.
+                self.outdated[partition] = None  # The topology changed before this start.
         if rows:
             return
         damaged = [key for key in shared.store.buffer.quarantined() if key[:1] == SPACE_HINTS]
         if damaged and not shared.store.writable:
             return
-        for stored_key in damaged:  # They are in no backlog, and would block reap rounds.
+        # Damaged hints are in no backlog, so handoff would never remove them, and they would block
+        # the reaping of tombstones.
+        for stored_key in damaged:
             self.give_up(SPACE_RECORDS + stored_key[1:])
         self.loaded = True

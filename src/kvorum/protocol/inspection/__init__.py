@@ -1,1 +1,1 @@
-"""Answers questions of people: status of a node, copies of a key, trace of a request."""
+"""Diagnostics for operators: node status, the replicas of a key, and request history."""

@@ -1,8 +1,8 @@
-"""Answers queries about what is stored: local reads and ``explain``.
+"""Handles the diagnostic queries about stored records: local reads and ``explain``.
 
-A local read returns a node's own copy of a key and its hint, without repairing anything.
-``explain`` collects local reads from all owners and listed fallbacks of the key, and names those
-that do not answer.
+A local read returns one node's stored record and hint for a key, without any read repair.
+``explain`` collects local reads from all owners and listed fallback nodes of the key, and reports
+which of them did not respond.
 """
 
 from functools import partial
@@ -35,7 +35,7 @@ EXPLAIN_PATIENCE: Final = 1_000_000
 
 
 class _Explanation:
-    """One ``explain``, until all members have answered or a second has passed."""
+    """An ``explain`` request that waits until all members have responded or a second has passed."""
 
     __slots__ = ("answer", "client", "missing")
 
@@ -46,7 +46,7 @@ class _Explanation:
 
 
 class Inspection:
-    """Answers queries about keys."""
+    """Handles local reads and ``explain`` requests."""
 
     __slots__ = ("_gathering", "_hints", "_number", "_shared")
 
@@ -54,10 +54,11 @@ class Inspection:
         self._shared = shared
         self._hints = hints
         self._number = 0
-        self._gathering: dict[int, _Explanation] = {}  # by the number of its query to members
+        # The pending requests, keyed by the number of the query that was sent to the members.
+        self._gathering: dict[int, _Explanation] = {}
 
     def local_read(self, request: int, key: bytes) -> LocalRecord:
-        """Return this node's own copy of a key, and its hint."""
+        """Return this node's stored record and hint for a key."""
         found = self._own_copy(request, key)
         hint = self._hints.hint(key) if key[:1] == SPACE_RECORDS else None
         if hint is not None:
@@ -68,7 +69,7 @@ class Inspection:
 
     def _own_copy(self, request: int, key: bytes) -> LocalRecord:
         shared = self._shared
-        # Other spaces hold no records, so nothing is read there.
+        # Only the record space may be read, because the other key spaces contain no records.
         held = shared.store.get(key) if key[:1] == SPACE_RECORDS else None
         if held is None:
             return LocalRecord(request, shared.me, None)
@@ -83,7 +84,7 @@ class Inspection:
         return copy
 
     def on_local_query(self, client: ClientPort, query: LocalQuery) -> None:
-        """Answer with this node's own copies of some keys."""
+        """Respond with this node's stored records for some keys."""
         if len(query.table_id) != TABLE_ID_BYTES or len(query.keys) > LOCAL_KEYS_MAX:
             raise BadRequest(
                 f"a table id has {TABLE_ID_BYTES} bytes, and at most {LOCAL_KEYS_MAX} keys are "
@@ -97,7 +98,7 @@ class Inspection:
         client.send(encode(LocalAnswer(query.request, copies)))
 
     def on_explain(self, client: ClientPort, query: ExplainQuery) -> None:
-        """Ask all owners and fallbacks for their copies of a key."""
+        """Ask all owners and fallback nodes of a key for their stored records."""
         shared = self._shared
         ring = shared.ring
         if len(query.table_id) != TABLE_ID_BYTES:
@@ -128,7 +129,11 @@ class Inspection:
             self._finish(self._number)
 
     def _ask_for_copy(self, member: int, key: bytes, explanation: _Explanation) -> LocalRecord:
-        """Ask a member for its copy; return what the answer says until the member replies."""
+        """Ask a member for its stored record.
+
+        Returns a placeholder that is used unless the member responds, or the record itself for this
+        node.
+        """
         if member == self._shared.me:
             return self.local_read(0, key)
         if not self._shared.env.send(member, LocalRead(self._number, key)):
@@ -137,7 +142,7 @@ class Inspection:
         return LocalRecord(0, member, None, text="no answer within 1 s")
 
     def on_local_record(self, record: LocalRecord) -> None:
-        """Take a member's copy."""
+        """Handle a member's response to a local read."""
         explanation = self._gathering.get(record.request)
         if explanation is None or record.member not in explanation.missing:
             return
@@ -150,7 +155,7 @@ class Inspection:
             self._finish(record.request)
 
     def _finish(self, number: int) -> None:
-        """Answer the client, unless that has been done."""
+        """Respond to the client, unless it already has its response."""
         explanation = self._gathering.pop(number, None)
         if explanation is not None and not explanation.client.closed:
             explanation.client.send(encode(explanation.answer))

@@ -1,7 +1,7 @@
-"""Keeps what a node has coordinated in each ten seconds of the last hour, for the charts of people.
+"""Keeps an hour of request statistics in ten-second intervals, for the admin page's charts.
 
-Intervals begin at multiples of ten seconds of the wall clock, so samples of several nodes can be
-added up.
+Intervals begin at multiples of ten seconds of wall time, so that the samples of several nodes can
+be added up.
 """
 
 from collections import deque
@@ -16,7 +16,7 @@ _BUCKETS: Final = len(DURATION_BOUNDS) + 1
 
 
 class Samples:
-    """The samples of one node, the oldest first."""
+    """The samples of the requests that one node has coordinated, oldest first."""
 
     __slots__ = ("_before", "_counters", "_interval", "_kept")
 
@@ -44,11 +44,13 @@ class Samples:
         self._before = totals
 
     def after(self, interval: int) -> list[Sample]:
-        """Return the samples of later intervals."""
+        """Return the samples of the intervals after ``interval``."""
         return [sample for sample in self._kept if sample.interval > interval]
 
     def _totals(self) -> list[int]:
-        """Return how many requests have failed, then the buckets of gets, puts and deletes."""
+        """Return the number of failed requests, then the latency buckets of gets,
+        puts and deletes.
+        """
         rows = [_counts_of(table) for table in self._counters.tables.values()]
         return [sum(column) for column in zip([0] * (1 + 3 * _BUCKETS), *rows, strict=True)]
 

@@ -1,1 +1,1 @@
-"""Who belongs to the cluster, who answers, and what all members share."""
+"""Cluster membership: handshakes between nodes, failure detection and gossip."""

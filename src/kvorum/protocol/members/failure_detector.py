@@ -1,28 +1,27 @@
-"""The failure detector: finds failed members, at a constant load for each node.
+"""The failure detector, which finds failed members at a constant load per node.
 
-It is SWIM (Das et al. 2002). In each round a node probes one member, the next of a shuffled list,
-so every member is probed within a bounded time. If no ack comes within the probe timeout, some
-other members are asked to probe it, too. If none of them reaches it by the end of the round, the
-member is *suspected*, and gossip spreads that. A suspect that does not refute in time is declared
-*dead*.
+It implements SWIM (Das et al. 2002). In each round, a node probes the next member in a shuffled
+list, so every member is probed within a bounded time. If no ack arrives within the probe timeout,
+the node asks some other members, the *helpers*, to probe the target too. If none of them reaches
+the target by the end of the round, the target is *suspected*, and gossip spreads the suspicion. A
+suspect that does not refute it in time is declared *dead*.
 
-Lifeguard (Dadgar et al. 2018) keeps a slow node from blaming others:
+Lifeguard (Dadgar et al. 2018) prevents a slow node from blaming healthy ones:
 
-- *Local health*: a node that misses acks, or nacks from its helpers, or has to refute a suspicion
-  is probably slow itself. It probes less often and waits longer.
+- *Local health*: a node that misses acks, misses nacks from its helpers, or has to refute a
+  suspicion is probably slow itself. It therefore probes less often and waits longer.
 - *Suspicion timeouts* start long and shrink with each independent confirmation. The shortest
-  timeout grows with the logarithm of the cluster's size, as the time for a refutation to spread
-  does.
+  timeout grows with the logarithm of the cluster size, like the time that a refutation needs
+  to spread.
 - *Buddy system*: the next probe of a suspect tells it that it is suspected.
 
-Two rules are kvorum's own. A round that this node has slept through judges nobody. A node that
-hears from no other member at all declares nobody dead, since it is more likely cut off itself.
+kvorum adds two rules. A round during which this node was paused suspects no member. A node that
+hears from no other member at all declares no member dead, because it is more likely to be isolated
+itself. Members that are dead or have left are still probed outside the rounds, so that their return
+is noticed.
 
-Members that are dead or have left are still probed, apart from the rounds, so that their return is
-noticed.
-
-In a large cluster a node probes its neighbours alone (``model/cluster/peer_selection.py``). Each member has as
-many of them as it probes itself, so all are probed as often as in a small cluster.
+In a large cluster, a node probes only its neighbors (``model/cluster/peer_selection.py``). Each
+member is probed by as many neighbors as it probes, so it is probed as often as in a small cluster.
 """
 
 from functools import partial
@@ -33,17 +32,23 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.members.gossip import Gossip
 from kvorum.wire.messages.gossip import Probe, ProbeAck, ProbeNack, ProbeRelayed, ProbeRequest
 
-HEALTH_MAX: Final = 8  # timeouts are multiplied by 1 + health
-CONFIRMATIONS: Final = 3  # independent suspicions that give the shortest timeout
-SHRINK_PERMILLE: Final = (0, 500, 792, 1000)  # log(c + 1) / log(CONFIRMATIONS + 1)
-NACK_PERMILLE: Final = 800  # of the probe timeout, after which a helper sends a nack
-TRIES_PER_HELPER: Final = 4  # random draws, since some hit members that cannot help
-RELAYS_MAX: Final = 1024  # probes for other members under way at a time
-RELAY_PATIENCE: Final = 5_000_000  # or the probe timeout; then such a probe is forgotten
+HEALTH_MAX: Final = 8  # The worst local health score. Timeouts are multiplied by 1 + the score.
+# Number of independent confirmations at which a suspicion has its shortest timeout.
+CONFIRMATIONS: Final = 3
+# How far the timeout has shrunk after c confirmations, in thousandths: log(c + 1) /
+# log(CONFIRMATIONS + 1).
+SHRINK_PERMILLE: Final = (0, 500, 792, 1000)
+# A helper sends a nack after this many thousandths of the probe timeout.
+NACK_PERMILLE: Final = 800
+# Random draws per helper needed, because some draws pick members that cannot help.
+TRIES_PER_HELPER: Final = 4
+RELAYS_MAX: Final = 1024  # Maximum number of concurrent indirect probes on behalf of other members.
+# An indirect probe is forgotten after this time, or after the probe timeout if that is longer.
+RELAY_PATIENCE: Final = 5_000_000
 
 
 class Round:
-    """One round: the probe of one member, judged when the next round begins."""
+    """The probe of one member. Its outcome is evaluated when the next round begins."""
 
     __slots__ = ("answered", "asked", "began", "incarnation", "nacks", "number", "target")
 
@@ -53,20 +58,20 @@ class Round:
         self.number = number
         self.began = now
         self.answered = False
-        self.asked = 0  # number of helpers
-        self.nacks = 0  # helpers that answered but have not reached the target either
+        self.asked = 0  # Number of helpers that were asked to probe the target.
+        self.nacks = 0  # Number of helpers that responded but could not reach the target either.
 
 
 class Relay(NamedTuple):
-    """A probe that this node makes for another member, until it is answered or forgotten."""
+    """A pending probe that this node makes on behalf of another member."""
 
     asker: int
     target: int
-    number: int  # the asker's
+    number: int  # The requesting member's probe number.
 
 
 class Suspicion:
-    """The suspicion of one member, until it refutes or is declared dead."""
+    """The state of a suspicion, until the member refutes it or is declared dead."""
 
     __slots__ = ("began", "confirmed_by", "deadline", "member", "mine")
 
@@ -74,12 +79,13 @@ class Suspicion:
         self.member = belief.member
         self.began = now
         self.deadline = 0
-        self.mine = mine  # it began with a probe of this node
-        self.confirmed_by: dict[int, None] = {belief.by: None}  # the first one raised it
+        self.mine = mine  # Whether a probe by this node raised the suspicion.
+        # The members that suspect this member, beginning with the one that raised the suspicion.
+        self.confirmed_by: dict[int, None] = {belief.by: None}
 
 
 class FailureDetector:
-    """This node's failure detector; it also answers the probes of others."""
+    """Probes other members, and responds to their probes."""
 
     __slots__ = (
         "_core", "_due", "_gossip", "_heard_at", "_interval", "_last_number", "_members", "_next",
@@ -93,22 +99,26 @@ class FailureDetector:
         self._gossip = gossip
         self._interval = core.config.probe_interval_ms * 1000
         self._timeout = core.config.probe_timeout_ms * 1000
-        self.health = 0  # 0 is healthy; a higher value lengthens this node's timeouts
-        self._heard_at = core.env.now  # when any member was last heard from
+        # Lifeguard's local health score. 0 is healthy, and higher values lengthen this node's
+        # timeouts.
+        self.health = 0
+        self._heard_at = core.env.now  # When a message last arrived from any member.
         self._last_number = 0
         self._order: list[int] = []
-        self._next = 0  # place in it; at its end the members are shuffled
-        self._urgent: dict[int, None] = {}  # to be probed first: their connections have ended
+        # Index of the next target in ``_order``, which is shuffled again after each pass.
+        self._next = 0
+        # Members to probe out of order, because their connections have closed.
+        self._urgent: dict[int, None] = {}
         self._urgent_last = False
         self._round: Round | None = None
-        self._relays: dict[int, Relay] = {}  # by the number of this node's probe
+        self._relays: dict[int, Relay] = {}  # Keyed by the number of this node's probe.
         self._suspicions: dict[int, Suspicion] = {}
         self._due = core.env.now + core.env.random.randrange(self._interval)
         core.timers.at(self._due, self._on_round)
         self.on_topology()
 
     def on_topology(self) -> None:
-        """Adapt to other members than before."""
+        """Adapt to a change in the set of members."""
         on_call = self._core.env.on_demand
         self._order = [
             each.member for each in self._members.beliefs() if each.member not in on_call
@@ -123,7 +133,7 @@ class FailureDetector:
     # Rounds.
 
     def _on_round(self) -> None:
-        """Judge the last round, and begin the next one."""
+        """Evaluate the last round, and begin the next one."""
         now = self._core.env.now
         slept = now - self._due > self._interval
         if slept:
@@ -139,7 +149,7 @@ class FailureDetector:
         self._core.timers.at(self._due, self._on_round)
 
     def _next_target(self) -> int:
-        """Return the next member to probe; 0 if all are dead or have left."""
+        """Return the next member to probe, or 0 if all are dead or have left."""
         if self._urgent and not self._urgent_last:
             self._urgent_last = True
             member = next(iter(self._urgent))
@@ -166,7 +176,8 @@ class FailureDetector:
         self._round = Round(held, number, env.now)
         env.counters.probes += 1
         if env.send(target, Probe(number, env.now, self._gossip.news_for(target))):
-            # To another region the way alone may take as long as others are given to answer.
+            # Allow extra time for another region, where the network latency alone can reach the
+            # probe timeout.
             way = env.links[target].latency.mean if self._core.ring.is_far(target) else 0
             self._core.timers.at(
                 env.now + way + self._timeout * (1 + self.health),
@@ -185,7 +196,9 @@ class FailureDetector:
             self.greet(member)
 
     def greet(self, member: int) -> bool:
-        """Probe a member outside the rounds; the probe also tells it what is believed of it.
+        """Probe a member outside the rounds.
+
+        The probe also tells the member if it is considered down.
 
         Returns False if there is no connection.
         """
@@ -193,7 +206,7 @@ class FailureDetector:
         return self._core.env.send(member, Probe(self._number(), self._core.env.now, news))
 
     def probe_soon(self, member: int) -> None:
-        """Probe a member in one of the next rounds, because its connection has ended."""
+        """Probe a member in one of the next rounds, because its connection has closed."""
         known = member not in self._core.env.on_demand and self._members.of(member) is not None
         if known and member not in self._members.gone:
             self._urgent[member] = None
@@ -203,7 +216,7 @@ class FailureDetector:
         return self._last_number
 
     def ask_others(self, round_: Round) -> None:
-        """Probe the target again, and ask helpers to do so: it has not answered in time."""
+        """If the target has not responded yet, probe it again and ask helpers to probe it too."""
         if round_.answered or round_ is not self._round:
             return
         env = self._core.env
@@ -227,7 +240,9 @@ class FailureDetector:
         env.counters.indirect_probes += round_.asked
 
     def _judge(self, round_: Round) -> None:
-        """Suspect the target of a finished round if neither probe nor link has heard from it."""
+        """Suspect the target of a finished round, unless it responded to a probe or on the data
+        link.
+        """
         target = round_.target
         link = self._core.env.links.get(target)
         if round_.answered or (link is not None and link.heard_at > round_.began):
@@ -241,17 +256,18 @@ class FailureDetector:
         held = self._members.of(target)
         assert held is not None
         if held.state < State.DEAD and held.incarnation == round_.incarnation:
-            # A higher incarnation would show that it has refuted since the round began.
+            # A higher incarnation would mean that the member has refuted a suspicion since the
+            # round began.
             self._gossip.learn(doubted(held, State.SUSPECT, self._core.me))
 
     def _worsen(self, by: int) -> None:
-        """Note signs that this node is slow."""
+        """Worsen the local health score, after signs that this node is slow."""
         self.health = min(self.health + by, HEALTH_MAX)
 
     # Messages.
 
     def on_message(self, member: int, nonce: bytes) -> None:
-        """Note that a member is alive: a message has come from it."""
+        """Record that a member is alive, because a message has arrived from it."""
         self._heard_at = self._core.env.now
         if self._round is not None and self._round.target == member:
             self._round.answered = True
@@ -263,7 +279,7 @@ class FailureDetector:
         return ProbeAck(probe.number, probe.sent_at, self._core.env.wall, news)
 
     def on_ack(self, member: int, ack: ProbeAck) -> None:
-        """Take an ack, and pass it on if the probe was made for another member."""
+        """Handle an ack, and relay it if the probe was made on behalf of another member."""
         self._core.clocks.on_response(member, ack.echo, ack.wall)
         relay = self._relays.get(ack.number)
         if relay is not None and relay.target == member:
@@ -272,7 +288,7 @@ class FailureDetector:
             self._core.env.send(relay.asker, ProbeRelayed(relay.number, news))
 
     def on_request(self, member: int, request: ProbeRequest) -> ProbeNack | None:
-        """Probe a member for another one; return a nack if that is impossible."""
+        """Probe a target on behalf of ``member``. Returns a nack if that is not possible."""
         if self._members.of(request.target) is None or len(self._relays) >= RELAYS_MAX:
             return ProbeNack(request.number)
         env = self._core.env
@@ -283,13 +299,13 @@ class FailureDetector:
         self._relays[number] = Relay(member, request.target, request.number)
         timers = self._core.timers
         timers.at(env.now + self._timeout * NACK_PERMILLE // 1000, partial(self._send_nack, number))
-        # Until then a late ack is still passed on.
+        # Keep the probe beyond the nack, so that a late ack is still relayed.
         patience = max(RELAY_PATIENCE, self._timeout)
         timers.at(env.now + patience, partial(self._forget, number))
         return None
 
     def _send_nack(self, number: int) -> None:
-        """Tell the member that asked for a probe if the target has not answered yet."""
+        """Send a nack to the requesting member if the target has not responded yet."""
         relay = self._relays.get(number)
         if relay is not None:
             self._core.env.send(relay.asker, ProbeNack(relay.number))
@@ -298,13 +314,13 @@ class FailureDetector:
         self._relays.pop(number, None)
 
     def on_relayed(self, relayed: ProbeRelayed) -> None:
-        """Note that a helper has reached the target."""
+        """Record that a helper has reached the target."""
         round_ = self._round
         if round_ is not None and round_.number == relayed.number:
             round_.answered = True
 
     def on_nack(self, nack: ProbeNack) -> None:
-        """Note that a helper has answered, but has not reached the target."""
+        """Record that a helper has responded but could not reach the target."""
         round_ = self._round
         if round_ is not None and round_.number == nack.number and round_.nacks < round_.asked:
             round_.nacks += 1
@@ -312,6 +328,7 @@ class FailureDetector:
     # Suspicions.
 
     def on_belief(self, held: Belief, belief: Belief) -> None:
+        """Start or end a suspicion after the belief about a member has changed."""
         member = belief.member
         suspicion = self._suspicions.pop(member, None)
         if suspicion is not None and suspicion.mine and belief.state == State.ALIVE:
@@ -336,6 +353,7 @@ class FailureDetector:
         )
 
     def on_same(self, belief: Belief) -> bool:
+        """Count a confirmation of an existing suspicion, and return whether it was counted."""
         suspicion = self._suspicions.get(belief.member)
         if suspicion is None or belief.by in suspicion.confirmed_by or not belief.by:
             return False
@@ -347,14 +365,17 @@ class FailureDetector:
 
     @property
     def _confirmations_wanted(self) -> int:
-        """Confirmations for the shortest timeout; 0 in clusters too small to have them."""
+        """The confirmations needed for the shortest timeout, or 0 if the cluster is too small for
+        them.
+        """
         return CONFIRMATIONS if len(self._members) - 1 >= CONFIRMATIONS else 0
 
     def suspicion_timeout(self, confirmations: int) -> int:
-        """Return how long a suspect has to refute, in microseconds."""
+        """Return how long a suspect has to refute the suspicion, in microseconds."""
         config = self._core.config
         count = len(self._members) + 1
-        # log10 of the cluster's size in tenths, estimated by 3 for each binary digit; at least 1.
+        # Approximate log10 of the cluster size in tenths, as 3 per binary digit. The minimum is
+        # 1.0.
         tenths = max(10, 3 * count.bit_length())
         least = self._interval * config.suspicion_factor * tenths // 10
         if not self._confirmations_wanted:
@@ -363,18 +384,19 @@ class FailureDetector:
         return least + span * (1000 - SHRINK_PERMILLE[confirmations]) // 1000
 
     def _arm(self, suspicion: Suspicion) -> None:
-        """Set the deadline by the number of confirmations."""
+        """Set a suspicion's deadline according to its number of confirmations."""
         confirmations = len(suspicion.confirmed_by) - 1
         suspicion.deadline = suspicion.began + self.suspicion_timeout(confirmations)
         self._core.timers.at(suspicion.deadline, partial(self._on_suspicion_due, suspicion))
 
     def _on_suspicion_due(self, suspicion: Suspicion) -> None:
-        """Declare a suspect dead that has not refuted in time."""
+        """Declare a suspect dead if it has not refuted the suspicion in time."""
         now = self._core.env.now
         if self._suspicions.get(suspicion.member) is not suspicion or now < suspicion.deadline:
-            return  # It is settled, or this timer is outdated.
+            return  # The suspicion has ended, or this timer is outdated.
         if self._heard_at <= suspicion.began and len(self._members) > 1:
-            # No member has been heard from since: this node is probably cut off.
+            # No member has been heard from since the suspicion began, so this node is probably
+            # isolated.
             suspicion.deadline = now + self.suspicion_timeout(CONFIRMATIONS)
             self._core.timers.at(suspicion.deadline, partial(self._on_suspicion_due, suspicion))
             return
@@ -384,7 +406,7 @@ class FailureDetector:
         self._gossip.learn(doubted(held, State.DEAD, self._core.me))
 
     def on_own(self, heard: Belief) -> None:
-        """Refute a wrong belief about this node, by a higher incarnation."""
+        """Refute a wrong belief about this node by increasing its incarnation number."""
         own = self._gossip.own
         answer = refuted(own, heard)
         if answer is None:

@@ -1,13 +1,16 @@
-"""Gossip: spreads beliefs about members, and topology, tables and users, at a constant load.
+"""Gossip: spreads member states, the topology, tables and users at a constant load per node.
 
-**Rumours** (``../protocol/broadcast_queue.py``) travel on the messages that the failure detector sends anyway.
+A **belief** is what a node knows about a member: its SWIM state and its incarnation number.
 
-**Push-pull** finds what rumours have missed. Every message names the sender's versions of topology
-and tables. Two nodes whose versions differ exchange all they know. A node also does that with the
-first members it connects to after a start, and with a random member at long intervals, which grow
-with the cluster.
+**Broadcasts** (``protocol/broadcast_queue.py``) are piggybacked on the messages that the failure
+detector sends anyway.
 
-What follows from a belief is decided by ``Membership``.
+**Push-pull** repairs whatever the broadcasts have missed. Every message contains the sender's
+versions of the topology and the tables, and two nodes whose versions differ exchange their full
+state. A node also does a push-pull with the first members that it connects to after a start, and
+with a random member at long intervals that grow with the cluster size.
+
+``Membership`` decides how the node acts on a changed belief.
 """
 
 from collections.abc import Callable
@@ -20,17 +23,19 @@ from kvorum.protocol.core import Core
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.gossip import News, PushPull, PushPulled, TopologyTold, TopologyWanted
 
-START_PULLS: Final = 3  # push-pulls after a start
-PULLED_MEMBERS: Final = 128  # in larger clusters the interval of push-pulls grows with n
-CORRECTIONS_MAX: Final = 2  # corrections kept for one member
-COMPARED_MAX: Final = 256  # pairs of versions remembered
-ID_BYTES_MAX: Final = 16  # of a store id, and of a nonce
+START_PULLS: Final = 3  # Number of push-pulls after a start.
+# The push-pull interval grows by its configured length for every this many members.
+PULLED_MEMBERS: Final = 128
+CORRECTIONS_MAX: Final = 2  # Maximum number of corrections that are queued for one member.
+# Maximum number of version pairs that are remembered as already compared.
+COMPARED_MAX: Final = 256
+ID_BYTES_MAX: Final = 16  # Maximum length of a store id or a nonce.
 MEMBER_BITS: Final = 16
-FETCH_PAUSE: Final = 50_000  # between two requests for a newer topology
+FETCH_PAUSE: Final = 50_000  # Minimum interval between two requests for a newer topology.
 
 
 class Gossip:
-    """The gossip of one node."""
+    """Sends and merges the gossip of one node."""
 
     __slots__ = (
         "_compared", "_core", "_corrections", "_fetched_at", "_members", "_number", "_pulls_left",
@@ -40,26 +45,28 @@ class Gossip:
     def __init__(self, core: Core) -> None:
         self._core = core
         self._members = core.members
-        self.own = core.handshakes.own_belief()  # Every message carries it.
+        # This node's belief about itself, which every gossip message carries.
+        self.own = core.handshakes.own_belief()
         self._number = 0
-        self._corrections: dict[int, dict[int, Belief]] = {}  # member -> newer beliefs to send it
-        # Versions of a peer and of this node -> when a push-pull compared them.
+        # For each member, the beliefs to send it because its own are outdated.
+        self._corrections: dict[int, dict[int, Belief]] = {}
+        # For each combination of a peer's versions and this node's, when they were last reconciled.
         self._compared: dict[tuple[int, int, int, int], int] = {}
         self._pulls_left = START_PULLS
         self._fetched_at = -FETCH_PAUSE
         core.timers.at(core.env.now + self._pull_pause(), self.pull_again)
 
-    # Learning.
+    # Receiving.
 
     def learn(self, belief: Belief) -> None:
         self._learn(belief, old=belief.state == State.ALIVE and belief.incarnation == FIRST)
 
     def _learn(self, belief: Belief, old: bool) -> None:
-        """Merge a belief, and spread it if it is news to others.
+        """Merge a belief, and broadcast it if it is likely to be new to other members.
 
-        An ``old`` belief is spread only if this node knew something of the member before. Otherwise
-        it is probably new to this node alone: a member's first state, or the result of the first
-        push-pulls after a start.
+        An ``old`` belief is a member's first state, or the result of a push-pull. It is broadcast
+        only if this node already knew something about the member. Otherwise it is probably new only
+        to this node, for example just after a start.
         """
         if not _is_sound(belief):
             return
@@ -68,7 +75,7 @@ class Gossip:
             return
         held = self._members.of(belief.member)
         if held is None:
-            return  # This node's topology does not name the member.
+            return  # The member is not in this node's topology.
         if self._members.merge_belief(belief, self._core.env.now):
             if held.incarnation or held.state or not old:
                 self._core.broadcasts.enqueue(belief.member, belief)
@@ -82,7 +89,7 @@ class Gossip:
             self._core.broadcasts.enqueue(belief.by << MEMBER_BITS | belief.member, belief)
 
     def merge_news(self, member: int, news: News) -> None:
-        """Merge the news in a message of ``member``, and compare versions."""
+        """Merge the gossip in a message from ``member``, and reconcile any versions that differ."""
         if news.own.member == member:
             self.learn(news.own)
             self._correct(member, news.own)
@@ -97,15 +104,16 @@ class Gossip:
             self._compare(member, news, self._ask_for_topology)
 
     def _learn_versions(self, member: int, news: News) -> None:
-        """Merge tables and users, and note which topology the member has."""
+        """Merge tables and users, and record the member's topology epoch."""
         self._core.tables.learn(news.tables, news.users)
         self._core.topology_sync.epochs[member] = news.topology_epoch
 
     def _correct(self, teller: int, belief: Belief) -> None:
-        """Send the teller a newer belief with the next message, if this node has one.
+        """If this node has a newer belief than the sender, queue it for the next message to the
+        sender.
 
-        That informs members that a refutation has not reached, and restarted members of what is
-        believed of them.
+        This informs members that missed a refutation, and tells a restarted member what the others
+        believe about it.
         """
         held = self._members.of(belief.member)
         if held is not None and is_news(belief, held):
@@ -113,34 +121,38 @@ class Gossip:
             if len(corrections) < CORRECTIONS_MAX:
                 corrections[belief.member] = held
 
-    # Spreading.
+    # Sending.
 
     def _news(self, beliefs: list[Belief]) -> News:
-        """Return news that name this node's versions of topology and tables."""
+        """Return a gossip payload with these beliefs and this node's topology and
+        table versions.
+        """
         core = self._core
         return News(self.own, core.topology_sync.newest.epoch, core.tables.version, beliefs, [])
 
     def news_for(self, member: int) -> News:
+        """Return the gossip to piggyback on the next message to a member."""
         news = self._news([])
         held = self._members.of(member)
         corrections = self._corrections.pop(member, None)
         if corrections is not None:
             news.beliefs.extend(corrections.values())
         if held is not None and held.state != State.ALIVE and held not in news.beliefs:
-            news.beliefs.append(held)  # A suspect must learn of it, to refute it.
+            # A member must learn that it is suspected or declared dead, so that it can refute that.
+            news.beliefs.append(held)
         self._core.broadcasts.piggyback(news, member)
         return news
 
     # Push-pull.
 
     def on_open(self, member: int) -> None:
-        """Make a push-pull with a new connection, if it is one of the first after a start."""
+        """Do a push-pull on a new connection, if it is one of the first since the start."""
         if self._pulls_left:
             self._pulls_left -= 1
             self.pull(member)
 
     def pull_again(self) -> None:
-        """Make the regular push-pull with a random member."""
+        """Do the periodic push-pull with a random member."""
         on_call = self._core.env.on_demand
         candidates = [
             belief.member
@@ -157,10 +169,11 @@ class Gossip:
         return pause + self._core.env.random.randrange(pause // 8)
 
     def _compare(self, member: int, news: News, ask: Callable[[int], bool]) -> None:
-        """Ask a member whose versions differ, once for each pair of versions.
+        """Call ``ask`` for a member whose versions differ, at most once per interval for the same
+        versions.
 
-        If that does not make them equal, one side refuses something, and asking again would not
-        help either.
+        If the versions still differ afterwards, one side is rejecting some update, and asking again
+        immediately would not help.
         """
         core = self._core
         pair = (
@@ -179,14 +192,17 @@ class Gossip:
             self._compared[pair] = now
 
     def _ask_for_topology(self, member: int) -> bool:
-        """Ask a member for its newer topology; return False if there is no connection to it."""
+        """Ask a member for its newer topology. Returns False if there is no connection."""
         core = self._core
         if core.peer_features.formats.get(member, 0) < TOPOLOGY_FORMAT:
-            return self.pull(member)  # It knows no changes.
+            return self.pull(member)  # The member's release does not support topology diffs.
         return core.env.send(member, TopologyWanted(core.topology_sync.newest.epoch))
 
     def fetch_topology(self, member: int) -> bool:
-        """Ask a member that requests have shown to be ahead; return False if it is too early."""
+        """Ask for the topology of a member that requests have shown to have a newer one.
+
+        Returns False, without asking, if the last such request was too recent.
+        """
         now = self._core.env.now
         if now - self._fetched_at < FETCH_PAUSE:
             return False
@@ -195,7 +211,7 @@ class Gossip:
         return True
 
     def pull(self, member: int) -> bool:
-        """Make a push-pull with a member; return False if there is no connection to it."""
+        """Start a push-pull with a member. Returns False if there is no connection."""
         self._number += 1
         everything = self._news(self._members.beliefs())
         sent = self._core.env.send(member, PushPull(self._number, everything))
@@ -204,7 +220,7 @@ class Gossip:
         return sent
 
     def on_pull(self, member: int, asked: PushPull) -> PushPulled:
-        """Merge all that a member knows; return all that this node does."""
+        """Merge a member's full state, and return this node's full state."""
         self._learn_all(member, asked.news)
         everything = self._news(self._members.beliefs())
         if asked.news.tables_version != everything.tables_version:
@@ -219,9 +235,9 @@ class Gossip:
         return answer
 
     def on_pulled(self, member: int, answer: PushPulled) -> Message | None:
-        """Merge the answer to a push-pull, and send the member what it lacks.
+        """Merge the response to a push-pull, and send the member the updates that it lacks.
 
-        Returns what there is to ask on the same connection, if anything.
+        Returns a follow-up request to send on the same connection, or None.
         """
         core = self._core
         following = core.topology_sync
@@ -244,7 +260,9 @@ class Gossip:
 
 
 def _is_sound(belief: Belief) -> bool:
-    """Return whether a belief is well-formed. Others are neither merged nor passed on."""
+    """Return whether a belief is well-formed. Malformed beliefs are neither merged
+    nor broadcast.
+    """
     return (
         0 <= belief.incarnation <= INCARNATION_MAX
         and len(belief.store_id) <= ID_BYTES_MAX

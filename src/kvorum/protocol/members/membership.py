@@ -1,10 +1,10 @@
-"""Membership: joins the beliefs about members, their gossip, and the failure detector.
+"""Membership: connects gossip and the failure detector, and acts on changes of member state.
 
-This module also decides what a belief does. Requests and hints avoid a member that is believed dead
-or has left. Its connections are closed and opened again in the background, at growing intervals, so
-that no request waits for a dead member. Direct evidence counts more than gossip: a member that has
-just answered on this node's own link is not avoided because of what others say, and one that
-connects again is used at once. (Dynamo paper, section 4.8.3: local failure detection.)
+Requests and hints avoid a member that is believed to be dead or to have left. Its connections are
+closed and then reopened in the background with backoff, so that no request waits for a dead member.
+Direct evidence outweighs gossip: a member that has just responded on this node's own link is not
+avoided because of what others report, and a member that reconnects is used immediately. See section
+4.8.3 of the Dynamo paper on local failure detection.
 """
 
 from collections.abc import Sequence
@@ -35,7 +35,8 @@ from kvorum.wire.messages.gossip import (
 if TYPE_CHECKING:
     from kvorum.wire.messages import StoreStart
 
-FAREWELLS: Final = 8  # members that a stopping node informs itself; gossip informs the others
+# Number of members that a stopping node notifies directly. Gossip informs the others.
+FAREWELLS: Final = 8
 
 
 class Membership:
@@ -49,13 +50,13 @@ class Membership:
         self.detector = FailureDetector(core, self.gossip)
 
     def on_topology(self, others: Sequence[int]) -> None:
-        """Watch exactly these members."""
+        """Monitor exactly these members from now on."""
         self._core.members.on_topology(others, self._core.env.now)
         self._core.broadcasts.on_topology()
         self.detector.on_topology()
 
     def on_control(self, member: int, message: GossipMessage) -> Message | None:
-        """Take a gossip message; return the answer for the same connection, if there is one."""
+        """Handle a gossip message, and return the response for the same connection, if any."""
         detector = self.detector
         if isinstance(message, Probe | ProbeAck | ProbeRequest | ProbeRelayed):
             detector.on_message(member, message.news.own.nonce)
@@ -89,7 +90,7 @@ class Membership:
     # Connections.
 
     def on_control_open(self, member: int) -> None:
-        """Probe a member, and compare news with it: the control connection to it is open."""
+        """Probe a member and exchange gossip with it, once the control connection to it is open."""
         self.detector.greet(member)
         self.gossip.on_open(member)
 
@@ -105,11 +106,11 @@ class Membership:
             )
 
     def probe_member(self, member: int) -> bool:
-        """Probe a member; return False if it is believed dead or has no connection."""
+        """Probe a member. Returns False if it is dead, has left or is not connected."""
         return member not in self._core.members.gone and self.detector.greet(member)
 
     def leave(self) -> None:
-        """Announce that this node is about to stop, to some members, which pass it on."""
+        """Announce this node's shutdown to a few members, which spread the news by gossip."""
         own = self.gossip.own
         if own.state == State.LEFT:
             return
@@ -124,7 +125,7 @@ class Membership:
             ):
                 informed += self.detector.greet(belief.member)
 
-    # Effects of beliefs.
+    # Acting on changed beliefs.
 
     def on_belief(self, held: Belief, belief: Belief) -> None:
         self.detector.on_belief(held, belief)
@@ -136,9 +137,10 @@ class Membership:
                 link.on_call = belief.state < State.DEAD
 
     def _close(self, member: int, certain: bool) -> None:
-        """Close the connections to a member that is gone, unless it has just answered here.
+        """Close the connections to a member that is believed down, unless it has just responded.
 
-        ``certain`` says that it has left by itself.
+        ``certain`` means that the member announced its own shutdown, so the connections are always
+        closed.
         """
         env = self._core.env
         link = env.links.get(member)
@@ -146,6 +148,7 @@ class Membership:
             link is not None and link.connected and env.now - link.heard_at < UNRESPONSIVE_AFTER
         )
         if answers and not certain:
-            self.detector.greet(member)  # Let it refute.
+            # Tell the member that it was declared dead, so that it can refute that.
+            self.detector.greet(member)
             return
         env.drop_peer(member)

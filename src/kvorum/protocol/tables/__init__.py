@@ -1,1 +1,1 @@
-"""Tables: their settings, kept equal at all members, and the listing of their keys."""
+"""Tables and users: their replicated settings, rate limits, record counts and cleanup."""

@@ -1,7 +1,8 @@
 """Removes the records of dropped tables in the background.
 
-A dropped table is gone for clients at once. Then a walk removes its records, or one walk through
-all records those of all dropped tables, as long as the store does not know where they are.
+A dropped table disappears for clients immediately. Its records are then removed by a scan of that
+table. If the store does not know yet where each table's records are, a single scan of all records
+handles all dropped tables.
 """
 
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SPACE_HINTS, SPACE_RECORDS, TABLE_ID_OFFSET
@@ -16,7 +17,7 @@ from kvorum.storage.engine import EngineFailed
 
 
 class Dropped(Task):
-    """The dropped tables whose records are still in this node's store."""
+    """The background task that removes the records and hints of dropped tables from this node."""
 
     __slots__ = ("_background", "_going", "_hints", "_records", "_shared", "_walks", "ids")
 
@@ -32,11 +33,12 @@ class Dropped(Task):
         self._hints = hints
         self._background = background
         self.ids: dict[bytes, None] = {}
-        self._going: dict[bytes, None] = {}  # those whose records ``_walks`` remove
-        self._walks: list[Scanner] = []  # the last one is under way
+        self._going: dict[bytes, None] = {}  # The tables whose records the current scans remove.
+        # Stack of the remaining scans. The last one is in progress.
+        self._walks: list[Scanner] = []
 
     def wake(self) -> None:
-        """Remove records from now on, while there are any to remove."""
+        """Schedule the cleanup if any dropped table still has records."""
         if self.ids:
             self._background.wake(self)
 
@@ -64,7 +66,7 @@ class Dropped(Task):
         return cost
 
     def _begin(self) -> None:
-        """Plan the walks for all tables that are dropped by now."""
+        """Plan the scans for all tables that have been dropped so far."""
         shared = self._shared
         inventory = self._records.table_stats
         self._going |= self.ids
@@ -78,9 +80,9 @@ class Dropped(Task):
         self._walks.append(Scanner(shared.store, SPACE_HINTS, BEYOND_HINTS))
 
     def _end(self) -> None:
-        """Note that nothing is left of the tables whose records were removed."""
+        """Finish the cleanup of the scanned tables, and record that they have no records left."""
         shared, going = self._shared, self._going
-        # Scans skip damaged records, but have quarantined them all by now.
+        # Scans skip damaged records, but have quarantined all of them by now.
         for key in shared.store.buffer.quarantined():
             if key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] in going:
                 self._forget(key, b"")
