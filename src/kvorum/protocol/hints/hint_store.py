@@ -218,7 +218,7 @@ class Hints:
             self.refusal = f"member {owner} does not own the key's partition"
             return NOT_TAKEN
         if shared.me not in shared.ring.fallbacks(partition):
-            self.refusal = "this node is no listed fallback of the key's partition"
+            self.refusal = "this node is not a fallback node for the key's partition"
             return NOT_TAKEN
         try:
             checked_record_offset(copy)
@@ -239,7 +239,7 @@ class Hints:
                 made = joined(held, made)
             except OtherKey:
                 shared.env.report("key_mismatch", engine_key=key.hex())
-                self.refusal = "another key has the same hash; this key cannot be stored"
+                self.refusal = "this key cannot be stored, because another key has the same hash"
                 return NOT_TAKEN
         elif stored is not None:
             self.refusal = shared.store.buffer.away
@@ -249,7 +249,10 @@ class Hints:
         encoded = made.encode()
         if not self.has_room(key, made.owners, len(encoded)):
             self.note_refusal()
-            self.refusal = "no more hints fit here; the owners they are for have been away too long"
+            self.refusal = (
+                "this node's hint storage is full, because the owners have been unavailable "
+                "for too long"
+            )
             return OVERLOADED
         shared.env.counters.hints_taken += 1
         if encoded != stored:
@@ -281,7 +284,7 @@ class Hints:
         owners = tuple(sorted(shared.ring.takers(shared.ring.partition_of_engine_key(key))))
         if not self.has_room(key, owners, len(copy) + len(put.payload) + MINTED_EXTRA):
             self.note_refusal()
-            text = "no owner of the key answers, and no more hints fit here"
+            text = "no owner of the key is reachable, and this node's hint storage is full"
             raise NotWritten(REFUSED, text)
         version = self._version_writer.create_hinted_version(copy, key, table, context, ttl, put)
         created = shared.env.wall

@@ -87,8 +87,8 @@ class Inspection:
         """Respond with this node's stored records for some keys."""
         if len(query.table_id) != TABLE_ID_BYTES or len(query.keys) > LOCAL_KEYS_MAX:
             raise BadRequest(
-                f"a table id has {TABLE_ID_BYTES} bytes, and at most {LOCAL_KEYS_MAX} keys are "
-                "looked up at once"
+                f"the table id must have {TABLE_ID_BYTES} bytes, and at most {LOCAL_KEYS_MAX} "
+                "keys can be looked up in one request"
             )
         hash_key = self._shared.ring.hash_key
         copies = [
@@ -102,7 +102,9 @@ class Inspection:
         shared = self._shared
         ring = shared.ring
         if len(query.table_id) != TABLE_ID_BYTES:
-            raise BadRequest(f"a table id has {TABLE_ID_BYTES} bytes, not {len(query.table_id)}")
+            raise BadRequest(
+                f"the table id must have {TABLE_ID_BYTES} bytes, but it has {len(query.table_id)}"
+            )
         key = engine_key(ring.hash_key, query.table_id, query.partition_key, query.sort_key)
         partition = ring.partition_of_engine_key(key)
         owners = ring.owners(partition)
