@@ -54,7 +54,7 @@ class PeerClocks:
         self._wall_base = env.wall - env.now  # Wall clock minus monotonic clock at the last check.
 
     def on_response(self, member: int, asked_at: int, wall: int) -> None:
-        """Record the clock in a peer's response to a request that was sent at ``asked_at``.
+        """Record the clock in a peer's response to a request that was sent at ``probed_at``.
 
         The reading is accurate to half the round-trip time.
         """

@@ -60,7 +60,7 @@ def serials_begin_anew(patch: Patch) -> None:
 
 @convicted_of("impostor", draw=draw_users)
 def clients_get_the_role_they_want(patch: Patch) -> None:
-    patch.setattr(Handshakes, "_judge_name", lambda self, member, proven_name: None)
+    patch.setattr(Handshakes, "_check_certificate", lambda self, member, proven_name: None)
 
 
 @convicted_of("let in", draw=draw_users)

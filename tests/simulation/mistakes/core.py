@@ -481,7 +481,7 @@ def mints_under_nobodys_id(patch: Patch) -> None:
 
 @convicted_of("unbelieved")
 def does_not_refute(patch: Patch) -> None:
-    patch.setattr(FailureDetector, "on_own", lambda detector, heard: None)
+    patch.setattr(FailureDetector, "on_belief_about_self", lambda detector, heard: None)
 
 
 @convicted_of("unbelieved")

@@ -144,7 +144,7 @@ class Eviction:
         """
         shared = self._shared
         begin = self._cursors.get(owner, 0)
-        chosen = self._hints.backlogs[owner].some(begin, HINTS_PER_QUERY_MAX)
+        chosen = self._hints.backlogs[owner].oldest_keys(begin, HINTS_PER_QUERY_MAX)
         if not chosen:
             self._cursors[owner] = 0
             if owner not in self._evicted_for:

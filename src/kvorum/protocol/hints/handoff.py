@@ -30,7 +30,7 @@ from kvorum.protocol.background_scheduler import (
     BackgroundScheduler,
     Task,
 )
-from kvorum.protocol.hints.hint_store import LOAD_SLICE, Backlog, Hints
+from kvorum.protocol.hints.hint_store import HINTS_PER_LOAD_STEP, Backlog, Hints
 from kvorum.protocol.replicas.merge_remote import Merger
 from kvorum.protocol.replicas.partition_state import Partitions
 from kvorum.protocol.replicas.reap_generations import ReapGenerations
@@ -182,7 +182,7 @@ class Handoff(Task):
         shared = self._shared
         if not self._hints.loaded:
             self._hints.load()
-            return LOAD_SLICE * RECORD_READ
+            return HINTS_PER_LOAD_STEP * RECORD_READ
         if self._hints.outdated and shared.store.writable:
             return self._reassign_some(allowance)
         owners = [owner for owner, keys in self._hints.backlogs.items() if len(keys) > 0]
@@ -264,7 +264,9 @@ class Handoff(Task):
             return 0
         # The hints in flight are the oldest, so they are at the head of the backlog and must be
         # skipped.
-        candidates = keys.some(0, capacity + len(recipient.in_flight) + len(recipient.parked))
+        candidates = keys.oldest_keys(
+            0, capacity + len(recipient.in_flight) + len(recipient.parked)
+        )
         sent = recipient.in_flight
         waiting = [
             key for key in candidates if key not in sent and not self._is_parked(recipient, key)
@@ -297,7 +299,7 @@ class Handoff(Task):
         shared = self._shared
         hint = self._hints.hint(key)
         if hint is None:
-            self._hints.give_up(key)
+            self._hints.discard_damaged(key)
             return RECORD_READ
         if table_id_of(key) in shared.registry.dropped_ids:
             self._hints.forget(key)
@@ -360,7 +362,7 @@ class Handoff(Task):
         recipient.backoff_us = BACKOFF_MIN_US
         if not shared.store.writable or self.env.faults.hit("handoff.send_again"):
             return  # The removal cannot be stored, so the hint is sent again later.
-        if self._hints.settle(
+        if self._hints.mark_delivered(
             delivery.key, delivery.peer, delivery.copy
         ) and not self._hints.backlog(delivery.peer):
             self.env.report("hints_home", member=delivery.peer)

@@ -86,33 +86,33 @@ class Backlog:
             del self._groups[age]
             del self._ages[bisect_left(self._ages, age)]
 
-    def some(self, begin: int, count: int) -> list[bytes]:
+    def oldest_keys(self, begin: int, count: int) -> list[bytes]:
         """Return up to ``count`` keys, oldest first, after skipping ``begin`` keys."""
-        found: list[bytes] = []
+        keys: list[bytes] = []
         for age in self._ages:
             group = self._groups[age]
             if begin >= len(group):
                 begin -= len(group)
                 continue
-            found += islice(group, begin, begin + count - len(found))
+            keys += islice(group, begin, begin + count - len(keys))
             begin = 0
-            if len(found) >= count:
+            if len(keys) >= count:
                 break
-        return found
+        return keys
 
     @property
     def oldest(self) -> int:
         """The creation time of the first hint in the oldest age group, or 0 if the backlog is
         empty.
         """
-        for key in self.some(0, 1):
+        for key in self.oldest_keys(0, 1):
             return self._since[key]
         return 0
 
 
 # Upper bound on the bytes that a new version adds beyond the old hint and the put's payload.
-MINTED_EXTRA: Final = 1024
-LOAD_SLICE: Final = 128  # Number of hints that are indexed in one step after a start.
+NEW_VERSION_OVERHEAD_BYTES: Final = 1024
+HINTS_PER_LOAD_STEP: Final = 128  # Number of hints that are indexed in one step after a start.
 FOREVER: Final = 1 << 60
 NO_BACKLOG: Final = Backlog()
 
@@ -124,11 +124,11 @@ class Hints:
         "_by_partition",
         "_bytes_max",
         "_bytes_per_peer_max",
+        "_load_scanner",
         "_on_full",
         "_records",
         "_shared",
         "_version_writer",
-        "_walk",
         "backlogs",
         "bytes",
         "loaded",
@@ -161,7 +161,7 @@ class Hints:
         # remain to be checked, or to None if all must be checked.
         self.outdated: dict[int, list[bytes] | None] = {}
         # The scan that ``load`` continues.
-        self._walk = Scanner(shared.store, SPACE_HINTS, BEYOND_HINTS)
+        self._load_scanner = Scanner(shared.store, SPACE_HINTS, BEYOND_HINTS)
         self.loaded = False  # Whether the index has been fully rebuilt since the start.
 
     # Reading.
@@ -170,10 +170,10 @@ class Hints:
         """Return the record in a key's hint: None if there is no hint, or empty if
         it is damaged.
         """
-        held = self._records.get_hinted(key)
-        if not held:
-            return held
-        return record_if_key_matches(held, partition_key)
+        stored = self._records.get_hinted(key)
+        if not stored:
+            return stored
+        return record_if_key_matches(stored, partition_key)
 
     def hint(self, key: bytes) -> Hint | None:
         """Return the hint for a key, or None if it is missing or damaged."""
@@ -189,9 +189,9 @@ class Hints:
         if self.loaded:
             return list(self._by_partition.get(partition, ()))
         shared = self._shared
-        walk = Scanner(shared.store, *partition_range(partition, shared.ring.shift, SPACE_HINTS))
+        scanner = Scanner(shared.store, *partition_range(partition, shared.ring.shift, SPACE_HINTS))
         keys: list[bytes] = []
-        while rows := walk.read(LOAD_SLICE):
+        while rows := scanner.read(HINTS_PER_LOAD_STEP):
             keys += [SPACE_RECORDS + key[1:] for key, _ in rows]
         return keys
 
@@ -229,14 +229,14 @@ class Hints:
             self.refusal = "a record must be sent without the sender's local actor"
             return MALFORMED
         stored = shared.store.get(SPACE_HINTS + key[1:])
-        made = Hint(w, disks, shared.env.wall, (owner,), copy)
+        hint = Hint(w, disks, shared.env.wall, (owner,), copy)
         if stored:
-            held = decode_hint(stored)
-            own = own_dot(held.copy)
-            if own != NO_OWN:
-                self._version_writer.check_received(own, copy[record_offset(copy) :])
+            existing = decode_hint(stored)
+            local_dot = own_dot(existing.copy)
+            if local_dot != NO_OWN:
+                self._version_writer.check_received(local_dot, copy[record_offset(copy) :])
             try:
-                made = joined(held, made)
+                hint = joined(existing, hint)
             except OtherKey:
                 shared.env.report("key_mismatch", engine_key=key.hex())
                 self.refusal = "this key cannot be stored, because another key has the same hash"
@@ -245,10 +245,10 @@ class Hints:
             self.refusal = shared.store.buffer.away
             if self.refusal:
                 return UNWRITABLE
-            made.owners = tuple(sorted({*self._owners_by_index(key), owner}))
-        encoded = made.encode()
-        if not self.has_room(key, made.owners, len(encoded)):
-            self.note_refusal()
+            hint.owners = tuple(sorted({*self._owners_by_index(key), owner}))
+        encoded = hint.encode()
+        if not self.has_room(key, hint.owners, len(encoded)):
+            self.record_refusal()
             self.refusal = (
                 "this node's hint storage is full, because the owners have been unavailable "
                 "for too long"
@@ -256,11 +256,11 @@ class Hints:
             return OVERLOADED
         shared.env.counters.hints_taken += 1
         if encoded != stored:
-            self._write(key, made.owners, made.created, encoded)
+            self._write(key, hint.owners, hint.created, encoded)
             shared.env.faults.crash("hint.before_ack")
         return OK
 
-    def mint(
+    def create_version(
         self,
         key: bytes,
         table: TableSettings,
@@ -277,20 +277,22 @@ class Hints:
         """
         shared = self._shared
         stored = shared.store.get(SPACE_HINTS + key[1:])
-        held = decode_hint(stored) if stored else None
-        if held is None and stored is not None:
+        existing = decode_hint(stored) if stored else None
+        if existing is None and stored is not None:
             self._version_writer.check_readable()
-        copy = held.copy if held is not None else b""
+        copy = existing.copy if existing is not None else b""
         owners = tuple(sorted(shared.ring.takers(shared.ring.partition_of_engine_key(key))))
-        if not self.has_room(key, owners, len(copy) + len(put.payload) + MINTED_EXTRA):
-            self.note_refusal()
+        if not self.has_room(
+            key, owners, len(copy) + len(put.payload) + NEW_VERSION_OVERHEAD_BYTES
+        ):
+            self.record_refusal()
             text = "no owner of the key is reachable, and this node's hint storage is full"
             raise NotWritten(REFUSED, text)
         version = self._version_writer.create_hinted_version(copy, key, table, context, ttl, put)
         created = shared.env.wall
-        if held is not None:
-            w, disks = max(w, held.w), max(disks, held.disks)
-            created = min(created, held.created)
+        if existing is not None:
+            w, disks = max(w, existing.w), max(disks, existing.disks)
+            created = min(created, existing.created)
         shared.env.counters.fallback_puts += 1
         shared.env.counters.hints_taken += 1
         self._write(key, owners, created, Hint(w, disks, created, owners, version.copy).encode())
@@ -298,24 +300,26 @@ class Hints:
 
     def on_topology(self, changed: list[int]) -> None:
         """Mark partitions whose assignment has changed, so that handoff reassigns their hints."""
-        self.outdated |= dict.fromkeys(each for each in changed if each in self._by_partition)
+        self.outdated |= dict.fromkeys(
+            partition for partition in changed if partition in self._by_partition
+        )
 
-    def reassign(self, key: bytes, held: Hint) -> None:
+    def reassign(self, key: bytes, hint: Hint) -> None:
         """Readdress a hint to all current owners if it is addressed to a former owner."""
         shared = self._shared
         partition = shared.ring.partition_of_engine_key(key)
-        takers = shared.ring.takers(partition)
-        owners = [each for each in held.owners if each in takers]
-        if len(owners) < len(held.owners):
-            owners += [each for each in shared.ring.owners(partition) if each != shared.me]
-            self._keep_for(sorted({*owners}), key, held)
+        write_replicas = shared.ring.takers(partition)
+        owners = [owner for owner in hint.owners if owner in write_replicas]
+        if len(owners) < len(hint.owners):
+            owners += [owner for owner in shared.ring.owners(partition) if owner != shared.me]
+            self._set_owners(sorted({*owners}), key, hint)
 
     def drop(self, partition: int) -> None:
         """Remove all hints of a partition that this node no longer holds."""
         for key in self.keys_of(partition):
             self.forget(key)
 
-    def note_refusal(self) -> None:
+    def record_refusal(self) -> None:
         """Record that a hint was refused for lack of space, and trigger eviction."""
         self._shared.env.counters.hints_refused += 1
         self.refused_at = self._shared.env.now
@@ -329,11 +333,11 @@ class Hints:
         size += len(key)
         before = self._by_partition.get(partition, {}).get(key, 0)
         backlogs = [self.backlog(owner) for owner in owners]
-        if size <= before and all(key in each for each in backlogs):
+        if size <= before and all(key in backlog for backlog in backlogs):
             return True
         return self.bytes + size - before <= self._bytes_max and all(
-            each.bytes + size - (before if key in each else 0) <= self._bytes_per_peer_max
-            for each in backlogs
+            backlog.bytes + size - (before if key in backlog else 0) <= self._bytes_per_peer_max
+            for backlog in backlogs
         )
 
     def _owners_by_index(self, key: bytes) -> list[int]:
@@ -341,31 +345,31 @@ class Hints:
         return [owner for owner, keys in self.backlogs.items() if key in keys]
 
     # Removing.
-    def settle(self, key: bytes, owner: int, copy: bytes) -> bool:
+    def mark_delivered(self, key: bytes, owner: int, copy: bytes) -> bool:
         """Remove an owner from a hint, because the owner has stored the record ``copy``.
 
         Returns False, and changes nothing, if another write has been merged into the hint since
         then.
         """
-        held = self.hint(key)
-        if held is None or owner not in held.owners:
+        hint = self.hint(key)
+        if hint is None or owner not in hint.owners:
             return True
-        if held.copy[HEAD_BYTES:] != copy[HEAD_BYTES:]:
+        if hint.copy[HEAD_BYTES:] != copy[HEAD_BYTES:]:
             return False
         self._shared.env.faults.crash("hint.before_drop")
         self._shared.env.counters.hints_handed += 1
-        self._keep_for([other for other in held.owners if other != owner], key, held)
+        self._set_owners([other for other in hint.owners if other != owner], key, hint)
         return True
 
-    def _keep_for(self, owners: list[int], key: bytes, held: Hint) -> None:
+    def _set_owners(self, owners: list[int], key: bytes, hint: Hint) -> None:
         """Address a hint to exactly these owners, or remove it if there are none."""
-        held.owners = tuple(owners)
+        hint.owners = tuple(owners)
         if owners:
-            self._write(key, held.owners, held.created, held.encode())
+            self._write(key, hint.owners, hint.created, hint.encode())
         else:
             self.forget(key)
 
-    def give_up(self, key: bytes) -> None:
+    def discard_damaged(self, key: bytes) -> None:
         """Remove a damaged hint. Anti-entropy will bring its owners up to date instead."""
         if self._shared.store.buffer.away:
             return  # The read failed because the engine is unavailable, so the hint may be intact.
@@ -381,13 +385,13 @@ class Hints:
     def forget(self, key: bytes) -> None:
         """Remove a hint."""
         self._shared.store.delete(SPACE_HINTS + key[1:])
-        self._account(key, (), 0, 0)
+        self._update_index(key, (), 0, 0)
 
     def _write(self, key: bytes, owners: tuple[int, ...], created: int, encoded: bytes) -> None:
         self._shared.store.put(SPACE_HINTS + key[1:], encoded)
-        self._account(key, owners, created, len(key) + len(encoded))
+        self._update_index(key, owners, created, len(key) + len(encoded))
 
-    def _account(self, key: bytes, owners: tuple[int, ...], created: int, size: int) -> None:
+    def _update_index(self, key: bytes, owners: tuple[int, ...], created: int, size: int) -> None:
         """Update the index: the hint for ``key`` has ``size`` bytes and waits for ``owners``."""
         partition = self._shared.ring.partition_of_engine_key(key)
         sizes = self._by_partition.setdefault(partition, {})
@@ -397,10 +401,10 @@ class Hints:
         elif not sizes:
             del self._by_partition[partition]
         self.bytes += size - before
-        concerned = dict.fromkeys((*self._shared.ring.takers(partition), *owners))
+        affected = dict.fromkeys((*self._shared.ring.takers(partition), *owners))
         if partition in self.outdated:
-            concerned |= dict.fromkeys(self.backlogs)
-        for owner in concerned:
+            affected |= dict.fromkeys(self.backlogs)
+        for owner in affected:
             backlog = self.backlogs[owner]
             if key in backlog:
                 backlog.bytes -= before
@@ -416,16 +420,16 @@ class Hints:
         """Index the next chunk of hints, and set ``loaded`` after the last chunk."""
         shared = self._shared
         try:
-            rows = self._walk.read(LOAD_SLICE)
+            rows = self._load_scanner.read(HINTS_PER_LOAD_STEP)
         except EngineFailed:
             return
         for stored_key, stored in rows:
             hint = decode_hint(stored)
             key = SPACE_RECORDS + stored_key[1:]
-            self._account(key, hint.owners, hint.created, len(key) + len(stored))
+            self._update_index(key, hint.owners, hint.created, len(key) + len(stored))
             partition = shared.ring.partition_of_engine_key(key)
-            takers = shared.ring.takers(partition)
-            if any(owner not in takers for owner in hint.owners):
+            write_replicas = shared.ring.takers(partition)
+            if any(owner not in write_replicas for owner in hint.owners):
                 self.outdated[partition] = None  # The topology changed before this start.
         if rows:
             return
@@ -435,5 +439,5 @@ class Hints:
         # Damaged hints are in no backlog, so handoff would never remove them, and they would block
         # the reaping of tombstones.
         for stored_key in damaged:
-            self.give_up(SPACE_RECORDS + stored_key[1:])
+            self.discard_damaged(SPACE_RECORDS + stored_key[1:])
         self.loaded = True

@@ -31,57 +31,57 @@ from kvorum.wire.messages import (
     LocalRecord,
 )
 
-EXPLAIN_PATIENCE: Final = 1_000_000
+EXPLAIN_TIMEOUT_US: Final = 1_000_000
 
 
-class _Explanation:
+class _PendingExplain:
     """An ``explain`` request that waits until all members have responded or a second has passed."""
 
-    __slots__ = ("answer", "client", "missing")
+    __slots__ = ("client", "missing", "response")
 
-    def __init__(self, client: ClientPort, answer: ExplainAnswer) -> None:
+    def __init__(self, client: ClientPort, response: ExplainAnswer) -> None:
         self.client = client
-        self.answer = answer
+        self.response = response
         self.missing: dict[int, None] = {}
 
 
 class Inspection:
     """Handles local reads and ``explain`` requests."""
 
-    __slots__ = ("_gathering", "_hints", "_number", "_shared")
+    __slots__ = ("_hints", "_number", "_pending", "_shared")
 
     def __init__(self, shared: SharedState, hints: Hints) -> None:
         self._shared = shared
         self._hints = hints
         self._number = 0
         # The pending requests, keyed by the number of the query that was sent to the members.
-        self._gathering: dict[int, _Explanation] = {}
+        self._pending: dict[int, _PendingExplain] = {}
 
     def local_read(self, request: int, key: bytes) -> LocalRecord:
         """Return this node's stored record and hint for a key."""
-        found = self._own_copy(request, key)
+        record = self._local_record(request, key)
         hint = self._hints.hint(key) if key[:1] == SPACE_RECORDS else None
         if hint is not None:
-            found.hint = record_of(hint.copy)
-            found.hint_for = list(hint.owners)
-            found.hint_age = max(self._shared.env.wall - hint.created, 0)
-        return found
+            record.hint = record_of(hint.copy)
+            record.hint_for = list(hint.owners)
+            record.hint_age = max(self._shared.env.wall - hint.created, 0)
+        return record
 
-    def _own_copy(self, request: int, key: bytes) -> LocalRecord:
+    def _local_record(self, request: int, key: bytes) -> LocalRecord:
         shared = self._shared
         # Only the record space may be read, because the other key spaces contain no records.
-        held = shared.store.get(key) if key[:1] == SPACE_RECORDS else None
-        if held is None:
+        stored = shared.store.get(key) if key[:1] == SPACE_RECORDS else None
+        if stored is None:
             return LocalRecord(request, shared.me, None)
-        if not held:
+        if not stored:
             return LocalRecord(request, shared.me, None, quarantined=True)
         store = shared.store
         on_disk = not store.volatile and store.durable_position >= store.position
-        own = own_dot(held)
+        own = own_dot(stored)
         local_dot = b"" if own[:8] != store.store_id else own
-        copy = LocalRecord(request, shared.me, record_of(held), False, on_disk, local_dot)
-        copy.volatile = store.volatile
-        return copy
+        record = LocalRecord(request, shared.me, record_of(stored), False, on_disk, local_dot)
+        record.volatile = store.volatile
+        return record
 
     def on_local_query(self, client: ClientPort, query: LocalQuery) -> None:
         """Respond with this node's stored records for some keys."""
@@ -91,11 +91,11 @@ class Inspection:
                 "keys can be looked up in one request"
             )
         hash_key = self._shared.ring.hash_key
-        copies = [
+        records = [
             self.local_read(0, engine_key(hash_key, query.table_id, partition_key, sort_key))
             for partition_key, sort_key in query.keys
         ]
-        client.send(encode(LocalAnswer(query.request, copies)))
+        client.send(encode(LocalAnswer(query.request, records)))
 
     def on_explain(self, client: ClientPort, query: ExplainQuery) -> None:
         """Ask all owners and fallback nodes of a key for their stored records."""
@@ -110,7 +110,7 @@ class Inspection:
         owners = ring.owners(partition)
         table = shared.registry.by_id(query.table_id)
         self._number += 1
-        answer = ExplainAnswer(
+        response = ExplainAnswer(
             query.request,
             key[POSITION_OFFSET:TABLE_ID_OFFSET],
             partition,
@@ -120,17 +120,17 @@ class Inspection:
             [],
             resolution=0 if table is None else table.resolution,
         )
-        explanation = _Explanation(client, answer)
+        explanation = _PendingExplain(client, response)
         for owner in owners:
-            answer.replicas.append(self._ask_for_copy(owner, key, explanation))
+            response.replicas.append(self._request_record(owner, key, explanation))
         for fallback in ring.fallbacks(partition):
-            answer.fallbacks.append(self._ask_for_copy(fallback, key, explanation))
-        self._gathering[self._number] = explanation
-        shared.timers.at(shared.env.now + EXPLAIN_PATIENCE, partial(self._finish, self._number))
+            response.fallbacks.append(self._request_record(fallback, key, explanation))
+        self._pending[self._number] = explanation
+        shared.timers.at(shared.env.now + EXPLAIN_TIMEOUT_US, partial(self._finish, self._number))
         if not explanation.missing:
             self._finish(self._number)
 
-    def _ask_for_copy(self, member: int, key: bytes, explanation: _Explanation) -> LocalRecord:
+    def _request_record(self, member: int, key: bytes, explanation: _PendingExplain) -> LocalRecord:
         """Ask a member for its stored record.
 
         Returns a placeholder that is used unless the member responds, or the record itself for this
@@ -145,19 +145,19 @@ class Inspection:
 
     def on_local_record(self, record: LocalRecord) -> None:
         """Handle a member's response to a local read."""
-        explanation = self._gathering.get(record.request)
+        explanation = self._pending.get(record.request)
         if explanation is None or record.member not in explanation.missing:
             return
-        for copies in (explanation.answer.replicas, explanation.answer.fallbacks):
-            for place, one in enumerate(copies):
-                if one.member == record.member:
-                    copies[place] = record
+        for records in (explanation.response.replicas, explanation.response.fallbacks):
+            for index, placeholder in enumerate(records):
+                if placeholder.member == record.member:
+                    records[index] = record
         del explanation.missing[record.member]
         if not explanation.missing:
             self._finish(record.request)
 
     def _finish(self, number: int) -> None:
         """Respond to the client, unless it already has its response."""
-        explanation = self._gathering.pop(number, None)
+        explanation = self._pending.pop(number, None)
         if explanation is not None and not explanation.client.closed:
-            explanation.client.send(encode(explanation.answer))
+            explanation.client.send(encode(explanation.response))

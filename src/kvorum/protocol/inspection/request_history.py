@@ -15,37 +15,37 @@ SAMPLES_KEPT: Final = 360
 _BUCKETS: Final = len(DURATION_BOUNDS) + 1
 
 
-class Samples:
+class RequestHistory:
     """The samples of the requests that one node has coordinated, oldest first."""
 
-    __slots__ = ("_before", "_counters", "_interval", "_kept")
+    __slots__ = ("_counters", "_interval", "_previous_totals", "_samples")
 
     def __init__(self, counters: Counters, wall: int) -> None:
         self._counters = counters
         self._interval = wall // (SAMPLE_SECONDS * 1_000_000)
-        self._before = self._totals()
-        self._kept: deque[Sample] = deque(maxlen=SAMPLES_KEPT)
+        self._previous_totals = self._totals()
+        self._samples: deque[Sample] = deque(maxlen=SAMPLES_KEPT)
 
-    def look(self, wall: int) -> None:
+    def sample_if_due(self, wall: int) -> None:
         """Add a sample if an interval has ended. Called about once a second."""
         interval = wall // (SAMPLE_SECONDS * 1_000_000)
         if interval == self._interval:
             return
         totals = self._totals()
-        new = [now - before for now, before in zip(totals, self._before, strict=True)]
+        new = [now - before for now, before in zip(totals, self._previous_totals, strict=True)]
         gets, puts, deletes = (new[at : at + _BUCKETS] for at in range(1, len(new), _BUCKETS))
         durations = [sum(bucket) for bucket in zip(gets, puts, deletes, strict=True)]
         while durations and not durations[-1]:
             durations.pop()
-        self._kept.append(
+        self._samples.append(
             Sample(self._interval, sum(gets), sum(puts), sum(deletes), new[0], durations)
         )
         self._interval = interval
-        self._before = totals
+        self._previous_totals = totals
 
     def after(self, interval: int) -> list[Sample]:
         """Return the samples of the intervals after ``interval``."""
-        return [sample for sample in self._kept if sample.interval > interval]
+        return [sample for sample in self._samples if sample.interval > interval]
 
     def _totals(self) -> list[int]:
         """Return the number of failed requests, then the latency buckets of gets,
@@ -57,6 +57,6 @@ class Samples:
 
 def _counts_of(table: TableCounts) -> list[int]:
     operations = (table.get, table.put, table.delete, table.range)
-    failed = sum(one.refused + one.unknown for one in operations)
+    failed = sum(counts.refused + counts.unknown for counts in operations)
     reads = map(sum, zip(table.get.durations, table.range.durations, strict=True))
     return [failed, *reads, *table.put.durations, *table.delete.durations]

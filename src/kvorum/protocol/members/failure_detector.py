@@ -42,30 +42,32 @@ SHRINK_PERMILLE: Final = (0, 500, 792, 1000)
 NACK_PERMILLE: Final = 800
 # Random draws per helper needed, because some draws pick members that cannot help.
 TRIES_PER_HELPER: Final = 4
-RELAYS_MAX: Final = 1024  # Maximum number of concurrent indirect probes on behalf of other members.
+INDIRECT_PROBES_MAX: Final = (
+    1024  # Maximum number of concurrent indirect probes on behalf of other members.
+)
 # An indirect probe is forgotten after this time, or after the probe timeout if that is longer.
-RELAY_PATIENCE: Final = 5_000_000
+INDIRECT_PROBE_TIMEOUT_US: Final = 5_000_000
 
 
-class Round:
+class ProbeRound:
     """The probe of one member. Its outcome is evaluated when the next round begins."""
 
-    __slots__ = ("answered", "asked", "began", "incarnation", "nacks", "number", "target")
+    __slots__ = ("answered", "began", "helpers", "incarnation", "nacks", "number", "target")
 
-    def __init__(self, held: Belief, number: int, now: int) -> None:
-        self.target = held.member
-        self.incarnation = held.incarnation
+    def __init__(self, current: Belief, number: int, now: int) -> None:
+        self.target = current.member
+        self.incarnation = current.incarnation
         self.number = number
         self.began = now
         self.answered = False
-        self.asked = 0  # Number of helpers that were asked to probe the target.
+        self.helpers = 0  # Number of helpers that were asked to probe the target.
         self.nacks = 0  # Number of helpers that responded but could not reach the target either.
 
 
-class Relay(NamedTuple):
+class IndirectProbe(NamedTuple):
     """A pending probe that this node makes on behalf of another member."""
 
-    asker: int
+    requester: int
     target: int
     number: int  # The requesting member's probe number.
 
@@ -73,13 +75,13 @@ class Relay(NamedTuple):
 class Suspicion:
     """The state of a suspicion, until the member refutes it or is declared dead."""
 
-    __slots__ = ("began", "confirmed_by", "deadline", "member", "mine")
+    __slots__ = ("began", "confirmed_by", "deadline", "is_local", "member")
 
     def __init__(self, belief: Belief, now: int, mine: bool) -> None:
         self.member = belief.member
         self.began = now
         self.deadline = 0
-        self.mine = mine  # Whether a probe by this node raised the suspicion.
+        self.is_local = mine  # Whether a probe by this node raised the suspicion.
         # The members that suspect this member, beginning with the one that raised the suspicion.
         self.confirmed_by: dict[int, None] = {belief.by: None}
 
@@ -88,8 +90,21 @@ class FailureDetector:
     """Probes other members, and responds to their probes."""
 
     __slots__ = (
-        "_core", "_due", "_gossip", "_heard_at", "_interval", "_last_number", "_members", "_next",
-        "_order", "_relays", "_round", "_suspicions", "_timeout", "_urgent", "_urgent_last",
+        "_core",
+        "_due",
+        "_gossip",
+        "_heard_at",
+        "_indirect_probes",
+        "_interval_us",
+        "_last_number",
+        "_members",
+        "_next",
+        "_order",
+        "_round",
+        "_suspicions",
+        "_timeout_us",
+        "_urgent",
+        "_urgent_last",
         "health",
     )  # fmt: skip
 
@@ -97,8 +112,8 @@ class FailureDetector:
         self._core = core
         self._members = core.members
         self._gossip = gossip
-        self._interval = core.config.probe_interval_ms * 1000
-        self._timeout = core.config.probe_timeout_ms * 1000
+        self._interval_us = core.config.probe_interval_ms * 1000
+        self._timeout_us = core.config.probe_timeout_ms * 1000
         # Lifeguard's local health score. 0 is healthy, and higher values lengthen this node's
         # timeouts.
         self.health = 0
@@ -110,22 +125,24 @@ class FailureDetector:
         # Members to probe out of order, because their connections have closed.
         self._urgent: dict[int, None] = {}
         self._urgent_last = False
-        self._round: Round | None = None
-        self._relays: dict[int, Relay] = {}  # Keyed by the number of this node's probe.
+        self._round: ProbeRound | None = None
+        self._indirect_probes: dict[
+            int, IndirectProbe
+        ] = {}  # Keyed by the number of this node's probe.
         self._suspicions: dict[int, Suspicion] = {}
-        self._due = core.env.now + core.env.random.randrange(self._interval)
+        self._due = core.env.now + core.env.random.randrange(self._interval_us)
         core.timers.at(self._due, self._on_round)
         self.on_topology()
 
     def on_topology(self) -> None:
         """Adapt to a change in the set of members."""
-        on_call = self._core.env.on_demand
+        on_demand = self._core.env.on_demand
         self._order = [
-            each.member for each in self._members.beliefs() if each.member not in on_call
+            entry.member for entry in self._members.beliefs() if entry.member not in on_demand
         ]
         self._next = len(self._order)
-        self._urgent = {each: None for each in self._urgent if each in self._order}
-        for member in [each for each in self._suspicions if self._members.of(each) is None]:
+        self._urgent = {entry: None for entry in self._urgent if entry in self._order}
+        for member in [entry for entry in self._suspicions if self._members.of(entry) is None]:
             del self._suspicions[member]
         if self._round is not None and self._round.target not in self._order:
             self._round = None
@@ -135,17 +152,17 @@ class FailureDetector:
     def _on_round(self) -> None:
         """Evaluate the last round, and begin the next one."""
         now = self._core.env.now
-        slept = now - self._due > self._interval
-        if slept:
-            self._worsen(1)
-        if self._round is not None and not slept:
-            self._judge(self._round)
+        was_paused = now - self._due > self._interval_us
+        if was_paused:
+            self._worsen_health(1)
+        if self._round is not None and not was_paused:
+            self._evaluate_round(self._round)
         self._round = None
         target = self._next_target()
         if target:
             self._probe(target)
         self._probe_gone()
-        self._due = now + self._interval * (1 + self.health)
+        self._due = now + self._interval_us * (1 + self.health)
         self._core.timers.at(self._due, self._on_round)
 
     def _next_target(self) -> int:
@@ -170,21 +187,21 @@ class FailureDetector:
     def _probe(self, target: int) -> None:
         """Begin a round by probing ``target``."""
         env = self._core.env
-        number = self._number()
-        held = self._members.of(target)
-        assert held is not None
-        self._round = Round(held, number, env.now)
+        number = self._next_number()
+        current = self._members.of(target)
+        assert current is not None
+        self._round = ProbeRound(current, number, env.now)
         env.counters.probes += 1
         if env.send(target, Probe(number, env.now, self._gossip.news_for(target))):
             # Allow extra time for another region, where the network latency alone can reach the
             # probe timeout.
-            way = env.links[target].latency.mean if self._core.ring.is_far(target) else 0
+            latency = env.links[target].latency.mean if self._core.ring.is_far(target) else 0
             self._core.timers.at(
-                env.now + way + self._timeout * (1 + self.health),
-                partial(self.ask_others, self._round),
+                env.now + latency + self._timeout_us * (1 + self.health),
+                partial(self.probe_indirectly, self._round),
             )
         else:
-            self.ask_others(self._round)
+            self.probe_indirectly(self._round)
 
     def _probe_gone(self) -> None:
         """Probe the next member that is dead or has left, if there is a connection to it."""
@@ -193,9 +210,9 @@ class FailureDetector:
             member = next(iter(gone))
             del gone[member]
             gone[member] = None
-            self.greet(member)
+            self.probe_now(member)
 
-    def greet(self, member: int) -> bool:
+    def probe_now(self, member: int) -> bool:
         """Probe a member outside the rounds.
 
         The probe also tells the member if it is considered down.
@@ -203,7 +220,7 @@ class FailureDetector:
         Returns False if there is no connection.
         """
         news = self._gossip.news_for(member)
-        return self._core.env.send(member, Probe(self._number(), self._core.env.now, news))
+        return self._core.env.send(member, Probe(self._next_number(), self._core.env.now, news))
 
     def probe_soon(self, member: int) -> None:
         """Probe a member in one of the next rounds, because its connection has closed."""
@@ -211,11 +228,11 @@ class FailureDetector:
         if known and member not in self._members.gone:
             self._urgent[member] = None
 
-    def _number(self) -> int:
+    def _next_number(self) -> int:
         self._last_number += 1
         return self._last_number
 
-    def ask_others(self, round_: Round) -> None:
+    def probe_indirectly(self, round_: ProbeRound) -> None:
         """If the target has not responded yet, probe it again and ask helpers to probe it too."""
         if round_.answered or round_ is not self._round:
             return
@@ -225,21 +242,21 @@ class FailureDetector:
         wanted = self._core.config.indirect_probes
         tried: dict[int, None] = {round_.target: None}
         for _ in range(TRIES_PER_HELPER * wanted):
-            if round_.asked >= wanted:
+            if round_.helpers >= wanted:
                 break
             helper = self._order[env.random.randrange(len(self._order))]
             if helper in tried:
                 continue
             tried[helper] = None
-            held = self._members.of(helper)
-            if held is None or held.state != State.ALIVE:
+            current = self._members.of(helper)
+            if current is None or current.state != State.ALIVE:
                 continue
             news = self._gossip.news_for(helper)
             if env.send(helper, ProbeRequest(round_.number, round_.target, news)):
-                round_.asked += 1
-        env.counters.indirect_probes += round_.asked
+                round_.helpers += 1
+        env.counters.indirect_probes += round_.helpers
 
-    def _judge(self, round_: Round) -> None:
+    def _evaluate_round(self, round_: ProbeRound) -> None:
         """Suspect the target of a finished round, unless it responded to a probe or on the data
         link.
         """
@@ -248,19 +265,19 @@ class FailureDetector:
         if round_.answered or (link is not None and link.heard_at > round_.began):
             self.health = max(0, self.health - 1)
             return
-        if round_.asked:
-            self._worsen(round_.asked - round_.nacks)
+        if round_.helpers:
+            self._worsen_health(round_.helpers - round_.nacks)
         else:
-            self._worsen(1)
+            self._worsen_health(1)
         self._core.env.counters.probes_failed += 1
-        held = self._members.of(target)
-        assert held is not None
-        if held.state < State.DEAD and held.incarnation == round_.incarnation:
+        current = self._members.of(target)
+        assert current is not None
+        if current.state < State.DEAD and current.incarnation == round_.incarnation:
             # A higher incarnation would mean that the member has refuted a suspicion since the
             # round began.
-            self._gossip.learn(doubted(held, State.SUSPECT, self._core.me))
+            self._gossip.learn(doubted(current, State.SUSPECT, self._core.me))
 
-    def _worsen(self, by: int) -> None:
+    def _worsen_health(self, by: int) -> None:
         """Worsen the local health score, after signs that this node is slow."""
         self.health = min(self.health + by, HEALTH_MAX)
 
@@ -281,37 +298,42 @@ class FailureDetector:
     def on_ack(self, member: int, ack: ProbeAck) -> None:
         """Handle an ack, and relay it if the probe was made on behalf of another member."""
         self._core.clocks.on_response(member, ack.echo, ack.wall)
-        relay = self._relays.get(ack.number)
+        relay = self._indirect_probes.get(ack.number)
         if relay is not None and relay.target == member:
-            del self._relays[ack.number]
-            news = self._gossip.news_for(relay.asker)
-            self._core.env.send(relay.asker, ProbeRelayed(relay.number, news))
+            del self._indirect_probes[ack.number]
+            news = self._gossip.news_for(relay.requester)
+            self._core.env.send(relay.requester, ProbeRelayed(relay.number, news))
 
     def on_request(self, member: int, request: ProbeRequest) -> ProbeNack | None:
         """Probe a target on behalf of ``member``. Returns a nack if that is not possible."""
-        if self._members.of(request.target) is None or len(self._relays) >= RELAYS_MAX:
+        if (
+            self._members.of(request.target) is None
+            or len(self._indirect_probes) >= INDIRECT_PROBES_MAX
+        ):
             return ProbeNack(request.number)
         env = self._core.env
-        number = self._number()
+        number = self._next_number()
         news = self._gossip.news_for(request.target)
         if not env.send(request.target, Probe(number, env.now, news)):
             return ProbeNack(request.number)
-        self._relays[number] = Relay(member, request.target, request.number)
+        self._indirect_probes[number] = IndirectProbe(member, request.target, request.number)
         timers = self._core.timers
-        timers.at(env.now + self._timeout * NACK_PERMILLE // 1000, partial(self._send_nack, number))
+        timers.at(
+            env.now + self._timeout_us * NACK_PERMILLE // 1000, partial(self._send_nack, number)
+        )
         # Keep the probe beyond the nack, so that a late ack is still relayed.
-        patience = max(RELAY_PATIENCE, self._timeout)
-        timers.at(env.now + patience, partial(self._forget, number))
+        timeout = max(INDIRECT_PROBE_TIMEOUT_US, self._timeout_us)
+        timers.at(env.now + timeout, partial(self._forget, number))
         return None
 
     def _send_nack(self, number: int) -> None:
         """Send a nack to the requesting member if the target has not responded yet."""
-        relay = self._relays.get(number)
+        relay = self._indirect_probes.get(number)
         if relay is not None:
-            self._core.env.send(relay.asker, ProbeNack(relay.number))
+            self._core.env.send(relay.requester, ProbeNack(relay.number))
 
     def _forget(self, number: int) -> None:
-        self._relays.pop(number, None)
+        self._indirect_probes.pop(number, None)
 
     def on_relayed(self, relayed: ProbeRelayed) -> None:
         """Record that a helper has reached the target."""
@@ -322,16 +344,16 @@ class FailureDetector:
     def on_nack(self, nack: ProbeNack) -> None:
         """Record that a helper has responded but could not reach the target."""
         round_ = self._round
-        if round_ is not None and round_.number == nack.number and round_.nacks < round_.asked:
+        if round_ is not None and round_.number == nack.number and round_.nacks < round_.helpers:
             round_.nacks += 1
 
     # Suspicions.
 
-    def on_belief(self, held: Belief, belief: Belief) -> None:
+    def on_belief(self, current: Belief, belief: Belief) -> None:
         """Start or end a suspicion after the belief about a member has changed."""
         member = belief.member
         suspicion = self._suspicions.pop(member, None)
-        if suspicion is not None and suspicion.mine and belief.state == State.ALIVE:
+        if suspicion is not None and suspicion.is_local and belief.state == State.ALIVE:
             self._core.env.counters.false_suspicions += 1
         if belief.state == State.SUSPECT:
             mine = belief.by == self._core.me
@@ -339,20 +361,20 @@ class FailureDetector:
                 self._core.env.counters.suspicions += 1
             suspicion = self._suspicions[member] = Suspicion(belief, self._core.env.now, mine)
             self._arm(suspicion)
-        if belief.state != held.state:
-            self._report(held, belief)
+        if belief.state != current.state:
+            self._report(current, belief)
 
-    def _report(self, held: Belief, belief: Belief) -> None:
+    def _report(self, current: Belief, belief: Belief) -> None:
         event = f"member_{belief.state.name.lower()}"
         self._core.env.report(
             event,
             member=belief.member,
             incarnation=belief.incarnation,
             by=belief.by,
-            was=held.state.name.lower(),
+            was=current.state.name.lower(),
         )
 
-    def on_same(self, belief: Belief) -> bool:
+    def on_confirmation(self, belief: Belief) -> bool:
         """Count a confirmation of an existing suspicion, and return whether it was counted."""
         suspicion = self._suspicions.get(belief.member)
         if suspicion is None or belief.by in suspicion.confirmed_by or not belief.by:
@@ -377,11 +399,11 @@ class FailureDetector:
         # Approximate log10 of the cluster size in tenths, as 3 per binary digit. The minimum is
         # 1.0.
         tenths = max(10, 3 * count.bit_length())
-        least = self._interval * config.suspicion_factor * tenths // 10
+        shortest = self._interval_us * config.suspicion_factor * tenths // 10
         if not self._confirmations_wanted:
-            return least
-        span = least * (config.suspicion_max_factor - 1)
-        return least + span * (1000 - SHRINK_PERMILLE[confirmations]) // 1000
+            return shortest
+        span = shortest * (config.suspicion_max_factor - 1)
+        return shortest + span * (1000 - SHRINK_PERMILLE[confirmations]) // 1000
 
     def _arm(self, suspicion: Suspicion) -> None:
         """Set a suspicion's deadline according to its number of confirmations."""
@@ -400,18 +422,18 @@ class FailureDetector:
             suspicion.deadline = now + self.suspicion_timeout(CONFIRMATIONS)
             self._core.timers.at(suspicion.deadline, partial(self._on_suspicion_due, suspicion))
             return
-        held = self._members.of(suspicion.member)
-        assert held is not None
+        current = self._members.of(suspicion.member)
+        assert current is not None
         self._core.env.counters.deaths_declared += 1
-        self._gossip.learn(doubted(held, State.DEAD, self._core.me))
+        self._gossip.learn(doubted(current, State.DEAD, self._core.me))
 
-    def on_own(self, heard: Belief) -> None:
+    def on_belief_about_self(self, heard: Belief) -> None:
         """Refute a wrong belief about this node by increasing its incarnation number."""
         own = self._gossip.own
-        answer = refuted(own, heard)
-        if answer is None:
+        refutation = refuted(own, heard)
+        if refutation is None:
             return
         if heard.state != State.ALIVE:
             self._core.env.counters.refutations += 1
-            self._worsen(1)
-        self._gossip.own = answer
+            self._worsen_health(1)
+        self._gossip.own = refutation

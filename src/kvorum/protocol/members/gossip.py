@@ -25,13 +25,13 @@ from kvorum.wire.messages.gossip import News, PushPull, PushPulled, TopologyTold
 
 START_PULLS: Final = 3  # Number of push-pulls after a start.
 # The push-pull interval grows by its configured length for every this many members.
-PULLED_MEMBERS: Final = 128
+MEMBERS_PER_PULL_INTERVAL: Final = 128
 CORRECTIONS_MAX: Final = 2  # Maximum number of corrections that are queued for one member.
 # Maximum number of version pairs that are remembered as already compared.
 COMPARED_MAX: Final = 256
 ID_BYTES_MAX: Final = 16  # Maximum length of a store id or a nonce.
 MEMBER_BITS: Final = 16
-FETCH_PAUSE: Final = 50_000  # Minimum interval between two requests for a newer topology.
+FETCH_INTERVAL_US: Final = 50_000  # Minimum interval between two requests for a newer topology.
 
 
 class Gossip:
@@ -53,8 +53,8 @@ class Gossip:
         # For each combination of a peer's versions and this node's, when they were last reconciled.
         self._compared: dict[tuple[int, int, int, int], int] = {}
         self._pulls_left = START_PULLS
-        self._fetched_at = -FETCH_PAUSE
-        core.timers.at(core.env.now + self._pull_pause(), self.pull_again)
+        self._fetched_at = -FETCH_INTERVAL_US
+        core.timers.at(core.env.now + self._next_pull_delay(), self.periodic_pull)
 
     # Receiving.
 
@@ -68,23 +68,23 @@ class Gossip:
         only if this node already knew something about the member. Otherwise it is probably new only
         to this node, for example just after a start.
         """
-        if not _is_sound(belief):
+        if not _is_well_formed(belief):
             return
         if belief.member == self._core.me:
-            self._core.membership.detector.on_own(belief)
+            self._core.membership.detector.on_belief_about_self(belief)
             return
-        held = self._members.of(belief.member)
-        if held is None:
+        current = self._members.of(belief.member)
+        if current is None:
             return  # The member is not in this node's topology.
         if self._members.merge_belief(belief, self._core.env.now):
-            if held.incarnation or held.state or not old:
+            if current.incarnation or current.state or not old:
                 self._core.broadcasts.enqueue(belief.member, belief)
-            self._core.membership.on_belief(held, belief)
+            self._core.membership.on_belief(current, belief)
         elif (
             belief.state == State.SUSPECT
-            and held.state == State.SUSPECT
-            and belief.incarnation == held.incarnation
-            and self._core.membership.detector.on_same(belief)
+            and current.state == State.SUSPECT
+            and belief.incarnation == current.incarnation
+            and self._core.membership.detector.on_confirmation(belief)
         ):
             self._core.broadcasts.enqueue(belief.by << MEMBER_BITS | belief.member, belief)
 
@@ -108,18 +108,18 @@ class Gossip:
         self._core.tables.learn(news.tables, news.users)
         self._core.topology_sync.epochs[member] = news.topology_epoch
 
-    def _correct(self, teller: int, belief: Belief) -> None:
+    def _correct(self, sender: int, belief: Belief) -> None:
         """If this node has a newer belief than the sender, queue it for the next message to the
         sender.
 
         This informs members that missed a refutation, and tells a restarted member what the others
         believe about it.
         """
-        held = self._members.of(belief.member)
-        if held is not None and is_news(belief, held):
-            corrections = self._corrections.setdefault(teller, {})
+        current = self._members.of(belief.member)
+        if current is not None and is_news(belief, current):
+            corrections = self._corrections.setdefault(sender, {})
             if len(corrections) < CORRECTIONS_MAX:
-                corrections[belief.member] = held
+                corrections[belief.member] = current
 
     # Sending.
 
@@ -133,13 +133,13 @@ class Gossip:
     def news_for(self, member: int) -> News:
         """Return the gossip to piggyback on the next message to a member."""
         news = self._news([])
-        held = self._members.of(member)
+        current = self._members.of(member)
         corrections = self._corrections.pop(member, None)
         if corrections is not None:
             news.beliefs.extend(corrections.values())
-        if held is not None and held.state != State.ALIVE and held not in news.beliefs:
+        if current is not None and current.state != State.ALIVE and current not in news.beliefs:
             # A member must learn that it is suspected or declared dead, so that it can refute that.
-            news.beliefs.append(held)
+            news.beliefs.append(current)
         self._core.broadcasts.piggyback(news, member)
         return news
 
@@ -151,21 +151,21 @@ class Gossip:
             self._pulls_left -= 1
             self.pull(member)
 
-    def pull_again(self) -> None:
+    def periodic_pull(self) -> None:
         """Do the periodic push-pull with a random member."""
-        on_call = self._core.env.on_demand
+        on_demand = self._core.env.on_demand
         candidates = [
             belief.member
             for belief in self._members.beliefs()
-            if belief.state < State.DEAD and belief.member not in on_call
+            if belief.state < State.DEAD and belief.member not in on_demand
         ]
         if candidates:
             self.pull(self._core.env.random.choice(candidates))
-        self._core.timers.at(self._core.env.now + self._pull_pause(), self.pull_again)
+        self._core.timers.at(self._core.env.now + self._next_pull_delay(), self.periodic_pull)
 
-    def _pull_pause(self) -> int:
+    def _next_pull_delay(self) -> int:
         interval = self._core.config.push_pull_interval_ms * 1000
-        pause = interval * (1 + len(self._members) // PULLED_MEMBERS)
+        pause = interval * (1 + len(self._members) // MEMBERS_PER_PULL_INTERVAL)
         return pause + self._core.env.random.randrange(pause // 8)
 
     def _compare(self, member: int, news: News, ask: Callable[[int], bool]) -> None:
@@ -204,7 +204,7 @@ class Gossip:
         Returns False, without asking, if the last such request was too recent.
         """
         now = self._core.env.now
-        if now - self._fetched_at < FETCH_PAUSE:
+        if now - self._fetched_at < FETCH_INTERVAL_US:
             return False
         if self._ask_for_topology(member):
             self._fetched_at = now
@@ -219,37 +219,39 @@ class Gossip:
             self._core.env.counters.push_pulls += 1
         return sent
 
-    def on_pull(self, member: int, asked: PushPull) -> PushPulled:
+    def on_pull(self, member: int, request: PushPull) -> PushPulled:
         """Merge a member's full state, and return this node's full state."""
-        self._learn_all(member, asked.news)
+        self._learn_all(member, request.news)
         everything = self._news(self._members.beliefs())
-        if asked.news.tables_version != everything.tables_version:
+        if request.news.tables_version != everything.tables_version:
             everything.tables, everything.users = self._core.tables.everything()
-        answer = PushPulled(asked.number, everything)
-        if asked.news.topology_epoch < everything.topology_epoch:
-            newer = self._core.topology_sync.topology_since(asked.news.topology_epoch, member)
+        response = PushPulled(request.number, everything)
+        if request.news.topology_epoch < everything.topology_epoch:
+            newer = self._core.topology_sync.topology_since(request.news.topology_epoch, member)
             if isinstance(newer, TopologyTold):
-                answer.document = newer.document
+                response.document = newer.document
             else:
-                answer.change = newer
-        return answer
+                response.change = newer
+        return response
 
-    def on_pulled(self, member: int, answer: PushPulled) -> Message | None:
+    def on_pulled(self, member: int, response: PushPulled) -> Message | None:
         """Merge the response to a push-pull, and send the member the updates that it lacks.
 
         Returns a follow-up request to send on the same connection, or None.
         """
         core = self._core
-        following = core.topology_sync
-        self._learn_all(member, answer.news)
+        topology_sync = core.topology_sync
+        self._learn_all(member, response.news)
         core.tables.on_told(member)
-        if answer.document:
-            following.learn_topology(answer.document)
-        if answer.news.topology_epoch < following.newest.epoch:
-            core.env.send(member, following.topology_since(answer.news.topology_epoch, member))
-        if answer.news.tables_version != core.tables.version:
+        if response.document:
+            topology_sync.learn_topology(response.document)
+        if response.news.topology_epoch < topology_sync.newest.epoch:
+            core.env.send(
+                member, topology_sync.topology_since(response.news.topology_epoch, member)
+            )
+        if response.news.tables_version != core.tables.version:
             core.tables.send_all(member)
-        return following.learn_change(answer.change) if answer.change else None
+        return topology_sync.learn_change(response.change) if response.change else None
 
     def _learn_all(self, member: int, news: News) -> None:
         if news.own.member == member:
@@ -259,7 +261,7 @@ class Gossip:
         self._learn_versions(member, news)
 
 
-def _is_sound(belief: Belief) -> bool:
+def _is_well_formed(belief: Belief) -> bool:
     """Return whether a belief is well-formed. Malformed beliefs are neither merged
     nor broadcast.
     """

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from kvorum.wire.messages import StoreStart
 
 # Number of members that a stopping node notifies directly. Gossip informs the others.
-FAREWELLS: Final = 8
+SHUTDOWN_NOTICES_MAX: Final = 8
 
 
 class Membership:
@@ -91,7 +91,7 @@ class Membership:
 
     def on_control_open(self, member: int) -> None:
         """Probe a member and exchange gossip with it, once the control connection to it is open."""
-        self.detector.greet(member)
+        self.detector.probe_now(member)
         self.gossip.on_open(member)
 
     def renew(self, start: "StoreStart") -> None:
@@ -107,7 +107,7 @@ class Membership:
 
     def probe_member(self, member: int) -> bool:
         """Probe a member. Returns False if it is dead, has left or is not connected."""
-        return member not in self._core.members.gone and self.detector.greet(member)
+        return member not in self._core.members.gone and self.detector.probe_now(member)
 
     def leave(self) -> None:
         """Announce this node's shutdown to a few members, which spread the news by gossip."""
@@ -116,20 +116,20 @@ class Membership:
             return
         self.gossip.own = msgspec.structs.replace(own, state=State.LEFT)
         informed = 0
-        on_call = self._core.env.on_demand
+        on_demand = self._core.env.on_demand
         for belief in self._core.members.beliefs():
             if (
-                informed < FAREWELLS
+                informed < SHUTDOWN_NOTICES_MAX
                 and belief.state == State.ALIVE
-                and belief.member not in on_call
+                and belief.member not in on_demand
             ):
-                informed += self.detector.greet(belief.member)
+                informed += self.detector.probe_now(belief.member)
 
     # Acting on changed beliefs.
 
-    def on_belief(self, held: Belief, belief: Belief) -> None:
-        self.detector.on_belief(held, belief)
-        if held.state < State.DEAD <= belief.state:
+    def on_belief(self, previous: Belief, belief: Belief) -> None:
+        self.detector.on_belief(previous, belief)
+        if previous.state < State.DEAD <= belief.state:
             self._close(belief.member, belief.state == State.LEFT)
         if belief.member in self._core.env.on_demand:
             link = self._core.env.links.get(belief.member)
@@ -144,11 +144,11 @@ class Membership:
         """
         env = self._core.env
         link = env.links.get(member)
-        answers = (
+        is_responsive = (
             link is not None and link.connected and env.now - link.heard_at < UNRESPONSIVE_AFTER
         )
-        if answers and not certain:
+        if is_responsive and not certain:
             # Tell the member that it was declared dead, so that it can refute that.
-            self.detector.greet(member)
+            self.detector.probe_now(member)
             return
         env.drop_peer(member)

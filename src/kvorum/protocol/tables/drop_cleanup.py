@@ -16,10 +16,10 @@ from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.engine import EngineFailed
 
 
-class Dropped(Task):
+class DropCleanup(Task):
     """The background task that removes the records and hints of dropped tables from this node."""
 
-    __slots__ = ("_background", "_going", "_hints", "_records", "_shared", "_walks", "ids")
+    __slots__ = ("_background", "_hints", "_in_progress", "_records", "_scanners", "_shared", "ids")
 
     def __init__(
         self,
@@ -33,9 +33,11 @@ class Dropped(Task):
         self._hints = hints
         self._background = background
         self.ids: dict[bytes, None] = {}
-        self._going: dict[bytes, None] = {}  # The tables whose records the current scans remove.
+        self._in_progress: dict[
+            bytes, None
+        ] = {}  # The tables whose records the current scans remove.
         # Stack of the remaining scans. The last one is in progress.
-        self._walks: list[Scanner] = []
+        self._scanners: list[Scanner] = []
 
     def wake(self) -> None:
         """Schedule the cleanup if any dropped table still has records."""
@@ -43,57 +45,57 @@ class Dropped(Task):
             self._background.wake(self)
 
     def work_for(self, allowance: int) -> int:
-        shared, going = self._shared, self._going
+        shared, table_ids = self._shared, self._in_progress
         if not self.ids or not shared.store.writable:
             return 0
-        if not going:
+        if not table_ids:
             self._begin()
-        walk = self._walks[-1]
+        scanner = self._scanners[-1]
         try:
-            rows = walk.read(min(allowance // RECORD_READ + 1, ROWS_MAX))
+            rows = scanner.read(min(allowance // RECORD_READ + 1, ROWS_MAX))
         except EngineFailed:
             return 0
-        cost = walk.cost
-        for key, held in rows:
-            if key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] in going:
-                self._forget(key, held)
+        cost = scanner.cost
+        for key, stored in rows:
+            if key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] in table_ids:
+                self._forget(key, stored)
                 shared.env.counters.dropped_records += 1
                 cost += RECORD_READ
-        if walk.done:
-            self._walks.pop()
-            if not self._walks:
+        if scanner.done:
+            self._scanners.pop()
+            if not self._scanners:
                 self._end()
         return cost
 
     def _begin(self) -> None:
         """Plan the scans for all tables that have been dropped so far."""
         shared = self._shared
-        inventory = self._records.table_stats
-        self._going |= self.ids
-        if inventory.found_to < SPACE_HINTS:
-            self._walks.append(Scanner(shared.store, SPACE_RECORDS, SPACE_HINTS))
+        table_stats = self._records.table_stats
+        self._in_progress |= self.ids
+        if table_stats.found_to < SPACE_HINTS:
+            self._scanners.append(Scanner(shared.store, SPACE_RECORDS, SPACE_HINTS))
         else:
-            self._walks += [
-                TableScanner(shared.store, inventory, table_id, SPACE_RECORDS, SPACE_HINTS)
-                for table_id in self._going
+            self._scanners += [
+                TableScanner(shared.store, table_stats, table_id, SPACE_RECORDS, SPACE_HINTS)
+                for table_id in self._in_progress
             ]
-        self._walks.append(Scanner(shared.store, SPACE_HINTS, BEYOND_HINTS))
+        self._scanners.append(Scanner(shared.store, SPACE_HINTS, BEYOND_HINTS))
 
     def _end(self) -> None:
         """Finish the cleanup of the scanned tables, and record that they have no records left."""
-        shared, going = self._shared, self._going
+        shared, table_ids = self._shared, self._in_progress
         # Scans skip damaged records, but have quarantined all of them by now.
         for key in shared.store.buffer.quarantined():
-            if key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] in going:
+            if key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] in table_ids:
                 self._forget(key, b"")
-        for table_id in going:
+        for table_id in table_ids:
             del self.ids[table_id]
             shared.store.put(SPACE_SWEPT + table_id, b"\x01")
             self._records.table_stats.forget(table_id)
-        going.clear()
+        table_ids.clear()
 
-    def _forget(self, key: bytes, held: bytes) -> None:
+    def _forget(self, key: bytes, stored: bytes) -> None:
         if key[:1] == SPACE_RECORDS:
-            self._records.forget(key, held)
+            self._records.forget(key, stored)
         else:
             self._hints.forget(SPACE_RECORDS + key[1:])

@@ -40,7 +40,7 @@ from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.replicas.scanner import Scanner
 from kvorum.protocol.replicas.version_writer import VersionWriter
 from kvorum.protocol.shared_state import SharedState
-from kvorum.protocol.tables.drop_cleanup import Dropped
+from kvorum.protocol.tables.drop_cleanup import DropCleanup
 from kvorum.protocol.tables.record_counts import Counting
 from kvorum.storage.store import Store
 from kvorum.wire.codec import encode
@@ -137,7 +137,7 @@ class Tables:
         for _, encoded in _all_below(store, SPACE_USERS):
             self.users.merge(_decode_register(encoded))
         self._registry = shared.registry
-        self.dropped = Dropped(shared, records, hints, background)
+        self.dropped = DropCleanup(shared, records, hints, background)
         self.counting = Counting(shared, records)
         for _, encoded in _all_below(store, SPACE_TABLES):
             self._merge(_decode(encoded))

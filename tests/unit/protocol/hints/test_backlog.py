@@ -21,9 +21,9 @@ def test_it_lists_the_oldest_first_whatever_has_come_and_gone(
         backlogs.remove(key)
     left = [key for key in since if key not in gone]
     listed = sorted(left, key=lambda key: since[key] >> AGE_SHIFT)
-    assert backlogs.some(0, len(since) + 1) == listed
+    assert backlogs.oldest_keys(0, len(since) + 1) == listed
     assert len(backlogs) == len(left)
     assert [key in backlogs for key in since] == [key not in gone for key in since]
     begin, count = data.draw(st.integers(0, 9)), data.draw(st.integers(1, 9))
-    assert backlogs.some(begin, count) == listed[begin : begin + count]
+    assert backlogs.oldest_keys(begin, count) == listed[begin : begin + count]
     assert backlogs.oldest == (since[listed[0]] if listed else 0)

@@ -8,7 +8,7 @@ import pytest
 from kvorum.model.key_hashing import SPACE_HINTS
 from kvorum.model.records.record import first_record
 from kvorum.model.records.stored_record import NO_OWN, own_dot, pack_copy, record_of
-from kvorum.protocol.hints.hint_store import AGE_SHIFT, LOAD_SLICE
+from kvorum.protocol.hints.hint_store import AGE_SHIFT, HINTS_PER_LOAD_STEP
 from kvorum.storage.engine import EngineFailed, EngineFull
 from kvorum.storage.flush import drain
 from kvorum.wire.batch_client import (
@@ -58,14 +58,14 @@ def test_a_hint_read_under_another_generation_is_judged_as_any_record() -> None:
 
 def test_a_start_finds_all_hints_again_in_slices_and_the_oldest_first() -> None:
     keeper = Keeper(hints=0)
-    names = keeper.owned_keys(2 * LOAD_SLICE, owned=False)
+    names = keeper.owned_keys(2 * HINTS_PER_LOAD_STEP, owned=False)
     for name in names:
         assert keeper.keep(name) == OK
         keeper.env.wall += 1 << AGE_SHIFT
 
     def index() -> tuple[int, int, list[bytes]]:
         backlog = keeper.hints.backlog(2)
-        return keeper.hints.bytes, backlog.bytes, backlog.some(0, 1000)
+        return keeper.hints.bytes, backlog.bytes, backlog.oldest_keys(0, 1000)
 
     before, partition = index(), keeper.partition_of(names[0])
     of_one = sorted(keeper.hints.keys_of(partition))
@@ -193,7 +193,7 @@ def test_no_hint_is_changed_or_given_up_that_cannot_be_read_now() -> None:
     with keeper.engine_leaves():
         assert keeper.keep(keeper.name, PEN, owner=keeper.owner) == UNWRITABLE
         assert keeper.hints.refusal == GONE
-        keeper.hints.give_up(keeper.key(keeper.name))
+        keeper.hints.discard_damaged(keeper.key(keeper.name))
         keeper.disconnect(3)
         keeper.disconnect(4)
         keeper.put(keeper.name, w=1, durability=0)

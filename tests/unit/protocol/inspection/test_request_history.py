@@ -1,6 +1,6 @@
 """What a node has coordinated in each ten seconds, for the charts of people."""
 
-from kvorum.protocol.inspection.request_history import SAMPLE_SECONDS, SAMPLES_KEPT, Samples
+from kvorum.protocol.inspection.request_history import SAMPLE_SECONDS, SAMPLES_KEPT, RequestHistory
 from kvorum.wire.messages import Sample, StatusAnswer, StatusQuery
 from tests.support.fakes.recording import WALL, OneNode
 
@@ -10,28 +10,28 @@ START = WALL // STEP
 
 def test_each_interval_has_what_was_done_in_it_and_an_hour_is_kept() -> None:
     one = OneNode()
-    samples = Samples(one.env.counters, WALL)
+    samples = RequestHistory(one.env.counters, WALL)
     table = one.env.counters.tables[b"table id"]
     table.get.durations[3] += 2
     table.put.durations[5] += 1
     table.put.refused += 4
-    samples.look(WALL + 1)
+    samples.sample_if_due(WALL + 1)
     assert samples.after(0) == []
-    samples.look(WALL + STEP)
+    samples.sample_if_due(WALL + STEP)
     table.delete.durations[0] += 7
-    samples.look(WALL + 2 * STEP)
+    samples.sample_if_due(WALL + 2 * STEP)
     first = Sample(START, 2, 1, 0, 4, [0, 0, 0, 2, 0, 1])
     second = Sample(START + 1, 0, 0, 7, 0, [7])
     assert samples.after(0) == [first, second]
     assert samples.after(START) == [second]
     for number in range(3, SAMPLES_KEPT + 9):
-        samples.look(WALL + number * STEP)
+        samples.sample_if_due(WALL + number * STEP)
     assert len(samples.after(0)) == SAMPLES_KEPT == 3600 // SAMPLE_SECONDS
 
 
 def test_a_status_has_samples_only_if_they_are_asked_for() -> None:
     one = OneNode()
-    one.node.samples.look(WALL + STEP)
+    one.node.samples.sample_if_due(WALL + STEP)
     for query, count in ((StatusQuery(1), 0), (StatusQuery(2, 0), 1)):
         answer = one.answer_to(query, StatusAnswer)
         assert len(answer.samples) == count

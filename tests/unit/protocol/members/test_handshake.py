@@ -7,7 +7,7 @@ from kvorum.config import NodeConfig
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TableSettings
 from kvorum.protocol.clock_monitor import ROUND_TRIP_MAX_US
-from kvorum.protocol.members.handshake import TWICE_PATIENCE
+from kvorum.protocol.members.handshake import DUPLICATE_TIMEOUT_US
 from kvorum.wire.framing import PROTOCOL_VERSION
 from kvorum.wire.messages import Hello, Reject, StoreStart, Welcome
 from kvorum.wire.messages.gossip import Probe
@@ -200,7 +200,7 @@ def test_a_node_does_not_stop_while_others_may_still_believe_in_its_last_run() -
         for each in (one, other):
             each.env.now += 100_000
         waited += 100_000
-    assert waited > TWICE_PATIENCE, "the story is about more than that"
+    assert waited > DUPLICATE_TIMEOUT_US, "the story is about more than that"
 
 
 def test_a_node_whose_place_stays_taken_stops() -> None:
@@ -209,7 +209,7 @@ def test_a_node_whose_place_stays_taken_stops() -> None:
     one.node.on_reject(2, Reject("version", "too old"))
     one.node.on_reject(2, reject)
     for _ in range(3):
-        one.env.now += TWICE_PATIENCE // 3
+        one.env.now += DUPLICATE_TIMEOUT_US // 3
         one.node.on_reject(2, reject)
         assert one.env.stopped == []
     one.env.now += 1

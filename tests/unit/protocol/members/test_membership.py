@@ -4,7 +4,7 @@ import msgspec
 
 from kvorum.model.cluster.member_status import State
 from kvorum.model.cluster.topology import encode_topology
-from kvorum.protocol.members.membership import FAREWELLS
+from kvorum.protocol.members.membership import SHUTDOWN_NOTICES_MAX
 from kvorum.wire.batch_client import UNRESPONSIVE_AFTER
 from kvorum.wire.messages.gossip import Probe, TopologyTold
 from tests.support.fakes.membership import OneMember, word_of
@@ -44,7 +44,7 @@ def test_a_node_that_stops_says_so_to_some_others_once() -> None:
     one = OneMember(members=30)
     one.membership.leave()
     told = one.sent(Probe)
-    assert len(told) == FAREWELLS
+    assert len(told) == SHUTDOWN_NOTICES_MAX
     assert {probe.news.own.state for _, probe in told} == {State.LEFT}
     one.membership.leave()
     assert one.sent(Probe) == []
