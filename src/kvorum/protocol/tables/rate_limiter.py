@@ -1,10 +1,10 @@
-"""Refuses what comes too early for a limit of its user or of its table.
+"""Throttles requests that exceed the rate limit of their user or table.
 
-Limits hold at each node, for what its own clients ask. A request that another node forwards was
-counted there, and what nodes do among themselves is never counted.
+Each node applies the limits separately, to the requests of its own clients. A forwarded request was
+already counted by the node that forwarded it, and internal traffic between nodes is never counted.
 
-The limits of users are looked at by ``protocol/connections/authorization.py``, which knows who asks. Those of
-tables hold for everybody, with and without security.
+User limits are checked from ``protocol/connections/authorization.py``, which knows the caller.
+Table limits apply to all clients, with or without security.
 """
 
 from collections.abc import Callable
@@ -29,11 +29,12 @@ from kvorum.wire.client_frames import (
 from kvorum.wire.codec import decode_control
 from kvorum.wire.framing import CONTROL, GET, PUT
 
-Gate = Callable[[ClientPort, bytes], ClientPort | None]  # as ``Limits.admit``
+# A function that decides whether to admit a request, like ``RateLimiter.admit``.
+Gate = Callable[[ClientPort, bytes], ClientPort | None]
 
 
 def table_in(payload: bytes) -> bytes:
-    """Return the id of the table of a get or put; empty for all else, and if it is cut short."""
+    """Return the table id in a get or put, or empty bytes for any other or a truncated frame."""
     if payload[0] == GET and len(payload) >= GET_HEAD_BYTES:
         return payload[TABLE_IN_GET : TABLE_IN_GET + TABLE_ID_BYTES]
     if payload[0] == PUT and len(payload) >= PUT_HEAD_BYTES:
@@ -42,13 +43,14 @@ def table_in(payload: bytes) -> bytes:
 
 
 class CountingPort(ClientPort):
-    """Counts the bytes of one answer for the limit of a table, and passes it on to the client."""
+    """Counts the bytes of one response against a table's limit, and passes it on to the client."""
 
     __slots__ = ("_client", "_limits", "_subject")
 
     def __init__(self, limits: "Limits", client: ClientPort, subject: str) -> None:
         super().__init__()
-        self.in_flight = client.in_flight  # A client with too much under way is refused here, too.
+        # Inherit the count, so that the client's limit on requests in flight still applies.
+        self.in_flight = client.in_flight
         client.begin_request()
         self._client = client
         self._limits = limits
@@ -63,26 +65,27 @@ class CountingPort(ClientPort):
 
 
 class Limits:
-    """The rest of the limits of users and tables at one node."""
+    """The token buckets for the rate limits of users and tables on one node."""
 
     __slots__ = ("_allowances", "_gate", "_shared", "_tables", "limited_tables")
 
     def __init__(self, shared: SharedState, tables: Tables) -> None:
         self._shared = shared
         self._tables = tables
-        self._allowances: dict[tuple[str, str], Allowance] = {}  # by whose it is and its kind
+        # Keyed by subject (a user or a table) and kind of limit.
+        self._allowances: dict[tuple[str, str], Allowance] = {}
         self._gate: Gate | None = None
-        # While there are none, nothing is counted.
+        # The tables that have a limit. While this is empty, callers can skip ``admit``.
         self.limited_tables = tables.users.limited_tables
 
     def count(self, subject: str, name: str) -> Throttled | None:
-        """Count a request for the limits of ``subject``, which errors call by ``name``.
+        """Count a request against the limits of ``subject``, which error messages call ``name``.
 
-        Returns why it comes too early; None if it does not.
+        Returns the error if the request is throttled, and None otherwise.
         """
         shared = self._shared
-        # How long the answer will be is not known yet. So whoever has bytes left may go on, and
-        # what is too much is waited for the next time.
+        # The size of the response is not known yet. So a request is admitted while any bytes are
+        # left, and an overdraft delays the next request.
         now = shared.env.now
         for kind, wanted in ((BYTES, 1), (REQUESTS, SECOND)):
             limit = self._tables.users.limit(subject, kind)
@@ -96,12 +99,14 @@ class Limits:
         return None
 
     def count_bytes(self, subject: str, size: int) -> None:
-        """Count bytes that were sent or received for the limits of ``subject``."""
+        """Count bytes sent or received against the limits of ``subject``."""
         if self._tables.users.limit(subject, BYTES):
             self._allowance(subject, BYTES).left -= size * SECOND
 
     def takes(self, client: ClientPort, request: int, size: int, subject: str, name: str) -> bool:
-        """Count a request of ``size`` bytes, as ``count`` does; refuse it if it comes too early."""
+        """Count a request of ``size`` bytes. If it is throttled, send a refusal and
+        return False.
+        """
         early = self.count(subject, name)
         if early is not None:
             client.send(refused_frame(request, THROTTLED, str(early), early.wait_ms))
@@ -116,24 +121,25 @@ class Limits:
         return found
 
     def counts(self, question: Any) -> bool:
-        """Return whether limits hold for a question as for a get or put."""
+        """Return whether a control request counts against the limits, as gets and puts do."""
         asked = self._shared.request_handlers.get(type(question))
         return asked is not None and asked.is_counted
 
     def close(self, gate: Gate) -> None:
-        """Let ``gate`` admit all requests of clients, in place of the limits."""
+        """Let ``gate`` decide on all client requests instead of the rate limits."""
         self._gate = gate
         self.limited_tables[b""] = ""
 
     def open(self) -> None:
-        """End what ``close`` has begun."""
+        """Remove the gate, so that the rate limits apply again."""
         self._gate = None
         del self.limited_tables[b""]
 
     def admit(self, client: ClientPort, payload: bytes) -> ClientPort | None:
-        """Count a client's request for the limits of its table.
+        """Count a client's request against the limits of its table.
 
-        Returns where its answer goes; None if it came too early, which the client is told.
+        Returns the channel for the response, or None if the request was throttled and has been
+        refused.
         """
         if self._gate is not None:
             return self._gate(client, payload)

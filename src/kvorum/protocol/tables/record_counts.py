@@ -1,9 +1,9 @@
-"""Counts the records that the whole cluster has of each table.
+"""Counts the records of each table across the cluster.
 
-Every node knows how many it holds itself (``protocol/replicas/table_stats.py``). Whoever is asked for all tables
-asks the other members of its region, adds up, and divides by the copies that each record has there.
-Where a member does not answer, the others stand for it, since keys are spread evenly: then the
-figures are **about** right.
+Every node knows how many records it holds (``protocol/replicas/table_stats.py``). A node that is
+asked to list the tables queries the other members of its region, adds up their counts, and divides
+by the number of replicas. If a member does not respond, the total is extrapolated from the others,
+because keys are spread evenly. The result is then marked as an estimate.
 """
 
 from collections.abc import Callable, Sequence
@@ -15,14 +15,16 @@ from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages import TablesUpdate, TablesUpdated
 
-PATIENCE: Final = 1_000_000  # for the other members
-FRESH: Final = 10_000_000  # For so long figures are told to those who do not wait for others.
+PATIENCE: Final = 1_000_000  # How long to wait for the other members.
+# For this long, a result is reused for callers that do not wait for a new count.
+FRESH: Final = 10_000_000
 
-Sizes = dict[bytes, tuple[int, int]]  # by table id: records, and the bytes of one copy of each
+# Maps a table id to its number of records and their size in bytes, without replication.
+Sizes = dict[bytes, tuple[int, int]]
 
 
 class Counting:
-    """The figures of all tables, as the members have told them last."""
+    """Collects and caches the sizes of all tables from the members of this region."""
 
     __slots__ = (
         "_asked",
@@ -42,22 +44,25 @@ class Counting:
         self._shared = shared
         self._records = records
         self._sizes: Sizes = {}
-        self._asked = -FRESH  # when the present figures were asked for
-        self._was_about = True  # They are not exact.
-        self._is_rough = False  # what some member has told in this round
+        self._asked = -FRESH  # When the latest count began.
+        self._was_about = True  # Whether the cached result is an estimate.
+        self._is_rough = False  # Whether any member has reported an estimate in this round.
         self._round = 0
-        self._awaited: dict[int, None] = {}  # members that have not answered in this round
-        self._copies: dict[int, list[tuple[bytes, int, int]]] = {}  # by member: what it holds
-        self._going: list[Callable[[], None]] = []  # who waits for this round
-        self._next: list[Callable[[], None]] = []  # who came later, and may have written meanwhile
+        self._awaited: dict[int, None] = {}  # The members that have not responded in this round.
+        # The table sizes that each member has reported in this round.
+        self._copies: dict[int, list[tuple[bytes, int, int]]] = {}
+        self._going: list[Callable[[], None]] = []  # The callbacks that wait for this round.
+        # The callbacks that wait for the next round. They arrived after this round began, so it may
+        # miss their clients' writes.
+        self._next: list[Callable[[], None]] = []
 
     @property
     def busy(self) -> bool:
-        """Whether anybody waits for figures."""
+        """Whether a count is in progress."""
         return bool(self._going)
 
     def count(self, then: Callable[[], None]) -> None:
-        """Ask all members, and call ``then`` when the figures are there."""
+        """Query the members of this region, and call ``then`` when the result is available."""
         self._next.append(then)
         if not self._going:
             self._begin()
@@ -80,7 +85,10 @@ class Counting:
             self._finish()
 
     def on_told(self, member: int, told: TablesUpdated) -> None:
-        """Take what a member holds. It tells nothing if it is older, or has yet to count."""
+        """Record a member's table sizes.
+
+        A member sends none if it runs an older release or has not finished counting its records.
+        """
         if member in self._awaited:
             del self._awaited[member]
             self._is_rough = self._is_rough or told.about
@@ -98,7 +106,7 @@ class Counting:
             self._finish()
 
     def _finish(self) -> None:
-        """Add up, and tell those who wait."""
+        """Compute the totals, and run the waiting callbacks."""
         ring, told = self._shared.ring, self._copies
         copies = whole = 0
         for partition in range(ring.partitions):
@@ -134,7 +142,7 @@ class Counting:
 
     @property
     def is_about(self) -> bool:
-        """Whether what ``sizes_of`` returns now may be somewhat wrong."""
+        """Whether the current result of ``sizes_of`` is an estimate."""
         if self._is_fresh:
             return self._was_about
         ring, inventory = self._shared.ring, self._records.table_stats
@@ -142,13 +150,17 @@ class Counting:
         return not owns_all or not ring.is_still or inventory.is_partial or inventory.is_estimate
 
     def sizes_of(self, tables: Sequence[TableSettings]) -> list[tuple[bytes, int, int]]:
-        """Return id, records and bytes of tables, as far as they are known without waiting."""
+        """Return the id, record count and size of tables, as far as they are known
+        without waiting.
+        """
         if self._is_fresh:
             return [(table.id, *self._sizes.get(table.id, (0, 0))) for table in tables]
         return self._estimated(tables)
 
     def size_of(self, table: TableSettings) -> tuple[int, int]:
-        """Return about how many records and bytes there are; soon it will be known better."""
+        """Return a table's approximate record count and size, and start a recount if they are
+        stale.
+        """
         if not self._is_fresh and not self._going:
             self.count(_nobody_waits)
         for _, records, size in self.sizes_of([table]):
@@ -156,7 +168,10 @@ class Counting:
         return 0, 0
 
     def _estimated(self, tables: Sequence[TableSettings]) -> list[tuple[bytes, int, int]]:
-        """Return what this node's own partitions tell of all, without tables that may be there."""
+        """Extrapolate table sizes from this node's own partitions.
+
+        A table without local records is omitted, unless this node has counted every partition.
+        """
         shared = self._shared
         ring, inventory = shared.ring, self._records.table_stats
         counted = ring.partitions_of(shared.me)

@@ -1,9 +1,10 @@
-"""Creates, changes and drops tables for clients, and keeps tables and users equal on all members.
+"""Creates, changes and drops tables, and replicates tables and users to all members.
 
-Both form registries whose versions merge (``model/tables.py``, ``model/users.py``); this node
-stores them under meta keys. A change is sent to every member at once, and gossip brings it to those
-that were away. The client has its answer when the change is on this node's disk and every connected
-member has confirmed it, or after one second. The answer names the members that have not confirmed.
+Tables and users are kept in registries whose versions can be merged (``model/tables.py``,
+``model/users.py``). Each node stores them under metadata keys. A change is sent to every member
+immediately, and gossip delivers it later to members that were unavailable. The client gets its
+response once the change is on this node's disk and every connected member has confirmed it, or
+after one second. The response lists the members that have not confirmed.
 """
 
 from collections.abc import Callable, Container, Sequence
@@ -56,12 +57,14 @@ from kvorum.wire.messages import (
     TablesUpdated,
 )
 
-BEYOND_IDS: Final = b"\xff" * 9  # above every table id, and every name of a user
-CONFIRM_PATIENCE: Final = 1_000_000  # for the other members
-TELLERS_MAX: Final = 3  # Gossip asks as many members after a start.
-TABLES_MAX: Final = 10_000  # without dropped ones
-PATH_STEPS: Final = (".", "..")  # names that URLs cannot carry
-START_SLICE: Final = 10_000  # settings read at a time when a node starts
+BEYOND_IDS: Final = b"\xff" * 9  # Sorts after every table id and every user name.
+CONFIRM_PATIENCE: Final = 1_000_000  # How long to wait for the other members.
+# Maximum number of members to wait for after a start. Gossip does only this many initial
+# push-pulls.
+TELLERS_MAX: Final = 3
+TABLES_MAX: Final = 10_000  # Dropped tables do not count toward this limit.
+PATH_STEPS: Final = (".", "..")  # Names that cannot be used as a segment of a URL path.
+START_SLICE: Final = 10_000  # Number of settings that are read at a time when a node starts.
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(TableSettings).decode
@@ -69,7 +72,7 @@ _decode_register = msgspec.msgpack.Decoder(Register).decode
 
 
 class _Change:
-    """A client's change of tables or users, until the client has its answer."""
+    """A change to tables or users whose client is still waiting for the response."""
 
     __slots__ = ("answer", "client", "on_disk", "update", "waiting")
 
@@ -81,19 +84,21 @@ class _Change:
         waiting: dict[int, None],
     ) -> None:
         self.client = client
-        self.update = update  # what the other members are told
-        self.answer = answer  # made of the members that have not confirmed in time
-        self.waiting = waiting  # members that have not confirmed yet
-        self.on_disk = False  # of this node
+        self.update = update  # The message that is sent to the other members.
+        # Builds the response from the list of members that did not confirm in time.
+        self.answer = answer
+        self.waiting = waiting  # The members that have not confirmed yet.
+        self.on_disk = False  # Whether the change is on this node's disk.
 
 
 class Tables:
-    """The tables and users as this node knows them.
+    """Maintains this node's copy of the tables and users, and handles requests to change them.
 
-    While a node was down, tables and users may have been added, and others removed. So after a
-    start it asks other members first, and creates tables and lets clients log in when so many have
-    answered that, with itself, they are more than half of all, or after a second. Else it could
-    create a second table of one name, and the two would hide each other's records.
+    Tables and users may have been added or removed while a node was down. After a start, the node
+    therefore syncs with other members before it creates tables or lets users log in. It waits until
+    the members that have responded form a majority together with itself (but for at most three
+    members), or for one second. Otherwise it could create a second table with an existing name, and
+    the two tables would hide each other's records.
     """
 
     __slots__ = (
@@ -128,7 +133,8 @@ class Tables:
         store, ring = shared.store, shared.ring
         self._number = 0
         self._changes: dict[int, _Change] = {}
-        self._missing = min(len(ring.member_ids) // 2, TELLERS_MAX)  # answers after this start
+        # Number of members to sync with after this start, or 0 once the wait is over.
+        self._missing = min(len(ring.member_ids) // 2, TELLERS_MAX)
         self._tellers: dict[int, None] = {}
         self._awaiting: list[Callable[[], None]] = []
         if self._missing:
@@ -145,34 +151,34 @@ class Tables:
             self.dropped.ids.pop(key[len(SPACE_SWEPT) :], None)
         self.dropped.wake()
 
-    # After a start.
+    # The initial sync after a start.
 
     @property
     def are_known(self) -> bool:
-        """Whether enough members have told their tables and users, or time is up."""
+        """Whether enough members have sent their tables and users, or the wait has timed out."""
         return not self._missing
 
     def when_known(self, go_on: Callable[[], None]) -> None:
-        """Call ``go_on`` as soon as tables and users are known; at once if they are."""
+        """Call ``callback`` once the initial sync is over, or immediately if it already is."""
         if self._missing:
             self._awaiting.append(go_on)
         else:
             go_on()
 
     def on_told(self, member: int) -> None:
-        """Note that a member has sent all tables and users that are new here."""
+        """Record that a member has sent all the tables and users that this node lacked."""
         self._tellers[member] = None
         if self._missing and len(self._tellers) >= self._missing:
             self.wait_no_longer()
 
     def wait_no_longer(self) -> None:
-        """Take what this node knows for all tables and users that there are."""
+        """End the initial sync, and proceed with the tables and users that this node knows."""
         self._missing = 0
         awaiting, self._awaiting = self._awaiting, []
         for go_on in awaiting:
             go_on()
 
-    # What this node knows.
+    # The local registries.
 
     @property
     def version(self) -> int:
@@ -180,31 +186,35 @@ class Tables:
         return self._registry.version ^ self.users.version
 
     def live(self, table_id: bytes) -> TableSettings:
-        """Return a table's settings. Raises ``UnknownTable`` if there is none, or none any more."""
+        """Return a table's settings. Raises ``UnknownTable`` if it does not exist
+        or was dropped.
+        """
         settings = self._registry.live(table_id)
         if settings is None:
             raise UnknownTable(no_table(table_id))
         return settings
 
     def everything(self) -> tuple[list[TableSettings], list[Register]]:
-        """Return all tables and users, dropped and removed ones included."""
+        """Return all tables and users, including dropped tables and removed users."""
         return self._registry.all_settings(), self.users.all()
 
     def next_version(self, held: TableSettings | Register | None) -> tuple[int, int]:
-        """Return a version for what this node changes, above that of what is there."""
+        """Return a version for a change by this node that is higher than the version of
+        ``current``.
+        """
         shared = self._shared
         clock = self._version_writer.plain_clock.tick(shared.env.wall)
         return max(clock, held.version[0] + 1 if held is not None else 0), shared.me
 
     def _merge(self, settings: TableSettings) -> bool:
-        """Merge settings into the registry; return whether they were new."""
+        """Merge settings into the registry, and return whether they were new."""
         changed = self._registry.merge(settings)
         if changed and settings.dropped:
             self.dropped.ids[settings.id] = None
         return changed
 
     def _adopt(self, settings: TableSettings) -> bool:
-        """Merge settings; if they are new, store them, pass them on and return True."""
+        """Merge settings. If they are new, store and broadcast them, and return True."""
         if not self._merge(settings):
             return False
         self._shared.store.put(SPACE_TABLES + settings.id, _encode(settings))
@@ -213,10 +223,10 @@ class Tables:
         self.dropped.wake()
         return True
 
-    # Messages of members.
+    # Messages from members.
 
     def on_open(self, member: int) -> None:
-        """Send a newly connected member the changes that wait for it."""
+        """Send a newly connected member the changes that it has not confirmed."""
         for change in self._changes.values():
             if member in change.waiting:
                 self._shared.env.send(member, change.update)
@@ -227,7 +237,7 @@ class Tables:
         self._shared.env.send(member, TablesUpdate(self._number, *self.everything()))
 
     def on_update(self, update: TablesUpdate) -> TablesUpdated:
-        """Merge a member's settings; return the confirmation."""
+        """Merge a member's update, and return the confirmation."""
         self.learn(update.tables, update.users)
         if not update.counts:
             return TablesUpdated(update.number)
@@ -235,12 +245,13 @@ class Tables:
         return TablesUpdated(update.number, inventory.sizes(), inventory.is_estimate)
 
     def learn(self, tables: Sequence[TableSettings], users: Sequence[Register] = ()) -> None:
-        """Merge settings and registers, and store and pass on those that are new."""
+        """Merge table settings and user records, and store and broadcast those that are new."""
         shared = self._shared
         for settings in tables:
             problem = settings_problem(settings, shared.ring.n)
             if problem:
-                # Stored, it would fail every request for the table, and the next start.
+                # Invalid settings must not be stored, because they would make every request for the
+                # table fail, and the next start too.
                 shared.env.report("table_refused", table=settings.name, reason=problem)
             elif self._adopt(settings):
                 shared.env.report("table_learned", table=settings.name, dropped=settings.dropped)
@@ -256,10 +267,10 @@ class Tables:
                 shared.broadcasts.enqueue(name, held)
 
     def on_updated(self, member: int, updated: TablesUpdated) -> None:
-        """Take a member's confirmation.
+        """Handle a member's confirmation.
 
-        It also confirms all earlier changes: they were sent before on the same connection, and a
-        new connection begins with all that wait for the member.
+        It also confirms all earlier changes. They were sent earlier on the same connection, because
+        a new connection begins by resending all unconfirmed changes.
         """
         if not updated.number:
             self.counting.on_told(member, updated)
@@ -268,20 +279,20 @@ class Tables:
                 change.waiting.pop(member, None)
                 self.finish_if_ready(change)
 
-    # Requests of clients.
+    # Client requests.
 
     @property
     def changing(self) -> bool:
-        """Whether any client waits for a change, or for a list."""
+        """Whether any client is waiting for a change or for the list of tables."""
         return bool(self._changes or self._awaiting or self.counting.busy)
 
     def limits_of(self, tables: Sequence[TableSettings]) -> list[Register]:
-        """Return the limits that hold for these tables."""
+        """Return the rate limits of these tables."""
         limited = [table.id for table in tables if table.id in self.users.limited_tables]
         return [limit for table_id in limited for limit in self.users.limits(subject_of(table_id))]
 
     def on_query(self, client: ClientPort, query: TableQuery) -> None:
-        """Answer with the table of a name."""
+        """Respond with the table that has the requested name."""
         settings = self._registry.by_name(query.name)
         if settings is None:
             raise UnknownTable(f"{_no_table_named(query.name)}; create it first")
@@ -289,7 +300,7 @@ class Tables:
         client.send(encode(self.described(client, query.request, tables)))
 
     def on_list(self, client: ClientPort, query: TableList) -> None:
-        """Answer with all tables, when their records are counted."""
+        """Respond with all tables, once their records have been counted."""
         client.begin_request()
         self.counting.count(partial(self._answer_list, client, query.request))
 
@@ -303,9 +314,10 @@ class Tables:
         tables: list[TableSettings],
         unreached: Sequence[int] = (),
     ) -> TableAnswer:
-        """Return all that a client is told of tables.
+        """Return the response that describes some tables to a client.
 
-        An older one, which could not read a new resolution, is told that siblings are kept.
+        If an older client does not support a table's conflict resolution mode, the mode is reported
+        as siblings.
         """
         conflicts = dict.fromkeys(
             [settings.name for settings in tables if self._registry.conflicts(settings.name)]
@@ -327,10 +339,10 @@ class Tables:
         )
 
     def on_create(self, client: ClientPort, wish: TableCreate) -> None:
-        """Create a table. An existing one that has what the client asks for is returned as it is.
+        """Create a table, or return the existing table if it has the requested settings.
 
-        What the client does not ask about may have been changed by somebody else, whose affair it
-        is: a program that creates its tables at each start must not stop over that.
+        Only the settings that the client specifies are compared. An operator may have changed the
+        others, and that must not break an application that creates its tables at every start.
         """
         default = self._registry.live(DEFAULT_TABLE_ID)
         assert default is not None
@@ -377,7 +389,9 @@ class Tables:
         self._change(client, wish.request, settings, limits)
 
     def _absent_home(self) -> str:
-        """Return the region that is home if this is another one, and nobody there answers."""
+        """Return the primary region's name if it is remote and unreachable, or else an empty
+        string.
+        """
         shared = self._shared
         topology = shared.ring.topology
         home = home_of(topology.members, topology.voters)
@@ -387,9 +401,9 @@ class Tables:
         return "" if any(map(shared.env.reaches, there)) else region_name(home)
 
     def _unknown_resolution(self, resolution: Resolution) -> str:
-        """Return why no table may have a resolution yet; empty if all members know it.
+        """Return an error unless all members are known to support a conflict resolution mode.
 
-        A member that does not would treat the table's values as plain ones.
+        A member without that support would treat the table's values as plain values.
         """
         if isinstance(self._shared.kinds.get(resolution), UnsupportedKind):
             return UNSUPPORTED_KIND
@@ -406,10 +420,13 @@ class Tables:
         return ""
 
     def _as_atomic(self, settings: TableSettings, wish: TableCreate) -> TableSettings:
-        """Return the settings of a new atomic table. Raises ``BadRequest`` for some that none has.
+        """Return the settings of a new atomic table.
 
-        Its id follows from its name. So if two programs create it at two nodes that do not hear
-        each other, it is one table all the same, and nothing can be sold in both.
+        Raises ``BadRequest`` for unsupported settings.
+
+        The table's id is derived from its name. If two applications create the table on two nodes
+        that cannot reach each other, they therefore still get the same table. With two separate
+        tables, conflicting conditional writes could both succeed.
         """
         shared = self._shared
         number, name = 0, settings.name.encode()
@@ -432,7 +449,7 @@ class Tables:
         return made
 
     def _create_late(self, client: ClientPort, wish: TableCreate) -> None:
-        """Create a table that has waited until all tables are known."""
+        """Handle a create request that had to wait for the initial sync."""
         client.end_request()
         if client.closed:
             return
@@ -483,7 +500,8 @@ class Tables:
         if held.name == DEFAULT_TABLE:
             text = f"table {DEFAULT_TABLE!r} is always there and cannot be dropped"
             raise BadRequest(text)
-        # Older members must be able to read what is left of it.
+        # Reset the resolution, so that members with an older release can decode the dropped table's
+        # settings.
         settings = msgspec.structs.replace(
             held, dropped=True, version=self.next_version(held), resolution=Resolution.SIBLINGS
         )
@@ -491,7 +509,10 @@ class Tables:
         self._change(client, wish.request, settings, self._new_limits(held.id, limits))
 
     def _new_limits(self, table_id: bytes, wanted: list[tuple[str, int]]) -> list[Register]:
-        """Return new versions of limits. Raises ``BadRequest`` for one that there cannot be."""
+        """Return new versions of a table's rate limits.
+
+        Raises ``BadRequest`` if a limit is invalid.
+        """
         made: list[Register] = []
         for kind, limit in wanted:
             if problem := limit_problem(kind, limit):
@@ -502,7 +523,10 @@ class Tables:
         return made
 
     def _other_limits(self, table_id: bytes, wanted: list[tuple[str, int]]) -> str:
-        """Return which of some limits a table does not have, as text."""
+        """Describe how a table's rate limits differ from ``wanted``.
+
+        Returns an empty string if they match.
+        """
         subject = subject_of(table_id)
         return ", ".join(
             f"its limit is {limit_text(kind, held) if held else 'none'}, "
@@ -518,11 +542,13 @@ class Tables:
         settings: TableSettings,
         limits: Sequence[Register] = (),
     ) -> None:
-        """Store new settings and limits and send them to all members, unless they are invalid."""
+        """Validate and store new settings and limits, and send them to all members."""
         problem = settings_problem(settings, self._shared.ring.n)
         held = self._registry.by_id(settings.id)
         wanted = settings.max_record_bytes
-        stands = 0 if held is None else held.max_record_bytes  # another node may permit more
+        # The current value stays valid, because it may have been set on a node that allows larger
+        # records.
+        stands = 0 if held is None else held.max_record_bytes
         allowed = self._shared.config.record_bytes_max
         if wanted > max(allowed, RECORD_BYTES, stands):
             problem = (
@@ -539,7 +565,8 @@ class Tables:
             and held is not None
             and held == msgspec.structs.replace(settings, version=held.version)
         ):
-            # A new version of the same settings would undo what others change meanwhile.
+            # Only the limits change. A new version of the unchanged settings would overwrite
+            # concurrent changes by other clients.
             settings, changed = held, []
         else:
             self._adopt(settings)
@@ -547,7 +574,7 @@ class Tables:
         self.tell(client, changed, limits, partial(self.described, client, request, [settings]))
 
     def check_writable(self) -> None:
-        """Raise ``Overloaded`` if nothing can be changed now."""
+        """Raise ``Overloaded`` if the store currently refuses writes."""
         if refusal := self._shared.store.refusal:
             raise Overloaded(refusal)
 
@@ -558,9 +585,10 @@ class Tables:
         users: Sequence[Register],
         answer: Callable[[list[int]], Message],
     ) -> None:
-        """Tell all members of a change that this node has made, and answer the client then.
+        """Send a local change to all members, and respond to the client once they have confirmed
+        it.
 
-        ``answer`` returns the answer, given the members that have not confirmed.
+        ``respond`` builds the response from the list of members that did not confirm.
         """
         shared = self._shared
         self._number += 1
@@ -578,12 +606,12 @@ class Tables:
         self.finish_if_ready(change)
 
     def on_lost(self) -> None:
-        """Answer the changes that have only waited for a member that is unreachable now."""
+        """Finish the changes that were waiting only for members that are now unreachable."""
         for change in list(self._changes.values()):
             self.finish_if_ready(change)
 
     def finish_if_ready(self, change: _Change) -> None:
-        """Answer a change that is on disk and confirmed by all connected members."""
+        """Finish a change if it is on disk and all reachable members have confirmed it."""
         if change.on_disk and not any(map(self._is_in_reach, change.waiting)):
             self.finish(change)
 
@@ -592,10 +620,11 @@ class Tables:
         if member in shared.env.on_demand:
             return member not in shared.members.gone
         link = shared.env.links.get(member)
-        return link is not None and link.connected  # Else it has left the cluster meanwhile.
+        # There is no link if the member has left the cluster in the meantime.
+        return link is not None and link.connected
 
     def finish(self, change: _Change) -> None:
-        """Answer a change, unless that has been done."""
+        """Respond to the client of a change, unless it already has its response."""
         if self._changes.pop(change.update.number, None) is None:
             return
         unreached = [each for each in change.waiting if self._shared.ring.member(each) is not None]
@@ -603,7 +632,7 @@ class Tables:
 
 
 def _all_below(store: Store, space: bytes) -> list[tuple[bytes, bytes]]:
-    """Return all rows under the prefix ``space``, which ids of tables or names of users follow."""
+    """Return all keys and values in ``space``, whose keys end in table ids or user names."""
     found: list[tuple[bytes, bytes]] = []
     walk = Scanner(store, space, space + BEYOND_IDS)
     while rows := walk.read(START_SLICE):
@@ -612,7 +641,9 @@ def _all_below(store: Store, space: bytes) -> list[tuple[bytes, bytes]]:
 
 
 def _check_fixed(table: TableSettings, wanted: TableSettings, given: Container[str]) -> None:
-    """Raise ``BadRequest`` if a setting is given that no atomic table can have."""
+    """Raise ``BadRequest`` if the client tries to change a setting that is fixed
+    for atomic tables.
+    """
     fixed = [name for name in FIXED if name in given]
     unlike = [name for name in fixed if getattr(table, name) != getattr(wanted, name)]
     if unlike:
@@ -620,7 +651,9 @@ def _check_fixed(table: TableSettings, wanted: TableSettings, given: Container[s
 
 
 def _unfit_name(name: str) -> str:
-    """Return why no new table may have a valid name; empty if it may."""
+    """Return an error if a new table cannot have this otherwise valid name, or else an empty
+    string.
+    """
     if name in PATH_STEPS:
         return f"table name {name!r}: a step in the path of a URL, so HTTP cannot name it"
     return ""

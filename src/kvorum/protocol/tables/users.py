@@ -1,4 +1,4 @@
-"""Adds, changes and removes users for clients."""
+"""Handles client requests to list, add, change and remove users."""
 
 from functools import partial
 
@@ -24,14 +24,17 @@ from kvorum.wire.messages.users import UserAnswer, UserChange, UserList
 
 
 def is_for_backup(question: UserList | UserChange) -> bool:
-    """Return whether a request saves or restores users, which also works without TLS."""
+    """Return whether a request backs up or restores users. Such requests also work without TLS."""
     return question.everything if isinstance(question, UserList) else question.what == "restore"
 
 
 def answer_for_backup(
     tables: Tables, client: ClientPort, question: UserList | UserChange, secret_id: str = ""
 ) -> None:
-    """Send all registers to a backup, or merge those of a restore. Raises ``Refused``."""
+    """Send all user records for a backup, or merge the records of a restore.
+
+    Raises ``Refused`` if a record is invalid or the store refuses writes.
+    """
     request = question.request
     if isinstance(question, UserList):
         answer = UserAnswer(request, tables.users.all(), is_everything=True, secret_id=secret_id)
@@ -46,17 +49,20 @@ def answer_for_backup(
 
 
 class Accounts:
-    """Takes the questions of clients that are about users."""
+    """Handles the user management requests of a secure cluster."""
 
     __slots__ = ("_tables", "ca", "secret")
 
     def __init__(self, tables: Tables, secret: bytes, ca: bytes) -> None:
         self._tables = tables
-        self.secret = secret  # from which keys are computed
-        self.ca = ca  # by which programs know the cluster
+        self.secret = secret  # The cluster secret from which users' keys are derived.
+        self.ca = ca  # The CA certificates with which clients verify the cluster.
 
     def on_question(self, client: ClientPort, question: UserList | UserChange) -> None:
-        """Answer with all users, or make a change. Raises ``Refused`` if that is impossible."""
+        """List the users, or make a change.
+
+        Raises ``Refused`` if the request cannot be carried out.
+        """
         request = question.request
         tables = self._tables
         if is_for_backup(question):
@@ -77,25 +83,28 @@ class Accounts:
     def _answer(
         self, request: int, made: Register, key: str, ca: bytes, unreached: list[int]
     ) -> UserAnswer:
-        """Return the user as it is by now, but with the new key as its last one."""
+        """Return a response with the user's current state, in which the new key is the latest."""
         found = self._described([made.user])
-        if key and found and found[0].last > made.last:  # Others have made keys meanwhile.
+        # Other requests have created keys in the meantime.
+        if key and found and found[0].last > made.last:
             if found[0].first > made.last:
-                key = ""  # They have ended this one, too.
+                key = ""  # The new key has already been revoked.
             else:
                 found[0] = msgspec.structs.replace(found[0], last=made.last)
         return UserAnswer(request, found, unreached, key, ca)
 
     def _described(self, names: list[str]) -> list[Register]:
-        """Return users, each followed by its rights."""
+        """Return the record of each user, followed by the records of that user's rights."""
         registry = self._tables.users
         users = [user for name in names if (user := registry.user(name)) is not None]
         return [each for user in users for each in (user, *registry.rights(user.user))]
 
     def _changed(self, wish: UserChange) -> list[Register]:
-        """Return the registers that the change makes, the user itself first if it is among them.
+        """Return the records that a change creates.
 
-        Raises ``BadRequest`` for a change that cannot be made.
+        If the user's own record is included, it is first.
+
+        Raises ``BadRequest`` if the change is not possible.
         """
         registry = self._tables.users
         known = registry.known(wish.name)

@@ -1,1 +1,1 @@
-"""How the topology changes while nodes run: who decides it, and how a node puts it in force."""
+"""Spreads new topologies between running nodes, and fences nodes whose region was declared lost."""

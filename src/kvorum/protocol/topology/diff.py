@@ -1,11 +1,12 @@
-"""What differs between two topologies, for members that have the older one.
+"""Computes and applies the difference between two topologies.
 
-The document of a large cluster has a megabyte, of which most epochs change some lines. Each entry
-names the epoch that last changed it, so a change since an epoch follows from the newest topology
-and the members of that epoch alone, and fits all epochs in between, too.
+The topology of a large cluster is about a megabyte, but most epochs change only a few partitions.
+Each partition's entry records the epoch that last changed it. The diff since an epoch can therefore
+be computed from just the newest topology and that epoch's members, and it also applies to all
+epochs in between.
 
-A change has the hash of the topology that it leads to. Whoever gets another result had another
-topology than was assumed, and needs the whole document.
+A diff contains the hash of the resulting topology. A receiver that computes a different hash
+started from a different topology than the sender assumed, and must fetch the complete document.
 """
 
 from collections import deque
@@ -30,14 +31,14 @@ from kvorum.model.cluster.topology_history import NOTES_MAX
 from kvorum.model.placement.legacy_fallbacks import written_down
 from kvorum.wire.messages.gossip import EntryChanged, HomeChanged, TopologyChanged
 
-# What was worked out last: the nodes of one process come from the same topology to the same one.
+# Cache of the latest results. Nodes that share a process apply the same diff to the same topology.
 _APPLIED: Final[deque[tuple[Topology, bytes, Topology]]] = deque(maxlen=2)
 
 
 def make_change(since: int, members: Sequence[Member], after: Topology) -> TopologyChanged:
-    """Return what leads to ``after`` from the topology of epoch ``since``, which had ``members``.
+    """Return the diff to ``after`` from the topology of epoch ``since``, which had ``members``.
 
-    ``after`` must be one that the cluster has decided, so of the newest format.
+    ``after`` must be a topology that the cluster has agreed on, which implies the newest format.
     """
     assert after.format >= TOPOLOGY_FORMAT
     before = {member.id: member for member in members}
@@ -80,7 +81,7 @@ def _row(entry: PartitionEntry, numbers: list[int]) -> EntryChanged:
 
 
 def apply_change(before: Topology, change: TopologyChanged) -> Topology:
-    """Return the newer topology. Raises ``TopologyInvalid`` if ``before`` does not lead there."""
+    """Apply a diff. Raises ``TopologyInvalid`` if it does not apply to ``before``."""
     for known, known_hash, made in _APPLIED:
         if known is before and known_hash == change.hash:
             return made
@@ -113,7 +114,9 @@ def _changed(before: Topology, change: TopologyChanged) -> Topology:
             if not 0 <= number < len(entries):
                 raise TopologyInvalid(f"there is no partition {number}")
             entries[number] = entry
-    removals = removals_after(before, there)  # As far as this epoch follows the last one.
+    # This assumes that the new epoch directly follows ``before``. The hash check catches a wrong
+    # result.
+    removals = removals_after(before, there)
     notes = change.history
     home_change = change.home_change if isinstance(change, HomeChanged) else None
     older = [note for note in before.history if not notes or note.epoch < notes[0].epoch]

@@ -1,16 +1,19 @@
-"""Lets a node stand still whose region was given up as lost.
+"""Fences a node whose region was declared lost.
 
-Its region may live, behind a cut, while others have gone on without it (``model/cluster/lost_regions.py``). A
-node that learns of that notes it on its disk, and changes nothing else there: what it alone has may
-be wanted yet. It answers only with the reason and who goes on. Nothing else runs meanwhile, as if
-the process was suspended: the timers of all components wait, and all connections have ended.
+Such a region may still be running behind a network partition, while the other regions have
+continued without it (``model/cluster/lost_regions.py``). A node that learns of this writes a marker
+to its disk and changes nothing else there, because data that exists only on this node may still be
+needed. It refuses requests with an error that gives the reason and names the surviving side.
+Nothing else runs, as if the process were suspended: the timers of all components are held, and all
+connections are closed.
 
-It goes on when it hears of a topology that has it as a member, and succeeds its own. A person makes
-one by giving up the other side from here. Then these are two clusters.
+The fence is lifted when the node learns of a newer topology that includes it. An operator can
+create one by declaring the other side lost from this side, which splits the cluster into two
+separate clusters.
 
-- **A restart** changes nothing: the note is there.
-- **A node that was down** when its region gave up the other one may hear the other one first. It
-  stands still until a member of its own region tells it the topology there.
+- **A restart** does not lift the fence, because the marker is on disk.
+- **A node that was down** while its region declared the other region lost may hear from the other
+  region first. It is then fenced until a member of its own region sends it that side's topology.
 """
 
 from typing import Any, Final
@@ -33,17 +36,18 @@ from kvorum.wire.framing import CONTROL
 from kvorum.wire.messages import StatusQuery, TableList, TableQuery, TopologyQuery
 from kvorum.wire.messages.membership_changes import RecoverQuery
 
-# What may be asked all the same. Clients find out with ``TableQuery`` whether a node is there.
+# The requests that a fenced node still serves. Clients use ``TableQuery`` to check that a node is
+# up.
 ANSWERED: Final = (TopologyQuery, StatusQuery, TableQuery, TableList)
 
 
 class Standing:
-    """Whether this node stands still, and which topology has given up its region."""
+    """Tracks whether this node is fenced. ``by`` is the topology that declared its region lost."""
 
     __slots__ = ("_core", "by")
 
     def __init__(self, core: Core) -> None:
-        """Stand still if the store says so, unless a newer topology has this node again."""
+        """Restore the fence from the store, unless a newer topology includes this node again."""
         self._core = core
         self.by: Topology | None = None
         kept = core.store.get(KEY_GIVEN_UP)
@@ -59,12 +63,14 @@ class Standing:
 
     @property
     def reason(self) -> str:
-        """The reason why this node stands still, for people; empty if it does not."""
+        """A human-readable reason why this node is fenced, or an empty string if it is not."""
         core = self._core
         return standing_text(self.by, core.ring.topology, core.me) if self.by is not None else ""
 
     def begin(self, by: Topology) -> None:
-        """Stand still, or note a newer topology of those who go on."""
+        """Fence this node. If it is already fenced, remember the surviving side's
+        newer topology.
+        """
         if self.by is not None and not is_newer(by, self.by):
             return
         core = self._core
@@ -79,12 +85,13 @@ class Standing:
 
     def _halt(self, by: Topology) -> None:
         self.by = by
-        self._core.tables.wait_no_longer()  # Nobody would tell this node of users.
+        # Do not wait for the initial sync of users, because a fenced node has no peer connections.
+        self._core.tables.wait_no_longer()
         self._core.limits.close(self._admit)
         self._core.timers.hold()
 
     def end(self) -> None:
-        """Go on: there is a newer topology that has this node."""
+        """Lift the fence, because a newer topology includes this node."""
         core = self._core
         self.by = None
         core.store.delete(KEY_GIVEN_UP)
@@ -93,7 +100,7 @@ class Standing:
         core.env.report("goes_on_again")
 
     def _admit(self, client: ClientPort, payload: bytes) -> ClientPort | None:
-        """Return the client if its question is answered all the same; else refuse it."""
+        """Return the client if a fenced node serves its request. Otherwise, refuse the request."""
         core = self._core
         assert self.by is not None
         text = fenced_text(self.by, core.ring.topology, core.me)

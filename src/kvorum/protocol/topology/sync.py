@@ -1,15 +1,14 @@
-"""Keeps a node at the newest topology, and tells it to members that have an older one.
+"""Keeps a node's topology up to date, and sends it to members that have an older one.
 
-Every gossip message names the epoch of the newest one that its sender knows. If two members differ,
-the one with the newer topology sends it. A member that has one of the last topologies gets only
-what has changed (``diff.py``), unless it runs older software. All others get the whole document.
+Every gossip message contains the newest epoch that its sender knows. If two members differ, the one
+with the newer topology sends it. A member with a recent topology receives only a diff
+(``diff.py``), unless it runs an older release. All other members receive the complete document.
+``protocol/reconfiguration.py`` then applies the new topology. If the topology declares this node's
+region lost, the node is fenced instead (``fencing.py``).
 
-The node then puts it in force (``../protocol/reconfiguration.py``). If a topology was made by giving up this
-node's region, the node stands still (``fencing.py``).
-
-A node that is behind learns it from others before gossip tells it: a peer refuses what it asks
-under an older entry, or asks something under a newer one. It then fetches the document from there
-(``Gossip.fetch_topology``).
+A node can also notice that its topology is outdated before gossip tells it: a peer refuses one of
+its requests because of the old epoch, or sends a request with a newer epoch. The node then fetches
+the topology from that peer (``Gossip.fetch_topology``).
 """
 
 from collections.abc import Iterable
@@ -32,15 +31,16 @@ from kvorum.protocol.topology.diff import apply_change, make_change
 from kvorum.storage.store import Store
 from kvorum.wire.messages.gossip import TopologyChanged, TopologyTold, TopologyWanted
 
-CHANGES_SINCE: Final = 16  # so many topologies ago a change can begin
-PASSED_ON: Final = 4  # neighbours that a node of a large cluster tells at once
+CHANGES_SINCE: Final = 16  # Number of recent topologies from which a diff can be computed.
+# Number of neighbors to which a node in a large cluster immediately pushes a new topology.
+PASSED_ON: Final = 4
 
 
 def newest_topology(store: Store, given: Topology) -> Topology:
-    """Return the topology to start with: that of the store, unless the ``given`` one is newer.
+    """Return the topology to start with: the stored one, unless ``given`` is newer.
 
-    Raises ``SettingsInvalid`` if they belong to two sides that gave up each other: the data is
-    that of another node, though both have the same id.
+    Raises ``SettingsInvalid`` if the two belong to sides that have declared each other lost. In
+    that case the data belongs to a different node, even though both nodes have the same id.
     """
     kept = store.get(KEY_TOPOLOGY)
     if not kept:
@@ -59,21 +59,23 @@ def newest_topology(store: Store, given: Topology) -> Topology:
 
 
 class Following:
-    """The newest topology that this node knows, and the epochs that other members know."""
+    """Tracks the newest topology that this node knows, and the epoch that each member knows."""
 
     __slots__ = ("_changes", "_core", "_members", "_random", "epochs", "is_new", "newest")
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self.epochs: dict[int, int] = {}  # of the newest topology that each member has told of
-        self.newest = core.ring.topology  # It is in force, unless there is an obstacle.
-        self.is_new = False  # ``Reconfiguration`` has not looked at the newest one yet
-        self._members: dict[int, tuple[Member, ...]] = {}  # epoch -> members, of the last ones
-        self._changes: dict[int, TopologyChanged] = {}  # epoch -> what has changed since
+        self.epochs: dict[int, int] = {}  # The newest epoch that each member has reported.
+        # The newest known topology. ``Reconfiguration`` applies it, unless that requires a restart.
+        self.newest = core.ring.topology
+        self.is_new = False  # Whether ``Reconfiguration`` has yet to process ``newest``.
+        self._members: dict[int, tuple[Member, ...]] = {}  # The members of each recent epoch.
+        # Cache of the diffs to ``newest``, keyed by base epoch.
+        self._changes: dict[int, TopologyChanged] = {}
         self._random = core.env.random_of("topology")
 
     def topology_since(self, epoch: int, member: int) -> TopologyTold | TopologyChanged:
-        """Return a message that brings a member from the topology of an epoch to the newest one."""
+        """Return a message that updates a member from ``epoch`` to the newest topology."""
         formats = (self.newest.format, self._core.peer_features.formats.get(member, 0))
         if epoch not in self._members or min(formats) < TOPOLOGY_FORMAT:
             return TopologyTold(encode_topology(self.newest))
@@ -83,7 +85,7 @@ class Following:
         return change
 
     def learn_topology(self, document: bytes) -> None:
-        """Keep a topology document if it is newer."""
+        """Adopt an encoded topology if it is newer."""
         try:
             topology = decode_topology(document)
         except TopologyInvalid as error:
@@ -94,19 +96,26 @@ class Following:
             self._pass_on()
 
     def learn_change(self, change: TopologyChanged) -> TopologyWanted | None:
-        """Keep the topology that a change leads to; return what to ask if that is not known."""
+        """Apply a diff and adopt the result.
+
+        If the diff does not apply, return a follow-up request.
+        """
         if change.epoch <= self.newest.epoch:
             return None
         try:
             self._take(apply_change(self.newest, change))
         except TopologyInvalid:
-            # Another topology of the epoch is there, unless only earlier changes are missing.
+            # If earlier diffs are missing, ask for the changes since this node's epoch. Otherwise
+            # this node has a different topology for the base epoch, and needs the complete
+            # document.
             return TopologyWanted(self.newest.epoch if change.since > self.newest.epoch else 0)
         self._pass_on()
         return None
 
     def _pass_on(self) -> None:
-        """Tell some neighbours of what is new, in a cluster where nobody tells all members."""
+        """Push a new topology to some neighbors, because in a large cluster no node notifies all
+        members.
+        """
         env, epochs, newest = self._core.env, self.epochs, self.newest.epoch
         if not env.on_demand or not self.is_new:
             return
@@ -119,7 +128,9 @@ class Following:
             env.send(member, self.topology_since(epochs[member], member))
 
     def _take(self, topology: Topology) -> None:
-        """Keep a topology if it is newer, and what it takes to tell others of its changes."""
+        """Adopt a topology if it is newer, and remember the previous members for
+        computing diffs.
+        """
         newest = self.newest
         if not is_newer(topology, newest):
             return
@@ -130,12 +141,17 @@ class Following:
                 return
             if not is_active(topology, core.me):
                 if all(member.id != core.me for member in newest.members):
-                    # Voters that would hear of its farewell may stand still.
+                    # This node was already leaving. Finish now, because the voters that would
+                    # confirm its departure may be fenced.
                     core.env.leave("it has left the cluster")
-                return  # Or it was lost alone, and hears that as it always did.
+                # Otherwise only this node was declared lost, and it finds out when its handshakes
+                # are rejected.
+                return
             if core.fencing.by is not None:
                 core.fencing.end()
-            self._members.clear()  # A change says nothing of the regions that were given up before.
+            # Send complete documents from now on, because a diff does not list the regions that
+            # were declared lost earlier.
+            self._members.clear()
         self._members[self.newest.epoch] = self.newest.members
         if len(self._members) > CHANGES_SINCE:
             del self._members[next(iter(self._members))]
@@ -145,10 +161,10 @@ class Following:
         self._core.env.report("topology_learned", epoch=topology.epoch)
 
     def spread(self, topology: Topology, members: Iterable[int]) -> None:
-        """Keep a topology that has just been decided, and send members what it changes."""
+        """Adopt a topology that has just been agreed on, and send the diff to these members."""
         before = self.newest.epoch
         if not is_newer(topology, self.newest):
-            return  # Another proposer has finished the same ballot, and tells it.
+            return  # Another proposer has completed the same ballot, and is spreading the result.
         self._take(topology)
         on_call = self._core.env.on_demand
         for member in members:
