@@ -92,8 +92,8 @@ class Limits:
             if limit and (wait := self._allowance(subject, kind).wait(now, limit, wanted)):
                 shared.env.counters.throttled += 1
                 wait_ms = wait // 1000 + 1
-                text = f"{name} is over its limit of {limit_text(kind, limit)} at this node: "
-                return Throttled(f"{text}come back in {wait_ms} ms", wait_ms)
+                text = f"{name} is over its limit of {limit_text(kind, limit)} at this node; "
+                return Throttled(f"{text}retry in {wait_ms} ms", wait_ms)
         if limit:
             self._allowance(subject, REQUESTS).left -= SECOND
         return None

@@ -367,20 +367,21 @@ class Tables:
             unlike = unlike or self._other_limits(held.id, wish.limits)
             if unlike:
                 raise BadRequest(
-                    f"table {wish.name!r} exists with other settings (set_table() or kvorum table "
-                    f"set changes any but resolution): {unlike}"
+                    f"table {wish.name!r} already exists with different settings: {unlike}. Use "
+                    "set_table() or kvorum table set to change any setting except the resolution"
                 )
             client.send(encode(self.described(client, wish.request, [held])))
             return
         if text := _unfit_name(wish.name) or self._unknown_resolution(settings.resolution):
             raise BadRequest(text)
         if len(self._registry.tables()) >= TABLES_MAX:
-            text = f"there are {TABLES_MAX} tables already, which is the limit"
+            text = f"the cluster has reached its limit of {TABLES_MAX} tables"
             raise Overloaded(text)
         if absent := self._absent_home():
             raise QuorumNotMet(
-                f"{absent} does not answer, and may have a table {wish.name} already; nothing was "
-                "created"
+                f"table {wish.name} was not created, because the primary region ({absent}) is "
+                "unreachable and may already have a table of that name. Retry when it is "
+                "reachable"
             )
         if not self.are_known:
             client.begin_request()
@@ -412,11 +413,11 @@ class Tables:
             if member.id != self._shared.me and not (known | FIRST_RESOLUTIONS) >> resolution & 1:
                 kind = resolution.name.lower()
                 why = (
-                    "runs an older kvorum, which does not know it: upgrade it first"
+                    "runs an older kvorum that does not support it; upgrade that node first"
                     if known
-                    else "has not said yet whether it knows it: start it first"
+                    else "has not reported yet whether it supports it; start that node first"
                 )
-                return f"resolution {kind!r}: {member.name} {why}"
+                return f"cannot use resolution {kind!r}: node {member.name} {why}"
         return ""
 
     def _as_atomic(self, settings: TableSettings, wish: TableCreate) -> TableSettings:
@@ -465,9 +466,9 @@ class Tables:
             raise UnknownTable(_no_table_named(wish.name))
         if wish.new_name:
             if wish.name == DEFAULT_TABLE:
-                text = f"table {DEFAULT_TABLE!r} is always there and keeps its name"
+                text = f"the built-in table {DEFAULT_TABLE!r} cannot be renamed"
             elif self._registry.by_name(wish.new_name) is not None:
-                text = f"there is a table {wish.new_name!r} already"
+                text = f"table {wish.new_name!r} already exists"
             else:
                 text = _unfit_name(wish.new_name)
             if text:
@@ -493,12 +494,15 @@ class Tables:
             held = self._registry.live(wish.table_id)
         elif conflicts:
             ids = ", ".join(settings.id.hex() for settings in conflicts)
-            text = f"two tables carry the name {wish.name!r}; say which by its id: {ids}"
+            text = (
+                f"several tables have the name {wish.name!r}; specify which to drop by its "
+                f"id: {ids}"
+            )
             raise BadRequest(text)
         if held is None or held.name != wish.name:
             raise UnknownTable(_no_table_named(wish.name))
         if held.name == DEFAULT_TABLE:
-            text = f"table {DEFAULT_TABLE!r} is always there and cannot be dropped"
+            text = f"the built-in table {DEFAULT_TABLE!r} cannot be dropped"
             raise BadRequest(text)
         # Reset the resolution, so that members with an older release can decode the dropped table's
         # settings.
@@ -552,9 +556,9 @@ class Tables:
         allowed = self._shared.config.record_bytes_max
         if wanted > max(allowed, RECORD_BYTES, stands):
             problem = (
-                f"max_record_bytes={wanted}: this node's settings allow {allowed}, "
-                "so that other nodes can be sent the record; a larger value_bytes_max, on all "
-                "nodes, allows more"
+                f"max_record_bytes={wanted} is too large: this node's settings allow {allowed}, "
+                "because larger records could not be sent to other nodes. To allow more, raise "
+                "value_bytes_max on all nodes"
             )
         if problem:
             raise BadRequest(problem)
@@ -655,7 +659,10 @@ def _unfit_name(name: str) -> str:
     string.
     """
     if name in PATH_STEPS:
-        return f"table name {name!r}: a step in the path of a URL, so HTTP cannot name it"
+        return (
+            f"{name!r} cannot be used as a table name, because it has a special meaning in "
+            "URL paths"
+        )
     return ""
 
 
@@ -664,4 +671,7 @@ def _no_table_named(name: str) -> str:
 
 
 def no_table(table_id: bytes) -> str:
-    return f"there is no table with the id {table_id.hex()}; it was dropped, or never created here"
+    return (
+        f"there is no table with the id {table_id.hex()}; it was dropped, or this node has "
+        "not heard of it"
+    )

@@ -112,28 +112,32 @@ class Accounts:
         if wish.what == "add":
             if user is not None:
                 rights = rights_text(registry.rights(wish.name))
-                raise BadRequest(f"there is a user {wish.name!r} already, who may {rights}")
+                raise BadRequest(f"user {wish.name!r} already exists (allowed: {rights})")
             if len(registry.users()) >= USERS_MAX:
-                raise BadRequest(f"there are {USERS_MAX} users already, which is the limit")
+                raise BadRequest(f"the cluster has reached its limit of {USERS_MAX} users")
             serial = 1 if known is None else known.base
             user = Register(wish.name, "", serial, serial, serial)
             return self._checked([user, *self._rights(user, wish)])
         if user is None:
-            raise BadRequest(f"there is no user {wish.name!r}; kvorum user add makes one")
+            raise BadRequest(f"there is no user {wish.name!r}; create it with kvorum user add")
         if wish.what == "set":
             return self._checked(self._rights(user, wish))
         if wish.what == "key":
             if user.last - user.first + 1 >= KEYS_MAX:
-                text = f"{wish.name} has {KEYS_MAX} keys; end the old one first: "
+                text = f"user {wish.name} already has {KEYS_MAX} keys; revoke the oldest first: "
                 raise BadRequest(f"{text}kvorum user key {wish.name} --end {user.first}")
             return [msgspec.structs.replace(user, last=user.last + 1)]
         if wish.what == "end":
             if not user.first <= wish.serial < user.last:
-                raise BadRequest(f"{wish.name} keeps its last key, {user.last}; add one before")
+                raise BadRequest(
+                    f"only an older key of user {wish.name} can be revoked, and its newest "
+                    f"key is {user.last}. To replace the newest key, first run kvorum user "
+                    f"key {wish.name} --new"
+                )
             return [msgspec.structs.replace(user, first=wish.serial + 1)]
         if wish.what == "remove":
             return [removal_of(user)]
-        raise BadRequest(f"{wish.what!r} is nothing that can be done with a user")
+        raise BadRequest(f"unknown user operation {wish.what!r}")
 
     def _rights(self, user: Register, wish: UserChange) -> list[Register]:
         registry = self._tables.users
@@ -143,7 +147,7 @@ class Accounts:
             if tables in LIMITS:
                 last, level = level, min(level, Level.READ)
             if not 0 <= level <= Level.ADMIN:
-                raise BadRequest(f"{level} is not a right")
+                raise BadRequest(f"{level} is not a valid access level")
             version = self._tables.next_version(registry.right(wish.name, tables))
             made.append(Register(wish.name, tables, user.base, 0, last, Level(level), version))
         return made
@@ -153,5 +157,5 @@ class Accounts:
             if problem := register_problem(register):
                 raise BadRequest(problem)
         if not changed:
-            raise BadRequest("no right was given")
+            raise BadRequest("no rights were specified")
         return changed

@@ -87,7 +87,7 @@ def apply_change(before: Topology, change: TopologyChanged) -> Topology:
             return made
     after = _changed(before, change)
     if topology_hash(after) != change.hash:
-        raise TopologyInvalid("it is a change of another topology than this node has")
+        raise TopologyInvalid("the diff is based on a different topology than this node has")
     check_topology(after, checked=before)
     _APPLIED.append((before, change.hash, after))
     return after
