@@ -35,7 +35,7 @@ from kvorum.model.placement.rebalance import Placed, rebalance
 from kvorum.model.placement.validate import check_plan
 from kvorum.protocol.topology import sync
 from kvorum.protocol.topology.diff import make_change
-from kvorum.protocol.topology.sync import Following
+from kvorum.protocol.topology.sync import TopologySync
 from kvorum.wire.codec import encode
 
 N: Final = 3
@@ -143,16 +143,16 @@ class SpreadingWorld(GossipWorld):
 
     def __init__(self, topology: Topology, seed: int) -> None:
         self.topology = topology
-        self.following: dict[int, Following] = {}
+        self.following: dict[int, TopologySync] = {}
         super().__init__(len(topology.members), seed)
 
-    def following_for(self, node: GossipNode) -> Following:
+    def following_for(self, node: GossipNode) -> TopologySync:
         core: Any = SimpleNamespace(
             env=node,
             ring=SimpleNamespace(topology=self.topology),
             peer_features=self.abilities,
         )
-        tracker = Following(core)
+        tracker = TopologySync(core)
         self.following[node.me] = tracker
         return tracker
 

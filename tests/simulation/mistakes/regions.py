@@ -24,7 +24,7 @@ from kvorum.protocol.requests.cross_region_write import replicate_to_regions
 from kvorum.protocol.requests.quorum_read import QuorumRead
 from kvorum.protocol.requests.replica_set import RemoteReplica, ReplicaSet, ReplicaSets
 from kvorum.protocol.topology import sync
-from kvorum.protocol.topology.fencing import Standing
+from kvorum.protocol.topology.fencing import Fencing
 from tests.simulation.mistakes.core import Patch
 
 
@@ -163,7 +163,7 @@ def waits_for_the_next_home_until_it_is_dead(patch: Patch) -> None:
 
 
 def serves_on_when_it_is_given_up(patch: Patch) -> None:
-    patch.setattr(Standing, "begin", lambda self, by: None)
+    patch.setattr(Fencing, "begin", lambda self, by: None)
 
 
 def talks_to_whom_it_gave_up(patch: Patch) -> None:

@@ -7,7 +7,7 @@ from kvorum.config import NodeConfig
 from kvorum.model.cluster.topology import decode_topology
 from kvorum.model.keyspace import KEY_LEASE
 from kvorum.protocol.node import SWEEP_INTERVAL_US
-from kvorum.protocol.tables.table_service import CONFIRM_PATIENCE
+from kvorum.protocol.tables.table_service import CONFIRM_TIMEOUT_US
 from kvorum.wire.batch_client import OK, UNRESPONSIVE_AFTER
 from kvorum.wire.framing import FrameInvalid
 from kvorum.wire.messages import (
@@ -198,6 +198,6 @@ def test_a_node_owes_an_answer_to_whoever_changes_a_table_by_whatever_port() -> 
     assert not one.node.has_pending_requests
     one.question(TableCreate(1, "carts", durability="none"))
     assert one.node.has_pending_requests
-    one.advance(CONFIRM_PATIENCE)
+    one.advance(CONFIRM_TIMEOUT_US)
     assert isinstance(one.client.message(), TableAnswer)
     assert not one.node.has_pending_requests

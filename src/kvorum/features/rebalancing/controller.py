@@ -36,7 +36,7 @@ from kvorum.model.keyspace import KEY_TOPOLOGY
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientPort
 from kvorum.protocol.replicas.partition_state import ReplicaRole, is_agreed
-from kvorum.protocol.tables.table_service import CONFIRM_PATIENCE
+from kvorum.protocol.tables.table_service import CONFIRM_TIMEOUT_US
 from kvorum.wire.messages.membership_changes import (
     JoinQuery,
     MemberChange,
@@ -378,7 +378,7 @@ class RebalanceController:
                 # probing the direct neighbors is enough.
                 neighbors = [member for member in core.peer_ids if member not in core.env.on_demand]
                 probed = [member for member in neighbors if core.membership.probe_member(member)]
-                until = core.env.now + CONFIRM_PATIENCE
+                until = core.env.now + CONFIRM_TIMEOUT_US
                 chosen = _ChosenChange(edit, edit.response(topology), topology.epoch, until, probed)
                 self._chosen.append(chosen)
         self.respond_to_chosen()
@@ -493,7 +493,7 @@ class RebalanceController:
         """
         core = self._core
         others = [member.id for member in topology.staying if member.id != core.me]
-        until = core.env.now + CONFIRM_PATIENCE
+        until = core.env.now + CONFIRM_TIMEOUT_US
         answer = recovery.response(topology)
         self._chosen.append(_ChosenChange(recovery, answer, topology.epoch, until, others))
         self.respond_to_chosen()

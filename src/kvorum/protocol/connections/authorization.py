@@ -257,7 +257,7 @@ class Access:
                 self._allowed_cache[request] = None
             return True
         number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
-        return self._limits.takes(client, number, len(payload), caller.user, caller.user)
+        return self._limits.try_admit(client, number, len(payload), caller.user, caller.user)
 
     def _check_control_request(
         self, client: ClientPort, caller: Caller, message: Any, size: int
@@ -273,11 +273,11 @@ class Access:
         if handler is not None and handler.is_change and needs[0].level > Level.READ:
             what = f"{type(message).__name__} {getattr(message, 'what', '')}".rstrip()
             self.log_change(caller, what, getattr(message, "name", ""))
-        if self._limits.counts(message):
-            return self._limits.takes(client, message.request, size, caller.user, caller.user)
+        if self._limits.is_counted(message):
+            return self._limits.try_admit(client, message.request, size, caller.user, caller.user)
         if isinstance(message, UserList | UserChange):
             try:
-                self._accounts.on_question(client, message)
+                self._accounts.on_request(client, message)
             except Refused as error:
                 client.refuse(message.request, error)
             return False

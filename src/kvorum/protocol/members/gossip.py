@@ -242,7 +242,7 @@ class Gossip:
         core = self._core
         topology_sync = core.topology_sync
         self._learn_all(member, response.news)
-        core.tables.on_told(member)
+        core.tables.on_synced_with(member)
         if response.document:
             topology_sync.learn_topology(response.document)
         if response.news.topology_epoch < topology_sync.newest.epoch:

@@ -42,12 +42,12 @@ def table_in(payload: bytes) -> bytes:
     return b""
 
 
-class CountingPort(ClientPort):
+class MeteredChannel(ClientPort):
     """Counts the bytes of one response against a table's limit, and passes it on to the client."""
 
     __slots__ = ("_client", "_limits", "_subject")
 
-    def __init__(self, limits: "Limits", client: ClientPort, subject: str) -> None:
+    def __init__(self, limits: "RateLimiter", client: ClientPort, subject: str) -> None:
         super().__init__()
         # Inherit the count, so that the client's limit on requests in flight still applies.
         self.in_flight = client.in_flight
@@ -64,16 +64,16 @@ class CountingPort(ClientPort):
         self._client.expect(size)
 
 
-class Limits:
+class RateLimiter:
     """The token buckets for the rate limits of users and tables on one node."""
 
-    __slots__ = ("_allowances", "_gate", "_shared", "_tables", "limited_tables")
+    __slots__ = ("_buckets", "_gate", "_shared", "_tables", "limited_tables")
 
     def __init__(self, shared: SharedState, tables: Tables) -> None:
         self._shared = shared
         self._tables = tables
         # Keyed by subject (a user or a table) and kind of limit.
-        self._allowances: dict[tuple[str, str], Allowance] = {}
+        self._buckets: dict[tuple[str, str], Allowance] = {}
         self._gate: Gate | None = None
         # The tables that have a limit. While this is empty, callers can skip ``admit``.
         self.limited_tables = tables.users.limited_tables
@@ -89,48 +89,50 @@ class Limits:
         now = shared.env.now
         for kind, wanted in ((BYTES, 1), (REQUESTS, SECOND)):
             limit = self._tables.users.limit(subject, kind)
-            if limit and (wait := self._allowance(subject, kind).wait(now, limit, wanted)):
+            if limit and (wait := self._bucket(subject, kind).wait(now, limit, wanted)):
                 shared.env.counters.throttled += 1
                 wait_ms = wait // 1000 + 1
                 text = f"{name} is over its limit of {limit_text(kind, limit)} at this node; "
                 return Throttled(f"{text}retry in {wait_ms} ms", wait_ms)
         if limit:
-            self._allowance(subject, REQUESTS).left -= SECOND
+            self._bucket(subject, REQUESTS).left -= SECOND
         return None
 
     def count_bytes(self, subject: str, size: int) -> None:
         """Count bytes sent or received against the limits of ``subject``."""
         if self._tables.users.limit(subject, BYTES):
-            self._allowance(subject, BYTES).left -= size * SECOND
+            self._bucket(subject, BYTES).left -= size * SECOND
 
-    def takes(self, client: ClientPort, request: int, size: int, subject: str, name: str) -> bool:
+    def try_admit(
+        self, client: ClientPort, request: int, size: int, subject: str, name: str
+    ) -> bool:
         """Count a request of ``size`` bytes. If it is throttled, send a refusal and
         return False.
         """
-        early = self.count(subject, name)
-        if early is not None:
-            client.send(refused_frame(request, THROTTLED, str(early), early.wait_ms))
+        throttled = self.count(subject, name)
+        if throttled is not None:
+            client.send(refused_frame(request, THROTTLED, str(throttled), throttled.wait_ms))
             return False
         self.count_bytes(subject, size)
         return True
 
-    def _allowance(self, subject: str, kind: str) -> Allowance:
-        found = self._allowances.get((subject, kind))
-        if found is None:
-            found = self._allowances[subject, kind] = Allowance(self._shared.env.now)
-        return found
+    def _bucket(self, subject: str, kind: str) -> Allowance:
+        bucket = self._buckets.get((subject, kind))
+        if bucket is None:
+            bucket = self._buckets[subject, kind] = Allowance(self._shared.env.now)
+        return bucket
 
-    def counts(self, question: Any) -> bool:
+    def is_counted(self, message: Any) -> bool:
         """Return whether a control request counts against the limits, as gets and puts do."""
-        asked = self._shared.request_handlers.get(type(question))
-        return asked is not None and asked.is_counted
+        handler = self._shared.request_handlers.get(type(message))
+        return handler is not None and handler.is_counted
 
-    def close(self, gate: Gate) -> None:
+    def set_gate(self, gate: Gate) -> None:
         """Let ``gate`` decide on all client requests instead of the rate limits."""
         self._gate = gate
         self.limited_tables[b""] = ""
 
-    def open(self) -> None:
+    def remove_gate(self) -> None:
         """Remove the gate, so that the rate limits apply again."""
         self._gate = None
         del self.limited_tables[b""]
@@ -148,16 +150,16 @@ class Limits:
         if table_id := table_in(payload):
             number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
         else:
-            question: Any = decode_control(payload) if payload[0] == CONTROL else None
-            if not self.counts(question):
+            message: Any = decode_control(payload) if payload[0] == CONTROL else None
+            if not self.is_counted(message):
                 return client
-            table_id, number = question.table_id, question.request
+            table_id, number = message.table_id, message.request
         subject = self.limited_tables.get(table_id)
         table = self._shared.registry.live(table_id)
         if subject is None or table is None:
             return client
-        if not self.takes(client, number, len(payload), subject, f"table {table.name}"):
+        if not self.try_admit(client, number, len(payload), subject, f"table {table.name}"):
             count_refusal(self._shared, client, payload, THROTTLED)
             return None
         has_limit = self._tables.users.limit(subject, BYTES)
-        return CountingPort(self, client, subject) if has_limit else client
+        return MeteredChannel(self, client, subject) if has_limit else client

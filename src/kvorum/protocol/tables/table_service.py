@@ -42,7 +42,7 @@ from kvorum.protocol.replicas.scanner import Scanner
 from kvorum.protocol.replicas.version_writer import VersionWriter
 from kvorum.protocol.shared_state import SharedState
 from kvorum.protocol.tables.drop_cleanup import DropCleanup
-from kvorum.protocol.tables.record_counts import Counting
+from kvorum.protocol.tables.record_counts import RecordCounter
 from kvorum.storage.store import Store
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import (
@@ -58,35 +58,35 @@ from kvorum.wire.messages import (
 )
 
 BEYOND_IDS: Final = b"\xff" * 9  # Sorts after every table id and every user name.
-CONFIRM_PATIENCE: Final = 1_000_000  # How long to wait for the other members.
+CONFIRM_TIMEOUT_US: Final = 1_000_000  # How long to wait for the other members.
 # Maximum number of members to wait for after a start. Gossip does only this many initial
 # push-pulls.
-TELLERS_MAX: Final = 3
+INITIAL_SYNCS_MAX: Final = 3
 TABLES_MAX: Final = 10_000  # Dropped tables do not count toward this limit.
-PATH_STEPS: Final = (".", "..")  # Names that cannot be used as a segment of a URL path.
-START_SLICE: Final = 10_000  # Number of settings that are read at a time when a node starts.
+RESERVED_PATH_SEGMENTS: Final = (".", "..")  # Names that cannot be used as a segment of a URL path.
+ROWS_PER_READ: Final = 10_000  # Number of settings that are read at a time when a node starts.
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(TableSettings).decode
 _decode_register = msgspec.msgpack.Decoder(Register).decode
 
 
-class _Change:
+class _PendingChange:
     """A change to tables or users whose client is still waiting for the response."""
 
-    __slots__ = ("answer", "client", "on_disk", "update", "waiting")
+    __slots__ = ("client", "on_disk", "respond", "update", "waiting")
 
     def __init__(
         self,
         client: ClientPort,
         update: TablesUpdate,
-        answer: Callable[[list[int]], Message],
+        respond: Callable[[list[int]], Message],
         waiting: dict[int, None],
     ) -> None:
         self.client = client
         self.update = update  # The message that is sent to the other members.
         # Builds the response from the list of members that did not confirm in time.
-        self.answer = answer
+        self.respond = respond
         self.waiting = waiting  # The members that have not confirmed yet.
         self.on_disk = False  # Whether the change is on this node's disk.
 
@@ -105,12 +105,12 @@ class Tables:
         "_awaiting",
         "_changes",
         "_lease",
-        "_missing",
         "_number",
         "_records",
         "_registry",
         "_shared",
-        "_tellers",
+        "_synced_members",
+        "_syncs_needed",
         "_version_writer",
         "counting",
         "dropped",
@@ -132,22 +132,22 @@ class Tables:
         self._lease = lease
         store, ring = shared.store, shared.ring
         self._number = 0
-        self._changes: dict[int, _Change] = {}
+        self._changes: dict[int, _PendingChange] = {}
         # Number of members to sync with after this start, or 0 once the wait is over.
-        self._missing = min(len(ring.member_ids) // 2, TELLERS_MAX)
-        self._tellers: dict[int, None] = {}
+        self._syncs_needed = min(len(ring.member_ids) // 2, INITIAL_SYNCS_MAX)
+        self._synced_members: dict[int, None] = {}
         self._awaiting: list[Callable[[], None]] = []
-        if self._missing:
-            shared.timers.at(shared.env.now + CONFIRM_PATIENCE, self.wait_no_longer)
+        if self._syncs_needed:
+            shared.timers.at(shared.env.now + CONFIRM_TIMEOUT_US, self.end_initial_sync)
         self.users = UserRegistry()
-        for _, encoded in _all_below(store, SPACE_USERS):
+        for _, encoded in _read_space(store, SPACE_USERS):
             self.users.merge(_decode_register(encoded))
         self._registry = shared.registry
         self.dropped = DropCleanup(shared, records, hints, background)
-        self.counting = Counting(shared, records)
-        for _, encoded in _all_below(store, SPACE_TABLES):
+        self.counting = RecordCounter(shared, records)
+        for _, encoded in _read_space(store, SPACE_TABLES):
             self._merge(_decode(encoded))
-        for key, _ in _all_below(store, SPACE_SWEPT):
+        for key, _ in _read_space(store, SPACE_SWEPT):
             self.dropped.ids.pop(key[len(SPACE_SWEPT) :], None)
         self.dropped.wake()
 
@@ -156,27 +156,27 @@ class Tables:
     @property
     def are_known(self) -> bool:
         """Whether enough members have sent their tables and users, or the wait has timed out."""
-        return not self._missing
+        return not self._syncs_needed
 
-    def when_known(self, go_on: Callable[[], None]) -> None:
+    def when_known(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` once the initial sync is over, or immediately if it already is."""
-        if self._missing:
-            self._awaiting.append(go_on)
+        if self._syncs_needed:
+            self._awaiting.append(callback)
         else:
-            go_on()
+            callback()
 
-    def on_told(self, member: int) -> None:
+    def on_synced_with(self, member: int) -> None:
         """Record that a member has sent all the tables and users that this node lacked."""
-        self._tellers[member] = None
-        if self._missing and len(self._tellers) >= self._missing:
-            self.wait_no_longer()
+        self._synced_members[member] = None
+        if self._syncs_needed and len(self._synced_members) >= self._syncs_needed:
+            self.end_initial_sync()
 
-    def wait_no_longer(self) -> None:
+    def end_initial_sync(self) -> None:
         """End the initial sync, and proceed with the tables and users that this node knows."""
-        self._missing = 0
+        self._syncs_needed = 0
         awaiting, self._awaiting = self._awaiting, []
-        for go_on in awaiting:
-            go_on()
+        for callback in awaiting:
+            callback()
 
     # The local registries.
 
@@ -198,13 +198,13 @@ class Tables:
         """Return all tables and users, including dropped tables and removed users."""
         return self._registry.all_settings(), self.users.all()
 
-    def next_version(self, held: TableSettings | Register | None) -> tuple[int, int]:
+    def next_version(self, current: TableSettings | Register | None) -> tuple[int, int]:
         """Return a version for a change by this node that is higher than the version of
         ``current``.
         """
         shared = self._shared
         clock = self._version_writer.plain_clock.tick(shared.env.wall)
-        return max(clock, held.version[0] + 1 if held is not None else 0), shared.me
+        return max(clock, current.version[0] + 1 if current is not None else 0), shared.me
 
     def _merge(self, settings: TableSettings) -> bool:
         """Merge settings into the registry, and return whether they were new."""
@@ -241,8 +241,8 @@ class Tables:
         self.learn(update.tables, update.users)
         if not update.counts:
             return TablesUpdated(update.number)
-        inventory = self._records.table_stats
-        return TablesUpdated(update.number, inventory.sizes(), inventory.is_estimate)
+        table_stats = self._records.table_stats
+        return TablesUpdated(update.number, table_stats.sizes(), table_stats.is_estimate)
 
     def learn(self, tables: Sequence[TableSettings], users: Sequence[Register] = ()) -> None:
         """Merge table settings and user records, and store and broadcast those that are new."""
@@ -260,11 +260,11 @@ class Tables:
             if problem:
                 shared.env.report("user_refused", reason=problem)
             elif self.users.merge(register):
-                held = self.users.right(register.user, register.tables)
-                assert held is not None
+                current = self.users.right(register.user, register.tables)
+                assert current is not None
                 name = f"{register.user}\0{register.tables}".encode()
-                shared.store.put(SPACE_USERS + name, _encode(held))
-                shared.broadcasts.enqueue(name, held)
+                shared.store.put(SPACE_USERS + name, _encode(current))
+                shared.broadcasts.enqueue(name, current)
 
     def on_updated(self, member: int, updated: TablesUpdated) -> None:
         """Handle a member's confirmation.
@@ -273,7 +273,7 @@ class Tables:
         a new connection begins by resending all unconfirmed changes.
         """
         if not updated.number:
-            self.counting.on_told(member, updated)
+            self.counting.on_response(member, updated)
         for change in list(self._changes.values()):
             if change.update.number <= updated.number:
                 change.waiting.pop(member, None)
@@ -302,9 +302,9 @@ class Tables:
     def on_list(self, client: ClientPort, query: TableList) -> None:
         """Respond with all tables, once their records have been counted."""
         client.begin_request()
-        self.counting.count(partial(self._answer_list, client, query.request))
+        self.counting.count(partial(self._send_list, client, query.request))
 
-    def _answer_list(self, client: ClientPort, request: int) -> None:
+    def _send_list(self, client: ClientPort, request: int) -> None:
         client.answer(encode(self.described(client, request, self._registry.tables())))
 
     def described(
@@ -322,7 +322,7 @@ class Tables:
         conflicts = dict.fromkeys(
             [settings.name for settings in tables if self._registry.conflicts(settings.name)]
         )
-        told = [
+        compatible = [
             table
             if client.resolutions >> table.resolution & 1
             else msgspec.structs.replace(table, resolution=Resolution.SIBLINGS)
@@ -330,15 +330,15 @@ class Tables:
         ]
         return TableAnswer(
             request,
-            told,
+            compatible,
             list(unreached),
             list(conflicts),
             self.limits_of(tables),
             self.counting.sizes_of(tables),
-            self.counting.is_about,
+            self.counting.is_estimate,
         )
 
-    def on_create(self, client: ClientPort, wish: TableCreate) -> None:
+    def on_create(self, client: ClientPort, create: TableCreate) -> None:
         """Create a table, or return the existing table if it has the requested settings.
 
         Only the settings that the client specifies are compared. An operator may have changed the
@@ -347,61 +347,61 @@ class Tables:
         default = self._registry.live(DEFAULT_TABLE_ID)
         assert default is not None
         try:
-            options = {"ttl_seconds": 0} | wish.options
-            if wish.options.get("resolution") in ("set", "map"):
+            options = {"ttl_seconds": 0} | create.options
+            if create.options.get("resolution") in ("set", "map"):
                 options.setdefault("max_siblings", MAX_ELEMENTS)
             settings = msgspec.structs.replace(
                 with_options(default, options),
-                name=wish.name,
+                name=create.name,
                 id=self._shared.env.entropy(8),
                 version=self.next_version(None),
             )
         except ValueError as error:
             raise BadRequest(str(error)) from None
         if settings.resolution == Resolution.ATOMIC:
-            settings = self._as_atomic(settings, wish)
-        limits = self._new_limits(settings.id, wish.limits)
-        held = self._registry.by_name(wish.name)
-        if held is not None:
-            unlike = difference(held, settings, wish.options)
-            unlike = unlike or self._other_limits(held.id, wish.limits)
-            if unlike:
+            settings = self._as_atomic(settings, create)
+        limits = self._new_limits(settings.id, create.limits)
+        current = self._registry.by_name(create.name)
+        if current is not None:
+            differences = difference(current, settings, create.options)
+            differences = differences or self._limit_differences(current.id, create.limits)
+            if differences:
                 raise BadRequest(
-                    f"table {wish.name!r} already exists with different settings: {unlike}. Use "
+                    f"table {create.name!r} already exists with different settings: {differences}. Use "
                     "set_table() or kvorum table set to change any setting except the resolution"
                 )
-            client.send(encode(self.described(client, wish.request, [held])))
+            client.send(encode(self.described(client, create.request, [current])))
             return
-        if text := _unfit_name(wish.name) or self._unknown_resolution(settings.resolution):
+        if text := _name_error(create.name) or self._resolution_error(settings.resolution):
             raise BadRequest(text)
         if len(self._registry.tables()) >= TABLES_MAX:
             text = f"the cluster has reached its limit of {TABLES_MAX} tables"
             raise Overloaded(text)
-        if absent := self._absent_home():
+        if absent := self._unreachable_primary():
             raise QuorumNotMet(
-                f"table {wish.name} was not created, because the primary region ({absent}) is "
+                f"table {create.name} was not created, because the primary region ({absent}) is "
                 "unreachable and may already have a table of that name. Retry when it is "
                 "reachable"
             )
         if not self.are_known:
             client.begin_request()
-            self.when_known(partial(self._create_late, client, wish))
+            self.when_known(partial(self._create_late, client, create))
             return
-        self._change(client, wish.request, settings, limits)
+        self._change(client, create.request, settings, limits)
 
-    def _absent_home(self) -> str:
+    def _unreachable_primary(self) -> str:
         """Return the primary region's name if it is remote and unreachable, or else an empty
         string.
         """
         shared = self._shared
         topology = shared.ring.topology
-        home = home_of(topology.members, topology.voters)
-        if home == shared.ring.region:
+        primary = home_of(topology.members, topology.voters)
+        if primary == shared.ring.region:
             return ""
-        there = [each.id for each in topology.members if each.region == home]
-        return "" if any(map(shared.env.reaches, there)) else region_name(home)
+        primary_members = [member.id for member in topology.members if member.region == primary]
+        return "" if any(map(shared.env.reaches, primary_members)) else region_name(primary)
 
-    def _unknown_resolution(self, resolution: Resolution) -> str:
+    def _resolution_error(self, resolution: Resolution) -> str:
         """Return an error unless all members are known to support a conflict resolution mode.
 
         A member without that support would treat the table's values as plain values.
@@ -420,7 +420,7 @@ class Tables:
                 return f"cannot use resolution {kind!r}: node {member.name} {why}"
         return ""
 
-    def _as_atomic(self, settings: TableSettings, wish: TableCreate) -> TableSettings:
+    def _as_atomic(self, settings: TableSettings, create: TableCreate) -> TableSettings:
         """Return the settings of a new atomic table.
 
         Raises ``BadRequest`` for unsupported settings.
@@ -433,12 +433,12 @@ class Tables:
         number, name = 0, settings.name.encode()
         while True:
             hashed = blake2b(name, digest_size=8, key=shared.ring.hash_key, salt=b"%d" % number)
-            held = self._registry.by_id(hashed.digest())
-            if held is None or (held.name == settings.name and not held.dropped):
+            current = self._registry.by_id(hashed.digest())
+            if current is None or (current.name == settings.name and not current.dropped):
                 break
             number += 1
         majority = shared.ring.n // 2 + 1
-        made = msgspec.structs.replace(
+        atomic = msgspec.structs.replace(
             settings,
             id=hashed.digest(),
             r=majority,
@@ -446,97 +446,100 @@ class Tables:
             durability=Durability.QUORUM,
             sloppy=False,
         )
-        _check_fixed(made, settings, wish.options)
-        return made
+        _check_fixed(atomic, settings, create.options)
+        return atomic
 
-    def _create_late(self, client: ClientPort, wish: TableCreate) -> None:
+    def _create_late(self, client: ClientPort, create: TableCreate) -> None:
         """Handle a create request that had to wait for the initial sync."""
         client.end_request()
         if client.closed:
             return
         try:
-            self.on_create(client, wish)
+            self.on_create(client, create)
         except Refused as error:
-            client.refuse(wish.request, error)
+            client.refuse(create.request, error)
 
-    def on_set(self, client: ClientPort, wish: TableSet) -> None:
+    def on_set(self, client: ClientPort, update: TableSet) -> None:
         """Change the settings of a table."""
-        held = self._registry.by_name(wish.name)
-        if held is None:
-            raise UnknownTable(_no_table_named(wish.name))
-        if wish.new_name:
-            if wish.name == DEFAULT_TABLE:
+        current = self._registry.by_name(update.name)
+        if current is None:
+            raise UnknownTable(_no_table_named(update.name))
+        if update.new_name:
+            if update.name == DEFAULT_TABLE:
                 text = f"the built-in table {DEFAULT_TABLE!r} cannot be renamed"
-            elif self._registry.by_name(wish.new_name) is not None:
-                text = f"table {wish.new_name!r} already exists"
+            elif self._registry.by_name(update.new_name) is not None:
+                text = f"table {update.new_name!r} already exists"
             else:
-                text = _unfit_name(wish.new_name)
+                text = _name_error(update.new_name)
             if text:
                 raise BadRequest(text)
         try:
             settings = msgspec.structs.replace(
-                with_options(held, wish.options),
-                name=wish.new_name or held.name,
-                version=self.next_version(held),
+                with_options(current, update.options),
+                name=update.new_name or current.name,
+                version=self.next_version(current),
             )
         except ValueError as error:
             raise BadRequest(str(error)) from None
-        if held.resolution == Resolution.ATOMIC:
-            _check_fixed(held, settings, wish.options)
-        limits = self._new_limits(held.id, wish.limits)
-        self._change(client, wish.request, settings, limits)
+        if current.resolution == Resolution.ATOMIC:
+            _check_fixed(current, settings, update.options)
+        limits = self._new_limits(current.id, update.limits)
+        self._change(client, update.request, settings, limits)
 
-    def on_drop(self, client: ClientPort, wish: TableDrop) -> None:
+    def on_drop(self, client: ClientPort, drop: TableDrop) -> None:
         """Drop a table."""
-        held = self._registry.by_name(wish.name)
-        conflicts = self._registry.conflicts(wish.name)
-        if wish.table_id:
-            held = self._registry.live(wish.table_id)
+        current = self._registry.by_name(drop.name)
+        conflicts = self._registry.conflicts(drop.name)
+        if drop.table_id:
+            current = self._registry.live(drop.table_id)
         elif conflicts:
             ids = ", ".join(settings.id.hex() for settings in conflicts)
             text = (
-                f"several tables have the name {wish.name!r}; specify which to drop by its "
+                f"several tables have the name {drop.name!r}; specify which to drop by its "
                 f"id: {ids}"
             )
             raise BadRequest(text)
-        if held is None or held.name != wish.name:
-            raise UnknownTable(_no_table_named(wish.name))
-        if held.name == DEFAULT_TABLE:
+        if current is None or current.name != drop.name:
+            raise UnknownTable(_no_table_named(drop.name))
+        if current.name == DEFAULT_TABLE:
             text = f"the built-in table {DEFAULT_TABLE!r} cannot be dropped"
             raise BadRequest(text)
         # Reset the resolution, so that members with an older release can decode the dropped table's
         # settings.
         settings = msgspec.structs.replace(
-            held, dropped=True, version=self.next_version(held), resolution=Resolution.SIBLINGS
+            current,
+            dropped=True,
+            version=self.next_version(current),
+            resolution=Resolution.SIBLINGS,
         )
-        limits = [(limit.tables, 0) for limit in self.limits_of([held])]
-        self._change(client, wish.request, settings, self._new_limits(held.id, limits))
+        limits = [(limit.tables, 0) for limit in self.limits_of([current])]
+        self._change(client, drop.request, settings, self._new_limits(current.id, limits))
 
     def _new_limits(self, table_id: bytes, wanted: list[tuple[str, int]]) -> list[Register]:
         """Return new versions of a table's rate limits.
 
         Raises ``BadRequest`` if a limit is invalid.
         """
-        made: list[Register] = []
+        limits: list[Register] = []
         for kind, limit in wanted:
             if problem := limit_problem(kind, limit):
                 raise BadRequest(problem)
             subject = subject_of(table_id)
             version = self.next_version(self.users.right(subject, kind))
-            made.append(Register(subject, kind, last=limit, version=version))
-        return made
+            limits.append(Register(subject, kind, last=limit, version=version))
+        return limits
 
-    def _other_limits(self, table_id: bytes, wanted: list[tuple[str, int]]) -> str:
+    def _limit_differences(self, table_id: bytes, wanted: list[tuple[str, int]]) -> str:
         """Describe how a table's rate limits differ from ``wanted``.
 
         Returns an empty string if they match.
         """
         subject = subject_of(table_id)
         return ", ".join(
-            f"its limit is {limit_text(kind, held) if held else 'none'}, "
+            f"its limit is {limit_text(kind, current) if current else 'none'}, "
             f"not {limit_text(kind, limit)}"
             for kind, limit in wanted
-            if (held := self.users.limit(subject, kind)) != limit
+            if (current := self.users.limit(subject, kind)) != limit
         )
 
     def _change(
@@ -548,13 +551,13 @@ class Tables:
     ) -> None:
         """Validate and store new settings and limits, and send them to all members."""
         problem = settings_problem(settings, self._shared.ring.n)
-        held = self._registry.by_id(settings.id)
+        current = self._registry.by_id(settings.id)
         wanted = settings.max_record_bytes
         # The current value stays valid, because it may have been set on a node that allows larger
         # records.
-        stands = 0 if held is None else held.max_record_bytes
+        current_max = 0 if current is None else current.max_record_bytes
         allowed = self._shared.config.record_bytes_max
-        if wanted > max(allowed, RECORD_BYTES, stands):
+        if wanted > max(allowed, RECORD_BYTES, current_max):
             problem = (
                 f"max_record_bytes={wanted} is too large: this node's settings allow {allowed}, "
                 "because larger records could not be sent to other nodes. To allow more, raise "
@@ -566,28 +569,30 @@ class Tables:
         changed = [settings]
         if (
             limits
-            and held is not None
-            and held == msgspec.structs.replace(settings, version=held.version)
+            and current is not None
+            and current == msgspec.structs.replace(settings, version=current.version)
         ):
             # Only the limits change. A new version of the unchanged settings would overwrite
             # concurrent changes by other clients.
-            settings, changed = held, []
+            settings, changed = current, []
         else:
             self._adopt(settings)
         self.learn([], limits)
-        self.tell(client, changed, limits, partial(self.described, client, request, [settings]))
+        self.replicate(
+            client, changed, limits, partial(self.described, client, request, [settings])
+        )
 
     def check_writable(self) -> None:
         """Raise ``Overloaded`` if the store currently refuses writes."""
         if refusal := self._shared.store.refusal:
             raise Overloaded(refusal)
 
-    def tell(
+    def replicate(
         self,
         client: ClientPort,
         tables: list[TableSettings],
         users: Sequence[Register],
-        answer: Callable[[list[int]], Message],
+        respond: Callable[[list[int]], Message],
     ) -> None:
         """Send a local change to all members, and respond to the client once they have confirmed
         it.
@@ -597,15 +602,15 @@ class Tables:
         shared = self._shared
         self._number += 1
         update = TablesUpdate(self._number, tables, list(users))
-        change = _Change(client, update, answer, dict.fromkeys(shared.peer_ids))
+        change = _PendingChange(client, update, respond, dict.fromkeys(shared.peer_ids))
         for member in change.waiting:
             shared.env.send(member, update)
         self._changes[self._number] = change
         client.begin_request()
-        shared.timers.at(shared.env.now + CONFIRM_PATIENCE, partial(self.finish, change))
+        shared.timers.at(shared.env.now + CONFIRM_TIMEOUT_US, partial(self.finish, change))
         shared.when_durable.then(partial(self._on_durable, change))
 
-    def _on_durable(self, change: _Change) -> None:
+    def _on_durable(self, change: _PendingChange) -> None:
         change.on_disk = True
         self.finish_if_ready(change)
 
@@ -614,12 +619,12 @@ class Tables:
         for change in list(self._changes.values()):
             self.finish_if_ready(change)
 
-    def finish_if_ready(self, change: _Change) -> None:
+    def finish_if_ready(self, change: _PendingChange) -> None:
         """Finish a change if it is on disk and all reachable members have confirmed it."""
-        if change.on_disk and not any(map(self._is_in_reach, change.waiting)):
+        if change.on_disk and not any(map(self._is_reachable, change.waiting)):
             self.finish(change)
 
-    def _is_in_reach(self, member: int) -> bool:
+    def _is_reachable(self, member: int) -> bool:
         shared = self._shared
         if member in shared.env.on_demand:
             return member not in shared.members.gone
@@ -627,38 +632,40 @@ class Tables:
         # There is no link if the member has left the cluster in the meantime.
         return link is not None and link.connected
 
-    def finish(self, change: _Change) -> None:
+    def finish(self, change: _PendingChange) -> None:
         """Respond to the client of a change, unless it already has its response."""
         if self._changes.pop(change.update.number, None) is None:
             return
-        unreached = [each for each in change.waiting if self._shared.ring.member(each) is not None]
-        change.client.answer(encode(change.answer(unreached)))
+        unreached = [
+            member for member in change.waiting if self._shared.ring.member(member) is not None
+        ]
+        change.client.answer(encode(change.respond(unreached)))
 
 
-def _all_below(store: Store, space: bytes) -> list[tuple[bytes, bytes]]:
+def _read_space(store: Store, space: bytes) -> list[tuple[bytes, bytes]]:
     """Return all keys and values in ``space``, whose keys end in table ids or user names."""
-    found: list[tuple[bytes, bytes]] = []
-    walk = Scanner(store, space, space + BEYOND_IDS)
-    while rows := walk.read(START_SLICE):
-        found += rows
-    return found
+    all_rows: list[tuple[bytes, bytes]] = []
+    scanner = Scanner(store, space, space + BEYOND_IDS)
+    while rows := scanner.read(ROWS_PER_READ):
+        all_rows += rows
+    return all_rows
 
 
-def _check_fixed(table: TableSettings, wanted: TableSettings, given: Container[str]) -> None:
+def _check_fixed(table: TableSettings, wanted: TableSettings, specified: Container[str]) -> None:
     """Raise ``BadRequest`` if the client tries to change a setting that is fixed
     for atomic tables.
     """
-    fixed = [name for name in FIXED if name in given]
-    unlike = [name for name in fixed if getattr(table, name) != getattr(wanted, name)]
-    if unlike:
-        raise BadRequest(f"{' and '.join(unlike)}: {FIXED_TEXT}")
+    fixed = [name for name in FIXED if name in specified]
+    differences = [name for name in fixed if getattr(table, name) != getattr(wanted, name)]
+    if differences:
+        raise BadRequest(f"{' and '.join(differences)}: {FIXED_TEXT}")
 
 
-def _unfit_name(name: str) -> str:
+def _name_error(name: str) -> str:
     """Return an error if a new table cannot have this otherwise valid name, or else an empty
     string.
     """
-    if name in PATH_STEPS:
+    if name in RESERVED_PATH_SEGMENTS:
         return (
             f"{name!r} cannot be used as a table name, because it has a special meaning in "
             "URL paths"

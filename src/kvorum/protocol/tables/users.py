@@ -23,29 +23,29 @@ from kvorum.wire.codec import encode
 from kvorum.wire.messages.users import UserAnswer, UserChange, UserList
 
 
-def is_for_backup(question: UserList | UserChange) -> bool:
+def is_for_backup(message: UserList | UserChange) -> bool:
     """Return whether a request backs up or restores users. Such requests also work without TLS."""
-    return question.everything if isinstance(question, UserList) else question.what == "restore"
+    return message.everything if isinstance(message, UserList) else message.what == "restore"
 
 
-def answer_for_backup(
-    tables: Tables, client: ClientPort, question: UserList | UserChange, secret_id: str = ""
+def handle_backup_request(
+    tables: Tables, client: ClientPort, message: UserList | UserChange, secret_id: str = ""
 ) -> None:
     """Send all user records for a backup, or merge the records of a restore.
 
     Raises ``Refused`` if a record is invalid or the store refuses writes.
     """
-    request = question.request
-    if isinstance(question, UserList):
-        answer = UserAnswer(request, tables.users.all(), is_everything=True, secret_id=secret_id)
-        client.send(encode(answer))
+    request = message.request
+    if isinstance(message, UserList):
+        response = UserAnswer(request, tables.users.all(), is_everything=True, secret_id=secret_id)
+        client.send(encode(response))
         return
     tables.check_writable()
-    for register in question.registers:
+    for register in message.registers:
         if problem := register_problem(register):
             raise BadRequest(problem)
-    tables.learn([], question.registers)
-    tables.tell(client, [], question.registers, partial(UserAnswer, request, []))
+    tables.learn([], message.registers)
+    tables.replicate(client, [], message.registers, partial(UserAnswer, request, []))
 
 
 class Accounts:
@@ -58,48 +58,48 @@ class Accounts:
         self.secret = secret  # The cluster secret from which users' keys are derived.
         self.ca = ca  # The CA certificates with which clients verify the cluster.
 
-    def on_question(self, client: ClientPort, question: UserList | UserChange) -> None:
+    def on_request(self, client: ClientPort, message: UserList | UserChange) -> None:
         """List the users, or make a change.
 
         Raises ``Refused`` if the request cannot be carried out.
         """
-        request = question.request
+        request = message.request
         tables = self._tables
-        if is_for_backup(question):
-            answer_for_backup(tables, client, question, secret_id_of(self.secret))
+        if is_for_backup(message):
+            handle_backup_request(tables, client, message, secret_id_of(self.secret))
             return
-        if isinstance(question, UserList):
+        if isinstance(message, UserList):
             client.send(encode(UserAnswer(request, self._described(tables.users.users()))))
             return
         tables.check_writable()
-        changed = self._changed(question)
+        changed = self._changed(message)
         key, ca = "", b""
-        if question.what in ("add", "key"):
-            key, ca = key_of(self.secret, question.name, changed[0].last), self.ca
+        if message.what in ("add", "key"):
+            key, ca = key_of(self.secret, message.name, changed[0].last), self.ca
         tables.learn([], changed)
-        answer = partial(self._answer, request, changed[0], key, ca)
-        tables.tell(client, [], changed, answer)
+        respond = partial(self._response, request, changed[0], key, ca)
+        tables.replicate(client, [], changed, respond)
 
-    def _answer(
-        self, request: int, made: Register, key: str, ca: bytes, unreached: list[int]
+    def _response(
+        self, request: int, changed: Register, key: str, ca: bytes, unreached: list[int]
     ) -> UserAnswer:
         """Return a response with the user's current state, in which the new key is the latest."""
-        found = self._described([made.user])
+        records = self._described([changed.user])
         # Other requests have created keys in the meantime.
-        if key and found and found[0].last > made.last:
-            if found[0].first > made.last:
+        if key and records and records[0].last > changed.last:
+            if records[0].first > changed.last:
                 key = ""  # The new key has already been revoked.
             else:
-                found[0] = msgspec.structs.replace(found[0], last=made.last)
-        return UserAnswer(request, found, unreached, key, ca)
+                records[0] = msgspec.structs.replace(records[0], last=changed.last)
+        return UserAnswer(request, records, unreached, key, ca)
 
     def _described(self, names: list[str]) -> list[Register]:
         """Return the record of each user, followed by the records of that user's rights."""
         registry = self._tables.users
         users = [user for name in names if (user := registry.user(name)) is not None]
-        return [each for user in users for each in (user, *registry.rights(user.user))]
+        return [record for user in users for record in (user, *registry.rights(user.user))]
 
-    def _changed(self, wish: UserChange) -> list[Register]:
+    def _changed(self, change: UserChange) -> list[Register]:
         """Return the records that a change creates.
 
         If the user's own record is included, it is first.
@@ -107,50 +107,50 @@ class Accounts:
         Raises ``BadRequest`` if the change is not possible.
         """
         registry = self._tables.users
-        known = registry.known(wish.name)
-        user = registry.user(wish.name)
-        if wish.what == "add":
+        known = registry.known(change.name)
+        user = registry.user(change.name)
+        if change.what == "add":
             if user is not None:
-                rights = rights_text(registry.rights(wish.name))
-                raise BadRequest(f"user {wish.name!r} already exists (allowed: {rights})")
+                rights = rights_text(registry.rights(change.name))
+                raise BadRequest(f"user {change.name!r} already exists (allowed: {rights})")
             if len(registry.users()) >= USERS_MAX:
                 raise BadRequest(f"the cluster has reached its limit of {USERS_MAX} users")
             serial = 1 if known is None else known.base
-            user = Register(wish.name, "", serial, serial, serial)
-            return self._checked([user, *self._rights(user, wish)])
+            user = Register(change.name, "", serial, serial, serial)
+            return self._checked([user, *self._rights(user, change)])
         if user is None:
-            raise BadRequest(f"there is no user {wish.name!r}; create it with kvorum user add")
-        if wish.what == "set":
-            return self._checked(self._rights(user, wish))
-        if wish.what == "key":
+            raise BadRequest(f"there is no user {change.name!r}; create it with kvorum user add")
+        if change.what == "set":
+            return self._checked(self._rights(user, change))
+        if change.what == "key":
             if user.last - user.first + 1 >= KEYS_MAX:
-                text = f"user {wish.name} already has {KEYS_MAX} keys; revoke the oldest first: "
-                raise BadRequest(f"{text}kvorum user key {wish.name} --end {user.first}")
+                text = f"user {change.name} already has {KEYS_MAX} keys; revoke the oldest first: "
+                raise BadRequest(f"{text}kvorum user key {change.name} --end {user.first}")
             return [msgspec.structs.replace(user, last=user.last + 1)]
-        if wish.what == "end":
-            if not user.first <= wish.serial < user.last:
+        if change.what == "end":
+            if not user.first <= change.serial < user.last:
                 raise BadRequest(
-                    f"only an older key of user {wish.name} can be revoked, and its newest "
+                    f"only an older key of user {change.name} can be revoked, and its newest "
                     f"key is {user.last}. To replace the newest key, first run kvorum user "
-                    f"key {wish.name} --new"
+                    f"key {change.name} --new"
                 )
-            return [msgspec.structs.replace(user, first=wish.serial + 1)]
-        if wish.what == "remove":
+            return [msgspec.structs.replace(user, first=change.serial + 1)]
+        if change.what == "remove":
             return [removal_of(user)]
-        raise BadRequest(f"unknown user operation {wish.what!r}")
+        raise BadRequest(f"unknown user operation {change.what!r}")
 
-    def _rights(self, user: Register, wish: UserChange) -> list[Register]:
+    def _rights(self, user: Register, change: UserChange) -> list[Register]:
         registry = self._tables.users
-        made: list[Register] = []
-        for tables, level in wish.rights:
+        rights: list[Register] = []
+        for tables, level in change.rights:
             last = 0
             if tables in LIMITS:
                 last, level = level, min(level, Level.READ)
             if not 0 <= level <= Level.ADMIN:
                 raise BadRequest(f"{level} is not a valid access level")
-            version = self._tables.next_version(registry.right(wish.name, tables))
-            made.append(Register(wish.name, tables, user.base, 0, last, Level(level), version))
-        return made
+            version = self._tables.next_version(registry.right(change.name, tables))
+            rights.append(Register(change.name, tables, user.base, 0, last, Level(level), version))
+        return rights
 
     def _checked(self, changed: list[Register]) -> list[Register]:
         for register in changed:

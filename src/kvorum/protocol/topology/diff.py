@@ -42,12 +42,12 @@ def make_change(since: int, members: Sequence[Member], after: Topology) -> Topol
     """
     assert after.format >= TOPOLOGY_FORMAT
     before = {member.id: member for member in members}
-    there = {member.id: None for member in after.members}
+    remaining = {member.id: None for member in after.members}
     changed: dict[PartitionEntry, list[int]] = {}
     for number, entry in enumerate(after.partitions):
         if entry.epoch > since:
             changed.setdefault(entry, []).append(number)
-    made = TopologyChanged(
+    diff = TopologyChanged(
         since,
         after.epoch,
         topology_hash(after),
@@ -56,13 +56,13 @@ def make_change(since: int, members: Sequence[Member], after: Topology) -> Topol
         after.voters,
         after.next_member,
         [member for member in after.members if before.get(member.id) != member],
-        [member for member in before if member not in there],
+        [member for member in before if member not in remaining],
         [_row(entry, numbers) for entry, numbers in changed.items()],
         [note for note in after.history if max(note.epoch, note.last_epoch) > since],
     )
     if after.home_change is None:
-        return made
-    fields = (*msgspec.structs.astuple(made), after.home_change)
+        return diff
+    fields = (*msgspec.structs.astuple(diff), after.home_change)
     return HomeChanged(*fields)
 
 
@@ -82,9 +82,9 @@ def _row(entry: PartitionEntry, numbers: list[int]) -> EntryChanged:
 
 def apply_change(before: Topology, change: TopologyChanged) -> Topology:
     """Apply a diff. Raises ``TopologyInvalid`` if it does not apply to ``before``."""
-    for known, known_hash, made in _APPLIED:
+    for known, known_hash, result in _APPLIED:
         if known is before and known_hash == change.hash:
-            return made
+            return result
     after = _changed(before, change)
     if topology_hash(after) != change.hash:
         raise TopologyInvalid("the diff is based on a different topology than this node has")
@@ -96,8 +96,8 @@ def apply_change(before: Topology, change: TopologyChanged) -> Topology:
 def _changed(before: Topology, change: TopologyChanged) -> Topology:
     members = {member.id: member for member in before.members if member.id not in change.gone}
     members.update((member.id, member) for member in change.members)
-    there = tuple(members.values())
-    entries = list(arranged(written_down(before), before.members, there))
+    new_members = tuple(members.values())
+    entries = list(arranged(written_down(before), before.members, new_members))
     for row in change.entries:
         entry = PartitionEntry(
             row.owners,
@@ -116,7 +116,7 @@ def _changed(before: Topology, change: TopologyChanged) -> Topology:
             entries[number] = entry
     # This assumes that the new epoch directly follows ``before``. The hash check catches a wrong
     # result.
-    removals = removals_after(before, there)
+    removals = removals_after(before, new_members)
     notes = change.history
     home_change = change.home_change if isinstance(change, HomeChanged) else None
     older = [note for note in before.history if not notes or note.epoch < notes[0].epoch]
@@ -126,12 +126,12 @@ def _changed(before: Topology, change: TopologyChanged) -> Topology:
         change.epoch,
         change.planner,
         before.n,
-        there,
+        new_members,
         tuple(entries),
         before.default_r,
         before.default_w,
         before.default_durability,
-        needed_format(there, removals),
+        needed_format(new_members, removals),
         change.previous,
         change.voters,
         change.next_member,

@@ -38,10 +38,10 @@ from kvorum.wire.messages.membership_changes import RecoverQuery
 
 # The requests that a fenced node still serves. Clients use ``TableQuery`` to check that a node is
 # up.
-ANSWERED: Final = (TopologyQuery, StatusQuery, TableQuery, TableList)
+SERVED_WHILE_FENCED: Final = (TopologyQuery, StatusQuery, TableQuery, TableList)
 
 
-class Standing:
+class Fencing:
     """Tracks whether this node is fenced. ``by`` is the topology that declared its region lost."""
 
     __slots__ = ("_core", "by")
@@ -50,10 +50,10 @@ class Standing:
         """Restore the fence from the store, unless a newer topology includes this node again."""
         self._core = core
         self.by: Topology | None = None
-        kept = core.store.get(KEY_GIVEN_UP)
-        if not kept:
+        stored = core.store.get(KEY_GIVEN_UP)
+        if not stored:
             return
-        by = decode_topology(kept)
+        by = decode_topology(stored)
         if is_given_up(by, core.ring.topology, core.me) and begins_with(
             by.removals, core.ring.topology.removals
         ):
@@ -86,8 +86,8 @@ class Standing:
     def _halt(self, by: Topology) -> None:
         self.by = by
         # Do not wait for the initial sync of users, because a fenced node has no peer connections.
-        self._core.tables.wait_no_longer()
-        self._core.limits.close(self._admit)
+        self._core.tables.end_initial_sync()
+        self._core.limits.set_gate(self._admit)
         self._core.timers.hold()
 
     def end(self) -> None:
@@ -95,7 +95,7 @@ class Standing:
         core = self._core
         self.by = None
         core.store.delete(KEY_GIVEN_UP)
-        core.limits.open()
+        core.limits.remove_gate()
         core.timers.release()
         core.env.report("goes_on_again")
 
@@ -107,11 +107,11 @@ class Standing:
         if payload[0] != CONTROL:
             refuse(core, client, payload, QUORUM_NOT_MET, text)
             return None
-        question: Any = decode_control(payload)
-        if isinstance(question, ANSWERED) or (
-            isinstance(question, RecoverQuery) and question.regions
+        message: Any = decode_control(payload)
+        if isinstance(message, SERVED_WHILE_FENCED) or (
+            isinstance(message, RecoverQuery) and message.regions
         ):
             return client
-        count_refused_query(core, question)
-        client.refuse(getattr(question, "request", 0), QuorumNotMet(text))
+        count_refused_query(core, message)
+        client.refuse(getattr(message, "request", 0), QuorumNotMet(text))
         return None

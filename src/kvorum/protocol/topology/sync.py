@@ -31,9 +31,9 @@ from kvorum.protocol.topology.diff import apply_change, make_change
 from kvorum.storage.store import Store
 from kvorum.wire.messages.gossip import TopologyChanged, TopologyTold, TopologyWanted
 
-CHANGES_SINCE: Final = 16  # Number of recent topologies from which a diff can be computed.
+DIFF_BASES_MAX: Final = 16  # Number of recent topologies from which a diff can be computed.
 # Number of neighbors to which a node in a large cluster immediately pushes a new topology.
-PASSED_ON: Final = 4
+PUSH_FANOUT: Final = 4
 
 
 def newest_topology(store: Store, given: Topology) -> Topology:
@@ -42,11 +42,11 @@ def newest_topology(store: Store, given: Topology) -> Topology:
     Raises ``SettingsInvalid`` if the two belong to sides that have declared each other lost. In
     that case the data belongs to a different node, even though both nodes have the same id.
     """
-    kept = store.get(KEY_TOPOLOGY)
-    if not kept:
+    stored = store.get(KEY_TOPOLOGY)
+    if not stored:
         return given
     try:
-        topology = decode_topology(kept)
+        topology = decode_topology(stored)
     except TopologyInvalid:
         return given
     if topology.removals != given.removals:
@@ -58,7 +58,7 @@ def newest_topology(store: Store, given: Topology) -> Topology:
     return given
 
 
-class Following:
+class TopologySync:
     """Tracks the newest topology that this node knows, and the epoch that each member knows."""
 
     __slots__ = ("_changes", "_core", "_members", "_random", "epochs", "is_new", "newest")
@@ -92,8 +92,8 @@ class Following:
             self._core.env.report("topology_refused", reason=str(error))
             return
         if topology.cluster_id == self.newest.cluster_id:
-            self._take(topology)
-            self._pass_on()
+            self._adopt(topology)
+            self._push_to_neighbors()
 
     def learn_change(self, change: TopologyChanged) -> TopologyWanted | None:
         """Apply a diff and adopt the result.
@@ -103,31 +103,31 @@ class Following:
         if change.epoch <= self.newest.epoch:
             return None
         try:
-            self._take(apply_change(self.newest, change))
+            self._adopt(apply_change(self.newest, change))
         except TopologyInvalid:
             # If earlier diffs are missing, ask for the changes since this node's epoch. Otherwise
             # this node has a different topology for the base epoch, and needs the complete
             # document.
             return TopologyWanted(self.newest.epoch if change.since > self.newest.epoch else 0)
-        self._pass_on()
+        self._push_to_neighbors()
         return None
 
-    def _pass_on(self) -> None:
+    def _push_to_neighbors(self) -> None:
         """Push a new topology to some neighbors, because in a large cluster no node notifies all
         members.
         """
         env, epochs, newest = self._core.env, self.epochs, self.newest.epoch
         if not env.on_demand or not self.is_new:
             return
-        behind = [
-            each
-            for each in env.links
-            if each not in env.on_demand and epochs.get(each, newest) < newest
+        outdated = [
+            peer
+            for peer in env.links
+            if peer not in env.on_demand and epochs.get(peer, newest) < newest
         ]
-        for member in self._random.sample(behind, min(PASSED_ON, len(behind))):
+        for member in self._random.sample(outdated, min(PUSH_FANOUT, len(outdated))):
             env.send(member, self.topology_since(epochs[member], member))
 
-    def _take(self, topology: Topology) -> None:
+    def _adopt(self, topology: Topology) -> None:
         """Adopt a topology if it is newer, and remember the previous members for
         computing diffs.
         """
@@ -153,7 +153,7 @@ class Following:
             # were declared lost earlier.
             self._members.clear()
         self._members[self.newest.epoch] = self.newest.members
-        if len(self._members) > CHANGES_SINCE:
+        if len(self._members) > DIFF_BASES_MAX:
             del self._members[next(iter(self._members))]
         self._changes.clear()
         self.newest = topology
@@ -165,8 +165,8 @@ class Following:
         before = self.newest.epoch
         if not is_newer(topology, self.newest):
             return  # Another proposer has completed the same ballot, and is spreading the result.
-        self._take(topology)
-        on_call = self._core.env.on_demand
+        self._adopt(topology)
+        on_demand = self._core.env.on_demand
         for member in members:
-            if member not in on_call:
+            if member not in on_demand:
                 self._core.env.send(member, self.topology_since(before, member))

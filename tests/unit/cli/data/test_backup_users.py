@@ -30,7 +30,7 @@ def new_cluster(monkeypatch):
                 accounts = Accounts(node.tables, secret, b"")
                 for kind in (UserList, UserChange):
                     node.request_handlers[kind] = node.request_handlers[kind]._replace(
-                        handle=accounts.on_question
+                        handle=accounts.on_request
                     )
             yield cluster
 

@@ -586,7 +586,7 @@ def test_a_node_that_has_just_started_asks_for_users_before_they_log_in() -> Non
     one.node.tables.learn([], [Register("shop", "", 1, 1, 1), Register("shop", "*", 1)])
     for member in (2, 2, 3):
         assert not put_off
-        one.node.tables.on_told(member)
+        one.node.tables.on_synced_with(member)
     assert put_off == [lines["shop.1"]]
     lines["shop.1"].session.handle_frames([])
     welcome, *refused = lines["shop.1"].take()

@@ -1,7 +1,7 @@
 """Every node tells how many records the cluster has, whichever of them it holds itself."""
 
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.protocol.tables.record_counts import PATIENCE
+from kvorum.protocol.tables.record_counts import RESPONSE_TIMEOUT_US
 from kvorum.wire.messages import TableAnswer, TableList, TablesUpdate, TablesUpdated
 from tests.support.fakes.recording import OneNode
 from tests.support.fakes.wired_nodes import Cluster
@@ -27,7 +27,7 @@ def counted(cluster: Cluster, member: int) -> tuple[int, bool]:
     one.question(TableList(1))
     cluster.settle()
     if not one.client.payloads:
-        cluster.advance(PATIENCE)
+        cluster.advance(RESPONSE_TIMEOUT_US)
     answer = one.client.message(TableAnswer)
     ((table_id, records, size),) = answer.sizes
     assert table_id == DEFAULT_TABLE_ID

@@ -6,7 +6,7 @@ from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS, TABLE_ID_OFFSET
 from kvorum.model.records.record import first_record
 from kvorum.model.records.stored_record import NO_OWN, pack_copy
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.protocol.tables.record_counts import PATIENCE
+from kvorum.protocol.tables.record_counts import RESPONSE_TIMEOUT_US
 from kvorum.wire.messages import TableAnswer, TableList
 from tests.support.fakes.recording import OneNode
 from tests.support.records import dot, value
@@ -90,7 +90,7 @@ def test_a_list_of_tables_tells_of_the_whole_cluster() -> None:
         one = OneNode(count=count)
         write(one, Random(4))
         one.question(TableList(1))
-        one.advance(PATIENCE)
+        one.advance(RESPONSE_TIMEOUT_US)
         answer = one.client.message(TableAnswer)
         assert answer.about
         (records, size), _ = figures(one)

@@ -16,7 +16,7 @@ from kvorum.model.cluster.topology import (
 )
 from kvorum.model.cluster.topology_history import with_note
 from kvorum.protocol.topology.diff import apply_change, make_change
-from kvorum.protocol.topology.sync import CHANGES_SINCE
+from kvorum.protocol.topology.sync import DIFF_BASES_MAX
 from kvorum.wire.messages.gossip import (
     Probe,
     PushPull,
@@ -79,7 +79,7 @@ def node_at(topology: Topology, takes_changes: bool = True) -> OneNode:
 def test_a_member_gets_the_document_only_if_it_takes_no_changes_or_is_far_behind() -> None:
     first = next_epoch(some_topology(4, 3))
     epochs = [first]
-    for _ in range(CHANGES_SINCE + 1):
+    for _ in range(DIFF_BASES_MAX + 1):
         epochs.append(next_epoch(epochs[-1]))
     new, old = node_at(first), node_at(first, takes_changes=False)
     for one in (new, old):

@@ -5,7 +5,7 @@ import pytest
 
 from kvorum.model.cluster.topology import Topology, encode_topology
 from kvorum.model.keyspace import KEY_TOPOLOGY
-from kvorum.protocol.topology.sync import PASSED_ON, newest_topology
+from kvorum.protocol.topology.sync import PUSH_FANOUT, newest_topology
 from kvorum.wire.messages.gossip import TopologyTold
 from tests.support.fakes.recording import OneNode
 from tests.support.fakes.wired_nodes import Cluster
@@ -157,5 +157,5 @@ def test_a_new_topology_is_passed_on_where_nobody_tells_all_members() -> None:
         following.epochs[8] = 2
         following.learn_topology(encode_topology(next_epoch(one.topology)))
         told = [member for member, sent in one.env.sent if isinstance(sent, TopologyTold)]
-        assert len({*told}) == (PASSED_ON if on_call else 0)
+        assert len({*told}) == (PUSH_FANOUT if on_call else 0)
         assert not {8, 9} & {*told}, "they know it, or hear of it from their neighbours"

@@ -16,7 +16,7 @@ from kvorum.http.server import IDLE_AFTER, HttpServer
 from kvorum.model.records.stored_record import record_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.node import Node
-from kvorum.protocol.tables.table_service import CONFIRM_PATIENCE
+from kvorum.protocol.tables.table_service import CONFIRM_TIMEOUT_US
 from kvorum.server.net.connection import HELLO_SECONDS, Accepted, Connection, Listener
 from kvorum.server.net.outbound import Outgoing
 from kvorum.server.node_driver import Turns
@@ -383,7 +383,7 @@ def test_a_node_stops_only_when_who_has_changed_a_table_is_answered() -> None:
         caller.send(encode(TableCreate(1, "carts")))
         end = finishing(caller)
         assert not (await asyncio.wait([end], timeout=0.05))[0]
-        one.advance(CONFIRM_PATIENCE)
+        one.advance(CONFIRM_TIMEOUT_US)
         caller.turns.end()
         await end
         assert isinstance(decode_control(caller.take()[0]), TableAnswer)
