@@ -1,8 +1,9 @@
-"""What stands out in a file: rows that look as if a program had changed them, and what is left out.
+"""Warnings about imported data that looks mangled, and about fields that were not imported.
 
-Spreadsheets take texts for numbers and dates and spell them anew: 1.25 becomes 1,25, an order
-number of 12 digits 1.23457E+11, a date 45321. They put sums below the rows. Nobody can tell that
-from data that is meant so, so it is written as it stands, and named.
+Spreadsheets interpret text as numbers and dates, and save it in another format: 1.25 becomes 1,25,
+a 12-digit order number becomes 1.23457E+11, and a date becomes 45321. They also add totals below
+the rows. Such cells cannot be distinguished from intended data, so they are imported unchanged,
+with a warning.
 """
 
 import re
@@ -14,10 +15,13 @@ from unicodedata import is_normalized
 
 import msgspec
 
-CELL_LENGTH_MAX: Final = 30  # of a number or date
-EXCEL_KEEPS: Final = 32_767  # UTF-16 units of a cell; it drops the rest when it saves
-SERIAL_ZERO: Final = date(1899, 12, 30)  # the day that spreadsheets count from
-SERIALS_LEAST: Final = 3  # numbers that are a whole column, to be taken for dates
+CELL_LENGTH_MAX: Final = 30  # Longer cells are not checked for number or date formats.
+# Excel truncates a cell to this many UTF-16 code units when it saves a file.
+EXCEL_KEEPS: Final = 32_767
+# Spreadsheets store a date as the number of days since this day (a "serial date").
+SERIAL_ZERO: Final = date(1899, 12, 30)
+# A column that contains nothing but possible serial dates needs this many to cause a warning.
+SERIALS_LEAST: Final = 3
 _CELL: Final = re.compile(
     r"""
     (?P<iso>[0-9]{4}-[0-9]{2}-[0-9]{2}(?:[T\ ][0-9:.,Z+-]+)?)
@@ -52,34 +56,35 @@ _UNSEEN: Final = re.compile("[\u00a0\u00ad\u200b-\u200f\u202f\u2060\ufeff]")
 
 
 class Doubt(msgspec.Struct):
-    """Rows that stand out in the same way."""
+    """One kind of warning, with its first occurrence and the number of affected rows."""
 
-    line: int  # of the first one
+    line: int  # The first affected line.
     text: str
     rows: int = 1
 
 
 class _Column(msgspec.Struct):
-    """The spellings of the cells of one column."""
+    """Counts of the date formats that were seen in one column."""
 
     dates: int = 0
-    serials: int = 0  # numbers that may be dates
-    line: int = 0  # of the first of them
+    serials: int = 0  # Numbers that may be serial dates.
+    line: int = 0  # The line of the first possible serial date.
     serial: str = ""
 
 
 class Doubts:
-    """The doubtful cells in the rows of one file."""
+    """Collects the warnings about one file."""
 
     def __init__(self) -> None:
-        self.left_out: Counter[str] = Counter()  # fields, and in how many rows
-        self.numbers: list[str] = []  # columns that are text in documents, and might be numbers
+        # For each field that was not imported, the number of affected rows.
+        self.left_out: Counter[str] = Counter()
+        self.numbers: list[str] = []  # Columns that were stored as strings but look like numbers.
         self._rows = 0
         self._found: dict[str, Doubt] = {}
         self._columns: dict[str, _Column] = {}
 
     def note(self, kind: str, line: int, text: str) -> None:
-        """Take note of a row; the first text of a kind stands for all."""
+        """Count a row for a kind of warning. Only the first row's message is kept."""
         doubt = self._found.get(kind)
         if doubt is None:
             self._found[kind] = Doubt(line, text)
@@ -96,7 +101,7 @@ class Doubts:
             self.note("accents", line, f"the key {text!r} has accents apart from their letters")
 
     def look_at_cells(self, line: int, key: str, cells: Mapping[str, str]) -> None:
-        """Look at a row of a table that a spreadsheet may have saved; ``cells`` by column."""
+        """Check a CSV row for changes that spreadsheets make. ``cells`` is keyed by column name."""
         self._rows += 1
         respelled, spaced = "", False
         for name, cell in cells.items():
@@ -105,7 +110,7 @@ class Doubts:
                     f"{name!r} of {key[:40]!r} has the {EXCEL_KEEPS:,} characters that Excel keeps"
                 )
                 self.note("cut", line, f"{text} of a cell: the rest may be missing")
-            # Most cells begin with a letter, and are done with here.
+            # Fast path: most cells begin with a letter and need no further checks.
             if ":" < cell[:1] < "\x7f" and cell[-1] != " " and cell not in ("TRUE", "FALSE"):
                 continue
             spaced = spaced or cell[:1] == " " or cell[-1:] == " "
@@ -134,7 +139,7 @@ class Doubts:
             self.note("total", line, f"{key!r} may be a sum of other rows, and no record")
 
     def all(self) -> list[Doubt]:
-        """Return what stands out, in the order of the lines."""
+        """Return the warnings in the order of their first lines."""
         dated = []
         for column in self._columns.values():
             others = self._rows - column.serials
@@ -147,5 +152,5 @@ class Doubts:
 
 
 def _units(text: str) -> int:
-    """Return the length of a text as Excel counts it."""
+    """Return the length of a text in UTF-16 code units, as Excel counts it."""
     return len(text.encode("utf-16-le", "surrogatepass")) // 2

@@ -1,4 +1,4 @@
-"""Imports into a DynamoDB table: turns rows into items, and writes them in batches."""
+"""Imports into a DynamoDB table by converting rows to items and writing them in batches."""
 
 import re
 from collections.abc import Callable, Iterable, Iterator
@@ -24,8 +24,8 @@ from kvorum.errors import CommandFailed, KvorumError, SettingsInvalid
 from kvorum.model.dynamodb_names import PREFIX
 
 BATCH_ITEMS: Final = 100
-BATCH_BYTES: Final = 48 << 10  # Every node takes requests of this size, whatever its settings.
-ROWS_AT_ONCE: Final = 400  # in batches that are under way together
+BATCH_BYTES: Final = 48 << 10  # Every node accepts requests of this size, whatever its settings.
+ROWS_AT_ONCE: Final = 400  # The number of rows that are split into batches and sent together.
 BATCHES_IN_FLIGHT: Final = 4
 _ION: Final = re.compile(r"\s*(?:\$ion_1_0|\{\s*Item\s*:)")
 _object: Final = Decoder(dict[str, Raw]).decode
@@ -34,7 +34,7 @@ _key_value: Final = Decoder(dict[str, str]).decode
 
 
 def check_columns(table: ItemTable, columns: Columns, has_value: bool) -> None:
-    """Refuse the options of an import that contradict the definition of the table."""
+    """Raise ``SettingsInvalid`` if an option contradicts the table's definition."""
     name = PREFIX + table.name
     if has_value:
         raise SettingsInvalid(f"--value: {name} is a DynamoDB table, so each row is a whole item")
@@ -80,9 +80,10 @@ class ItemReader:
                 yield record
                 continue
             line, cells = record
-            if cells.pop("", None):  # the row numbers that pandas and R write
+            if cells.pop("", None):  # pandas and R write row numbers in an unnamed column.
                 self._doubts.left_out[""] += 1
-            # Like DynamoDB's own import of CSV, leave out empty cells: no index key may be empty.
+            # Omit empty cells, as DynamoDB's own CSV import does, because an index key cannot be
+            # empty.
             yield line, Fields({name: cell for name, cell in cells.items() if cell})
 
     def _items_in(self, document: Fields) -> Iterable[Fields]:
@@ -91,15 +92,15 @@ class ItemReader:
         first = next(iter(fields.values()), Raw(b"null"))
         if fields.keys() >= self._key_types.keys() and not _wraps_item(fields):
             return [document]
-        if fields.keys() == {"Item"}:  # a line of an export
+        if fields.keys() == {"Item"}:  # A line of an export to S3.
             return [{**_object(first)}]
-        if "Items" in fields:  # the output of scan or query
+        if "Items" in fields:  # The output of scan or query.
             return [{**_object(item)} for item in _list(fields["Items"])]
         if "Responses" in fields and len(tables := _object(fields["Responses"])) == 1:
             return [{**_object(item)} for item in _list(*tables.values())]
         if {"Keys", "Metadata"} <= fields.keys():
             raise ValueError("it is a change of an incremental export; import a full export")
-        if len(fields) == 1 and b'Request"' in bytes(first)[:100]:  # input of batch-write-item
+        if len(fields) == 1 and b'Request"' in bytes(first)[:100]:  # The input of batch-write-item.
             requests = [_object(request) for request in _list(first)]
             if any(request.keys() != {"PutRequest"} for request in requests):
                 raise ValueError("it has other requests than PutRequest")
@@ -111,7 +112,8 @@ class ItemReader:
             return BadRow(line, f"it has no key attribute {listed(missing)}, but {listed(fields)}")
         try:
             item: dict[str, Any] = fields
-            # A key is never a map, so its form tells DynamoDB JSON from plain JSON.
+            # A key attribute is never a map, so its form distinguishes DynamoDB JSON from plain
+            # JSON.
             if not all(_has_type(fields[name]) for name in self._key_types):
                 item = {name: self._attribute(name, field) for name, field in fields.items()}
             key = {name: _key_value(encode(item[name])) for name in self._key_types}
@@ -124,7 +126,7 @@ class ItemReader:
             return BadRow(line, str(error))
 
     def _attribute(self, name: str, field: str | bytes | Raw) -> dict[str, Any]:
-        """Return the attribute value for a cell of CSV, or for a field of plain JSON."""
+        """Convert a CSV cell or a plain JSON field to a DynamoDB attribute value."""
         value = {"S": field} if isinstance(field, str) else _typed(bytes(field))
         wanted = self._key_types.get(name, "N" if name in self._numbers else "")
         text = value.get("S", value.get("N"))
@@ -147,7 +149,7 @@ def _wraps_item(fields: Fields) -> bool:
 
 
 def _typed(json: bytes) -> dict[str, Any]:
-    """Return the attribute value for plain JSON. Numbers keep all of their digits."""
+    """Convert plain JSON to a DynamoDB attribute value. Numbers keep all of their digits."""
     match json[:1]:
         case b'"':
             return {"S": msgspec.json.decode(json)}
@@ -163,7 +165,7 @@ def _typed(json: bytes) -> dict[str, Any]:
 
 
 class ItemLoading(Loading):
-    """Writes rows as items, with the same waiting, retries and counts as any other import."""
+    """Writes rows as DynamoDB items, with the retries and counting of the base class."""
 
     def __init__(
         self,
@@ -173,7 +175,7 @@ class ItemLoading(Loading):
         show: Callable[[int], object],
         say: Callable[[str], object],
     ) -> None:
-        """``request`` has the parameters of ``LoadItems`` other than the items."""
+        """``request`` holds the parameters of ``LoadItems`` other than the items."""
         super().__init__(client, PREFIX + request["TableName"], False, done, show, say)
         self._request = request
 

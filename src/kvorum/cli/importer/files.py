@@ -1,4 +1,4 @@
-"""Finds the data files in a folder that is imported, such as a DynamoDB export copied from S3."""
+"""Finds the data files in an imported folder, such as a DynamoDB export copied from S3."""
 
 from pathlib import Path
 from typing import Final
@@ -14,7 +14,7 @@ SUFFIXES: Final = (".json", ".jsonl", ".ndjson", ".csv", ".ion")
 
 
 class _DataFile(msgspec.Struct):
-    """A line of the manifest of an export."""
+    """One line of an export's manifest."""
 
     key: str = msgspec.field(name="dataFileS3Key")
 
@@ -60,13 +60,13 @@ def _with_data(folder: Path) -> list[Path]:
 
 
 def _files_of_export(manifest: Path) -> list[Path]:
-    """Return the files that a manifest lists. An incomplete copy must not pass for a whole one."""
+    """Return the files that a manifest lists. Raises ``SettingsInvalid`` if any is missing."""
     try:
         entries = msgspec.json.Decoder(_DataFile).decode_lines(manifest.read_bytes())
     except msgspec.DecodeError as error:
         raise SettingsInvalid(f"{manifest} is not the manifest of an export: {error}") from None
     files = [manifest.parent / "data" / entry.key.rpartition("/")[2] for entry in entries]
-    # A file that was unpacked after the download will do.
+    # Also accept a file that was decompressed after the download.
     files = [
         file if file.exists() else file.with_name(file.name.removesuffix(".gz")) for file in files
     ]

@@ -1,7 +1,8 @@
-"""Documents as other stores write them: DynamoDB and MongoDB with types, etcd in base64.
+"""Converts the JSON exports of DynamoDB, MongoDB and etcd to plain fields.
 
-What cannot be anything else is read as it is meant. Consul's values are base64, too, but nothing
-in its documents says so, so that is left to whoever imports them.
+DynamoDB and MongoDB wrap values in type annotations, and etcd encodes them in base64. A format is
+converted only if it can be recognized unambiguously. Consul's values are base64 too, but nothing in
+its documents says so, so the user has to convert them.
 """
 
 import re
@@ -11,14 +12,14 @@ from typing import Any, Final, TypeAlias
 from msgspec import Raw
 from msgspec.json import Decoder, decode, encode
 
-Field: TypeAlias = str | bytes | Raw  # text, bytes, or JSON as it stands in the file
+Field: TypeAlias = str | bytes | Raw  # Text, bytes, or unparsed JSON from the file.
 Fields: TypeAlias = dict[str, Field]
-# How the value begins that stands behind each of DynamoDB's types.
+# For each DynamoDB type, the characters with which its JSON value can begin.
 _TYPES: Final = {
     "S": b'"', "N": b'"', "B": b'"', "M": b"{", "L": b"[", "SS": b"[", "NS": b"[", "BS": b"[",
     "BOOL": b"tf", "NULL": b"tf",
 }  # fmt: skip
-# MongoDB has a type only where JSON has none. Other kinds stay as they are.
+# MongoDB annotates only types that JSON lacks. Annotations that are not listed here are kept.
 _MONGO_TEXT: Final = ("$oid", "$date", "$symbol")
 _MONGO_NUMBER: Final = ("$numberInt", "$numberLong", "$numberDouble", "$numberDecimal")
 _NUMBER: Final = re.compile(r"-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?")
@@ -28,29 +29,30 @@ _list: Final = Decoder(list[Raw]).decode
 
 
 def records_in(fields: Fields) -> Iterable[Fields]:
-    """Return the records that a document stands for: mostly the one that it is."""
+    """Return the records in a document. Most documents are a single record."""
     if "_id" in fields:
         return (_of_mongo(fields),)
     first = next(iter(fields.values()), None)
     if not isinstance(first, Raw) or bytes(first)[:1] not in (b"{", b"["):
         return (fields,)
     item, items, pairs = fields.get("Item"), fields.get("Items"), fields.get("kvs")
-    if isinstance(item, Raw) and len(fields) == 1:  # exported to S3
+    if isinstance(item, Raw) and len(fields) == 1:  # A line of a DynamoDB export to S3.
         return (_untyped_all(_object(item)),)
-    if isinstance(items, Raw) and "Count" in fields:  # of aws dynamodb scan or query
+    if isinstance(items, Raw) and "Count" in fields:  # The output of aws dynamodb scan or query.
         return map(_record, map(_object, _list(items)))
     answers = fields.get("Responses")
-    if isinstance(answers, Raw) and len(tables := _object(answers)) == 1:  # batch-get-item
+    # The output of batch-get-item.
+    if isinstance(answers, Raw) and len(tables := _object(answers)) == 1:
         return map(_record, map(_object, _list(*tables.values())))
-    if len(fields) == 1 and _PUTS.match(bytes(first)):  # a file for batch-write-item
+    if len(fields) == 1 and _PUTS.match(bytes(first)):  # The input of batch-write-item.
         return map(_of_request, map(_object, _list(first)))
-    if isinstance(pairs, Raw) and "header" in fields:  # of etcdctl get -w json
+    if isinstance(pairs, Raw) and "header" in fields:  # The output of etcdctl get -w json.
         return map(_of_etcd, map(_object, _list(pairs)))
     return (_record(fields),)
 
 
 def _record(fields: Any) -> Fields:
-    """Return a record without DynamoDB's types, if all of its values have one."""
+    """Remove DynamoDB's type annotations from a record, if all of its fields have one."""
     if all(isinstance(field, Raw) and is_typed(field) for field in fields.values()):
         return _untyped_all(fields)
     return {**fields}
@@ -63,7 +65,7 @@ def _of_request(request: dict[str, Raw]) -> Fields:
 
 
 def is_typed(field: Raw) -> bool:
-    """Return whether JSON is an attribute value of DynamoDB, such as ``{"S": "book"}``."""
+    """Return whether a JSON value is a DynamoDB attribute value, such as ``{"S": "book"}``."""
     if bytes(field)[:1] != b"{":
         return False
     kind, *others = (named := _object(field)) or [""]
@@ -97,7 +99,7 @@ def _of_mongo(fields: Fields) -> Fields:
 
 
 def _plain(field: Raw) -> Any:
-    """Return a value of MongoDB's extended JSON as JSON has it."""
+    """Convert a value from MongoDB's extended JSON to plain JSON."""
     text = bytes(field)
     if text[:1] == b"[":
         return [_plain(each) for each in _list(field)]
@@ -114,7 +116,7 @@ def _plain(field: Raw) -> Any:
 
 
 def _of_etcd(pair: dict[str, Raw]) -> Fields:
-    value = pair.get("value")  # An empty one is left out.
+    value = pair.get("value")  # etcd omits empty values.
     return {
         "key": decode(pair["key"], type=bytes),
         "value": decode(value, type=bytes) if value is not None else b"",

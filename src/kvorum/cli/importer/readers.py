@@ -1,4 +1,4 @@
-"""Fields with names, read from a file: those of JSON documents, or the cells of a CSV table."""
+"""Reads named fields from a file: the fields of JSON objects, or the cells of CSV rows."""
 
 import csv
 import gzip
@@ -25,7 +25,7 @@ HEAD_BYTES: Final = 512
 GZIP: Final = b"\x1f\x8b"
 _WORKBOOK: Final = "a workbook: save its sheet as CSV UTF-8, and import that"
 _THROUGH: Final = "FILE | kvorum import -"
-# Other files that people have, and the way out.
+# Signatures of common unsupported file types, each with advice on how to import the data.
 OTHERS: Final = (
     (rb"PK\x03\x04.{26}(?:\[Content|_rels/|docProps/|xl/|mimetype)", _WORKBOOK),
     (rb"\xd0\xcf\x11\xe0", _WORKBOOK),
@@ -39,25 +39,27 @@ OTHERS: Final = (
     (rb"REDIS\d", "a snapshot of Redis: export its keys as JSON lines or CSV"),
     (rb"\s*<(?:!DOCTYPE|\?xml|html)", "HTML or XML: save what is to be imported as CSV"),
 )
-BEGINS_JSON: Final = re.compile(  # [Stock] may be a title
-    r'\s*(?:\{\s*(?:["\x27}]|$)|\[\s*(?:["{[\]]|$))'
-)
+# A bracket alone is not enough, because a CSV file may begin with a title such as [Stock].
+BEGINS_JSON: Final = re.compile(r'\s*(?:\{\s*(?:["\x27}]|$)|\[\s*(?:["{[\]]|$))')
 _BEHIND_TEXT: Final = re.compile(r'\s*([^,;\t|"[{]*[^,;\t|"[{\s])\s*\[?\s*\{\s*"[^"]*"\s*:')
 DELIMITERS: Final = ",;\t|"
-HEADER_LINES_MAX: Final = 20  # within which the header stands, below titles and empty rows
-# Strings and brackets, which tell where a document ends.
+# The CSV header must be within this many lines. Titles and empty rows may precede it.
+HEADER_LINES_MAX: Final = 20
+# Matches strings and brackets, which are enough to find the end of a JSON document.
 _PARTS: Final = re.compile(r'"[^"\\]*+(?:\\.[^"\\]*+)*+"?|[][{}]', re.DOTALL)
-_BETWEEN: Final = " \t\r\n,\x1e\ufeff"  # what stands between documents: also that of RFC 7464
-_NO_NUMBER: Final = re.compile(r"\b(?:NaN|Infinity)\b")  # Python writes them
+# The characters that may separate documents, including the record separator of RFC 7464.
+_BETWEEN: Final = " \t\r\n,\x1e\ufeff"
+# Python's json module writes these, although they are not valid JSON.
+_NO_NUMBER: Final = re.compile(r"\b(?:NaN|Infinity)\b")
 NAMES_SHOWN: Final = 8
 _decode: Final = Decoder(dict[str, Raw]).decode
 
 
 def lines_of(file: Any, encoding: str) -> Iterator[str]:
-    """Yield the lines of a binary file with their ends.
+    """Decode a binary file, and yield its lines including their line endings.
 
-    Where ``encoding`` is empty the file says it, or it is UTF-8. Bytes that cannot be decoded
-    become surrogates.
+    If ``encoding`` is empty, it is detected from the first bytes and defaults to UTF-8. Bytes that
+    cannot be decoded become surrogates.
     """
     try:
         buffered = _unpacked(file)
@@ -78,8 +80,8 @@ def lines_of(file: Any, encoding: str) -> Iterator[str]:
 
 
 def _unpacked(file: Any) -> io.BufferedReader:
-    """Return a file as its text was before it was packed."""
-    # Any binary file will do, though its type may not say so.
+    """Decompress a file if it is gzipped. Raises ``CommandFailed`` for unsupported file types."""
+    # Any binary file works here, although not all of them are typed as raw streams.
     buffered = io.BufferedReader(file)
     head = buffered.peek(HEAD_BYTES)
     if head.startswith(GZIP):
@@ -93,13 +95,14 @@ def _unpacked(file: Any) -> io.BufferedReader:
 def _marked_encoding(head: bytes) -> str:
     if head.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
         return "utf-16"
-    if head[1:2] == b"\0":  # Text begins with no such character: half of one is missing.
+    # Text does not begin with NUL characters, so a zero byte is half of a UTF-16 code unit.
+    if head[1:2] == b"\0":
         return "utf-16-le"
     return "utf-16-be" if head[:1] == b"\0" else "utf-8-sig"
 
 
 class BadRow(NamedTuple):
-    """A row that cannot be read, and why."""
+    """A row that cannot be read, and the reason."""
 
     line: int
     cause: str
@@ -110,8 +113,8 @@ def read_documents(
 ) -> Iterator[tuple[int, Fields] | BadRow]:
     """Yield the JSON objects of a text, each with the number of its first line.
 
-    They may have a line each, many lines, or be the elements of one array. ``unwrap`` returns the
-    records that one document contains.
+    An object may be on one line, span several lines, or be an element of a top-level array.
+    ``unwrap`` returns the records that one document contains.
     """
     for line, text in _documents(lines):
         try:
@@ -124,7 +127,7 @@ def read_documents(
 
 
 def _hint(text: str) -> str:
-    """Return what else to say of a document that cannot be read."""
+    """Return advice to append to the error for a document that cannot be parsed."""
     if text[:1] != "{":
         return f': it is {text[:40].strip()}. A record is {{"key": "alice", "value": "book"}}'
     if text.startswith("{'"):
@@ -133,16 +136,17 @@ def _hint(text: str) -> str:
 
 
 def _documents(lines: Iterator[str]) -> Iterator[tuple[int, str]]:
-    held: list[str] = []  # what has come of a document
+    held: list[str] = []  # The lines of the current document that have been read so far.
     first = depth = 0
     in_array = False
     for number, line in enumerate(lines, 1):
-        if not depth and _is_document(line):  # as nearly all lines of nearly all files
+        # Fast path: most files have one complete document per line.
+        if not depth and _is_document(line):
             yield number, line
             continue
         begins = line.lstrip(_BETWEEN)[:1]
         if depth and begins == "{" and held[-1].rstrip()[-1:] not in ("[", ",", ":"):
-            # No object can begin here, so the one before it has lost its end.
+            # An object cannot begin at this position, so the previous document was truncated.
             yield first, "".join(held)
             held, depth = [], 0
         start = 0
@@ -184,16 +188,16 @@ def _is_document(line: str) -> bool:
 class Table(NamedTuple):
     """A CSV table."""
 
-    line: int  # of its header
+    line: int  # The line number of the header.
     names: list[str]
     rows: Iterator[tuple[int, dict[str, str]] | BadRow]
 
 
 def read_table(lines: Iterator[str], known: Sequence[str], needed: Collection[str]) -> Table:
-    """Find the header of a table, below titles and empty rows, and read what follows.
+    """Find the CSV header, skipping titles and empty rows, and read the rows after it.
 
-    The header has all names that are ``needed``. Those that are ``known`` may be spelled a little
-    differently there.
+    The header is the first line that contains all ``needed`` names. The ``known`` names are matched
+    regardless of case, and a space matches an underscore.
     """
     csv.field_size_limit((1 << 31) - 1)
     top = list(islice(lines, HEADER_LINES_MAX))
@@ -208,7 +212,7 @@ def read_table(lines: Iterator[str], known: Sequence[str], needed: Collection[st
                 names.pop()
             if twice := [name for name, count in Counter(names).items() if name and count > 1]:
                 raise CommandFailed(f"line {above + 1}: two columns are called {twice[0]!r}")
-            # A space may follow each delimiter, as where people type tables by hand.
+            # Tables that were typed by hand often have a space after each delimiter.
             spaced = all(cell.startswith(" ") for cell in cells[1:] if cell)
             rows = _rows(chain(top[above:], lines), above, names, delimiter, spaced)
             return Table(above + 1, names, rows)
@@ -224,7 +228,10 @@ def _plain(name: str) -> str:
 
 
 def _no_header(top: list[str], spelled: dict[str, str], needed: Collection[str]) -> str:
-    """Say what is missing, and which columns there are: the most that a line and delimiter make."""
+    """Return the error message for a file without a usable header.
+
+    The line and delimiter that yield the most columns are assumed to be the intended header.
+    """
     for number, text in enumerate(top, 1):
         if BEGINS_JSON.match(text):
             before = next(filter(str.strip, top)).strip()[:40]
@@ -239,7 +246,8 @@ def _no_header(top: list[str], spelled: dict[str, str], needed: Collection[str])
     line, names = max(rows, key=lambda row: len([*filter(str.strip, row[1])]))
     there = {spelled.get(_plain(name), name.strip()) for name in names}
     missing = [name for name in needed if name not in there]
-    if len(missing) < len(needed) and "value" not in missing:  # It is the header, surely.
+    # Some names match, so this line is almost certainly the header.
+    if len(missing) < len(needed) and "value" not in missing:
         return f"line {line} has no column {listed(missing)}, but {listed(names)}"
     text = f"there is no header that names {listed(needed)}. Line {line} has {listed(names)}"
     if len(names) == 1:
@@ -251,7 +259,7 @@ def _no_header(top: list[str], spelled: dict[str, str], needed: Collection[str])
 
 
 def listed(names: Collection[str]) -> str:
-    """Return names in a sentence, the first ones of many."""
+    """Format names for a message, abbreviating a long list."""
     shown = [repr(name) for name in islice(names, NAMES_SHOWN)]
     return ", ".join(shown) + (", ..." if len(names) > NAMES_SHOWN else "")
 
@@ -278,6 +286,6 @@ def _rows(
                     f"it has {len(cells)} cells and the header {width}; "
                     f"a cell with {delimiter!r} in it stands in double quotes",
                 )
-        # Only export writes records that are nothing but spaces.
+        # Skip blank rows, except in files from kvorum export, where a record may consist of spaces.
         elif any(cells if is_ours else map(str.strip, cells)):
             yield line, dict(zip(names, cells, strict=False))

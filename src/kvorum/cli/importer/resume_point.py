@@ -1,8 +1,9 @@
-"""Where an interrupted import has stopped, so that the same command goes on from there.
+"""Saves the progress of an import, so that the same command can resume after an interruption.
 
-The mark of an import is a small file in the user's state folder (``XDG_STATE_HOME``), named by the
-imported file, the table and the cluster. It has the last line that was written, and a digest of
-everything that had been read of the file by then: if that part has changed, the import begins anew.
+A resume point is a small file in the user's state folder (``XDG_STATE_HOME``), whose name is
+derived from the imported file, the table and the cluster. It records the last line that was
+written, and a digest of the part of the file that had been read by then. If that part has changed,
+the import starts over.
 """
 
 import io
@@ -28,18 +29,18 @@ EVERY_SECONDS: Final = 1.0
 
 class _Mark(msgspec.Struct):
     done: Done
-    read_bytes: int  # of the file
-    digest: str  # of these bytes
+    read_bytes: int  # The number of bytes that had been read from the file.
+    digest: str  # The digest of those bytes.
 
 
 class CountedFile(io.RawIOBase):
-    """A file that keeps a digest of what has been read of it."""
+    """Wraps a file, and keeps the count and a digest of the bytes that have been read."""
 
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
         self._digest = blake2b(digest_size=DIGEST_BYTES)
         self.read_bytes = 0
-        self._size = os.fstat(file.fileno()).st_size  # 0 of a pipe
+        self._size = os.fstat(file.fileno()).st_size  # The size is 0 for a pipe.
 
     def readable(self) -> bool:
         return True
@@ -53,7 +54,7 @@ class CountedFile(io.RawIOBase):
 
     @property
     def share(self) -> float:
-        """The part of the file that has been read; 0 if nobody knows."""
+        """The fraction of the file that has been read, or 0 if its size is unknown."""
         return self.read_bytes / self._size if self._size else 0.0
 
     @property
@@ -66,14 +67,15 @@ class CountedFile(io.RawIOBase):
 
 
 class Mark:
-    """The mark of one import: found when it begins, removed when it ends."""
+    """The saved progress of one import. It is loaded at the start and removed at the end."""
 
     def __init__(self, name: str, target: bytes) -> None:
-        """``target`` tells tables apart; nothing is kept of a file that is not a regular one."""
+        """``target`` identifies the destination. Progress is saved only for regular files."""
         self._path: Path | None = None
         self._latest = b""
         self._written_at = monotonic()
-        with suppress(OSError, RuntimeError):  # There is no such file, or no home.
+        # The file does not exist, or the user has no home directory.
+        with suppress(OSError, RuntimeError):
             if stat.S_ISREG(os.stat(name).st_mode):
                 place = os.fsencode(os.path.realpath(name)) + b"\0" + target
                 digest = blake2b(place, digest_size=DIGEST_BYTES).hexdigest()
@@ -81,11 +83,11 @@ class Mark:
 
     @property
     def kept(self) -> bool:
-        """Whether the next import of the file will find how far this one has come."""
+        """Whether progress has been saved, so that the next import of the file can resume."""
         return self._path is not None and self._path.exists()
 
     def find(self, file: BinaryIO) -> tuple[Done | None, bool]:
-        """Return what an interrupted import has done, and whether the file has changed since."""
+        """Return the saved progress if it is usable, and whether the file has changed since."""
         if self._path is None:
             return None, False
         try:
@@ -103,13 +105,13 @@ class Mark:
         return mark.done, False
 
     def note(self, done: Done, file: CountedFile) -> None:
-        """Take note of what is done; write it now and then, in case the process is killed."""
+        """Record the progress, and save it periodically in case the process is killed."""
         self._latest = msgspec.json.encode(_Mark(done, file.read_bytes, file.digest))
         if monotonic() - self._written_at > EVERY_SECONDS:
             self.write()
 
     def write(self) -> None:
-        """Replace the file. If that fails, the next import repeats more of this one."""
+        """Save the progress atomically. If this fails, the next import only repeats more rows."""
         if self._path is None or not self._latest:
             return
         self._written_at = monotonic()

@@ -1,4 +1,4 @@
-"""The rows of a file that is imported: which fields are key and value, and which are left out."""
+"""Maps the fields of an imported row to the key, sort key, value and expiry of a record."""
 
 import re
 from collections.abc import Collection, Iterator
@@ -27,53 +27,61 @@ from kvorum.client.results import EPOCH
 from kvorum.errors import CommandFailed, SettingsInvalid
 
 JSON_TYPE: Final = "application/json"
-NO_NUMBERS: Final = ("", "NA", "NaN", "nan", "null", "NULL")  # how programs say that there is none
-_WHOLE: Final = re.compile(r"([0-9]+)(?:[.,]0+)?(?:E\+00)?")  # also as spreadsheets spell it
+# The ways in which other programs write a missing number.
+NO_NUMBERS: Final = ("", "NA", "NaN", "nan", "null", "NULL")
+# An integer, including the formats in which spreadsheets write one.
+_WHOLE: Final = re.compile(r"([0-9]+)(?:[.,]0+)?(?:E\+00)?")
 _NUMBER: Final = re.compile(r"-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?")
-_WRAPPERS: Final = ("text", "S", "N")  # {"text": ...} is ours, {"S": ...} DynamoDB's
+# kvorum wraps text as {"text": ...}, and DynamoDB as {"S": ...} or {"N": ...}.
+_WRAPPERS: Final = ("text", "S", "N")
 _OBJECTS: Final = re.compile(rb"\[\s*\{")
-_COLUMN: Final = b'{"0":'  # how pandas begins one, unless it is told to write records
+# By default, pandas writes each column as an object that begins like this.
+_COLUMN: Final = b'{"0":'
 _PANDAS: Final = "pandas, which writes records with to_json(FILE, orient='records')"
-_OF_CONSUL: Final = {"flags", "value"}  # what its exports have beside a key
+# The fields that a Consul export has in addition to the key.
+_OF_CONSUL: Final = {"flags", "value"}
 _FROM_CONSUL: Final = (
     "as Consul exports them, in base64: jq -c '.[] | {key, value: {base64: .value}}' FILE "
     "| kvorum import -"
 )
-_UNIX_TIME: Final = re.compile(r"([0-9]{9,10})([0-9]{3})?(?:\.[0-9]*)?")  # perhaps in milliseconds
+# Unix time in seconds or milliseconds.
+_UNIX_TIME: Final = re.compile(r"([0-9]{9,10})([0-9]{3})?(?:\.[0-9]*)?")
 
 
 class RowValue(msgspec.Struct, gc=False):
-    """One value of a record, as a file has it."""
+    """One value of an imported record."""
 
     data: bytes
     content_type: str
-    expiry: int  # microseconds since the Unix epoch; 0: never
+    expiry: int  # Microseconds since the Unix epoch, or 0 if the value does not expire.
 
 
 class Row(msgspec.Struct, gc=False):
-    """One record of a file."""
+    """One record that was read from a file."""
 
     line: int
     key: bytes
     sort_key: bytes
-    values: list[RowValue]  # several: siblings
-    is_change: bool = False  # the data of the one value is a change of a set or map
+    values: list[RowValue]  # Several values are siblings.
+    is_change: bool = False  # Whether the only value is an encoded change to a set or map.
 
 
 class Columns(NamedTuple):
-    """The names that the parts of a record have in a file; None: it has no such part."""
+    """The name of the column or field for each part of a record, or None if there is none."""
 
     key: str = "key"
     sort_key: str | None = "sort_key"
-    value: str | None = "value"  # None: a JSON document of all fields that are not another part
+    value: str | None = "value"  # If None, the value is a JSON object of all remaining fields.
     content_type: str | None = "content_type"
     expires_at: str | None = "expires_at"
-    numbers: tuple[str, ...] = ()  # what is a number in the document, and no text
-    chosen: tuple[str, ...] = ()  # names that were given; without any no field may be left out
+    # The fields to store as numbers instead of strings in that object.
+    numbers: tuple[str, ...] = ()
+    # The names that the user specified. If there are none, an unknown field is an error.
+    chosen: tuple[str, ...] = ()
 
     @property
     def known(self) -> list[str]:
-        """The names that mean something in CSV."""
+        """The CSV column names that have a special meaning."""
         ours = () if self.value is None else ("sibling", "encoding")
         return [name for name in (*self[:5], *ours) if isinstance(name, str)]
 
@@ -81,7 +89,7 @@ class Columns(NamedTuple):
 def choose_columns(
     key: str | None, sort_key: str | None, value: str | None, expires_at: str | None, numbers: str
 ) -> Columns:
-    """Return what the options of an import say."""
+    """Build the column mapping from the command's options."""
     given = {"key": key, "sort_key": sort_key, "value": value, "expires_at": expires_at}
     parts: dict[str, Any] = {part: name for part, name in given.items() if name is not None}
     chosen = tuple(parts.values())
@@ -96,9 +104,9 @@ def choose_columns(
 def read_rows(
     lines: Iterator[str], kind: FormatName | None, columns: Columns, doubts: Doubts
 ) -> Iterator[Row | BadRow]:
-    """Return the rows of a text; without a ``kind`` it is JSON if it begins like that.
+    """Return the rows of a text. If ``kind`` is None, the format is detected.
 
-    What makes the whole file unreadable is raised as ``CommandFailed``.
+    Raises ``CommandFailed`` for an error that makes the rest of the file unreadable.
     """
     found, lines = detect_format(lines, kind)
     if found is None:
@@ -127,7 +135,8 @@ def detect_format(
 
 def _read_json(lines: Iterator[str], columns: Columns, doubts: Doubts) -> Iterator[Row | BadRow]:
     line = 0
-    expires = columns.expires_at not in columns.chosen  # or some record has that field
+    # Becomes true when a record has the field that --expires-at names.
+    expires = columns.expires_at not in columns.chosen
     for found in read_documents(lines):
         if isinstance(found, BadRow):
             yield found
@@ -145,13 +154,13 @@ def _read_json(lines: Iterator[str], columns: Columns, doubts: Doubts) -> Iterat
 def _read_csv(
     lines: Iterator[str], columns: Columns, doubts: Doubts
 ) -> Iterator[tuple[Row | BadRow, int]]:
-    """Yield a row for each value, and the number of those that are siblings."""
+    """Yield each CSV row with its sibling number, which is 0 if the row is not a sibling."""
     needed = [columns.key, columns.value or columns.key, *columns.chosen, *columns.numbers]
     table = read_table(lines, columns.known, [*dict.fromkeys(needed)])
     others = [name for name in table.names if name and name not in columns.known]
     if others and not columns.chosen:
         raise CommandFailed(f"line {table.line}: {_unwanted(others)}")
-    # Files of other programs may have one of these columns, and mean something else.
+    # In files from other programs, a column named sibling or encoding may mean something else.
     is_ours = columns.value is not None and (
         not columns.chosen or {"sibling", "encoding"}.issubset(table.names)
     )
@@ -176,7 +185,7 @@ def _read_csv(
 
 
 def _joined(rows: Iterator[tuple[Row | BadRow, int]]) -> Iterator[Row | BadRow]:
-    """Yield the rows of a table, siblings that follow each other as one."""
+    """Merge consecutive siblings of a key into one row."""
     held: Row | None = None
     for row, sibling in rows:
         if held is not None:
@@ -207,9 +216,9 @@ def _sibling(cell: Field) -> int:
 
 
 def _decoded(cells: dict[str, str], columns: Columns) -> Fields:
-    """Return the cells of a row as they were before ``kvorum export`` wrote them."""
+    """Undo the encodings that ``kvorum export`` applied to the cells of a row."""
     fields = Fields(cells)
-    # Exports of older versions have no such column, and quotes before what looks like a formula.
+    # Exports from older releases have no encoding column, but do quote formulas.
     is_older = "encoding" not in cells
     encoding = str(fields.pop("encoding", ""))
     if encoding or is_older:
@@ -224,7 +233,7 @@ def _decoded(cells: dict[str, str], columns: Columns) -> Fields:
 
 
 def _row(line: int, fields: Fields, columns: Columns, doubts: Doubts) -> Row:
-    """Return the row that fields make."""
+    """Build a row from its fields. Raises ``ValueError`` if they are invalid."""
     found = _needed(fields, columns.key)
     if found is None:
         raise ValueError(_without_key(columns.key, fields))
@@ -255,7 +264,7 @@ def _row(line: int, fields: Fields, columns: Columns, doubts: Doubts) -> Row:
 
 
 def _elements(kind: str, fields: Fields, columns: Columns) -> RowValue:
-    """Return the change that adds the elements of a set or map to those that are there."""
+    """Return a change that adds the row's elements to the existing set or map."""
     elements = fields.pop(kind)
     if not isinstance(elements, Raw):
         raise ValueError(f"a {kind} cannot be read from CSV")
@@ -270,11 +279,11 @@ def _elements(kind: str, fields: Fields, columns: Columns) -> RowValue:
 
 
 def _value(fields: Fields, columns: Columns, doubts: Doubts) -> RowValue:
-    """Return the value that fields make; those that are not part of it are left out."""
+    """Build a value from the fields, and record which fields are not imported."""
     found = _take(fields, columns.content_type)
     content_type = _bytes("content_type", found).decode() if found else ""
     expiry = _expiry(fields, columns)
-    if fields.pop("", None):  # as the row numbers that pandas and R write
+    if fields.pop("", None):  # pandas and R write row numbers in an unnamed column.
         doubts.left_out[""] += 1
     if columns.value is None:
         for name in columns.numbers:
@@ -295,7 +304,7 @@ def _value(fields: Fields, columns: Columns, doubts: Doubts) -> RowValue:
 
 
 def _needed(fields: Fields, name: str) -> Field | None:
-    """Take a key or value out of the fields; None if it is missing, and refused if it is null."""
+    """Remove and return a required field, or None if it is missing. Raises if it is null."""
     field = fields.pop(name, None)
     if isinstance(field, Raw) and bytes(field) == b"null":
         raise ValueError(f"its {name!r} is null")
@@ -303,13 +312,13 @@ def _needed(fields: Fields, name: str) -> Field | None:
 
 
 def _take(fields: Fields, name: str | None) -> Field | None:
-    """Take a field out of others; None if it is missing or null."""
+    """Remove and return an optional field, or None if it is missing or null."""
     field = None if name is None else fields.pop(name, None)
     return None if isinstance(field, Raw) and bytes(field) == b"null" else field
 
 
 def _is_text(value: Raw, is_ours: bool) -> bool:
-    """Return whether JSON stands for text or bytes; ``is_ours``: as export writes them."""
+    """Return whether a JSON value is a string or, in a kvorum export, wrapped text or bytes."""
     json = bytes(value)
     if json[:1] != b"{" or not is_ours:
         return json[:1] == b'"'
@@ -317,7 +326,7 @@ def _is_text(value: Raw, is_ours: bool) -> bool:
 
 
 def _bytes(name: str, field: Field) -> bytes:
-    """Return the text or bytes that a field stands for. A number is text as it is spelled."""
+    """Convert a field to bytes. A number becomes its text, exactly as it appears in the file."""
     if not isinstance(field, Raw):
         return field.encode() if isinstance(field, str) else field
     json = bytes(field)
@@ -328,7 +337,8 @@ def _bytes(name: str, field: Field) -> bytes:
         if inner.keys() == {"base64"}:
             return decode(inner["base64"], type=bytes)
         kind, *others = inner or [""]
-        if not others and (kind in _WRAPPERS or kind.startswith("$")):  # {"$oid": ...} is MongoDB's
+        # MongoDB writes wrappers such as {"$oid": ...}.
+        if not others and (kind in _WRAPPERS or kind.startswith("$")):
             return _bytes(name, inner[kind])
         if json.startswith(_COLUMN):
             raise ValueError(f"{name} is a column of {_PANDAS}")
@@ -347,7 +357,9 @@ def _number(name: str, field: Field) -> Raw:
 
 
 def _expiry(fields: Fields, columns: Columns) -> int:
-    """Take the expiry out of fields, in microseconds since the Unix epoch; 0: never."""
+    """Remove the expiry field, and return it in microseconds since the Unix epoch,
+    or 0 if unset.
+    """
     found = _take(fields, columns.expires_at)
     text = _bytes("expires_at", found).decode().strip() if found else ""
     if not text:
@@ -374,7 +386,7 @@ def _unwanted(names: Collection[str]) -> str:
 
 
 def _without_key(key: str, fields: Fields) -> str:
-    """Return a text that says that a document has no key, and where its records may be."""
+    """Return the error message for a document without a key, with advice based on its shape."""
     text = f"it has no {key!r}, but {listed(fields)}"
     inner = {name: bytes(field) for name, field in fields.items() if isinstance(field, Raw)}
     if arrays := [name for name, json in inner.items() if json.startswith(b"[")]:

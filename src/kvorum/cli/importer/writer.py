@@ -1,6 +1,8 @@
-"""Writes the rows of a file into a table: many at a time, in steps, each key once in a group.
+"""Writes imported rows to a table with many pipelined puts.
 
-A step ends when all its puts are answered. What a cluster in trouble refuses is sent again.
+The rows are written in steps. A step ends when all of its puts have completed, and then the
+progress can be saved. Within a step, rows are read in groups, and only the last row for each key in
+a group is written. Puts that fail with a transient error are retried.
 """
 
 from collections.abc import Callable, Iterator
@@ -30,20 +32,25 @@ from kvorum.errors import (
 from kvorum.wire.client_frames import MOMENT, READ_FIRST
 
 PATIENCE_SECONDS: Final = 600.0
-FIRST_PATIENCE_SECONDS: Final = 60.0  # until the first record is taken
-SAID_AFTER_SECONDS: Final = 10.0  # A node that starts again needs some seconds.
+# The shorter timeout that applies until the first record has been written.
+FIRST_PATIENCE_SECONDS: Final = 60.0
+# Short stalls are not reported, because a restarting node needs a few seconds.
+SAID_AFTER_SECONDS: Final = 10.0
 FIRST_PAUSE_SECONDS: Final = 0.1
 LONGEST_PAUSE_SECONDS: Final = 5.0
-GROUP_ROWS: Final = 250  # in which each key is written once
-STEP_SECONDS: Final = 3.0  # between two marks; the last puts of a step are waited for
+GROUP_ROWS: Final = 250  # Rows are deduplicated by key within groups of this size.
+# The longest time for which a step starts new puts before it waits for them to complete.
+STEP_SECONDS: Final = 3.0
 STEP_BYTES: Final = 32 << 20
-WINDOW: Final = 2048  # puts in flight; they share the syncs of the nodes' disks
-# Microseconds that a node may take for a put, behind so many others, before another one is sent the
-# same: that would only add to its work.
+# The maximum number of puts in flight. Concurrent puts share disk syncs on the nodes.
+WINDOW: Final = 2048
+# How long to wait for a put before sending it to another node. This is long because the put queues
+# behind many others, and a duplicate would only add load.
 ANSWER_PATIENCE: Final = 8_000_000
 PROBLEMS_SHOWN: Final = 10
-KEYS_KEPT: Final = 2_000_000  # to tell records from rows; about 150 MB
-# What a node says that does not take the moment of an expiry.
+# How many keys are remembered in order to count distinct records. They take about 150 MB.
+KEYS_KEPT: Final = 2_000_000
+# Part of the error with which a node of an older release rejects an absolute expiry time.
 OLDER_NODE: Final = "a time to live of"
 RefusedRow = tuple[Row, KvorumError]
 
@@ -51,49 +58,49 @@ RefusedRow = tuple[Row, KvorumError]
 class Done(msgspec.Struct):
     """The progress of an import."""
 
-    line: int = 0  # every row up to this line is counted here
-    written: int = 0  # records
+    line: int = 0  # All rows up to this line are included in the counts.
+    written: int = 0  # The number of distinct records that were written.
     expired: int = 0
     failed: int = 0
-    problems: list[tuple[int, str]] = []  # line and cause of the first rows that failed
-    rows: int = 0  # all of them
+    problems: list[tuple[int, str]] = []  # The line and cause of the first few failed rows.
+    rows: int = 0  # The number of rows that were read.
 
     @property
     def replaced(self) -> int:
-        """The number of rows that a later one with the same key has replaced."""
+        """The number of rows that were replaced by a later row with the same key."""
         return max(0, self.rows - self.written - self.expired - self.failed)
 
 
 class ClusterFailed(CommandFailed):
-    """The cluster takes no more rows."""
+    """The import cannot continue because the cluster does not accept writes."""
 
 
 class Waiting:
-    """The time in which a cluster takes nothing, and in which an import waits for it and says so.
+    """Exponential backoff for periods in which the cluster accepts no writes.
 
-    Nodes may be starting again, or have too much to do. Progress is to be expected as long as
-    somebody may be seeing to that; after ``PATIENCE_SECONDS`` without any the import ends. A
-    cluster that has taken nothing yet may never do so, as where the table wants more disks than
-    there are.
+    Nodes may be restarting or overloaded, so the import waits long enough for an operator to react,
+    and fails only after ``STALL_TIMEOUT_SECONDS`` without progress. The timeout is shorter before
+    the first successful write, because the cluster may never accept one, for example if the table
+    requires more replicas than there are nodes.
     """
 
     def __init__(self, say: Callable[[str], object]) -> None:
         self._say = say
-        self._since = 0.0  # 0: nothing is waited for
+        self._since = 0.0  # When the current stall began, or 0 if there is none.
         self._said = False
         self._pause = FIRST_PAUSE_SECONDS
 
     def end(self) -> None:
-        """Note that the cluster has taken rows."""
+        """Reset the backoff, because the cluster has accepted rows."""
         if self._said:
             self._say("the cluster takes records again")
         self._since, self._said, self._pause = 0.0, False, FIRST_PAUSE_SECONDS
 
     def pause(self, line: int, error: KvorumError, has_taken: bool) -> None:
-        """Let some time pass before the row of ``line`` is sent again.
+        """Sleep before the row on ``line`` is retried.
 
-        Raises ``ClusterFailed`` if there has been no progress for too long; ``has_taken``: the
-        cluster has taken records before.
+        Raises ``ClusterFailed`` if there has been no progress for too long. ``has_written`` tells
+        whether this import has written any record yet.
         """
         now = monotonic()
         self._since = self._since or now
@@ -108,7 +115,7 @@ class Waiting:
 
 
 class Loading:
-    """Writes rows, and counts what becomes of them."""
+    """Writes rows to a native table, and counts the outcomes."""
 
     def __init__(
         self,
@@ -122,25 +129,28 @@ class Loading:
         self._client = client
         self._table = table
         self._has_counters = has_counters
-        self._show = show  # about how many rows are written
+        self._show = show  # Called with the approximate number of rows written.
         self._waiting = Waiting(say)
-        self._written: set[int] = set()  # hashes of the first keys
-        self._line = done.line  # of the last row that was read
-        self._unreadable: CommandFailed | None = None  # what has ended the reading
+        self._written: set[int] = set()  # Hashes of the keys written so far, up to a limit.
+        self._line = done.line  # The line of the last row that was read.
+        # The error that stopped the reading of the file, if any.
+        self._unreadable: CommandFailed | None = None
         self._last_put: Request[Any] | None = None
-        self._moments = True  # the nodes take the moment of an expiry, and not only a time to live
+        # Whether the nodes accept absolute expiry times. Older releases accept only a time to live.
+        self._moments = True
         self.done = done
 
     def write(self, rows: Iterator[Row | BadRow]) -> bool:
-        """Write the next rows; return False if there were none.
+        """Write one step of rows. Returns False if there were no more rows.
 
-        Raises `CommandFailed` if the file cannot be read any further, after the rows before that.
+        If the file cannot be read any further, the preceding rows are written and then
+        ``CommandFailed`` is raised.
         """
         begin = self.done.rows
         refused = self._write_once(self._next_rows(rows))
         count = 1
         while refused:
-            # A cluster in trouble gets one row, and more each time that it takes all of them.
+            # Probe a struggling cluster with one row, and send more after each success.
             first, error = refused[0]
             if count == 1:
                 self._waiting.pause(first.line, error, self.done.written > 0)
@@ -156,12 +166,13 @@ class Loading:
         return self.done.rows > begin
 
     def _next_rows(self, rows: Iterator[Row | BadRow]) -> Iterator[Row]:
-        """Read what is written in one step; of equal keys that are close only the last row.
+        """Yield the rows of one step, keeping only the last row for each key within a group.
 
-        The step ends early if the cluster refuses rows of it.
+        The step ends early if one of its puts fails with a transient error.
         """
         count = size = 0
-        sent: list[Request[Any]] = []  # the last put of each group
+        # The last put of each group, kept while it is pending or if it failed.
+        sent: list[Request[Any]] = []
         ends_at = monotonic() + STEP_SECONDS
         while True:
             group: dict[tuple[bytes, bytes], Row] = {}
@@ -192,7 +203,9 @@ class Loading:
                 return
 
     def _write_once(self, rows: Iterator[Row]) -> list[RefusedRow]:
-        """Write rows; return those to retry, with their errors. ``ItemLoading`` overrides it."""
+        """Write rows once, and return those to retry with their errors. ``ItemWriter`` overrides
+        this.
+        """
         single: list[Row] = []
         siblings: dict[tuple[bytes, bytes], Row] = {}
         answers = self._client._run_many(self._puts(rows, single, siblings), True, WINDOW)
@@ -201,21 +214,25 @@ class Loading:
             refused += self._write_siblings(list(siblings.values()))
         if not refused:
             return []
-        # A later row of the same key may have been written.
+        # Do not retry a row if a later row has the same key, because the retry would overwrite it.
         last = {(row.key, row.sort_key): row for row in (*single, *siblings.values())}
         return [each for each in refused if each[0] is last[each[0].key, each[0].sort_key]]
 
     def _puts(
         self, rows: Iterator[Row], single: list[Row], siblings: dict[tuple[bytes, bytes], Row]
     ) -> Iterator[Request[Any] | KvorumError]:
-        """Make the puts of rows with one value, as they are sent; set those with several aside."""
+        """Lazily yield a put for each single-valued row, and append the row to ``single``.
+
+        Rows with siblings, and counters, need a read first and are collected in ``siblings``.
+        """
         for row in rows:
             values, now = row.values, 0
             if len(values) > 1 or values[0].expiry:
                 now = time_ns() // 1000
                 values = [one for one in values if not one.expiry or one.expiry > now]
             if siblings:
-                siblings.pop((row.key, row.sort_key), None)  # This row replaces it.
+                # This row replaces an earlier row with the same key.
+                siblings.pop((row.key, row.sort_key), None)
             if len(values) == 1 and not self._has_counters:
                 single.append(row)
                 yield self._put(row, values[0], None, now)
@@ -225,7 +242,9 @@ class Loading:
                 self.done.expired += 1
 
     def _write_siblings(self, rows: list[Row]) -> list[RefusedRow]:
-        """Write all values of each row over what a read finds, so that none replaces another."""
+        """Read each key, then write all its values with that context so that they
+        become siblings.
+        """
         found = self._client._run_many([self._get(row) for row in rows], True)
         now = time_ns() // 1000
         puts = [
@@ -242,7 +261,7 @@ class Loading:
         return self._judge(rows, [each[0] if each else None for each in errors])
 
     def _add_up(self, row: Row, seen: tuple[bytes, ...]) -> Request[Any] | KvorumError:
-        """Return the change that lets a counter have the number of a row."""
+        """Return the increment that brings a counter from its current value to the row's value."""
         try:
             (wanted,) = [int(value.data) for value in row.values if not value.expiry]
             change = counter_change(wanted - sum(map(int, seen)))
@@ -264,7 +283,9 @@ class Loading:
             ttl = MOMENT + value.expiry if self._moments else max(1, value.expiry - now)
         try:
             if row.is_change:
-                options = PutOptions(ttl=ttl)  # Twice, it could undo what others do meanwhile.
+                # No retry, because a repeated change could undo a concurrent change by another
+                # client.
+                options = PutOptions(ttl=ttl)
                 put = make_change(self._table, row.key, row.sort_key, value.data, options)
             else:
                 kind = content_type_bytes(value.content_type)
@@ -285,7 +306,9 @@ class Loading:
         return put
 
     def _judge(self, rows: list[Row], answers: list[Any]) -> list[RefusedRow]:
-        """Count the answers; return what may be tried again, and raise what ends all writing."""
+        """Count the outcomes, and return the rows to retry. Raises if an error is fatal to the
+        import.
+        """
         refused: list[RefusedRow] = []
         with_moments = self._moments
         for row, answer in zip(rows, answers, strict=True):
@@ -305,7 +328,7 @@ class Loading:
         return refused
 
     def _count(self, row: Row) -> None:
-        """Count a record that is written, unless an earlier row had its key."""
+        """Count a written record, unless an earlier row had the same key."""
         place = hash((row.key, row.sort_key))
         if place in self._written:
             return
