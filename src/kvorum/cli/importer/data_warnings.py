@@ -96,9 +96,14 @@ class Doubts:
             return
         text = key.decode(errors="replace")
         if _UNSEEN.search(text):
-            self.note("unseen", line, f"the key {text!r} has a character that is not seen")
+            self.note("unseen", line, f"the key {text!r} contains an invisible character")
         elif not is_normalized("NFC", text):
-            self.note("accents", line, f"the key {text!r} has accents apart from their letters")
+            self.note(
+                "accents",
+                line,
+                f"the key {text!r} is not in Unicode normal form (NFC), so typing the same "
+                "text may not find it",
+            )
 
     def look_at_cells(self, line: int, key: str, cells: Mapping[str, str]) -> None:
         """Check a CSV row for changes that spreadsheets make. ``cells`` is keyed by column name."""
@@ -106,10 +111,12 @@ class Doubts:
         respelled, spaced = "", False
         for name, cell in cells.items():
             if EXCEL_KEEPS // 2 <= len(cell) <= EXCEL_KEEPS and _units(cell) == EXCEL_KEEPS:
-                text = (
-                    f"{name!r} of {key[:40]!r} has the {EXCEL_KEEPS:,} characters that Excel keeps"
+                text = f"{name!r} of {key[:40]!r} has exactly {EXCEL_KEEPS:,} characters"
+                self.note(
+                    "cut",
+                    line,
+                    f"{text}, which is Excel's limit for a cell, so it may have been truncated",
                 )
-                self.note("cut", line, f"{text} of a cell: the rest may be missing")
             # Fast path: most cells begin with a letter and need no further checks.
             if ":" < cell[:1] < "\x7f" and cell[-1] != " " and cell not in ("TRUE", "FALSE"):
                 continue
@@ -124,19 +131,26 @@ class Doubts:
                 if column.serials == 1:
                     column.line, column.serial = line, cell
             elif kind == "error":
-                self.note(kind, line, f"{cell!r} is the error of a formula")
+                self.note(kind, line, f"{cell!r} looks like a spreadsheet formula error")
             else:
                 column.dates += kind in ("iso", "date")
                 if kind != "iso":
                     respelled = respelled or cell
         if respelled:
-            text = f"{respelled!r} is how spreadsheets spell a number, date or truth value"
+            text = (
+                f"{respelled!r} looks like a number, date or boolean that a spreadsheet has "
+                "reformatted"
+            )
             self.note("spelling", line, text)
         if spaced:
-            text = f"a cell in the row of {key!r} has a space at its beginning or end"
+            text = f"a cell in the row with key {key!r} has a leading or trailing space"
             self.note("space", line, text)
         if _TOTAL.fullmatch(key.strip(" :")) and any(map(_NUMERIC.match, cells.values())):
-            self.note("total", line, f"{key!r} may be a sum of other rows, and no record")
+            self.note(
+                "total",
+                line,
+                f"the row with key {key!r} may be a total of other rows rather than a record",
+            )
 
     def all(self) -> list[Doubt]:
         """Return the warnings in the order of their first lines."""
@@ -146,7 +160,7 @@ class Doubts:
             if column.serials >= (1 if others else SERIALS_LEAST) and others <= 2 * column.dates:
                 day = SERIAL_ZERO + timedelta(days=int(float(column.serial)))
                 text = f"{column.serial!r} may be the date {day}"
-                text += ", which spreadsheets keep as a number of days"
+                text += ", because spreadsheets store dates as a number of days"
                 dated.append(Doubt(column.line, text, column.serials))
         return sorted([*self._found.values(), *dated], key=lambda doubt: doubt.line)
 

@@ -37,17 +37,21 @@ def check_columns(table: ItemTable, columns: Columns, has_value: bool) -> None:
     """Raise ``SettingsInvalid`` if an option contradicts the table's definition."""
     name = PREFIX + table.name
     if has_value:
-        raise SettingsInvalid(f"--value: {name} is a DynamoDB table, so each row is a whole item")
+        raise SettingsInvalid(
+            f"--value cannot be used, because {name} is a DynamoDB table and each row is a "
+            "whole item"
+        )
     if columns.expires_at in columns.chosen:
         raise SettingsInvalid(
-            f"--expires-at: the items of {name} expire by the attribute that UpdateTimeToLive names"
+            f"--expires-at cannot be used, because {name} is a DynamoDB table. Set its expiry "
+            "attribute with UpdateTimeToLive"
         )
     keys = [key for key, _ in table.keys]
     for position, given in enumerate((columns.key, columns.sort_key)):
         if given in columns.chosen and keys[position : position + 1] != [given]:
             raise SettingsInvalid(
                 f"{('--key', '--sort-key')[position]} {given}: the key attributes of {name} are "
-                f"{listed(keys)}; leave the option out"
+                f"{listed(keys)}. Omit this option"
             )
 
 
@@ -65,7 +69,10 @@ class ItemReader:
         """Yield a row for each item. The row's only value is the item in DynamoDB JSON."""
         first = list(islice(lines, 1))
         if first and _ION.match(first[0]):
-            raise CommandFailed("the file is Amazon Ion: export the table as DYNAMODB_JSON")
+            raise CommandFailed(
+                "the file is in Amazon Ion format, which is not supported. Export the table "
+                "as DYNAMODB_JSON"
+            )
         found, lines = detect_format(chain(first, lines), kind)
         if found is None:
             return
@@ -99,17 +106,19 @@ class ItemReader:
         if "Responses" in fields and len(tables := _object(fields["Responses"])) == 1:
             return [{**_object(item)} for item in _list(*tables.values())]
         if {"Keys", "Metadata"} <= fields.keys():
-            raise ValueError("it is a change of an incremental export; import a full export")
+            raise ValueError("incremental exports are not supported; import a full export instead")
         if len(fields) == 1 and b'Request"' in bytes(first)[:100]:  # The input of batch-write-item.
             requests = [_object(request) for request in _list(first)]
             if any(request.keys() != {"PutRequest"} for request in requests):
-                raise ValueError("it has other requests than PutRequest")
+                raise ValueError("the batch contains requests other than PutRequest")
             return [{**_object(_object(each["PutRequest"]).get("Item", b""))} for each in requests]
         return [document]
 
     def _row(self, line: int, fields: Fields) -> Row | BadRow:
         if missing := [name for name in self._key_types if name not in fields]:
-            return BadRow(line, f"it has no key attribute {listed(missing)}, but {listed(fields)}")
+            return BadRow(
+                line, f"the item lacks the key attribute {listed(missing)}; it has {listed(fields)}"
+            )
         try:
             item: dict[str, Any] = fields
             # A key attribute is never a map, so its form distinguishes DynamoDB JSON from plain

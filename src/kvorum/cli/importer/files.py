@@ -39,13 +39,15 @@ def _files_in(folder: Path) -> list[Path]:
     manifests = sorted(folder.rglob(MANIFEST))
     if len(manifests) > 1:
         exports = listed([str(each.parent) for each in manifests])
-        raise SettingsInvalid(f"{folder} has several exports; name one of them: {exports}")
+        raise SettingsInvalid(
+            f"{folder} contains several DynamoDB exports; specify one of them: {exports}"
+        )
     if manifests:
         return _files_of_export(manifests[0])
     inner = folder / "data"
     files = _with_data(folder) or (_with_data(inner) if inner.is_dir() else [])
     if not files:
-        raise SettingsInvalid(f"{folder} has neither a DynamoDB export nor JSON or CSV files")
+        raise SettingsInvalid(f"{folder} contains no DynamoDB export and no JSON or CSV files")
     return files
 
 
@@ -64,7 +66,9 @@ def _files_of_export(manifest: Path) -> list[Path]:
     try:
         entries = msgspec.json.Decoder(_DataFile).decode_lines(manifest.read_bytes())
     except msgspec.DecodeError as error:
-        raise SettingsInvalid(f"{manifest} is not the manifest of an export: {error}") from None
+        raise SettingsInvalid(
+            f"{manifest} is not a valid manifest of a DynamoDB export: {error}"
+        ) from None
     files = [manifest.parent / "data" / entry.key.rpartition("/")[2] for entry in entries]
     # Also accept a file that was decompressed after the download.
     files = [
@@ -74,6 +78,6 @@ def _files_of_export(manifest: Path) -> list[Path]:
     if missing:
         raise SettingsInvalid(
             f"the export in {manifest.parent} is incomplete, so nothing was imported. Copy these "
-            f"files into its folder data: {listed(missing)}"
+            f"missing files into its data folder: {listed(missing)}"
         )
     return files

@@ -60,7 +60,10 @@ def _record(fields: Any) -> Fields:
 
 def _of_request(request: dict[str, Raw]) -> Fields:
     if "PutRequest" not in request:
-        raise ValueError(f"it has a {next(iter(request), 'request without a name')}")
+        raise ValueError(
+            "only PutRequest can be imported, but the batch contains a "
+            f"{next(iter(request), 'request without a name')}"
+        )
     return _untyped_all(_object(_object(request["PutRequest"])["Item"]))
 
 

@@ -19,25 +19,26 @@ from kvorum.cli.importer.foreign_formats import Fields, records_in
 from kvorum.errors import CommandFailed, SettingsInvalid
 
 NOT_UTF8: Final = (
-    "it is not UTF-8: save the file as UTF-8, or name its encoding, as in --encoding cp1252"
+    "the row is not valid UTF-8. Save the file as UTF-8, or specify its encoding, for example "
+    "--encoding cp1252"
 )
 HEAD_BYTES: Final = 512
 GZIP: Final = b"\x1f\x8b"
-_WORKBOOK: Final = "a workbook: save its sheet as CSV UTF-8, and import that"
+_WORKBOOK: Final = "a spreadsheet workbook. Save the sheet as CSV UTF-8, and import that file"
 _THROUGH: Final = "FILE | kvorum import -"
 # Signatures of common unsupported file types, each with advice on how to import the data.
 OTHERS: Final = (
     (rb"PK\x03\x04.{26}(?:\[Content|_rels/|docProps/|xl/|mimetype)", _WORKBOOK),
     (rb"\xd0\xcf\x11\xe0", _WORKBOOK),
-    (rb"PK\x03\x04", f"a zip archive: unzip -p {_THROUGH}"),
-    (rb"BZh\d", f"packed by bzip2: bzip2 -dc {_THROUGH}"),
-    (rb"\xfd7zXZ", f"packed by xz: xz -dc {_THROUGH}"),
-    (rb"\x28\xb5\x2f\xfd", f"packed by zstd: zstd -dc {_THROUGH}"),
-    (rb".{257}ustar", f"a tar archive: tar -xOf {_THROUGH}"),
-    (rb"PAR1", "a Parquet file: pandas writes it as JSON lines or CSV"),
-    (rb"SQLite format 3", "an SQLite database: sqlite3 -csv -header writes a table of it as CSV"),
-    (rb"REDIS\d", "a snapshot of Redis: export its keys as JSON lines or CSV"),
-    (rb"\s*<(?:!DOCTYPE|\?xml|html)", "HTML or XML: save what is to be imported as CSV"),
+    (rb"PK\x03\x04", f"a zip archive. Use: unzip -p {_THROUGH}"),
+    (rb"BZh\d", f"compressed with bzip2. Use: bzip2 -dc {_THROUGH}"),
+    (rb"\xfd7zXZ", f"compressed with xz. Use: xz -dc {_THROUGH}"),
+    (rb"\x28\xb5\x2f\xfd", f"compressed with zstd. Use: zstd -dc {_THROUGH}"),
+    (rb".{257}ustar", f"a tar archive. Use: tar -xOf {_THROUGH}"),
+    (rb"PAR1", "a Parquet file. Convert it to JSON lines or CSV, for example with pandas"),
+    (rb"SQLite format 3", "an SQLite database. Export a table as CSV with sqlite3 -csv -header"),
+    (rb"REDIS\d", "a Redis snapshot. Export its keys as JSON lines or CSV"),
+    (rb"\s*<(?:!DOCTYPE|\?xml|html)", "HTML or XML. Save the data as CSV"),
 )
 # A bracket alone is not enough, because a CSV file may begin with a title such as [Stock].
 BEGINS_JSON: Final = re.compile(r'\s*(?:\{\s*(?:["\x27}]|$)|\[\s*(?:["{[\]]|$))')
@@ -67,13 +68,11 @@ def lines_of(file: Any, encoding: str) -> Iterator[str]:
         try:
             text = io.TextIOWrapper(buffered, found, "surrogateescape", newline="")
         except LookupError:
-            raise SettingsInvalid(
-                f"--encoding {encoding}: there is no encoding of that name"
-            ) from None
+            raise SettingsInvalid(f"--encoding {encoding}: unknown encoding") from None
         with text:
             yield from text
     except UnicodeDecodeError as error:
-        raise CommandFailed(f"the file is not {found}: {error.reason}") from None
+        raise CommandFailed(f"the file is not valid {found}: {error.reason}") from None
     except (EOFError, zlib.error, OSError) as error:
         cause = getattr(error, "strerror", None) or error
         raise CommandFailed(f"the file cannot be read: {cause}") from None
@@ -129,10 +128,13 @@ def read_documents(
 def _hint(text: str) -> str:
     """Return advice to append to the error for a document that cannot be parsed."""
     if text[:1] != "{":
-        return f': it is {text[:40].strip()}. A record is {{"key": "alice", "value": "book"}}'
+        return (
+            f": found {text[:40].strip()}. A record must look like "
+            f'{{"key": "alice", "value": "book"}}'
+        )
     if text.startswith("{'"):
-        return "; JSON has double quotes, as Python's json.dumps writes them"
-    return "; JSON has no NaN and no Infinity" if _NO_NUMBER.search(text) else ""
+        return "; JSON requires double quotes. In Python, write the file with json.dumps"
+    return "; NaN and Infinity are not valid JSON" if _NO_NUMBER.search(text) else ""
 
 
 def _documents(lines: Iterator[str]) -> Iterator[tuple[int, str]]:
@@ -211,7 +213,7 @@ def read_table(lines: Iterator[str], known: Sequence[str], needed: Collection[st
             while not names[-1]:
                 names.pop()
             if twice := [name for name, count in Counter(names).items() if name and count > 1]:
-                raise CommandFailed(f"line {above + 1}: two columns are called {twice[0]!r}")
+                raise CommandFailed(f"line {above + 1}: two columns are named {twice[0]!r}")
             # Tables that were typed by hand often have a space after each delimiter.
             spaced = all(cell.startswith(" ") for cell in cells[1:] if cell)
             rows = _rows(chain(top[above:], lines), above, names, delimiter, spaced)
@@ -235,9 +237,9 @@ def _no_header(top: list[str], spelled: dict[str, str], needed: Collection[str])
     for number, text in enumerate(top, 1):
         if BEGINS_JSON.match(text):
             before = next(filter(str.strip, top)).strip()[:40]
-            return f"line {number} begins JSON, and {before!r} before it is none: remove that"
+            return f"JSON begins on line {number}, but is preceded by {before!r}. Remove that text"
         if found := _BEHIND_TEXT.match(text):
-            return f"line {number} has JSON, and {found[1][:40]!r} before it is none: remove that"
+            return f"the JSON on line {number} is preceded by {found[1][:40]!r}. Remove that text"
     rows = (
         (number, _first_row([line], each))
         for number, line in enumerate(top, 1)
@@ -248,13 +250,15 @@ def _no_header(top: list[str], spelled: dict[str, str], needed: Collection[str])
     missing = [name for name in needed if name not in there]
     # Some names match, so this line is almost certainly the header.
     if len(missing) < len(needed) and "value" not in missing:
-        return f"line {line} has no column {listed(missing)}, but {listed(names)}"
-    text = f"there is no header that names {listed(needed)}. Line {line} has {listed(names)}"
+        return (
+            f"the header on line {line} lacks the column {listed(missing)}; it has {listed(names)}"
+        )
+    text = f"no header with the columns {listed(needed)} was found. Line {line} has {listed(names)}"
     if len(names) == 1:
-        return f"{text}; cells are separated by a comma, semicolon, tab or |"
-    text += f"; --key {quote(names[0])} takes the keys from there"
+        return f"{text}; cells must be separated by a comma, semicolon, tab or |"
+    text += f"; to use the first column as the key, add --key {quote(names[0])}"
     if "value" in needed:
-        text += ". If that is a record, write the line key,value above it"
+        text += ". If that line is data, insert the header line key,value above it"
     return text
 
 
@@ -283,8 +287,8 @@ def _rows(
             if "".join(cells).strip():
                 yield BadRow(
                     line,
-                    f"it has {len(cells)} cells and the header {width}; "
-                    f"a cell with {delimiter!r} in it stands in double quotes",
+                    f"the row has {len(cells)} cells, but the header has {width}; a cell that "
+                    f"contains {delimiter!r} must be enclosed in double quotes",
                 )
         # Skip blank rows, except in files from kvorum export, where a record may consist of spaces.
         elif any(cells if is_ours else map(str.strip, cells)):

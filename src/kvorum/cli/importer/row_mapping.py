@@ -37,12 +37,12 @@ _WRAPPERS: Final = ("text", "S", "N")
 _OBJECTS: Final = re.compile(rb"\[\s*\{")
 # By default, pandas writes each column as an object that begins like this.
 _COLUMN: Final = b'{"0":'
-_PANDAS: Final = "pandas, which writes records with to_json(FILE, orient='records')"
+_PANDAS: Final = "pandas; write the file with to_json(FILE, orient='records') instead"
 # The fields that a Consul export has in addition to the key.
 _OF_CONSUL: Final = {"flags", "value"}
 _FROM_CONSUL: Final = (
-    "as Consul exports them, in base64: jq -c '.[] | {key, value: {base64: .value}}' FILE "
-    "| kvorum import -"
+    "its values are base64-encoded. To decode them, use: jq -c '.[] | {key, value: {base64: "
+    ".value}}' FILE | kvorum import -"
 )
 # Unix time in seconds or milliseconds.
 _UNIX_TIME: Final = re.compile(r"([0-9]{9,10})([0-9]{3})?(?:\.[0-9]*)?")
@@ -97,7 +97,10 @@ def choose_columns(
         names = tuple(name.strip() for name in numbers.split(",")) if numbers else ()
         return Columns(key, sort_key, None, None, expires_at, names, chosen)
     if numbers:
-        raise SettingsInvalid("--numbers is for JSON documents: give --key, and no --value")
+        raise SettingsInvalid(
+            "--numbers applies only when rows are stored as JSON objects: use it with --key "
+            "and without --value"
+        )
     return Columns(**parts, chosen=chosen)
 
 
@@ -129,7 +132,7 @@ def detect_format(
         return None, iter(())
     is_json = BEGINS_JSON.match(above[-1]) is not None
     if kind == "jsonl" and not is_json:
-        raise CommandFailed(f"line {len(above)} is not JSON; --format csv reads CSV")
+        raise CommandFailed(f"line {len(above)} is not JSON; to read CSV, use --format csv")
     return "csv" if kind == "csv" or not is_json else "jsonl", chain(above, lines)
 
 
@@ -148,7 +151,10 @@ def _read_json(lines: Iterator[str], columns: Columns, doubts: Doubts) -> Iterat
         except (DecodeError, ValueError) as error:
             yield BadRow(line, str(error))
     if line and not expires:
-        raise CommandFailed(f"no record has a field {columns.expires_at!r}, so none expires")
+        raise CommandFailed(
+            f"--expires-at: no record has the field {columns.expires_at!r}, so the records "
+            "were imported without an expiry time"
+        )
 
 
 def _read_csv(
@@ -201,7 +207,10 @@ def _joined(rows: Iterator[tuple[Row | BadRow, int]]) -> Iterator[Row | BadRow]:
         if isinstance(row, Row) and sibling == 1:
             held = row
         elif sibling:
-            yield BadRow(row.line, f"sibling {sibling} does not follow the one before it")
+            yield BadRow(
+                row.line,
+                f"sibling {sibling} does not directly follow the previous sibling of its key",
+            )
         else:
             yield row
     if held is not None:
@@ -211,7 +220,7 @@ def _joined(rows: Iterator[tuple[Row | BadRow, int]]) -> Iterator[Row | BadRow]:
 def _sibling(cell: Field) -> int:
     number = _WHOLE.fullmatch(str(cell).strip() or "0")
     if number is None:
-        raise ValueError(f"sibling is {cell!r}, and not a number")
+        raise ValueError(f"sibling must be a number, but is {cell!r}")
     return int(number[1])
 
 
@@ -242,11 +251,13 @@ def _row(line: int, fields: Fields, columns: Columns, doubts: Doubts) -> Row:
         raise ValueError("the key is empty")
     if fields.keys() == _OF_CONSUL:
         if not columns.chosen:
-            raise ValueError(f"key, flags and value are {_FROM_CONSUL}")
-        doubts.note("consul", line, f"if the values are {_FROM_CONSUL}")
+            raise ValueError(
+                f"the fields key, flags and value suggest a Consul export, and {_FROM_CONSUL}"
+            )
+        doubts.note("consul", line, f"if this file is a Consul export, {_FROM_CONSUL}")
     sort_key = _take(fields, columns.sort_key)
     if sort_key is None and columns.sort_key in columns.chosen:
-        raise ValueError(f"it has no {columns.sort_key!r}")
+        raise ValueError(f"the row has no field {columns.sort_key!r}")
     below = _bytes("sort_key", sort_key) if sort_key else b""
     lacks_value = columns.value is not None and columns.value not in fields
     kind = next((name for name in ("set", "map") if name in fields), "")
@@ -256,7 +267,10 @@ def _row(line: int, fields: Fields, columns: Columns, doubts: Doubts) -> Row:
         each = decode(fields.pop("siblings"), type=list[dict[str, Raw]])
         values = [_value({**one}, columns, doubts) for one in each]
         if fields or not values:
-            raise ValueError("beside siblings there is a key alone: each of them has its value")
+            raise ValueError(
+                "a row with siblings must have at least one sibling, and no other fields "
+                "except key and sort_key"
+            )
     else:
         values = [_value(fields, columns, doubts)]
     doubts.look_at_key(line, key)
@@ -292,8 +306,12 @@ def _value(fields: Fields, columns: Columns, doubts: Doubts) -> RowValue:
         return RowValue(format(encode(fields), indent=-1), JSON_TYPE, expiry)
     value = _needed(fields, columns.value)
     if value is None:
-        others = f", but {listed(fields)}; --key makes a document of them" if fields else ""
-        raise ValueError(f"it has no {columns.value!r}{others}")
+        others = (
+            f"; it has {listed(fields)}. Add --key to store these fields as a JSON object"
+            if fields
+            else ""
+        )
+        raise ValueError(f"the row has no field {columns.value!r}{others}")
     if fields:
         if not columns.chosen:
             raise ValueError(_unwanted(fields))
@@ -307,7 +325,7 @@ def _needed(fields: Fields, name: str) -> Field | None:
     """Remove and return a required field, or None if it is missing. Raises if it is null."""
     field = fields.pop(name, None)
     if isinstance(field, Raw) and bytes(field) == b"null":
-        raise ValueError(f"its {name!r} is null")
+        raise ValueError(f"the field {name!r} is null")
     return field
 
 
@@ -341,9 +359,11 @@ def _bytes(name: str, field: Field) -> bytes:
         if not others and (kind in _WRAPPERS or kind.startswith("$")):
             return _bytes(name, inner[kind])
         if json.startswith(_COLUMN):
-            raise ValueError(f"{name} is a column of {_PANDAS}")
+            raise ValueError(f"{name} is a whole column written by {_PANDAS}")
     if json[:1] not in b"-0123456789":
-        raise ValueError(f"{name} is {json[:40].decode(errors='replace')}, and no text or number")
+        raise ValueError(
+            f"{name} must be a string or a number, but is {json[:40].decode(errors='replace')}"
+        )
     return json
 
 
@@ -352,7 +372,7 @@ def _number(name: str, field: Field) -> Raw:
     if text in NO_NUMBERS:
         return Raw(b"null")
     if _NUMBER.fullmatch(text) is None:
-        raise ValueError(f"{name} is {text!r}, and not a number as 1234.5")
+        raise ValueError(f"{name} must be a number such as 1234.5, but is {text!r}")
     return Raw(text.encode())
 
 
@@ -370,32 +390,38 @@ def _expiry(fields: Fields, columns: Columns) -> int:
         moment = datetime.fromisoformat(text)
     except ValueError:
         raise ValueError(
-            f"expires_at is {text!r}, and not a time as 2030-01-31T12:00:00Z"
+            f"expires_at must be a time such as 2030-01-31T12:00:00Z, but is {text!r}"
         ) from None
     if moment.tzinfo is None:
-        raise ValueError("expires_at has no time zone; Z at its end says UTC")
+        raise ValueError("expires_at has no time zone; append Z for UTC")
     return (moment - EPOCH) // timedelta(microseconds=1)
 
 
 def _unwanted(names: Collection[str]) -> str:
     return (
-        f"{listed(names)} {'is' if len(names) == 1 else 'are'} none of key, sort_key, value, "
-        "content_type and expires_at. --value value leaves out what is not; --key key makes a JSON "
-        "document of it"
+        f"unknown field{'' if len(names) == 1 else 's'} {listed(names)}; expected key, sort_key, "
+        "value, content_type or expires_at. Add --value value to ignore other fields, or --key "
+        "key to store them as a JSON object"
     )
 
 
 def _without_key(key: str, fields: Fields) -> str:
     """Return the error message for a document without a key, with advice based on its shape."""
-    text = f"it has no {key!r}, but {listed(fields)}"
+    text = f"the row has no field {key!r}; it has {listed(fields)}"
     inner = {name: bytes(field) for name, field in fields.items() if isinstance(field, Raw)}
     if arrays := [name for name, json in inner.items() if json.startswith(b"[")]:
         if arrays == ["columns", "index", "data"]:
-            return f"{text}. This is the form 'split' of {_PANDAS}"
+            return f"{text}. This is the 'split' format of {_PANDAS}"
         if tables := [name for name in arrays if _OBJECTS.match(inner[name])]:
-            return f"{text}. For records within: jq -c '.{tables[0]}[]' FILE | kvorum import -"
+            return (
+                f"{text}. To import the nested records, use: jq -c '.{tables[0]}[]' FILE | "
+                "kvorum import -"
+            )
     if any(json.startswith(_COLUMN) for json in inner.values()):
-        return f"{text}. These are columns of {_PANDAS}"
+        return f"{text}. These are whole columns written by {_PANDAS}"
     if {json[:1] for json in inner.values()} != {b"{"}:
-        text += ". --key names the field of the keys"
-    return f"{text}. If these are keys: jq -c 'to_entries[]' FILE | kvorum import -"
+        text += ". Use --key to name the field that contains the key"
+    return (
+        f"{text}. If these field names are the keys, use: jq -c 'to_entries[]' FILE | kvorum "
+        "import -"
+    )

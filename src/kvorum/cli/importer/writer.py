@@ -93,7 +93,7 @@ class Waiting:
     def end(self) -> None:
         """Reset the backoff, because the cluster has accepted rows."""
         if self._said:
-            self._say("the cluster takes records again")
+            self._say("the cluster is accepting writes again")
         self._since, self._said, self._pause = 0.0, False, FIRST_PAUSE_SECONDS
 
     def pause(self, line: int, error: KvorumError, has_taken: bool) -> None:
@@ -106,7 +106,9 @@ class Waiting:
         self._since = self._since or now
         patience = PATIENCE_SECONDS if has_taken else FIRST_PATIENCE_SECONDS
         if now - self._since > patience:
-            raise ClusterFailed(f"line {line}: no record was taken for {patience:g} s: {error}")
+            raise ClusterFailed(
+                f"line {line}: the cluster has accepted no writes for {patience:g} s: {error}"
+            )
         if now - self._since >= SAID_AFTER_SECONDS and not self._said:
             self._said = True
             self._say(f"waiting for the cluster: {error}")
@@ -266,7 +268,9 @@ class Loading:
             (wanted,) = [int(value.data) for value in row.values if not value.expiry]
             change = counter_change(wanted - sum(map(int, seen)))
         except (ValueError, BadRequest):
-            return BadRequest("a counter has one whole number, which does not expire")
+            return BadRequest(
+                "the value of a counter must be a single integer without an expiry time"
+            )
         return make_change(self._table, row.key, row.sort_key, change, PutOptions())
 
     def _get(self, row: Row) -> Request[Any] | KvorumError:

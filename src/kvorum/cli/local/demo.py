@@ -50,9 +50,11 @@ LOOK_SECONDS: Final = 0.1
 
 
 def demo(
-    keep: Annotated[bool, "--keep", "Keep the cluster's directory, and say where it is."] = False,
+    keep: Annotated[
+        bool, "--keep", "Keep the cluster's data directory afterwards, and print its path."
+    ] = False,
     records: Annotated[
-        int | None, "--records N", "Load only so many of the cities.", {"min": 100, "hidden": True}
+        int | None, "--records N", "Load only the first N cities.", {"min": 100, "hidden": True}
     ] = None,
 ) -> None:
     """Demonstrate a three-node cluster that keeps accepting writes while a node is killed.
@@ -77,7 +79,10 @@ def demo(
         if not keep:
             shutil.rmtree(folder, ignore_errors=True)
     if keep:
-        out.note(f"kept; to go on with it: kvorum up --data {folder} --port {port}")
+        out.note(
+            f"the data was kept. To start this cluster again: kvorum up --data {folder} "
+            f"--port {port}"
+        )
 
 
 def _cities(records: int | None) -> list[tuple[str, bytes]]:
@@ -91,7 +96,7 @@ def _free_port() -> int:
     for first in range(FIRST_PORT, PORT_MAX, 10):
         if not any(port_problem("", HOST, port) for port in range(first, first + 4)):
             return first
-    raise CommandFailed(f"no four ports in a row are free from {FIRST_PORT} on")
+    raise CommandFailed(f"cannot find four consecutive free ports at or above {FIRST_PORT}")
 
 
 @dataclass
@@ -149,7 +154,7 @@ class Story:
     def tell(self) -> None:
         """Run all steps. Raises ``CommandFailed`` if a write was lost."""
         began = time.monotonic()
-        self.step("Start three nodes, each a process of its own with its data on disk")
+        self.step("Start three nodes, each in its own process and with its own data directory")
         self.cluster.start()
         self.cluster.wait_until_ready(out.progress)
         with Client(self.cluster.addresses, timeout_seconds=REQUEST_SECONDS) as client:
@@ -165,13 +170,15 @@ class Story:
 
     def load(self, rows: Table) -> None:
         half = len(self.cities) // 2
-        self.step(f"Load {len(self.cities):,} cities; kill node {VICTIM} in the middle (SIGKILL)")
+        self.step(
+            f"Load {len(self.cities):,} cities, and kill node {VICTIM} halfway through (SIGKILL)"
+        )
 
         def feed() -> Iterator[tuple[str, bytes]]:
             for number, city in enumerate(self.cities.items()):
                 if number == half:
                     self.cluster.processes[VICTIM].kill()
-                    out.line(Styled(f"   node {VICTIM} killed, with writes under way", RED))
+                    out.line(Styled(f"   node {VICTIM} killed while writes are in flight", RED))
                 yield city
                 out.count(number)
 
@@ -193,7 +200,7 @@ class Story:
         )
 
     def time_requests(self, rows: Table) -> None:
-        self.step("Time single requests, one after the other, with a node missing")
+        self.step("Measure the latency of single requests while the node is down")
         gets, puts = Histogram(), Histogram()
         for key, value in list(self.cities.items())[:SAMPLES]:
             start = time.perf_counter()
@@ -220,10 +227,12 @@ class Story:
             carts.put(CART, b'["book", "pen"]', context=seen)
             other.table("default").put(CART, b'["book", "lamp"]', context=seen)
             both = carts.get(CART)
-            say(f"both are kept: {' and '.join(map(shown, both.values))}")
+            say(f"both versions are kept as siblings: {' and '.join(map(shown, both.values))}")
             self.figures.siblings = len(both.values)
             if len(both.values) != 2:
-                raise CommandFailed(f"two concurrent edits left {len(both.values)} values, not 2")
+                raise CommandFailed(
+                    f"two concurrent edits should leave 2 siblings, but left {len(both.values)}"
+                )
             items = dict.fromkeys(item for value in both.values for item in json.loads(value))
             self.cart = json.dumps(list(items)).encode()
             carts.put(CART, self.cart, context=both.context)
@@ -232,7 +241,7 @@ class Story:
     def bring_back(self, client: Client) -> None:
         """Restart the killed node, and watch it catch up through read repair and anti-entropy."""
         figures = self.figures
-        self.step(f"Start node {VICTIM} again, which has missed {figures.while_down:,} cities")
+        self.step(f"Restart node {VICTIM}, which has missed {figures.while_down:,} cities")
         self.cluster.processes[VICTIM].start()
         self.cluster.wait_until_ready(out.progress)
         back_at, self.before = time.perf_counter(), self.counted(client)
@@ -247,31 +256,31 @@ class Story:
         mended = self.counted(client)["own"] - self.before["own"]
         figures.read_first_mended = min(mended, figures.read_first_lacked)
         say(
-            f"{len(first)} cities read through it at once: it lacked {figures.read_first_lacked}, "
-            "so others answered"
+            f"read {len(first)} cities through node {VICTIM} right away: it lacked "
+            f"{figures.read_first_lacked}, which other replicas supplied"
         )
         missing = self.not_held(client, keys[: -len(first)])
         figures.missed = len(missing)
         missing += first
         patience = Patience(PATIENCE_SECONDS)
         while missing := self.not_held(client, missing):
-            out.progress(f"{len(missing):,} cities are yet to come home")
+            out.progress(f"node {VICTIM} still lacks {len(missing):,} cities")
             if patience.is_over(len(missing)):
                 raise CommandFailed(
-                    f"node {VICTIM} still lacks {len(missing)} records, and for "
-                    f"{PATIENCE_SECONDS:.0f} s none has come"
+                    f"node {VICTIM} still lacks {len(missing)} records, and has received none "
+                    f"for {PATIENCE_SECONDS:.0f} s"
                 )
             time.sleep(LOOK_SECONDS)
         figures.whole_seconds = time.perf_counter() - back_at
         now = self.counted(client)
         figures.exchanged, figures.handed_home = now["exchange_sent"], now["hints_handed"]
         say(
-            f"it has all {figures.whole_seconds:.1f} s after its return: the owners compare hash "
-            "trees, and send what is missing"
+            f"caught up {figures.whole_seconds:.1f} s after the restart: replicas compare Merkle "
+            "trees and send missing records"
         )
 
     def read_back(self, client: Client) -> None:
-        self.step(f"Read every city back through node {VICTIM}, and compare")
+        self.step(f"Read every city back through node {VICTIM}, and check its value")
         start = time.perf_counter()
         figures = self.figures
         with self.only(VICTIM) as victim:
@@ -285,7 +294,7 @@ class Story:
 
     def grow(self, client: Client) -> None:
         """Add a fourth node, and keep writing until it owns its share of the partitions."""
-        self.step("A fourth node joins, and writes go on")
+        self.step("Add a fourth node while writes continue")
         client.create_table(VISITS)
         figures, began = self.figures, time.perf_counter()
         last = self.cluster.processes[VICTIM].member
@@ -305,11 +314,13 @@ class Story:
             if isinstance(answer, StatusAnswer):
                 figures.joined_records = answer.records
             moving = replicas_in_transit(topology)
-            out.progress(f"{figures.joined_records:,} records have come, {moving} copies move")
+            out.progress(
+                f"{figures.joined_records:,} records received, {moving} replicas still moving"
+            )
             if patience.is_over((topology.epoch, figures.joined_records)):
                 raise CommandFailed(
-                    f"{moving} copies have yet to move, and for {PATIENCE_SECONDS:.0f} s "
-                    f"nothing has come to node {NEWCOMER}"
+                    f"{moving} replicas have not moved yet, and node {NEWCOMER} has received "
+                    f"nothing for {PATIENCE_SECONDS:.0f} s"
                 )
             if not any(entry.others for entry in topology.partitions):
                 ids = {each.id for each in topology.members if each.name == NEWCOMER}
@@ -318,8 +329,8 @@ class Story:
         figures.joined_seconds = time.perf_counter() - began
         figures.while_joining = len(written)
         say(
-            f"{figures.joined_seconds:.1f} s after its start it owns {figures.joined_copies} of "
-            f"{len(owners)} copies; {len(written):,} writes meanwhile, none failed"
+            f"after {figures.joined_seconds:.1f} s it owns {figures.joined_copies} of "
+            f"{len(owners)} partition replicas; {len(written):,} writes meanwhile, none failed"
         )
         with self.only(NEWCOMER) as newcomer:
             self.compare(newcomer.table(VISITS), written)
@@ -342,7 +353,8 @@ class Story:
         out.line()
         if lost:
             raise CommandFailed(
-                f"{figures.lost} acknowledged writes are missing and {figures.differing} differ"
+                f"{figures.lost} acknowledged writes are missing, and {figures.differing} have "
+                "the wrong value"
             )
         say("No acknowledged write was lost. To keep a cluster running: kvorum up")
         say("Cities: GeoNames (geonames.org), CC BY 4.0, shortened.")
