@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvorum.cli.data.export import COLUMNS, csv_line, csv_lines, record_line
-from kvorum.cli.importer.data_warnings import Doubts
+from kvorum.cli.importer.data_warnings import DataWarnings
 from kvorum.cli.importer.readers import lines_of
 from kvorum.cli.importer.row_mapping import Columns, Row, read_rows
 from kvorum.client.listing import Record
@@ -40,7 +40,7 @@ def test_each_form_gives_back_what_it_was_made_of(
         header + b"".join(csv_lines(one, False) for one in records),
         header + b"".join(csv_lines(one, True) for one in records),
     ):
-        rows = read_rows(lines_of(io.BytesIO(text), ""), None, Columns(), Doubts())
+        rows = read_rows(lines_of(io.BytesIO(text), ""), None, Columns(), DataWarnings())
         found = {}
         for row in rows:
             assert isinstance(row, Row), row

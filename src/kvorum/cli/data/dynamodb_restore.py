@@ -15,9 +15,9 @@ from kvorum.backup.repository import Backup
 from kvorum.backup.restore import Restored
 from kvorum.cli.data.dynamodb_tables import run_operation
 from kvorum.cli.framework.output import out
-from kvorum.cli.importer.dynamodb_items import ItemLoading
+from kvorum.cli.importer.dynamodb_items import ItemWriter
 from kvorum.cli.importer.row_mapping import Row, RowValue
-from kvorum.cli.importer.writer import ClusterFailed, Done
+from kvorum.cli.importer.writer import ClusterFailed, ImportProgress
 from kvorum.client.sync_client import Client
 from kvorum.client.users import encode_limits
 from kvorum.dynamodb.leader_functions import json_of
@@ -73,8 +73,8 @@ class TableRestore:
                 f"{PREFIX}{target}: {error}. Use --as to restore the table under another name"
             ) from None
         restoring["storage"] = msgspec.json.decode(response)["Storage"]
-        done = Done()
-        loading = ItemLoading(self._client, request, done, self._progress, out.note)
+        done = ImportProgress()
+        loading = ItemWriter(self._client, request, done, self._progress, out.note)
         rows = self._rows(record)
         retry_advice = "The table is not visible yet; run the same command again to retry"
         try:

@@ -23,13 +23,13 @@ from kvorum.cli.framework.common_options import (
 )
 from kvorum.cli.framework.error_handling import using
 from kvorum.cli.framework.output import out, records_text
-from kvorum.cli.importer.data_warnings import Doubts
-from kvorum.cli.importer.dynamodb_items import ItemLoading, ItemReader, check_columns
+from kvorum.cli.importer.data_warnings import DataWarnings
+from kvorum.cli.importer.dynamodb_items import ItemReader, ItemWriter, check_columns
 from kvorum.cli.importer.files import data_files
 from kvorum.cli.importer.readers import BadRow, lines_of
-from kvorum.cli.importer.resume_point import CountedFile, Mark
+from kvorum.cli.importer.resume_point import CountedFile, ResumePoint
 from kvorum.cli.importer.row_mapping import Columns, Row, choose_columns, read_rows
-from kvorum.cli.importer.writer import PROBLEMS_SHOWN, ClusterFailed, Done, Loading
+from kvorum.cli.importer.writer import PROBLEMS_SHOWN, ClusterFailed, ImportProgress, RowWriter
 from kvorum.client.dynamodb import ItemTable
 from kvorum.client.ops.control_requests import make_table_request
 from kvorum.client.sync_client import Client
@@ -154,11 +154,13 @@ class _RecordTarget:
         self._has_counters = settings.resolution == Resolution.COUNTER
         self.table_id = settings.id
 
-    def rows(self, lines: Iterator[str], kind: FormatName | None, warnings: Doubts) -> Rows:
+    def rows(self, lines: Iterator[str], kind: FormatName | None, warnings: DataWarnings) -> Rows:
         return read_rows(lines, kind, self._columns, warnings)
 
-    def loading(self, done: Done, show: ProgressCallback, notify: NoteCallback) -> Loading:
-        return Loading(self._client, self._name, self._has_counters, done, show, notify)
+    def loading(
+        self, done: ImportProgress, show: ProgressCallback, notify: NoteCallback
+    ) -> RowWriter:
+        return RowWriter(self._client, self._name, self._has_counters, done, show, notify)
 
 
 class _ItemTarget:
@@ -170,11 +172,13 @@ class _ItemTarget:
         self._numbers = columns.numbers
         self.table_id = table.storage.encode()
 
-    def rows(self, lines: Iterator[str], kind: FormatName | None, warnings: Doubts) -> Rows:
+    def rows(self, lines: Iterator[str], kind: FormatName | None, warnings: DataWarnings) -> Rows:
         return ItemReader(self._table, self._numbers, warnings).rows(lines, kind)
 
-    def loading(self, done: Done, show: ProgressCallback, notify: NoteCallback) -> Loading:
-        return ItemLoading(self._client, {"TableName": self._table.name}, done, show, notify)
+    def loading(
+        self, done: ImportProgress, show: ProgressCallback, notify: NoteCallback
+    ) -> RowWriter:
+        return ItemWriter(self._client, {"TableName": self._table.name}, done, show, notify)
 
 
 _Target = _RecordTarget | _ItemTarget
@@ -187,9 +191,9 @@ class _FileImport:
         """``identity`` distinguishes imports of the same file by cluster, table and options."""
         self._file = file
         self.name = "standard input" if file == "-" else file
-        self.resume_point = Mark(file if file != "-" else "", identity)
-        self.progress = Done()
-        self.warnings = Doubts()
+        self.resume_point = ResumePoint(file if file != "-" else "", identity)
+        self.progress = ImportProgress()
+        self.warnings = DataWarnings()
 
     def run(
         self,
@@ -218,7 +222,7 @@ class _FileImport:
         resume_point.write()
 
 
-def _previous_progress(name: str, resume_point: Mark, stream: BinaryIO) -> Done:
+def _previous_progress(name: str, resume_point: ResumePoint, stream: BinaryIO) -> ImportProgress:
     """Return the progress of an interrupted import of the file, and tell the user about it."""
     progress, changed = resume_point.find(stream)
     if progress is not None:
@@ -227,11 +231,11 @@ def _previous_progress(name: str, resume_point: Mark, stream: BinaryIO) -> Done:
         out.note(
             f"{name} has changed since its last import was interrupted, so the import starts over"
         )
-    return progress or Done()
+    return progress or ImportProgress()
 
 
 @contextmanager
-def _explaining_failures(name: str, resume_point: Mark) -> Iterator[None]:
+def _explaining_failures(name: str, resume_point: ResumePoint) -> Iterator[None]:
     """Add the file's name to errors, and explain how to continue after an interruption."""
     try:
         yield
@@ -244,7 +248,7 @@ def _explaining_failures(name: str, resume_point: Mark) -> Iterator[None]:
         raise
 
 
-def _print_warnings(name: str, warnings: Doubts, has_refused_rows: bool) -> None:
+def _print_warnings(name: str, warnings: DataWarnings, has_refused_rows: bool) -> None:
     """Print the warnings about one file."""
     all_warnings = warnings.all()
     for warning in all_warnings:
@@ -277,7 +281,7 @@ def _print_warnings(name: str, warnings: Doubts, has_refused_rows: bool) -> None
 
 def _report(imports: list[_FileImport]) -> None:
     """Print the outcome of all files. Raises ``CommandFailed`` if any row was rejected."""
-    total = Done()
+    total = ImportProgress()
     left_out: Counter[str] = Counter()
     problems: list[dict[str, object]] = []
     warnings: list[dict[str, object]] = []
@@ -342,8 +346,8 @@ def _table_named(client: Client, name: str) -> TableSettings:
     return min(tables, key=lambda table: (table.dropped, table.id))
 
 
-def _save_and_advise(resume_point: Mark) -> str:
+def _save_and_advise(resume_point: ResumePoint) -> str:
     resume_point.write()
-    if resume_point.kept:
+    if resume_point.is_saved:
         return "Run the same command again to resume the import"
     return "Run the same command again to start over. This does not create duplicate values"

@@ -17,11 +17,11 @@ import msgspec
 
 CELL_LENGTH_MAX: Final = 30  # Longer cells are not checked for number or date formats.
 # Excel truncates a cell to this many UTF-16 code units when it saves a file.
-EXCEL_KEEPS: Final = 32_767
+EXCEL_CELL_LIMIT: Final = 32_767
 # Spreadsheets store a date as the number of days since this day (a "serial date").
-SERIAL_ZERO: Final = date(1899, 12, 30)
+SERIAL_DATE_EPOCH: Final = date(1899, 12, 30)
 # A column that contains nothing but possible serial dates needs this many to cause a warning.
-SERIALS_LEAST: Final = 3
+MIN_SERIAL_DATES: Final = 3
 _CELL: Final = re.compile(
     r"""
     (?P<iso>[0-9]{4}-[0-9]{2}-[0-9]{2}(?:[T\ ][0-9:.,Z+-]+)?)
@@ -52,10 +52,10 @@ _TOTAL: Final = re.compile(
     re.IGNORECASE,
 )
 _NUMERIC: Final = re.compile(r"[-+(]?[0-9]")
-_UNSEEN: Final = re.compile("[\u00a0\u00ad\u200b-\u200f\u202f\u2060\ufeff]")
+_INVISIBLE: Final = re.compile("[\u00a0\u00ad\u200b-\u200f\u202f\u2060\ufeff]")
 
 
-class Doubt(msgspec.Struct):
+class DataWarning(msgspec.Struct):
     """One kind of warning, with its first occurrence and the number of affected rows."""
 
     line: int  # The first affected line.
@@ -63,7 +63,7 @@ class Doubt(msgspec.Struct):
     rows: int = 1
 
 
-class _Column(msgspec.Struct):
+class _ColumnStats(msgspec.Struct):
     """Counts of the date formats that were seen in one column."""
 
     dates: int = 0
@@ -72,7 +72,7 @@ class _Column(msgspec.Struct):
     serial: str = ""
 
 
-class Doubts:
+class DataWarnings:
     """Collects the warnings about one file."""
 
     def __init__(self) -> None:
@@ -80,22 +80,22 @@ class Doubts:
         self.left_out: Counter[str] = Counter()
         self.numbers: list[str] = []  # Columns that were stored as strings but look like numbers.
         self._rows = 0
-        self._found: dict[str, Doubt] = {}
-        self._columns: dict[str, _Column] = {}
+        self._by_kind: dict[str, DataWarning] = {}
+        self._columns: dict[str, _ColumnStats] = {}
 
     def note(self, kind: str, line: int, text: str) -> None:
         """Count a row for a kind of warning. Only the first row's message is kept."""
-        doubt = self._found.get(kind)
-        if doubt is None:
-            self._found[kind] = Doubt(line, text)
+        warning = self._by_kind.get(kind)
+        if warning is None:
+            self._by_kind[kind] = DataWarning(line, text)
         else:
-            doubt.rows += 1
+            warning.rows += 1
 
-    def look_at_key(self, line: int, key: bytes) -> None:
+    def check_key(self, line: int, key: bytes) -> None:
         if key.isascii():
             return
         text = key.decode(errors="replace")
-        if _UNSEEN.search(text):
+        if _INVISIBLE.search(text):
             self.note("unseen", line, f"the key {text!r} contains an invisible character")
         elif not is_normalized("NFC", text):
             self.note(
@@ -105,13 +105,16 @@ class Doubts:
                 "text may not find it",
             )
 
-    def look_at_cells(self, line: int, key: str, cells: Mapping[str, str]) -> None:
+    def check_cells(self, line: int, key: str, cells: Mapping[str, str]) -> None:
         """Check a CSV row for changes that spreadsheets make. ``cells`` is keyed by column name."""
         self._rows += 1
-        respelled, spaced = "", False
+        reformatted, has_outer_space = "", False
         for name, cell in cells.items():
-            if EXCEL_KEEPS // 2 <= len(cell) <= EXCEL_KEEPS and _units(cell) == EXCEL_KEEPS:
-                text = f"{name!r} of {key[:40]!r} has exactly {EXCEL_KEEPS:,} characters"
+            if (
+                EXCEL_CELL_LIMIT // 2 <= len(cell) <= EXCEL_CELL_LIMIT
+                and _utf16_length(cell) == EXCEL_CELL_LIMIT
+            ):
+                text = f"{name!r} of {key[:40]!r} has exactly {EXCEL_CELL_LIMIT:,} characters"
                 self.note(
                     "cut",
                     line,
@@ -120,12 +123,12 @@ class Doubts:
             # Fast path: most cells begin with a letter and need no further checks.
             if ":" < cell[:1] < "\x7f" and cell[-1] != " " and cell not in ("TRUE", "FALSE"):
                 continue
-            spaced = spaced or cell[:1] == " " or cell[-1:] == " "
-            spelled = _CELL.fullmatch(cell) if len(cell) <= CELL_LENGTH_MAX else None
-            if spelled is None:
+            has_outer_space = has_outer_space or cell[:1] == " " or cell[-1:] == " "
+            match = _CELL.fullmatch(cell) if len(cell) <= CELL_LENGTH_MAX else None
+            if match is None:
                 continue
-            kind = spelled.lastgroup
-            column = self._columns.setdefault(name, _Column())
+            kind = match.lastgroup
+            column = self._columns.setdefault(name, _ColumnStats())
             if kind == "serial":
                 column.serials += 1
                 if column.serials == 1:
@@ -135,14 +138,14 @@ class Doubts:
             else:
                 column.dates += kind in ("iso", "date")
                 if kind != "iso":
-                    respelled = respelled or cell
-        if respelled:
+                    reformatted = reformatted or cell
+        if reformatted:
             text = (
-                f"{respelled!r} looks like a number, date or boolean that a spreadsheet has "
+                f"{reformatted!r} looks like a number, date or boolean that a spreadsheet has "
                 "reformatted"
             )
             self.note("spelling", line, text)
-        if spaced:
+        if has_outer_space:
             text = f"a cell in the row with key {key!r} has a leading or trailing space"
             self.note("space", line, text)
         if _TOTAL.fullmatch(key.strip(" :")) and any(map(_NUMERIC.match, cells.values())):
@@ -152,19 +155,19 @@ class Doubts:
                 f"the row with key {key!r} may be a total of other rows rather than a record",
             )
 
-    def all(self) -> list[Doubt]:
+    def all(self) -> list[DataWarning]:
         """Return the warnings in the order of their first lines."""
-        dated = []
+        date_warnings = []
         for column in self._columns.values():
             others = self._rows - column.serials
-            if column.serials >= (1 if others else SERIALS_LEAST) and others <= 2 * column.dates:
-                day = SERIAL_ZERO + timedelta(days=int(float(column.serial)))
+            if column.serials >= (1 if others else MIN_SERIAL_DATES) and others <= 2 * column.dates:
+                day = SERIAL_DATE_EPOCH + timedelta(days=int(float(column.serial)))
                 text = f"{column.serial!r} may be the date {day}"
                 text += ", because spreadsheets store dates as a number of days"
-                dated.append(Doubt(column.line, text, column.serials))
-        return sorted([*self._found.values(), *dated], key=lambda doubt: doubt.line)
+                date_warnings.append(DataWarning(column.line, text, column.serials))
+        return sorted([*self._by_kind.values(), *date_warnings], key=lambda warning: warning.line)
 
 
-def _units(text: str) -> int:
+def _utf16_length(text: str) -> int:
     """Return the length of a text in UTF-16 code units, as Excel counts it."""
     return len(text.encode("utf-16-le", "surrogatepass")) // 2

@@ -11,11 +11,11 @@ from msgspec.json import Decoder, encode
 
 from kvorum.cli.data.dynamodb_tables import new_call_id
 from kvorum.cli.data.export import FormatName
-from kvorum.cli.importer.data_warnings import Doubts
+from kvorum.cli.importer.data_warnings import DataWarnings
 from kvorum.cli.importer.foreign_formats import Fields, is_typed
 from kvorum.cli.importer.readers import NOT_UTF8, BadRow, listed, read_documents, read_table
-from kvorum.cli.importer.row_mapping import NO_NUMBERS, Columns, Row, RowValue, detect_format
-from kvorum.cli.importer.writer import Done, Loading, RefusedRow
+from kvorum.cli.importer.row_mapping import MISSING_NUMBERS, Columns, Row, RowValue, detect_format
+from kvorum.cli.importer.writer import ImportProgress, RefusedRow, RowWriter
 from kvorum.client.dynamodb import DynamoRequest, ItemTable, body_of, error_of
 from kvorum.client.sync_client import Client
 from kvorum.dynamodb.errors import Failure
@@ -25,7 +25,7 @@ from kvorum.model.dynamodb_names import PREFIX
 
 BATCH_ITEMS: Final = 100
 BATCH_BYTES: Final = 48 << 10  # Every node accepts requests of this size, whatever its settings.
-ROWS_AT_ONCE: Final = 400  # The number of rows that are split into batches and sent together.
+ROWS_PER_ROUND: Final = 400  # The number of rows that are split into batches and sent together.
 BATCHES_IN_FLIGHT: Final = 4
 _ION: Final = re.compile(r"\s*(?:\$ion_1_0|\{\s*Item\s*:)")
 _object: Final = Decoder(dict[str, Raw]).decode
@@ -47,10 +47,10 @@ def check_columns(table: ItemTable, columns: Columns, has_value: bool) -> None:
             "attribute with UpdateTimeToLive"
         )
     keys = [key for key, _ in table.keys]
-    for position, given in enumerate((columns.key, columns.sort_key)):
-        if given in columns.chosen and keys[position : position + 1] != [given]:
+    for position, column in enumerate((columns.key, columns.sort_key)):
+        if column in columns.chosen and keys[position : position + 1] != [column]:
             raise SettingsInvalid(
-                f"{('--key', '--sort-key')[position]} {given}: the key attributes of {name} are "
+                f"{('--key', '--sort-key')[position]} {column}: the key attributes of {name} are "
                 f"{listed(keys)}. Omit this option"
             )
 
@@ -58,12 +58,12 @@ def check_columns(table: ItemTable, columns: Columns, has_value: bool) -> None:
 class ItemReader:
     """Reads DynamoDB JSON, plain JSON or CSV as the items of one table."""
 
-    def __init__(self, table: ItemTable, numbers: tuple[str, ...], doubts: Doubts) -> None:
+    def __init__(self, table: ItemTable, numbers: tuple[str, ...], warnings: DataWarnings) -> None:
         self._key_types = dict(table.keys)
         attributes = tuple(KeyAttribute(*key) for key in table.keys)
         self._schema = KeySchema(attributes[:1], attributes[1:])
         self._numbers = numbers
-        self._doubts = doubts
+        self._warnings = warnings
 
     def rows(self, lines: Iterator[str], kind: FormatName | None) -> Iterator[Row | BadRow]:
         """Yield a row for each item. The row's only value is the item in DynamoDB JSON."""
@@ -73,10 +73,12 @@ class ItemReader:
                 "the file is in Amazon Ion format, which is not supported. Export the table "
                 "as DYNAMODB_JSON"
             )
-        found, lines = detect_format(chain(first, lines), kind)
-        if found is None:
+        file_format, lines = detect_format(chain(first, lines), kind)
+        if file_format is None:
             return
-        records = self._csv(lines) if found == "csv" else read_documents(lines, self._items_in)
+        records = (
+            self._csv(lines) if file_format == "csv" else read_documents(lines, self._items_in)
+        )
         for record in records:
             yield record if isinstance(record, BadRow) else self._row(*record)
 
@@ -88,7 +90,7 @@ class ItemReader:
                 continue
             line, cells = record
             if cells.pop("", None):  # pandas and R write row numbers in an unnamed column.
-                self._doubts.left_out[""] += 1
+                self._warnings.left_out[""] += 1
             # Omit empty cells, as DynamoDB's own CSV import does, because an index key cannot be
             # empty.
             yield line, Fields({name: cell for name, cell in cells.items() if cell})
@@ -111,7 +113,7 @@ class ItemReader:
             requests = [_object(request) for request in _list(first)]
             if any(request.keys() != {"PutRequest"} for request in requests):
                 raise ValueError("the batch contains requests other than PutRequest")
-            return [{**_object(_object(each["PutRequest"]).get("Item", b""))} for each in requests]
+            return [{**_object(_object(put["PutRequest"]).get("Item", b""))} for put in requests]
         return [document]
 
     def _row(self, line: int, fields: Fields) -> Row | BadRow:
@@ -137,13 +139,13 @@ class ItemReader:
     def _attribute(self, name: str, field: str | bytes | Raw) -> dict[str, Any]:
         """Convert a CSV cell or a plain JSON field to a DynamoDB attribute value."""
         value = {"S": field} if isinstance(field, str) else _typed(bytes(field))
-        wanted = self._key_types.get(name, "N" if name in self._numbers else "")
+        wanted_type = self._key_types.get(name, "N" if name in self._numbers else "")
         text = value.get("S", value.get("N"))
-        if not wanted or text is None:
+        if not wanted_type or text is None:
             return value
-        if name not in self._key_types and text.strip() in NO_NUMBERS:
+        if name not in self._key_types and text.strip() in MISSING_NUMBERS:
             return {"NULL": True}
-        return {wanted: text.strip() if wanted == "N" else text}
+        return {wanted_type: text.strip() if wanted_type == "N" else text}
 
 
 def _has_type(field: object) -> bool:
@@ -163,9 +165,9 @@ def _typed(json: bytes) -> dict[str, Any]:
         case b'"':
             return {"S": msgspec.json.decode(json)}
         case b"{":
-            return {"M": {name: _typed(bytes(each)) for name, each in _object(json).items()}}
+            return {"M": {name: _typed(bytes(element)) for name, element in _object(json).items()}}
         case b"[":
-            return {"L": [_typed(bytes(each)) for each in _list(json)]}
+            return {"L": [_typed(bytes(element)) for element in _list(json)]}
         case b"t" | b"f":
             return {"BOOL": json == b"true"}
         case b"n":
@@ -173,48 +175,48 @@ def _typed(json: bytes) -> dict[str, Any]:
     return {"N": json.decode()}
 
 
-class ItemLoading(Loading):
+class ItemWriter(RowWriter):
     """Writes rows as DynamoDB items, with the retries and counting of the base class."""
 
     def __init__(
         self,
         client: Client,
         request: dict[str, Any],
-        done: Done,
+        done: ImportProgress,
         show: Callable[[int], object],
-        say: Callable[[str], object],
+        notify: Callable[[str], object],
     ) -> None:
         """``request`` holds the parameters of ``LoadItems`` other than the items."""
-        super().__init__(client, PREFIX + request["TableName"], False, done, show, say)
+        super().__init__(client, PREFIX + request["TableName"], False, done, show, notify)
         self._request = request
 
     def _write_once(self, rows: Iterator[Row]) -> list[RefusedRow]:
         refused: dict[tuple[bytes, bytes], RefusedRow] = {}
-        while latest := {(row.key, row.sort_key): row for row in islice(rows, ROWS_AT_ONCE)}:
+        while latest := {(row.key, row.sort_key): row for row in islice(rows, ROWS_PER_ROUND)}:
             for key in latest.keys() & refused.keys():
                 del refused[key]  # A retry of the earlier row must not overwrite the later one.
             batches = list(_batches(latest.values()))
-            asks = [self._ask(batch) for batch in batches]
-            answers = self._client._run_many(asks, True, BATCHES_IN_FLIGHT)
-            for batch, answer in zip(batches, answers, strict=True):
-                for row, error in self._judge(batch, self._outcomes(answer, len(batch))):
+            requests = [self._batch_request(batch) for batch in batches]
+            responses = self._client._run_many(requests, True, BATCHES_IN_FLIGHT)
+            for batch, response in zip(batches, responses, strict=True):
+                for row, error in self._count_outcomes(batch, self._outcomes(response, len(batch))):
                     refused[row.key, row.sort_key] = row, error
         return list(refused.values())
 
-    def _ask(self, batch: list[Row]) -> DynamoRequest:
+    def _batch_request(self, batch: list[Row]) -> DynamoRequest:
         items = [Raw(row.values[0].data) for row in batch]
         return DynamoRequest("LoadItems", self._request | {"Items": items}, new_call_id())
 
-    def _outcomes(self, answer: Any, count: int) -> list[KvorumError | None]:
+    def _outcomes(self, response: Any, count: int) -> list[KvorumError | None]:
         """Return None or an error for each item of a batch."""
-        if isinstance(answer, KvorumError):
-            return [answer] * count
+        if isinstance(response, KvorumError):
+            return [response] * count
         name = self._request["TableName"]
         try:
-            documents = msgspec.json.decode(body_of(answer, name))
+            documents = msgspec.json.decode(body_of(response, name))
         except KvorumError as error:
             return [error] * count
-        return [None if each is None else error_of(each, name) for each in documents]
+        return [None if document is None else error_of(document, name) for document in documents]
 
 
 def _batches(rows: Iterable[Row]) -> Iterator[list[Row]]:

@@ -38,20 +38,20 @@ def data_files(names: list[str]) -> list[str]:
 def _files_in(folder: Path) -> list[Path]:
     manifests = sorted(folder.rglob(MANIFEST))
     if len(manifests) > 1:
-        exports = listed([str(each.parent) for each in manifests])
+        exports = listed([str(manifest.parent) for manifest in manifests])
         raise SettingsInvalid(
             f"{folder} contains several DynamoDB exports; specify one of them: {exports}"
         )
     if manifests:
         return _files_of_export(manifests[0])
     inner = folder / "data"
-    files = _with_data(folder) or (_with_data(inner) if inner.is_dir() else [])
+    files = _data_files_in(folder) or (_data_files_in(inner) if inner.is_dir() else [])
     if not files:
         raise SettingsInvalid(f"{folder} contains no DynamoDB export and no JSON or CSV files")
     return files
 
 
-def _with_data(folder: Path) -> list[Path]:
+def _data_files_in(folder: Path) -> list[Path]:
     return sorted(
         file
         for file in folder.iterdir()

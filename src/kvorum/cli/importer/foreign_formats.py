@@ -31,7 +31,7 @@ _list: Final = Decoder(list[Raw]).decode
 def records_in(fields: Fields) -> Iterable[Fields]:
     """Return the records in a document. Most documents are a single record."""
     if "_id" in fields:
-        return (_of_mongo(fields),)
+        return (_from_mongo(fields),)
     first = next(iter(fields.values()), None)
     if not isinstance(first, Raw) or bytes(first)[:1] not in (b"{", b"["):
         return (fields,)
@@ -40,14 +40,14 @@ def records_in(fields: Fields) -> Iterable[Fields]:
         return (_untyped_all(_object(item)),)
     if isinstance(items, Raw) and "Count" in fields:  # The output of aws dynamodb scan or query.
         return map(_record, map(_object, _list(items)))
-    answers = fields.get("Responses")
+    responses = fields.get("Responses")
     # The output of batch-get-item.
-    if isinstance(answers, Raw) and len(tables := _object(answers)) == 1:
+    if isinstance(responses, Raw) and len(tables := _object(responses)) == 1:
         return map(_record, map(_object, _list(*tables.values())))
     if len(fields) == 1 and _PUTS.match(bytes(first)):  # The input of batch-write-item.
-        return map(_of_request, map(_object, _list(first)))
+        return map(_from_put_request, map(_object, _list(first)))
     if isinstance(pairs, Raw) and "header" in fields:  # The output of etcdctl get -w json.
-        return map(_of_etcd, map(_object, _list(pairs)))
+        return map(_from_etcd, map(_object, _list(pairs)))
     return (_record(fields),)
 
 
@@ -58,7 +58,7 @@ def _record(fields: Any) -> Fields:
     return {**fields}
 
 
-def _of_request(request: dict[str, Raw]) -> Fields:
+def _from_put_request(request: dict[str, Raw]) -> Fields:
     if "PutRequest" not in request:
         raise ValueError(
             "only PutRequest can be imported, but the batch contains a "
@@ -82,17 +82,17 @@ def _untyped_all(item: dict[str, Raw]) -> Fields:
 def _untyped(field: Raw) -> Any:
     [(kind, value)] = _object(field).items()
     if kind == "M":
-        return {name: _untyped(each) for name, each in _object(value).items()}
+        return {name: _untyped(element) for name, element in _object(value).items()}
     if kind == "L":
-        return [_untyped(each) for each in _list(value)]
+        return [_untyped(element) for element in _list(value)]
     if kind == "N":
         return Raw(decode(value, type=str).encode())
     if kind == "NS":
-        return [Raw(each.encode()) for each in decode(value, type=list[str])]
+        return [Raw(element.encode()) for element in decode(value, type=list[str])]
     return None if kind == "NULL" else value
 
 
-def _of_mongo(fields: Fields) -> Fields:
+def _from_mongo(fields: Fields) -> Fields:
     return {
         name: Raw(encode(_plain(field)))
         if isinstance(field, Raw) and b'"$' in bytes(field)
@@ -105,7 +105,7 @@ def _plain(field: Raw) -> Any:
     """Convert a value from MongoDB's extended JSON to plain JSON."""
     text = bytes(field)
     if text[:1] == b"[":
-        return [_plain(each) for each in _list(field)]
+        return [_plain(element) for element in _list(field)]
     if text[:1] != b"{":
         return field
     named = _object(field)
@@ -115,10 +115,10 @@ def _plain(field: Raw) -> Any:
             return value
         if kind in _MONGO_NUMBER and _NUMBER.fullmatch(number := decode(value, type=str)):
             return Raw(number.encode())
-    return {name: _plain(each) for name, each in named.items()}
+    return {name: _plain(element) for name, element in named.items()}
 
 
-def _of_etcd(pair: dict[str, Raw]) -> Fields:
+def _from_etcd(pair: dict[str, Raw]) -> Fields:
     value = pair.get("value")  # etcd omits empty values.
     return {
         "key": decode(pair["key"], type=bytes),

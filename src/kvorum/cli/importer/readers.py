@@ -25,16 +25,16 @@ NOT_UTF8: Final = (
 HEAD_BYTES: Final = 512
 GZIP: Final = b"\x1f\x8b"
 _WORKBOOK: Final = "a spreadsheet workbook. Save the sheet as CSV UTF-8, and import that file"
-_THROUGH: Final = "FILE | kvorum import -"
+_PIPE_TO_IMPORT: Final = "FILE | kvorum import -"
 # Signatures of common unsupported file types, each with advice on how to import the data.
-OTHERS: Final = (
+UNSUPPORTED_FILE_TYPES: Final = (
     (rb"PK\x03\x04.{26}(?:\[Content|_rels/|docProps/|xl/|mimetype)", _WORKBOOK),
     (rb"\xd0\xcf\x11\xe0", _WORKBOOK),
-    (rb"PK\x03\x04", f"a zip archive. Use: unzip -p {_THROUGH}"),
-    (rb"BZh\d", f"compressed with bzip2. Use: bzip2 -dc {_THROUGH}"),
-    (rb"\xfd7zXZ", f"compressed with xz. Use: xz -dc {_THROUGH}"),
-    (rb"\x28\xb5\x2f\xfd", f"compressed with zstd. Use: zstd -dc {_THROUGH}"),
-    (rb".{257}ustar", f"a tar archive. Use: tar -xOf {_THROUGH}"),
+    (rb"PK\x03\x04", f"a zip archive. Use: unzip -p {_PIPE_TO_IMPORT}"),
+    (rb"BZh\d", f"compressed with bzip2. Use: bzip2 -dc {_PIPE_TO_IMPORT}"),
+    (rb"\xfd7zXZ", f"compressed with xz. Use: xz -dc {_PIPE_TO_IMPORT}"),
+    (rb"\x28\xb5\x2f\xfd", f"compressed with zstd. Use: zstd -dc {_PIPE_TO_IMPORT}"),
+    (rb".{257}ustar", f"a tar archive. Use: tar -xOf {_PIPE_TO_IMPORT}"),
     (rb"PAR1", "a Parquet file. Convert it to JSON lines or CSV, for example with pandas"),
     (rb"SQLite format 3", "an SQLite database. Export a table as CSV with sqlite3 -csv -header"),
     (rb"REDIS\d", "a Redis snapshot. Export its keys as JSON lines or CSV"),
@@ -42,16 +42,16 @@ OTHERS: Final = (
 )
 # A bracket alone is not enough, because a CSV file may begin with a title such as [Stock].
 BEGINS_JSON: Final = re.compile(r'\s*(?:\{\s*(?:["\x27}]|$)|\[\s*(?:["{[\]]|$))')
-_BEHIND_TEXT: Final = re.compile(r'\s*([^,;\t|"[{]*[^,;\t|"[{\s])\s*\[?\s*\{\s*"[^"]*"\s*:')
+_JSON_AFTER_TEXT: Final = re.compile(r'\s*([^,;\t|"[{]*[^,;\t|"[{\s])\s*\[?\s*\{\s*"[^"]*"\s*:')
 DELIMITERS: Final = ",;\t|"
 # The CSV header must be within this many lines. Titles and empty rows may precede it.
 HEADER_LINES_MAX: Final = 20
 # Matches strings and brackets, which are enough to find the end of a JSON document.
-_PARTS: Final = re.compile(r'"[^"\\]*+(?:\\.[^"\\]*+)*+"?|[][{}]', re.DOTALL)
+_JSON_TOKENS: Final = re.compile(r'"[^"\\]*+(?:\\.[^"\\]*+)*+"?|[][{}]', re.DOTALL)
 # The characters that may separate documents, including the record separator of RFC 7464.
-_BETWEEN: Final = " \t\r\n,\x1e\ufeff"
+_DOCUMENT_SEPARATORS: Final = " \t\r\n,\x1e\ufeff"
 # Python's json module writes these, although they are not valid JSON.
-_NO_NUMBER: Final = re.compile(r"\b(?:NaN|Infinity)\b")
+_NON_FINITE_NUMBER: Final = re.compile(r"\b(?:NaN|Infinity)\b")
 NAMES_SHOWN: Final = 8
 _decode: Final = Decoder(dict[str, Raw]).decode
 
@@ -63,35 +63,35 @@ def lines_of(file: Any, encoding: str) -> Iterator[str]:
     cannot be decoded become surrogates.
     """
     try:
-        buffered = _unpacked(file)
-        found = encoding or _marked_encoding(buffered.peek(4)[:4])
+        buffered = _decompressed(file)
+        chosen_encoding = encoding or _detect_encoding(buffered.peek(4)[:4])
         try:
-            text = io.TextIOWrapper(buffered, found, "surrogateescape", newline="")
+            text = io.TextIOWrapper(buffered, chosen_encoding, "surrogateescape", newline="")
         except LookupError:
             raise SettingsInvalid(f"--encoding {encoding}: unknown encoding") from None
         with text:
             yield from text
     except UnicodeDecodeError as error:
-        raise CommandFailed(f"the file is not valid {found}: {error.reason}") from None
+        raise CommandFailed(f"the file is not valid {chosen_encoding}: {error.reason}") from None
     except (EOFError, zlib.error, OSError) as error:
         cause = getattr(error, "strerror", None) or error
         raise CommandFailed(f"the file cannot be read: {cause}") from None
 
 
-def _unpacked(file: Any) -> io.BufferedReader:
+def _decompressed(file: Any) -> io.BufferedReader:
     """Decompress a file if it is gzipped. Raises ``CommandFailed`` for unsupported file types."""
     # Any binary file works here, although not all of them are typed as raw streams.
     buffered = io.BufferedReader(file)
     head = buffered.peek(HEAD_BYTES)
     if head.startswith(GZIP):
-        return _unpacked(gzip.open(buffered))
-    for pattern, name in OTHERS:
+        return _decompressed(gzip.open(buffered))
+    for pattern, name in UNSUPPORTED_FILE_TYPES:
         if re.match(pattern, head, re.DOTALL):
             raise CommandFailed(f"the file is {name}")
     return buffered
 
 
-def _marked_encoding(head: bytes) -> str:
+def _detect_encoding(head: bytes) -> str:
     if head.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
         return "utf-16"
     # Text does not begin with NUL characters, so a zero byte is half of a UTF-16 code unit.
@@ -122,10 +122,10 @@ def read_documents(
         except UnicodeEncodeError:
             yield BadRow(line, NOT_UTF8)
         except (DecodeError, ValueError, RecursionError) as error:
-            yield BadRow(line, f"{error}{_hint(text)}")
+            yield BadRow(line, f"{error}{_parse_advice(text)}")
 
 
-def _hint(text: str) -> str:
+def _parse_advice(text: str) -> str:
     """Return advice to append to the error for a document that cannot be parsed."""
     if text[:1] != "{":
         return (
@@ -134,11 +134,11 @@ def _hint(text: str) -> str:
         )
     if text.startswith("{'"):
         return "; JSON requires double quotes. In Python, write the file with json.dumps"
-    return "; NaN and Infinity are not valid JSON" if _NO_NUMBER.search(text) else ""
+    return "; NaN and Infinity are not valid JSON" if _NON_FINITE_NUMBER.search(text) else ""
 
 
 def _documents(lines: Iterator[str]) -> Iterator[tuple[int, str]]:
-    held: list[str] = []  # The lines of the current document that have been read so far.
+    pending: list[str] = []  # The lines of the current document that have been read so far.
     first = depth = 0
     in_array = False
     for number, line in enumerate(lines, 1):
@@ -146,37 +146,37 @@ def _documents(lines: Iterator[str]) -> Iterator[tuple[int, str]]:
         if not depth and _is_document(line):
             yield number, line
             continue
-        begins = line.lstrip(_BETWEEN)[:1]
-        if depth and begins == "{" and held[-1].rstrip()[-1:] not in ("[", ",", ":"):
+        begins = line.lstrip(_DOCUMENT_SEPARATORS)[:1]
+        if depth and begins == "{" and pending[-1].rstrip()[-1:] not in ("[", ",", ":"):
             # An object cannot begin at this position, so the previous document was truncated.
-            yield first, "".join(held)
-            held, depth = [], 0
+            yield first, "".join(pending)
+            pending, depth = [], 0
         start = 0
-        for part in _PARTS.finditer(line):
-            sign = part[0]
-            if sign not in ("{", "[", "}", "]"):
+        for part in _JSON_TOKENS.finditer(line):
+            token = part[0]
+            if token not in ("{", "[", "}", "]"):
                 continue
             if not depth:
-                if between := line[start : part.start()].strip(_BETWEEN):
+                if between := line[start : part.start()].strip(_DOCUMENT_SEPARATORS):
                     yield number, between
                 start = part.start()
-                if sign == "]" or (sign == "[" and not in_array):
-                    in_array = sign == "["
+                if token == "]" or (token == "[" and not in_array):
+                    in_array = token == "["
                     start += 1
                     continue
                 first = number
-            depth += 1 if sign in "{[" else -1
+            depth += 1 if token in "{[" else -1
             if not depth:
-                yield first, "".join([*held, line[start : part.end()]])
-                held = []
+                yield first, "".join([*pending, line[start : part.end()]])
+                pending = []
                 start = part.end()
         rest = line[start:]
         if depth and not rest.isspace():
-            held.append(rest)
-        elif not depth and rest.strip(_BETWEEN):
+            pending.append(rest)
+        elif not depth and rest.strip(_DOCUMENT_SEPARATORS):
             yield number, rest
     if depth:
-        yield first, "".join(held)
+        yield first, "".join(pending)
 
 
 def _is_document(line: str) -> bool:
@@ -187,7 +187,7 @@ def _is_document(line: str) -> bool:
     return True
 
 
-class Table(NamedTuple):
+class CsvTable(NamedTuple):
     """A CSV table."""
 
     line: int  # The line number of the header.
@@ -195,7 +195,7 @@ class Table(NamedTuple):
     rows: Iterator[tuple[int, dict[str, str]] | BadRow]
 
 
-def read_table(lines: Iterator[str], known: Sequence[str], needed: Collection[str]) -> Table:
+def read_table(lines: Iterator[str], known: Sequence[str], needed: Collection[str]) -> CsvTable:
     """Find the CSV header, skipping titles and empty rows, and read the rows after it.
 
     The header is the first line that contains all ``needed`` names. The ``known`` names are matched
@@ -203,33 +203,35 @@ def read_table(lines: Iterator[str], known: Sequence[str], needed: Collection[st
     """
     csv.field_size_limit((1 << 31) - 1)
     top = list(islice(lines, HEADER_LINES_MAX))
-    spelled = {_plain(name): name for name in known}
+    canonical_names = {_normalize_name(name): name for name in known}
     for above in range(len(top)):
         for delimiter in DELIMITERS:
             cells = _first_row(top[above:], delimiter)
-            names = [spelled.get(_plain(cell), cell.strip()) for cell in cells]
+            names = [canonical_names.get(_normalize_name(cell), cell.strip()) for cell in cells]
             if not set(needed).issubset(names):
                 continue
             while not names[-1]:
                 names.pop()
-            if twice := [name for name, count in Counter(names).items() if name and count > 1]:
-                raise CommandFailed(f"line {above + 1}: two columns are named {twice[0]!r}")
+            if duplicates := [name for name, count in Counter(names).items() if name and count > 1]:
+                raise CommandFailed(f"line {above + 1}: two columns are named {duplicates[0]!r}")
             # Tables that were typed by hand often have a space after each delimiter.
             spaced = all(cell.startswith(" ") for cell in cells[1:] if cell)
             rows = _rows(chain(top[above:], lines), above, names, delimiter, spaced)
-            return Table(above + 1, names, rows)
-    raise CommandFailed(_no_header(top, spelled, needed))
+            return CsvTable(above + 1, names, rows)
+    raise CommandFailed(_missing_header_message(top, canonical_names, needed))
 
 
 def _first_row(lines: list[str], delimiter: str) -> list[str]:
     return next(csv.reader(lines, delimiter=delimiter), [])
 
 
-def _plain(name: str) -> str:
+def _normalize_name(name: str) -> str:
     return name.strip().lower().replace(" ", "_")
 
 
-def _no_header(top: list[str], spelled: dict[str, str], needed: Collection[str]) -> str:
+def _missing_header_message(
+    top: list[str], canonical_names: dict[str, str], needed: Collection[str]
+) -> str:
     """Return the error message for a file without a usable header.
 
     The line and delimiter that yield the most columns are assumed to be the intended header.
@@ -238,16 +240,16 @@ def _no_header(top: list[str], spelled: dict[str, str], needed: Collection[str])
         if BEGINS_JSON.match(text):
             before = next(filter(str.strip, top)).strip()[:40]
             return f"JSON begins on line {number}, but is preceded by {before!r}. Remove that text"
-        if found := _BEHIND_TEXT.match(text):
-            return f"the JSON on line {number} is preceded by {found[1][:40]!r}. Remove that text"
+        if match := _JSON_AFTER_TEXT.match(text):
+            return f"the JSON on line {number} is preceded by {match[1][:40]!r}. Remove that text"
     rows = (
-        (number, _first_row([line], each))
+        (number, _first_row([line], delimiter))
         for number, line in enumerate(top, 1)
-        for each in DELIMITERS
+        for delimiter in DELIMITERS
     )
     line, names = max(rows, key=lambda row: len([*filter(str.strip, row[1])]))
-    there = {spelled.get(_plain(name), name.strip()) for name in names}
-    missing = [name for name in needed if name not in there]
+    present = {canonical_names.get(_normalize_name(name), name.strip()) for name in names}
+    missing = [name for name in needed if name not in present]
     # Some names match, so this line is almost certainly the header.
     if len(missing) < len(needed) and "value" not in missing:
         return (
@@ -274,7 +276,7 @@ def _rows(
     reader = csv.reader(lines, delimiter=delimiter, skipinitialspace=spaced, strict=True)
     next(reader)
     width = len(names)
-    is_ours = "encoding" in names
+    is_kvorum_export = "encoding" in names
     while True:
         line = above + reader.line_num + 1
         try:
@@ -291,5 +293,5 @@ def _rows(
                     f"contains {delimiter!r} must be enclosed in double quotes",
                 )
         # Skip blank rows, except in files from kvorum export, where a record may consist of spaces.
-        elif any(cells if is_ours else map(str.strip, cells)):
+        elif any(cells if is_kvorum_export else map(str.strip, cells)):
             yield line, dict(zip(names, cells, strict=False))

@@ -17,18 +17,18 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 
 import msgspec
 
-from kvorum.cli.importer.writer import Done
+from kvorum.cli.importer.writer import ImportProgress
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
 DIGEST_BYTES: Final = 16
-READ_AT_ONCE: Final = 1 << 20
-EVERY_SECONDS: Final = 1.0
+READ_CHUNK_BYTES: Final = 1 << 20
+SAVE_INTERVAL_SECONDS: Final = 1.0
 
 
-class _Mark(msgspec.Struct):
-    done: Done
+class _SavedProgress(msgspec.Struct):
+    done: ImportProgress
     read_bytes: int  # The number of bytes that had been read from the file.
     digest: str  # The digest of those bytes.
 
@@ -66,7 +66,7 @@ class CountedFile(io.RawIOBase):
         super().close()
 
 
-class Mark:
+class ResumePoint:
     """The saved progress of one import. It is loaded at the start and removed at the end."""
 
     def __init__(self, name: str, target: bytes) -> None:
@@ -77,37 +77,37 @@ class Mark:
         # The file does not exist, or the user has no home directory.
         with suppress(OSError, RuntimeError):
             if stat.S_ISREG(os.stat(name).st_mode):
-                place = os.fsencode(os.path.realpath(name)) + b"\0" + target
-                digest = blake2b(place, digest_size=DIGEST_BYTES).hexdigest()
+                identity = os.fsencode(os.path.realpath(name)) + b"\0" + target
+                digest = blake2b(identity, digest_size=DIGEST_BYTES).hexdigest()
                 self._path = _state_folder() / "imports" / f"{digest}.json"
 
     @property
-    def kept(self) -> bool:
+    def is_saved(self) -> bool:
         """Whether progress has been saved, so that the next import of the file can resume."""
         return self._path is not None and self._path.exists()
 
-    def find(self, file: BinaryIO) -> tuple[Done | None, bool]:
+    def find(self, file: BinaryIO) -> tuple[ImportProgress | None, bool]:
         """Return the saved progress if it is usable, and whether the file has changed since."""
         if self._path is None:
             return None, False
         try:
-            mark = msgspec.json.decode(self._path.read_bytes(), type=_Mark)
+            saved = msgspec.json.decode(self._path.read_bytes(), type=_SavedProgress)
         except (OSError, msgspec.MsgspecError):
             return None, False
         digest = blake2b(digest_size=DIGEST_BYTES)
-        left = mark.read_bytes
-        while left and (data := file.read(min(left, READ_AT_ONCE))):
+        bytes_left = saved.read_bytes
+        while bytes_left and (data := file.read(min(bytes_left, READ_CHUNK_BYTES))):
             digest.update(data)
-            left -= len(data)
+            bytes_left -= len(data)
         file.seek(0)
-        if left or digest.hexdigest() != mark.digest:
+        if bytes_left or digest.hexdigest() != saved.digest:
             return None, True
-        return mark.done, False
+        return saved.done, False
 
-    def note(self, done: Done, file: CountedFile) -> None:
+    def note(self, done: ImportProgress, file: CountedFile) -> None:
         """Record the progress, and save it periodically in case the process is killed."""
-        self._latest = msgspec.json.encode(_Mark(done, file.read_bytes, file.digest))
-        if monotonic() - self._written_at > EVERY_SECONDS:
+        self._latest = msgspec.json.encode(_SavedProgress(done, file.read_bytes, file.digest))
+        if monotonic() - self._written_at > SAVE_INTERVAL_SECONDS:
             self.write()
 
     def write(self) -> None:
@@ -115,11 +115,11 @@ class Mark:
         if self._path is None or not self._latest:
             return
         self._written_at = monotonic()
-        part = self._path.with_suffix(".part")
+        temporary = self._path.with_suffix(".part")
         with suppress(OSError):
             self._path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-            part.write_bytes(self._latest)
-            part.replace(self._path)
+            temporary.write_bytes(self._latest)
+            temporary.replace(self._path)
 
     def remove(self) -> None:
         if self._path is not None:

@@ -11,7 +11,7 @@ from msgspec import DecodeError, Raw
 from msgspec.json import decode, encode, format
 
 from kvorum.cli.data.export import CELLS, FormatName, cell_bytes, without_quote
-from kvorum.cli.importer.data_warnings import Doubts
+from kvorum.cli.importer.data_warnings import DataWarnings
 from kvorum.cli.importer.foreign_formats import Field, Fields
 from kvorum.cli.importer.readers import (
     BEGINS_JSON,
@@ -28,19 +28,19 @@ from kvorum.errors import CommandFailed, SettingsInvalid
 
 JSON_TYPE: Final = "application/json"
 # The ways in which other programs write a missing number.
-NO_NUMBERS: Final = ("", "NA", "NaN", "nan", "null", "NULL")
+MISSING_NUMBERS: Final = ("", "NA", "NaN", "nan", "null", "NULL")
 # An integer, including the formats in which spreadsheets write one.
-_WHOLE: Final = re.compile(r"([0-9]+)(?:[.,]0+)?(?:E\+00)?")
+_INTEGER: Final = re.compile(r"([0-9]+)(?:[.,]0+)?(?:E\+00)?")
 _NUMBER: Final = re.compile(r"-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?")
 # kvorum wraps text as {"text": ...}, and DynamoDB as {"S": ...} or {"N": ...}.
 _WRAPPERS: Final = ("text", "S", "N")
 _OBJECTS: Final = re.compile(rb"\[\s*\{")
 # By default, pandas writes each column as an object that begins like this.
-_COLUMN: Final = b'{"0":'
-_PANDAS: Final = "pandas; write the file with to_json(FILE, orient='records') instead"
+_PANDAS_COLUMN_START: Final = b'{"0":'
+_PANDAS_ADVICE: Final = "pandas; write the file with to_json(FILE, orient='records') instead"
 # The fields that a Consul export has in addition to the key.
-_OF_CONSUL: Final = {"flags", "value"}
-_FROM_CONSUL: Final = (
+_CONSUL_FIELDS: Final = {"flags", "value"}
+_CONSUL_ADVICE: Final = (
     "its values are base64-encoded. To decode them, use: jq -c '.[] | {key, value: {base64: "
     ".value}}' FILE | kvorum import -"
 )
@@ -82,16 +82,16 @@ class Columns(NamedTuple):
     @property
     def known(self) -> list[str]:
         """The CSV column names that have a special meaning."""
-        ours = () if self.value is None else ("sibling", "encoding")
-        return [name for name in (*self[:5], *ours) if isinstance(name, str)]
+        export_columns = () if self.value is None else ("sibling", "encoding")
+        return [name for name in (*self[:5], *export_columns) if isinstance(name, str)]
 
 
 def choose_columns(
     key: str | None, sort_key: str | None, value: str | None, expires_at: str | None, numbers: str
 ) -> Columns:
     """Build the column mapping from the command's options."""
-    given = {"key": key, "sort_key": sort_key, "value": value, "expires_at": expires_at}
-    parts: dict[str, Any] = {part: name for part, name in given.items() if name is not None}
+    options = {"key": key, "sort_key": sort_key, "value": value, "expires_at": expires_at}
+    parts: dict[str, Any] = {part: name for part, name in options.items() if name is not None}
     chosen = tuple(parts.values())
     if key is not None and value is None:
         names = tuple(name.strip() for name in numbers.split(",")) if numbers else ()
@@ -105,18 +105,18 @@ def choose_columns(
 
 
 def read_rows(
-    lines: Iterator[str], kind: FormatName | None, columns: Columns, doubts: Doubts
+    lines: Iterator[str], kind: FormatName | None, columns: Columns, warnings: DataWarnings
 ) -> Iterator[Row | BadRow]:
     """Return the rows of a text. If ``kind`` is None, the format is detected.
 
     Raises ``CommandFailed`` for an error that makes the rest of the file unreadable.
     """
-    found, lines = detect_format(lines, kind)
-    if found is None:
+    file_format, lines = detect_format(lines, kind)
+    if file_format is None:
         return iter(())
-    if found == "csv":
-        return _joined(_read_csv(lines, columns, doubts))
-    return _read_json(lines, columns, doubts)
+    if file_format == "csv":
+        return _merge_siblings(_read_csv(lines, columns, warnings))
+    return _read_json(lines, columns, warnings)
 
 
 def detect_format(
@@ -136,18 +136,20 @@ def detect_format(
     return "csv" if kind == "csv" or not is_json else "jsonl", chain(above, lines)
 
 
-def _read_json(lines: Iterator[str], columns: Columns, doubts: Doubts) -> Iterator[Row | BadRow]:
+def _read_json(
+    lines: Iterator[str], columns: Columns, warnings: DataWarnings
+) -> Iterator[Row | BadRow]:
     line = 0
     # Becomes true when a record has the field that --expires-at names.
     expires = columns.expires_at not in columns.chosen
-    for found in read_documents(lines):
-        if isinstance(found, BadRow):
-            yield found
+    for document in read_documents(lines):
+        if isinstance(document, BadRow):
+            yield document
             continue
-        line, fields = found
+        line, fields = document
         expires = expires or columns.expires_at in fields
         try:
-            yield _row(line, fields, columns, doubts)
+            yield _row(line, fields, columns, warnings)
         except (DecodeError, ValueError) as error:
             yield BadRow(line, str(error))
     if line and not expires:
@@ -158,54 +160,54 @@ def _read_json(lines: Iterator[str], columns: Columns, doubts: Doubts) -> Iterat
 
 
 def _read_csv(
-    lines: Iterator[str], columns: Columns, doubts: Doubts
+    lines: Iterator[str], columns: Columns, warnings: DataWarnings
 ) -> Iterator[tuple[Row | BadRow, int]]:
     """Yield each CSV row with its sibling number, which is 0 if the row is not a sibling."""
     needed = [columns.key, columns.value or columns.key, *columns.chosen, *columns.numbers]
     table = read_table(lines, columns.known, [*dict.fromkeys(needed)])
     others = [name for name in table.names if name and name not in columns.known]
     if others and not columns.chosen:
-        raise CommandFailed(f"line {table.line}: {_unwanted(others)}")
+        raise CommandFailed(f"line {table.line}: {_unknown_fields_message(others)}")
     # In files from other programs, a column named sibling or encoding may mean something else.
-    is_ours = columns.value is not None and (
+    is_kvorum_export = columns.value is not None and (
         not columns.chosen or {"sibling", "encoding"}.issubset(table.names)
     )
     is_first = True
-    for found in table.rows:
-        if isinstance(found, BadRow):
-            yield found, 0
+    for csv_row in table.rows:
+        if isinstance(csv_row, BadRow):
+            yield csv_row, 0
             continue
-        line, cells = found
+        line, cells = csv_row
         if is_first and columns.value is None and not columns.numbers:
-            doubts.numbers = [name for name in others if _NUMBER.fullmatch(cells[name])]
+            warnings.numbers = [name for name in others if _NUMBER.fullmatch(cells[name])]
         is_first = False
-        doubts.look_at_cells(line, cells[columns.key], cells)
+        warnings.check_cells(line, cells[columns.key], cells)
         try:
-            fields = _decoded(cells, columns) if is_ours else Fields(cells)
-            sibling = fields.pop("sibling", "") if is_ours else ""
-            yield _row(line, fields, columns, doubts), _sibling(sibling) if sibling else 0
+            fields = _decoded(cells, columns) if is_kvorum_export else Fields(cells)
+            sibling = fields.pop("sibling", "") if is_kvorum_export else ""
+            yield _row(line, fields, columns, warnings), _sibling(sibling) if sibling else 0
         except UnicodeEncodeError:
             yield BadRow(line, NOT_UTF8), 0
         except ValueError as error:
             yield BadRow(line, str(error)), 0
 
 
-def _joined(rows: Iterator[tuple[Row | BadRow, int]]) -> Iterator[Row | BadRow]:
+def _merge_siblings(rows: Iterator[tuple[Row | BadRow, int]]) -> Iterator[Row | BadRow]:
     """Merge consecutive siblings of a key into one row."""
-    held: Row | None = None
+    pending: Row | None = None
     for row, sibling in rows:
-        if held is not None:
+        if pending is not None:
             if (
                 isinstance(row, Row)
-                and (row.key, row.sort_key) == (held.key, held.sort_key)
-                and len(held.values) == sibling - 1
+                and (row.key, row.sort_key) == (pending.key, pending.sort_key)
+                and len(pending.values) == sibling - 1
             ):
-                held.values.extend(row.values)
+                pending.values.extend(row.values)
                 continue
-            yield held
-            held = None
+            yield pending
+            pending = None
         if isinstance(row, Row) and sibling == 1:
-            held = row
+            pending = row
         elif sibling:
             yield BadRow(
                 row.line,
@@ -213,12 +215,12 @@ def _joined(rows: Iterator[tuple[Row | BadRow, int]]) -> Iterator[Row | BadRow]:
             )
         else:
             yield row
-    if held is not None:
-        yield held
+    if pending is not None:
+        yield pending
 
 
 def _sibling(cell: Field) -> int:
-    number = _WHOLE.fullmatch(str(cell).strip() or "0")
+    number = _INTEGER.fullmatch(str(cell).strip() or "0")
     if number is None:
         raise ValueError(f"sibling must be a number, but is {cell!r}")
     return int(number[1])
@@ -241,40 +243,40 @@ def _decoded(cells: dict[str, str], columns: Columns) -> Fields:
     return fields
 
 
-def _row(line: int, fields: Fields, columns: Columns, doubts: Doubts) -> Row:
+def _row(line: int, fields: Fields, columns: Columns, warnings: DataWarnings) -> Row:
     """Build a row from its fields. Raises ``ValueError`` if they are invalid."""
-    found = _needed(fields, columns.key)
-    if found is None:
-        raise ValueError(_without_key(columns.key, fields))
-    key = _bytes(columns.key, found)
+    key_field = _pop_required(fields, columns.key)
+    if key_field is None:
+        raise ValueError(_missing_key_message(columns.key, fields))
+    key = _bytes(columns.key, key_field)
     if not key:
         raise ValueError("the key is empty")
-    if fields.keys() == _OF_CONSUL:
+    if fields.keys() == _CONSUL_FIELDS:
         if not columns.chosen:
             raise ValueError(
-                f"the fields key, flags and value suggest a Consul export, and {_FROM_CONSUL}"
+                f"the fields key, flags and value suggest a Consul export, and {_CONSUL_ADVICE}"
             )
-        doubts.note("consul", line, f"if this file is a Consul export, {_FROM_CONSUL}")
-    sort_key = _take(fields, columns.sort_key)
+        warnings.note("consul", line, f"if this file is a Consul export, {_CONSUL_ADVICE}")
+    sort_key = _pop_optional(fields, columns.sort_key)
     if sort_key is None and columns.sort_key in columns.chosen:
         raise ValueError(f"the row has no field {columns.sort_key!r}")
-    below = _bytes("sort_key", sort_key) if sort_key else b""
+    sort_key_bytes = _bytes("sort_key", sort_key) if sort_key else b""
     lacks_value = columns.value is not None and columns.value not in fields
     kind = next((name for name in ("set", "map") if name in fields), "")
     if kind and lacks_value:
-        return Row(line, key, below, [_elements(kind, fields, columns)], True)
+        return Row(line, key, sort_key_bytes, [_elements(kind, fields, columns)], True)
     if lacks_value and isinstance(fields.get("siblings"), Raw):
-        each = decode(fields.pop("siblings"), type=list[dict[str, Raw]])
-        values = [_value({**one}, columns, doubts) for one in each]
+        siblings = decode(fields.pop("siblings"), type=list[dict[str, Raw]])
+        values = [_value({**sibling}, columns, warnings) for sibling in siblings]
         if fields or not values:
             raise ValueError(
                 "a row with siblings must have at least one sibling, and no other fields "
                 "except key and sort_key"
             )
     else:
-        values = [_value(fields, columns, doubts)]
-    doubts.look_at_key(line, key)
-    return Row(line, key, below, values)
+        values = [_value(fields, columns, warnings)]
+    warnings.check_key(line, key)
+    return Row(line, key, sort_key_bytes, values)
 
 
 def _elements(kind: str, fields: Fields, columns: Columns) -> RowValue:
@@ -284,7 +286,7 @@ def _elements(kind: str, fields: Fields, columns: Columns) -> RowValue:
         raise ValueError(f"a {kind} cannot be read from CSV")
     expiry = _expiry(fields, columns)
     if fields:
-        raise ValueError(_unwanted(fields))
+        raise ValueError(_unknown_fields_message(fields))
     if kind == "map":
         change = map_change(JSON, decode(elements, type=dict[str, Any]), ())
     else:
@@ -292,19 +294,19 @@ def _elements(kind: str, fields: Fields, columns: Columns) -> RowValue:
     return RowValue(change, "", expiry)
 
 
-def _value(fields: Fields, columns: Columns, doubts: Doubts) -> RowValue:
+def _value(fields: Fields, columns: Columns, warnings: DataWarnings) -> RowValue:
     """Build a value from the fields, and record which fields are not imported."""
-    found = _take(fields, columns.content_type)
-    content_type = _bytes("content_type", found).decode() if found else ""
+    type_field = _pop_optional(fields, columns.content_type)
+    content_type = _bytes("content_type", type_field).decode() if type_field else ""
     expiry = _expiry(fields, columns)
     if fields.pop("", None):  # pandas and R write row numbers in an unnamed column.
-        doubts.left_out[""] += 1
+        warnings.left_out[""] += 1
     if columns.value is None:
         for name in columns.numbers:
             if name in fields:
                 fields[name] = _number(name, fields[name])
         return RowValue(format(encode(fields), indent=-1), JSON_TYPE, expiry)
-    value = _needed(fields, columns.value)
+    value = _pop_required(fields, columns.value)
     if value is None:
         others = (
             f"; it has {listed(fields)}. Add --key to store these fields as a JSON object"
@@ -314,14 +316,14 @@ def _value(fields: Fields, columns: Columns, doubts: Doubts) -> RowValue:
         raise ValueError(f"the row has no field {columns.value!r}{others}")
     if fields:
         if not columns.chosen:
-            raise ValueError(_unwanted(fields))
-        doubts.left_out.update(fields.keys())
+            raise ValueError(_unknown_fields_message(fields))
+        warnings.left_out.update(fields.keys())
     if isinstance(value, Raw) and not _is_text(value, not columns.chosen):
         return RowValue(format(bytes(value), indent=-1), content_type or JSON_TYPE, expiry)
     return RowValue(_bytes(columns.value, value), content_type, expiry)
 
 
-def _needed(fields: Fields, name: str) -> Field | None:
+def _pop_required(fields: Fields, name: str) -> Field | None:
     """Remove and return a required field, or None if it is missing. Raises if it is null."""
     field = fields.pop(name, None)
     if isinstance(field, Raw) and bytes(field) == b"null":
@@ -329,16 +331,16 @@ def _needed(fields: Fields, name: str) -> Field | None:
     return field
 
 
-def _take(fields: Fields, name: str | None) -> Field | None:
+def _pop_optional(fields: Fields, name: str | None) -> Field | None:
     """Remove and return an optional field, or None if it is missing or null."""
     field = None if name is None else fields.pop(name, None)
     return None if isinstance(field, Raw) and bytes(field) == b"null" else field
 
 
-def _is_text(value: Raw, is_ours: bool) -> bool:
+def _is_text(value: Raw, is_kvorum_export: bool) -> bool:
     """Return whether a JSON value is a string or, in a kvorum export, wrapped text or bytes."""
     json = bytes(value)
-    if json[:1] != b"{" or not is_ours:
+    if json[:1] != b"{" or not is_kvorum_export:
         return json[:1] == b'"'
     return decode(json, type=dict[str, Raw]).keys() in ({"text"}, {"base64"})
 
@@ -358,8 +360,8 @@ def _bytes(name: str, field: Field) -> bytes:
         # MongoDB writes wrappers such as {"$oid": ...}.
         if not others and (kind in _WRAPPERS or kind.startswith("$")):
             return _bytes(name, inner[kind])
-        if json.startswith(_COLUMN):
-            raise ValueError(f"{name} is a whole column written by {_PANDAS}")
+        if json.startswith(_PANDAS_COLUMN_START):
+            raise ValueError(f"{name} is a whole column written by {_PANDAS_ADVICE}")
     if json[:1] not in b"-0123456789":
         raise ValueError(
             f"{name} must be a string or a number, but is {json[:40].decode(errors='replace')}"
@@ -369,7 +371,7 @@ def _bytes(name: str, field: Field) -> bytes:
 
 def _number(name: str, field: Field) -> Raw:
     text = _bytes(name, field).decode().strip()
-    if text in NO_NUMBERS:
+    if text in MISSING_NUMBERS:
         return Raw(b"null")
     if _NUMBER.fullmatch(text) is None:
         raise ValueError(f"{name} must be a number such as 1234.5, but is {text!r}")
@@ -380,8 +382,8 @@ def _expiry(fields: Fields, columns: Columns) -> int:
     """Remove the expiry field, and return it in microseconds since the Unix epoch,
     or 0 if unset.
     """
-    found = _take(fields, columns.expires_at)
-    text = _bytes("expires_at", found).decode().strip() if found else ""
+    field = _pop_optional(fields, columns.expires_at)
+    text = _bytes("expires_at", field).decode().strip() if field else ""
     if not text:
         return 0
     if unix := _UNIX_TIME.fullmatch(text):
@@ -397,7 +399,7 @@ def _expiry(fields: Fields, columns: Columns) -> int:
     return (moment - EPOCH) // timedelta(microseconds=1)
 
 
-def _unwanted(names: Collection[str]) -> str:
+def _unknown_fields_message(names: Collection[str]) -> str:
     return (
         f"unknown field{'' if len(names) == 1 else 's'} {listed(names)}; expected key, sort_key, "
         "value, content_type or expires_at. Add --value value to ignore other fields, or --key "
@@ -405,20 +407,20 @@ def _unwanted(names: Collection[str]) -> str:
     )
 
 
-def _without_key(key: str, fields: Fields) -> str:
+def _missing_key_message(key: str, fields: Fields) -> str:
     """Return the error message for a document without a key, with advice based on its shape."""
     text = f"the row has no field {key!r}; it has {listed(fields)}"
     inner = {name: bytes(field) for name, field in fields.items() if isinstance(field, Raw)}
     if arrays := [name for name, json in inner.items() if json.startswith(b"[")]:
         if arrays == ["columns", "index", "data"]:
-            return f"{text}. This is the 'split' format of {_PANDAS}"
+            return f"{text}. This is the 'split' format of {_PANDAS_ADVICE}"
         if tables := [name for name in arrays if _OBJECTS.match(inner[name])]:
             return (
                 f"{text}. To import the nested records, use: jq -c '.{tables[0]}[]' FILE | "
                 "kvorum import -"
             )
-    if any(json.startswith(_COLUMN) for json in inner.values()):
-        return f"{text}. These are whole columns written by {_PANDAS}"
+    if any(json.startswith(_PANDAS_COLUMN_START) for json in inner.values()):
+        return f"{text}. These are whole columns written by {_PANDAS_ADVICE}"
     if {json[:1] for json in inner.values()} != {b"{"}:
         text += ". Use --key to name the field that contains the key"
     return (

@@ -31,11 +31,11 @@ from kvorum.errors import (
 )
 from kvorum.wire.client_frames import MOMENT, READ_FIRST
 
-PATIENCE_SECONDS: Final = 600.0
+STALL_TIMEOUT_SECONDS: Final = 600.0
 # The shorter timeout that applies until the first record has been written.
-FIRST_PATIENCE_SECONDS: Final = 60.0
+FIRST_WRITE_TIMEOUT_SECONDS: Final = 60.0
 # Short stalls are not reported, because a restarting node needs a few seconds.
-SAID_AFTER_SECONDS: Final = 10.0
+REPORT_STALL_AFTER_SECONDS: Final = 10.0
 FIRST_PAUSE_SECONDS: Final = 0.1
 LONGEST_PAUSE_SECONDS: Final = 5.0
 GROUP_ROWS: Final = 250  # Rows are deduplicated by key within groups of this size.
@@ -46,16 +46,16 @@ STEP_BYTES: Final = 32 << 20
 WINDOW: Final = 2048
 # How long to wait for a put before sending it to another node. This is long because the put queues
 # behind many others, and a duplicate would only add load.
-ANSWER_PATIENCE: Final = 8_000_000
+RESEND_AFTER_US: Final = 8_000_000
 PROBLEMS_SHOWN: Final = 10
 # How many keys are remembered in order to count distinct records. They take about 150 MB.
-KEYS_KEPT: Final = 2_000_000
+MAX_TRACKED_KEYS: Final = 2_000_000
 # Part of the error with which a node of an older release rejects an absolute expiry time.
-OLDER_NODE: Final = "a time to live of"
+ABSOLUTE_EXPIRY_REJECTED: Final = "a time to live of"
 RefusedRow = tuple[Row, KvorumError]
 
 
-class Done(msgspec.Struct):
+class ImportProgress(msgspec.Struct):
     """The progress of an import."""
 
     line: int = 0  # All rows up to this line are included in the counts.
@@ -75,7 +75,7 @@ class ClusterFailed(CommandFailed):
     """The import cannot continue because the cluster does not accept writes."""
 
 
-class Waiting:
+class StallBackoff:
     """Exponential backoff for periods in which the cluster accepts no writes.
 
     Nodes may be restarting or overloaded, so the import waits long enough for an operator to react,
@@ -84,19 +84,19 @@ class Waiting:
     requires more replicas than there are nodes.
     """
 
-    def __init__(self, say: Callable[[str], object]) -> None:
-        self._say = say
+    def __init__(self, notify: Callable[[str], object]) -> None:
+        self._notify = notify
         self._since = 0.0  # When the current stall began, or 0 if there is none.
-        self._said = False
+        self._is_reported = False
         self._pause = FIRST_PAUSE_SECONDS
 
-    def end(self) -> None:
+    def reset(self) -> None:
         """Reset the backoff, because the cluster has accepted rows."""
-        if self._said:
-            self._say("the cluster is accepting writes again")
-        self._since, self._said, self._pause = 0.0, False, FIRST_PAUSE_SECONDS
+        if self._is_reported:
+            self._notify("the cluster is accepting writes again")
+        self._since, self._is_reported, self._pause = 0.0, False, FIRST_PAUSE_SECONDS
 
-    def pause(self, line: int, error: KvorumError, has_taken: bool) -> None:
+    def pause(self, line: int, error: KvorumError, has_written: bool) -> None:
         """Sleep before the row on ``line`` is retried.
 
         Raises ``ClusterFailed`` if there has been no progress for too long. ``has_written`` tells
@@ -104,19 +104,19 @@ class Waiting:
         """
         now = monotonic()
         self._since = self._since or now
-        patience = PATIENCE_SECONDS if has_taken else FIRST_PATIENCE_SECONDS
-        if now - self._since > patience:
+        timeout_seconds = STALL_TIMEOUT_SECONDS if has_written else FIRST_WRITE_TIMEOUT_SECONDS
+        if now - self._since > timeout_seconds:
             raise ClusterFailed(
-                f"line {line}: the cluster has accepted no writes for {patience:g} s: {error}"
+                f"line {line}: the cluster has accepted no writes for {timeout_seconds:g} s: {error}"
             )
-        if now - self._since >= SAID_AFTER_SECONDS and not self._said:
-            self._said = True
-            self._say(f"waiting for the cluster: {error}")
+        if now - self._since >= REPORT_STALL_AFTER_SECONDS and not self._is_reported:
+            self._is_reported = True
+            self._notify(f"waiting for the cluster: {error}")
         sleep(max(self._pause, error.wait_ms / 1000 if isinstance(error, Throttled) else 0.0))
         self._pause = min(2 * self._pause, LONGEST_PAUSE_SECONDS)
 
 
-class Loading:
+class RowWriter:
     """Writes rows to a native table, and counts the outcomes."""
 
     def __init__(
@@ -124,22 +124,22 @@ class Loading:
         client: Client,
         table: str,
         has_counters: bool,
-        done: Done,
+        done: ImportProgress,
         show: Callable[[int], object],
-        say: Callable[[str], object],
+        notify: Callable[[str], object],
     ) -> None:
         self._client = client
         self._table = table
         self._has_counters = has_counters
         self._show = show  # Called with the approximate number of rows written.
-        self._waiting = Waiting(say)
+        self._backoff = StallBackoff(notify)
         self._written: set[int] = set()  # Hashes of the keys written so far, up to a limit.
         self._line = done.line  # The line of the last row that was read.
         # The error that stopped the reading of the file, if any.
-        self._unreadable: CommandFailed | None = None
+        self._read_error: CommandFailed | None = None
         self._last_put: Request[Any] | None = None
         # Whether the nodes accept absolute expiry times. Older releases accept only a time to live.
-        self._moments = True
+        self._supports_absolute_expiry = True
         self.done = done
 
     def write(self, rows: Iterator[Row | BadRow]) -> bool:
@@ -148,24 +148,24 @@ class Loading:
         If the file cannot be read any further, the preceding rows are written and then
         ``CommandFailed`` is raised.
         """
-        begin = self.done.rows
+        rows_before = self.done.rows
         refused = self._write_once(self._next_rows(rows))
         count = 1
         while refused:
             # Probe a struggling cluster with one row, and send more after each success.
             first, error = refused[0]
             if count == 1:
-                self._waiting.pause(first.line, error, self.done.written > 0)
-            still = self._write_once(row for row, _ in refused[:count])
-            if len(still) < min(count, len(refused)):
-                self._waiting.end()
-            refused = refused[count:] + still
-            count = 1 if still else 4 * count
-        self._waiting.end()
-        if self._unreadable is not None:
-            raise self._unreadable
+                self._backoff.pause(first.line, error, self.done.written > 0)
+            refused_again = self._write_once(row for row, _ in refused[:count])
+            if len(refused_again) < min(count, len(refused)):
+                self._backoff.reset()
+            refused = refused[count:] + refused_again
+            count = 1 if refused_again else 4 * count
+        self._backoff.reset()
+        if self._read_error is not None:
+            raise self._read_error
         self.done.line = self._line
-        return self.done.rows > begin
+        return self.done.rows > rows_before
 
     def _next_rows(self, rows: Iterator[Row | BadRow]) -> Iterator[Row]:
         """Yield the rows of one step, keeping only the last row for each key within a group.
@@ -178,13 +178,13 @@ class Loading:
         ends_at = monotonic() + STEP_SECONDS
         while True:
             group: dict[tuple[bytes, bytes], Row] = {}
-            at = self.done.rows
+            rows_before = self.done.rows
             try:
                 for row in islice(rows, GROUP_ROWS):
                     self._line = row.line
                     self.done.rows += 1
                     if isinstance(row, BadRow):
-                        self._note(row.line, row.cause)
+                        self._record_failure(row.line, row.cause)
                         continue
                     group[row.key, row.sort_key] = row
                     for value in row.values:
@@ -192,14 +192,14 @@ class Loading:
                     if size >= STEP_BYTES:
                         break
             except CommandFailed as error:
-                self._unreadable = error
+                self._read_error = error
             yield from group.values()
             count += len(group)
             self._show(self.done.written + max(0, count - WINDOW))
             sent = [put for put in sent if not put.done or put.error is not None]
             if self._last_put is not None:
                 sent.append(self._last_put)
-            is_over = self.done.rows == at or self._unreadable is not None
+            is_over = self.done.rows == rows_before or self._read_error is not None
             is_over = is_over or any(isinstance(put.error, PASSING) for put in sent)
             if is_over or size >= STEP_BYTES or monotonic() >= ends_at:
                 return
@@ -210,15 +210,19 @@ class Loading:
         """
         single: list[Row] = []
         siblings: dict[tuple[bytes, bytes], Row] = {}
-        answers = self._client._run_many(self._puts(rows, single, siblings), True, WINDOW)
-        refused = self._judge(single, answers)
+        responses = self._client._run_many(self._puts(rows, single, siblings), True, WINDOW)
+        refused = self._count_outcomes(single, responses)
         if siblings:
             refused += self._write_siblings(list(siblings.values()))
         if not refused:
             return []
         # Do not retry a row if a later row has the same key, because the retry would overwrite it.
         last = {(row.key, row.sort_key): row for row in (*single, *siblings.values())}
-        return [each for each in refused if each[0] is last[each[0].key, each[0].sort_key]]
+        return [
+            refusal
+            for refusal in refused
+            if refusal[0] is last[refusal[0].key, refusal[0].sort_key]
+        ]
 
     def _puts(
         self, rows: Iterator[Row], single: list[Row], siblings: dict[tuple[bytes, bytes], Row]
@@ -231,7 +235,7 @@ class Loading:
             values, now = row.values, 0
             if len(values) > 1 or values[0].expiry:
                 now = time_ns() // 1000
-                values = [one for one in values if not one.expiry or one.expiry > now]
+                values = [value for value in values if not value.expiry or value.expiry > now]
             if siblings:
                 # This row replaces an earlier row with the same key.
                 siblings.pop((row.key, row.sort_key), None)
@@ -247,26 +251,31 @@ class Loading:
         """Read each key, then write all its values with that context so that they
         become siblings.
         """
-        found = self._client._run_many([self._get(row) for row in rows], True)
+        reads = self._client._run_many([self._get(row) for row in rows], True)
         now = time_ns() // 1000
         puts = [
-            [seen]
-            if isinstance(seen, KvorumError)
-            else [self._add_up(row, seen.data)]
+            [current]
+            if isinstance(current, KvorumError)
+            else [self._counter_adjustment(row, current.data)]
             if self._has_counters
-            else [self._put(row, value, seen.context, now) for value in row.values]
-            for row, seen in zip(rows, found, strict=True)
+            else [self._put(row, value, current.context, now) for value in row.values]
+            for row, current in zip(rows, reads, strict=True)
         ]
-        answers = iter(self._client._run_many(chain.from_iterable(puts), True))
-        outcomes = [list(islice(answers, len(each))) for each in puts]
-        errors = [[one for one in each if isinstance(one, KvorumError)] for each in outcomes]
-        return self._judge(rows, [each[0] if each else None for each in errors])
+        responses = iter(self._client._run_many(chain.from_iterable(puts), True))
+        outcomes = [list(islice(responses, len(per_row))) for per_row in puts]
+        errors = [
+            [outcome for outcome in per_row if isinstance(outcome, KvorumError)]
+            for per_row in outcomes
+        ]
+        return self._count_outcomes(rows, [per_row[0] if per_row else None for per_row in errors])
 
-    def _add_up(self, row: Row, seen: tuple[bytes, ...]) -> Request[Any] | KvorumError:
+    def _counter_adjustment(
+        self, row: Row, current_values: tuple[bytes, ...]
+    ) -> Request[Any] | KvorumError:
         """Return the increment that brings a counter from its current value to the row's value."""
         try:
-            (wanted,) = [int(value.data) for value in row.values if not value.expiry]
-            change = counter_change(wanted - sum(map(int, seen)))
+            (target,) = [int(value.data) for value in row.values if not value.expiry]
+            change = counter_change(target - sum(map(int, current_values)))
         except (ValueError, BadRequest):
             return BadRequest(
                 "the value of a counter must be a single integer without an expiry time"
@@ -284,7 +293,11 @@ class Loading:
     ) -> Request[Any] | KvorumError:
         ttl = 0
         if value.expiry:
-            ttl = MOMENT + value.expiry if self._moments else max(1, value.expiry - now)
+            ttl = (
+                MOMENT + value.expiry
+                if self._supports_absolute_expiry
+                else max(1, value.expiry - now)
+            )
         try:
             if row.is_change:
                 # No retry, because a repeated change could undo a concurrent change by another
@@ -305,42 +318,42 @@ class Loading:
                 put.brief = True
         except KvorumError as error:
             return error
-        put.hedge_delay_us = ANSWER_PATIENCE
+        put.hedge_delay_us = RESEND_AFTER_US
         self._last_put = put
         return put
 
-    def _judge(self, rows: list[Row], answers: list[Any]) -> list[RefusedRow]:
+    def _count_outcomes(self, rows: list[Row], responses: list[Any]) -> list[RefusedRow]:
         """Count the outcomes, and return the rows to retry. Raises if an error is fatal to the
         import.
         """
         refused: list[RefusedRow] = []
-        with_moments = self._moments
-        for row, answer in zip(rows, answers, strict=True):
-            if not isinstance(answer, KvorumError):
+        sent_absolute_expiry = self._supports_absolute_expiry
+        for row, response in zip(rows, responses, strict=True):
+            if not isinstance(response, KvorumError):
                 self._count(row)
-            elif isinstance(answer, PASSING):
-                refused.append((row, answer))
-            elif with_moments and OLDER_NODE in str(answer):
-                self._moments = False
-                refused.append((row, answer))
-            elif isinstance(answer, BadRequest | TooLarge | TooManySiblings):
-                self._note(row.line, str(answer))
-            elif isinstance(answer, UnknownTable):
-                raise answer
+            elif isinstance(response, PASSING):
+                refused.append((row, response))
+            elif sent_absolute_expiry and ABSOLUTE_EXPIRY_REJECTED in str(response):
+                self._supports_absolute_expiry = False
+                refused.append((row, response))
+            elif isinstance(response, BadRequest | TooLarge | TooManySiblings):
+                self._record_failure(row.line, str(response))
+            elif isinstance(response, UnknownTable):
+                raise response
             else:
-                raise ClusterFailed(f"line {row.line}: {answer}")
+                raise ClusterFailed(f"line {row.line}: {response}")
         return refused
 
     def _count(self, row: Row) -> None:
         """Count a written record, unless an earlier row had the same key."""
-        place = hash((row.key, row.sort_key))
-        if place in self._written:
+        key_hash = hash((row.key, row.sort_key))
+        if key_hash in self._written:
             return
         self.done.written += 1
-        if len(self._written) < KEYS_KEPT:
-            self._written.add(place)
+        if len(self._written) < MAX_TRACKED_KEYS:
+            self._written.add(key_hash)
 
-    def _note(self, line: int, cause: str) -> None:
+    def _record_failure(self, line: int, cause: str) -> None:
         self.done.failed += 1
         if len(self.done.problems) < PROBLEMS_SHOWN:
             self.done.problems.append((line, cause))

@@ -40,13 +40,13 @@ VISITS: Final = "visits"
 CART: Final = "cart of alice"
 CHUNK: Final = 500  # The number of gets that one call pipelines.
 SAMPLES: Final = 1_000  # The number of sequential requests whose latency is measured.
-AT_ONCE: Final = 20  # The number of writes between two checks of the joining node.
+WRITES_PER_POLL: Final = 20  # The number of writes between two checks of the joining node.
 # The timeout of one request. It is long so that the demo does not fail on a busy machine.
-REQUEST_SECONDS: Final = 60.0
+REQUEST_TIMEOUT_SECONDS: Final = 60.0
 # The demo fails if a node that is catching up receives no record for this long.
-PATIENCE_SECONDS: Final = 120.0
+STALL_TIMEOUT_SECONDS: Final = 120.0
 # The pause between two progress checks, which also put load on the nodes.
-LOOK_SECONDS: Final = 0.1
+POLL_INTERVAL_SECONDS: Final = 0.1
 
 
 def demo(
@@ -71,7 +71,7 @@ def demo(
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # Clean up on SIGTERM as on Ctrl-C.
     try:
         with LocalCluster(topology, folder, "lmdb") as cluster:
-            Story(cluster, cities).tell()
+            DemoScript(cluster, cities).run()
     except KvorumError as error:
         keep = True
         raise CommandFailed(f"{error}\nThe nodes' data and logs are in {folder}") from error
@@ -100,7 +100,7 @@ def _free_port() -> int:
 
 
 @dataclass
-class Figures:
+class DemoStats:
     """The demo's measurements. The field names are the keys of the ``--json`` output."""
 
     acknowledged: int = 0
@@ -134,41 +134,41 @@ class Figures:
     seconds: float = 0.0
 
 
-class Story:
+class DemoScript:
     """The steps of the demo, in the order in which they run."""
 
     def __init__(self, cluster: LocalCluster, cities: list[tuple[str, bytes]]) -> None:
         self.cluster = cluster
         self.cities = dict(cities)
-        self.figures = Figures()
+        self.figures = DemoStats()
         self.steps = 0
         self.cart = b""
         # The nodes' counters at the time when the killed node had restarted.
-        self.before: dict[str, int] = {}
+        self.counters_at_restart: dict[str, int] = {}
 
     def step(self, text: str) -> None:
         self.steps += 1
         out.line()
         out.line(Styled(f"{self.steps}. {text}", BOLD))
 
-    def tell(self) -> None:
+    def run(self) -> None:
         """Run all steps. Raises ``CommandFailed`` if a write was lost."""
         began = time.monotonic()
         self.step("Start three nodes, each in its own process and with its own data directory")
         self.cluster.start()
         self.cluster.wait_until_ready(out.progress)
-        with Client(self.cluster.addresses, timeout_seconds=REQUEST_SECONDS) as client:
+        with Client(self.cluster.addresses, timeout_seconds=REQUEST_TIMEOUT_SECONDS) as client:
             client.create_table(CITIES)
             self.load(client.table(CITIES))
             self.time_requests(client.table(CITIES))
             self.share_a_cart()
-            self.bring_back(client)
+            self.restart_victim(client)
             self.read_back(client)
             self.grow(client)
         self.figures.seconds = time.monotonic() - began
-        self.close()
+        self.print_summary()
 
-    def load(self, rows: Table) -> None:
+    def load(self, table: Table) -> None:
         half = len(self.cities) // 2
         self.step(
             f"Load {len(self.cities):,} cities, and kill node {VICTIM} halfway through (SIGKILL)"
@@ -185,49 +185,54 @@ class Story:
         figures, start = self.figures, time.perf_counter()
         # If a put's outcome is unknown because its node has just died, the client retries it on
         # another node with the same ID, so it still counts as one write.
-        results = rows.put_many(feed(), retry=True, return_exceptions=True)
+        results = table.put_many(feed(), retry=True, return_exceptions=True)
         for (key, value), result in zip(self.cities.items(), results, strict=True):
             if isinstance(result, KvorumError):
-                result = insist(partial(rows.put, key, value, retry=True), REQUEST_SECONDS)
+                result = insist(partial(table.put, key, value, retry=True), REQUEST_TIMEOUT_SECONDS)
             figures.acknowledged += 1
             figures.on_disk += result.on_disk > 0
         figures.while_down = len(self.cities) - half
         seconds = time.perf_counter() - start
         figures.puts_per_second = len(self.cities) / seconds
-        say(
+        print_detail(
             f"{figures.acknowledged:,} writes acknowledged in {seconds:.1f} s, "
             f"{figures.while_down:,} of them after the kill; failed: 0"
         )
 
-    def time_requests(self, rows: Table) -> None:
+    def time_requests(self, table: Table) -> None:
         self.step("Measure the latency of single requests while the node is down")
         gets, puts = Histogram(), Histogram()
         for key, value in list(self.cities.items())[:SAMPLES]:
             start = time.perf_counter()
-            found = insist(partial(rows.get, key), REQUEST_SECONDS)
+            found = insist(partial(table.get, key), REQUEST_TIMEOUT_SECONDS)
             middle = time.perf_counter()
             insist(
-                partial(rows.put, key, value, context=found.context, retry=True), REQUEST_SECONDS
+                partial(table.put, key, value, context=found.context, retry=True),
+                REQUEST_TIMEOUT_SECONDS,
             )
             gets[int((middle - start) * 1_000_000)] += 1
             puts[int((time.perf_counter() - middle) * 1_000_000)] += 1
         for name, measured in (("get", gets), ("put", puts)):
-            latency = {f"p{each:g}_us": measured.percentile(each) for each in (50.0, 99.0, 99.9)}
+            latency = {
+                f"p{number:g}_us": measured.percentile(number) for number in (50.0, 99.0, 99.9)
+            }
             self.figures.latency[name] = latency
-            median, p99, most = (f"{each / 1000:.2f} ms" for each in latency.values())
-            say(f"{name}: median {median}, p99 {p99}, p99.9 {most}")
+            median, p99, p999 = (f"{number / 1000:.2f} ms" for number in latency.values())
+            print_detail(f"{name}: median {median}, p99 {p99}, p99.9 {p999}")
 
     def share_a_cart(self) -> None:
         self.step("Let two clients edit one shopping cart at the same time")
         first, second = (name for name in self.cluster.processes if name != VICTIM)
-        with self.only(first) as one, self.only(second) as other:
-            carts = one.table("default")
+        with self.client_of(first) as first_client, self.client_of(second) as second_client:
+            carts = first_client.table("default")
             carts.put(CART, b'["book"]')
-            seen = carts.get(CART).context
-            carts.put(CART, b'["book", "pen"]', context=seen)
-            other.table("default").put(CART, b'["book", "lamp"]', context=seen)
+            context = carts.get(CART).context
+            carts.put(CART, b'["book", "pen"]', context=context)
+            second_client.table("default").put(CART, b'["book", "lamp"]', context=context)
             both = carts.get(CART)
-            say(f"both versions are kept as siblings: {' and '.join(map(shown, both.values))}")
+            print_detail(
+                f"both versions are kept as siblings: {' and '.join(map(shown, both.values))}"
+            )
             self.figures.siblings = len(both.values)
             if len(both.values) != 2:
                 raise CommandFailed(
@@ -236,45 +241,45 @@ class Story:
             items = dict.fromkeys(item for value in both.values for item in json.loads(value))
             self.cart = json.dumps(list(items)).encode()
             carts.put(CART, self.cart, context=both.context)
-            say(f"merged: {shown(self.cart)}")
+            print_detail(f"merged: {shown(self.cart)}")
 
-    def bring_back(self, client: Client) -> None:
+    def restart_victim(self, client: Client) -> None:
         """Restart the killed node, and watch it catch up through read repair and anti-entropy."""
         figures = self.figures
         self.step(f"Restart node {VICTIM}, which has missed {figures.while_down:,} cities")
         self.cluster.processes[VICTIM].start()
         self.cluster.wait_until_ready(out.progress)
-        back_at, self.before = time.perf_counter(), self.counted(client)
+        back_at, self.counters_at_restart = time.perf_counter(), self.repair_counters(client)
         keys = list(self.cities)
         # Read the newest keys first, before anti-entropy delivers them.
         first = keys[-min(CHUNK, len(keys) // 4) :]
         figures.read_first = len(first)
-        figures.read_first_lacked = len(self.not_held(client, first))
-        with self.only(VICTIM) as victim:
+        figures.read_first_lacked = len(self.missing_on_victim(client, first))
+        with self.client_of(VICTIM) as victim:
             self.compare(victim.table(CITIES), {key: self.cities[key] for key in first})
         # A slow read that was retried may have repaired the same record twice.
-        mended = self.counted(client)["own"] - self.before["own"]
-        figures.read_first_mended = min(mended, figures.read_first_lacked)
-        say(
+        repaired = self.repair_counters(client)["own"] - self.counters_at_restart["own"]
+        figures.read_first_mended = min(repaired, figures.read_first_lacked)
+        print_detail(
             f"read {len(first)} cities through node {VICTIM} right away: it lacked "
             f"{figures.read_first_lacked}, which other replicas supplied"
         )
-        missing = self.not_held(client, keys[: -len(first)])
+        missing = self.missing_on_victim(client, keys[: -len(first)])
         figures.missed = len(missing)
         missing += first
-        patience = Patience(PATIENCE_SECONDS)
-        while missing := self.not_held(client, missing):
+        timeout = Patience(STALL_TIMEOUT_SECONDS)
+        while missing := self.missing_on_victim(client, missing):
             out.progress(f"node {VICTIM} still lacks {len(missing):,} cities")
-            if patience.is_over(len(missing)):
+            if timeout.is_over(len(missing)):
                 raise CommandFailed(
                     f"node {VICTIM} still lacks {len(missing)} records, and has received none "
-                    f"for {PATIENCE_SECONDS:.0f} s"
+                    f"for {STALL_TIMEOUT_SECONDS:.0f} s"
                 )
-            time.sleep(LOOK_SECONDS)
+            time.sleep(POLL_INTERVAL_SECONDS)
         figures.whole_seconds = time.perf_counter() - back_at
-        now = self.counted(client)
+        now = self.repair_counters(client)
         figures.exchanged, figures.handed_home = now["exchange_sent"], now["hints_handed"]
-        say(
+        print_detail(
             f"caught up {figures.whole_seconds:.1f} s after the restart: replicas compare Merkle "
             "trees and send missing records"
         )
@@ -283,14 +288,14 @@ class Story:
         self.step(f"Read every city back through node {VICTIM}, and check its value")
         start = time.perf_counter()
         figures = self.figures
-        with self.only(VICTIM) as victim:
+        with self.client_of(VICTIM) as victim:
             self.compare(victim.table(CITIES), self.cities)
             figures.gets_per_second = len(self.cities) / (time.perf_counter() - start)
             self.compare(victim.table("default"), {CART: self.cart})
-        now = self.counted(client)
-        figures.read_repairs = now["read_repairs"] - self.before["read_repairs"]
-        figures.own_repairs = now["own"] - self.before["own"]
-        say(f"missing: {figures.lost}, differing: {figures.differing}")
+        now = self.repair_counters(client)
+        figures.read_repairs = now["read_repairs"] - self.counters_at_restart["read_repairs"]
+        figures.own_repairs = now["own"] - self.counters_at_restart["own"]
+        print_detail(f"missing: {figures.lost}, differing: {figures.differing}")
 
     def grow(self, client: Client) -> None:
         """Add a fourth node, and keep writing until it owns its share of the partitions."""
@@ -300,120 +305,123 @@ class Story:
         last = self.cluster.processes[VICTIM].member
         node = self.cluster.add_node(NEWCOMER, Address(last.host, last.port + 1))
         written: dict[str, bytes] = {}
-        patience = Patience(PATIENCE_SECONDS)
+        timeout = Patience(STALL_TIMEOUT_SECONDS)
         while not figures.joined_copies:
             node.check()
-            some = {f"visit/{len(written) + each}": b"%d" % each for each in range(AT_ONCE)}
+            batch = {
+                f"visit/{len(written) + item}": b"%d" % item for item in range(WRITES_PER_POLL)
+            }
             insist(
-                partial(client.table(VISITS).put_many, some.items(), retry=True), REQUEST_SECONDS
+                partial(client.table(VISITS).put_many, batch.items(), retry=True),
+                REQUEST_TIMEOUT_SECONDS,
             )
-            written |= some
-            time.sleep(LOOK_SECONDS)
+            written |= batch
+            time.sleep(POLL_INTERVAL_SECONDS)
             topology = client.learn_topology()
-            answer = client.statuses().get(NEWCOMER)
-            if isinstance(answer, StatusAnswer):
-                figures.joined_records = answer.records
+            status = client.statuses().get(NEWCOMER)
+            if isinstance(status, StatusAnswer):
+                figures.joined_records = status.records
             moving = replicas_in_transit(topology)
             out.progress(
                 f"{figures.joined_records:,} records received, {moving} replicas still moving"
             )
-            if patience.is_over((topology.epoch, figures.joined_records)):
+            if timeout.is_over((topology.epoch, figures.joined_records)):
                 raise CommandFailed(
                     f"{moving} replicas have not moved yet, and node {NEWCOMER} has received "
-                    f"nothing for {PATIENCE_SECONDS:.0f} s"
+                    f"nothing for {STALL_TIMEOUT_SECONDS:.0f} s"
                 )
             if not any(entry.others for entry in topology.partitions):
-                ids = {each.id for each in topology.members if each.name == NEWCOMER}
+                ids = {item.id for item in topology.members if item.name == NEWCOMER}
                 owners = [owner for entry in topology.partitions for owner in entry.owners]
                 figures.joined_copies = sum(owner in ids for owner in owners)
         figures.joined_seconds = time.perf_counter() - began
         figures.while_joining = len(written)
-        say(
+        print_detail(
             f"after {figures.joined_seconds:.1f} s it owns {figures.joined_copies} of "
             f"{len(owners)} partition replicas; {len(written):,} writes meanwhile, none failed"
         )
-        with self.only(NEWCOMER) as newcomer:
+        with self.client_of(NEWCOMER) as newcomer:
             self.compare(newcomer.table(VISITS), written)
         self.cluster.save_topology()
 
-    def close(self) -> None:
+    def print_summary(self) -> None:
         """Print the summary. Raises ``CommandFailed`` if a write was lost."""
         figures = self.figures
         lost = figures.lost + figures.differing
         out.json(asdict(figures))
         out.line()
-        rows = {
+        table = {
             "acknowledged writes": f"{figures.acknowledged:,}",
             "lost": Styled(str(lost), RED if lost else GREEN),
             "writes per second": f"{figures.puts_per_second:,.0f}",
             "reads per second, through the restarted node": f"{figures.gets_per_second:,.0f}",
             "seconds in all": f"{figures.seconds:.0f}",
         }
-        out.table(["", ">"], list(rows.items()))
+        out.table(["", ">"], list(table.items()))
         out.line()
         if lost:
             raise CommandFailed(
                 f"{figures.lost} acknowledged writes are missing, and {figures.differing} have "
                 "the wrong value"
             )
-        say("No acknowledged write was lost. To keep a cluster running: kvorum up")
-        say("Cities: GeoNames (geonames.org), CC BY 4.0, shortened.")
+        print_detail("No acknowledged write was lost. To keep a cluster running: kvorum up")
+        print_detail("Cities: GeoNames (geonames.org), CC BY 4.0, shortened.")
 
-    def only(self, name: str) -> Client:
+    def client_of(self, name: str) -> Client:
         """Return a client that connects only to the named node."""
         address = self.cluster.processes[name].address
-        return Client(address, only_given=True, timeout_seconds=REQUEST_SECONDS)
+        return Client(address, only_given=True, timeout_seconds=REQUEST_TIMEOUT_SECONDS)
 
-    def compare(self, rows: Table, expected: dict[str, bytes]) -> None:
+    def compare(self, table: Table, expected: dict[str, bytes]) -> None:
         """Read the expected records, and count those that are missing or have the wrong value."""
         for start, keys in chunks(expected):
             out.count(start)
-            answers = rows.get_many(keys, return_exceptions=True)
-            for key, found in zip(keys, answers, strict=True):
+            results = table.get_many(keys, return_exceptions=True)
+            for key, found in zip(keys, results, strict=True):
                 if isinstance(found, KvorumError):
-                    found = insist(partial(rows.get, key), REQUEST_SECONDS)
+                    found = insist(partial(table.get, key), REQUEST_TIMEOUT_SECONDS)
                 if not found.values:
                     self.figures.lost += 1
-                elif not is_only(found.values, expected[key]):
+                elif not has_only_value(found.values, expected[key]):
                     self.figures.differing += 1
 
-    def not_held(self, client: Client, keys: Iterable[str]) -> list[str]:
+    def missing_on_victim(self, client: Client, keys: Iterable[str]) -> list[str]:
         """Return the keys that the restarted node lacks locally, without triggering read repair."""
         return [
             key
             for _, chunk in chunks(keys)
-            for key, copy in zip(
+            for key, local in zip(
                 chunk, client.local_get_many(CITIES, chunk, node=VICTIM), strict=True
             )
-            if not is_only(copy.values, self.cities[key])
+            if not has_only_value(local.values, self.cities[key])
         ]
 
-    def counted(self, client: Client) -> dict[str, int]:
+    def repair_counters(self, client: Client) -> dict[str, int]:
         """Return repair counters summed over all nodes, plus the restarted node's
         ``own`` repairs.
         """
         names = ("exchange_sent", "hints_handed", "read_repairs")
-        answers = answers_in(client.statuses())
-        sums = {name: sum(each.counters[name] for each in answers.values()) for name in names}
-        return sums | {"own": answers[VICTIM].counters["own_repairs"] if VICTIM in answers else 0}
+        statuses = answers_in(client.statuses())
+        sums = {name: sum(status.counters[name] for status in statuses.values()) for name in names}
+        return sums | {"own": statuses[VICTIM].counters["own_repairs"] if VICTIM in statuses else 0}
 
 
-def say(text: str) -> None:
+def print_detail(text: str) -> None:
     out.line(f"   {text}")
 
 
 def chunks(keys: Iterable[str]) -> Iterator[tuple[int, list[str]]]:
     """Split keys into lists of at most ``CHUNK``, and yield each with its starting index."""
-    whole = list(keys)
-    for start in range(0, len(whole), CHUNK):
-        yield start, whole[start : start + CHUNK]
+    all_keys = list(keys)
+    for start in range(0, len(all_keys), CHUNK):
+        yield start, all_keys[start : start + CHUNK]
 
 
-def is_only(values: tuple[bytes, ...], value: bytes) -> bool:
+def has_only_value(values: tuple[bytes, ...], value: bytes) -> bool:
     """Return whether a key has this value and no other, possibly as identical siblings.
 
     A put that was in flight when its node was killed is retried on another node, so both nodes may
     have written it. If the key was overwritten before the killed node returned, that node's version
     becomes a sibling.
     """
-    return bool(values) and all(each == value for each in values)
+    return bool(values) and all(sibling == value for sibling in values)

@@ -70,16 +70,16 @@ def test_an_interrupted_import_goes_on_where_it_stopped(
     monkeypatch.setattr(writer, "STEP_SECONDS", 0)
     saved = tmp_path / "stock.csv"
     saved.write_text("key,value\n" + "".join(f"on/{number},v\n" for number in range(6)))
-    write = writer.Loading.write
+    write = writer.RowWriter.write
 
-    def interrupt(loading: writer.Loading, rows: Any) -> bool:
+    def interrupt(loading: writer.RowWriter, rows: Any) -> bool:
         if loading.done.written == 4:
             raise KeyboardInterrupt
         return write(loading, rows)
 
     for changes, note in (("", "going on behind line 5"), ("x", "has changed")):
         with monkeypatch.context() as patched:
-            patched.setattr(writer.Loading, "write", interrupt)
+            patched.setattr(writer.RowWriter, "write", interrupt)
             assert terminal.types("import", str(saved)) == 130
         assert "goes on where it stopped" in terminal.noted
         assert terminal.types("delete", "on/0") == 0

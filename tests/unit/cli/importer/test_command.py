@@ -9,9 +9,9 @@ import pytest
 
 from kvorum.cli.importer import writer
 from kvorum.cli.importer.readers import BadRow
-from kvorum.cli.importer.resume_point import CountedFile, Mark
+from kvorum.cli.importer.resume_point import CountedFile, ResumePoint
 from kvorum.cli.importer.row_mapping import Row, RowValue
-from kvorum.cli.importer.writer import GROUP_ROWS, STEP_BYTES, WINDOW, Done, Loading
+from kvorum.cli.importer.writer import GROUP_ROWS, STEP_BYTES, WINDOW, ImportProgress, RowWriter
 from kvorum.client.sync_client import Client
 from kvorum.errors import (
     BadRequest,
@@ -59,9 +59,14 @@ def rows(*keys: bytes, data: bytes = b"v", first: int = 7) -> list[Row]:
     return [Row(line, key, b"", [RowValue(data, "", 0)]) for line, key in enumerate(keys, first)]
 
 
-def loading(client: Refusing) -> Loading:
-    return Loading(
-        cast(Client, client), "default", False, Done(), client.shown.append, client.said.append
+def loading(client: Refusing) -> RowWriter:
+    return RowWriter(
+        cast(Client, client),
+        "default",
+        False,
+        ImportProgress(),
+        client.shown.append,
+        client.said.append,
     )
 
 
@@ -96,7 +101,7 @@ def test_a_cluster_that_takes_nothing_now_is_waited_for(
     assert one.write(iter(rows(b"a", b"b")))
     assert sorted(client.granted) == [(b"a", b"v"), (b"b", b"v")]
     assert pauses == [0.1, 0.2, 0.4], "one row after the other is tried until one is taken"
-    monkeypatch.setattr(writer, "FIRST_PATIENCE_SECONDS", -60)
+    monkeypatch.setattr(writer, "FIRST_WRITE_TIMEOUT_SECONDS", -60)
     with pytest.raises(CommandFailed, match=f"line 7: .*: {error}"):
         loading(Refusing(error)).write(iter(rows(b"a")))
 
@@ -104,7 +109,7 @@ def test_a_cluster_that_takes_nothing_now_is_waited_for(
 def test_who_waits_for_long_is_told_why_and_when_it_is_over(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(writer, "SAID_AFTER_SECONDS", 0)
+    monkeypatch.setattr(writer, "REPORT_STALL_AFTER_SECONDS", 0)
     monkeypatch.setattr(writer, "sleep", lambda _: None)
     client = Refusing(*[QuorumNotMet("too few")] * 3)
     assert loading(client).write(iter(rows(b"a")))
@@ -191,14 +196,14 @@ def test_a_mark_holds_as_long_as_what_was_read_is_the_same(
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     path = tmp_path / "table.csv"
     path.write_bytes(b"0123456789")
-    mark = Mark(str(path), b"table")
+    mark = ResumePoint(str(path), b"table")
     with path.open("rb") as file:
         assert mark.find(file) == (None, False)
         counted = CountedFile(file)
         assert counted.read(5) == b"01234"
-        done = Done(3, 2, 0, 1, [(2, "the key is empty")])
+        done = ImportProgress(3, 2, 0, 1, [(2, "the key is empty")])
         mark.note(done, counted)
-        assert not mark.kept, "most imports end soon"
+        assert not mark.is_saved, "most imports end soon"
         mark.write()
     for content, found in (
         (b"0123456789", (done, False)),
@@ -208,9 +213,9 @@ def test_a_mark_holds_as_long_as_what_was_read_is_the_same(
     ):
         path.write_bytes(content)
         with path.open("rb") as file:
-            assert Mark(str(path), b"table").find(file) == found
-            assert Mark(str(path), b"another table").find(file) == (None, False)
+            assert ResumePoint(str(path), b"table").find(file) == found
+            assert ResumePoint(str(path), b"another table").find(file) == (None, False)
             assert file.read() == content
     mark.remove()
-    assert not mark.kept
+    assert not mark.is_saved
     assert not list((tmp_path / "state" / "kvorum" / "imports").iterdir())

@@ -2,15 +2,15 @@
 
 import pytest
 
-from kvorum.cli.importer.data_warnings import Doubts
+from kvorum.cli.importer.data_warnings import DataWarnings
 
 
 def doubts_about(*rows: tuple[str, str], from_table: bool = True) -> list[str]:
-    doubts = Doubts()
+    doubts = DataWarnings()
     for line, (key, value) in enumerate(rows, 2):
-        doubts.look_at_key(line, key.encode())
+        doubts.check_key(line, key.encode())
         if from_table:
-            doubts.look_at_cells(line, key, {"key": key, "value": value})
+            doubts.check_cells(line, key, {"key": key, "value": value})
     return [f"{doubt.line}: {doubt.text}, {doubt.rows}" for doubt in doubts.all()]
 
 
@@ -71,6 +71,6 @@ def test_keys_that_nobody_would_type_so_are_named() -> None:
         assert "accents" in doubts_about(("ko\u0308ln", ""), from_table=from_table)[0]
         assert "not seen" in doubts_about(("a\u00a0b", ""), from_table=from_table)[0]
         assert not doubts_about(("köln", ""), from_table=from_table)
-    undecodable = Doubts()
-    undecodable.look_at_key(2, b"\xff")
+    undecodable = DataWarnings()
+    undecodable.check_key(2, b"\xff")
     assert not undecodable.all()

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import astuple
 
 from kvorum.cli.data.export import COLUMNS, FormatName, csv_line, csv_lines, record_line
-from kvorum.cli.importer.data_warnings import Doubts
+from kvorum.cli.importer.data_warnings import DataWarnings
 from kvorum.cli.importer.readers import BadRow, lines_of
 from kvorum.cli.importer.row_mapping import Columns, Row, RowValue, choose_columns, read_rows
 from kvorum.client.listing import Record
@@ -35,9 +35,11 @@ def read(
     columns: Columns = ANY,
     encoding: str = "",
     kind: FormatName | None = None,
-    doubts: Doubts | None = None,
+    doubts: DataWarnings | None = None,
 ) -> list[Any]:
-    return list(read_rows(lines_of(io.BytesIO(data), encoding), kind, columns, doubts or Doubts()))
+    return list(
+        read_rows(lines_of(io.BytesIO(data), encoding), kind, columns, doubts or DataWarnings())
+    )
 
 
 def pairs(data: bytes, columns: Columns = ANY, encoding: str = "") -> Any:
@@ -281,7 +283,7 @@ pen,"Pen, red",,'+1,7
 
 
 def test_columns_become_a_document_whose_cells_stay_text() -> None:
-    doubts = Doubts()
+    doubts = DataWarnings()
     rows = read(STOCK.encode(), chosen("sku"), doubts=doubts)
     assert [(row.key, row.values) for row in rows] == [
         (
@@ -315,7 +317,7 @@ def test_numbers_are_asked_for_and_checked() -> None:
 
 
 def test_one_column_becomes_the_value_and_what_is_left_out_is_counted() -> None:
-    doubts = Doubts()
+    doubts = DataWarnings()
     table = b",when,SKU ,price,until\n0,1,book,10,1893456000\n1,2,book,11,\n"
     columns = chosen("sku", "price", sort_key="when", expires_at="until")
     assert read(table, columns, doubts=doubts) == [
@@ -323,7 +325,7 @@ def test_one_column_becomes_the_value_and_what_is_left_out_is_counted() -> None:
         Row(3, b"book", b"2", [RowValue(b"11", "", 0)]),
     ]
     assert doubts.left_out == {"": 2}
-    doubts = Doubts()
+    doubts = DataWarnings()
     documents = b'{"sku": 7, "price": {"eur": 1.10}, "x": 1}\n{"sku": "b", "price": "1", "y": 1}'
     assert [row.values[0] for row in read(documents, chosen("sku", "price"), doubts=doubts)] == [
         RowValue(b'{"eur":1.10}', "application/json", 0),
@@ -399,7 +401,7 @@ def test_pairs_of_etcd_are_read_and_those_of_consul_asked_about() -> None:
     consul = b'[{"key":"a","flags":0,"value":"NQ=="}]'
     [bad] = read(consul)
     assert "{key, value: {base64: .value}}" in bad.cause
-    doubts = Doubts()
+    doubts = DataWarnings()
     [row] = read(consul, chosen(value="value"), doubts=doubts)
     assert row.values[0].data == b"NQ=="
     assert "base64" in doubts.all()[0].text

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.cli import main
-from kvorum.cli.local.demo import Story, _cities
+from kvorum.cli.local.demo import DemoScript, _cities
 from kvorum.errors import CommandFailed
 
 
@@ -21,10 +21,10 @@ def test_the_packed_extract_has_the_34006_cities_that_the_readme_names() -> None
 def test_a_demo_that_fails_keeps_data_and_logs_and_says_where(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
-    def fail(_: Story) -> None:
+    def fail(_: DemoScript) -> None:
         raise CommandFailed("a write is missing")
 
-    monkeypatch.setattr(Story, "tell", fail)
+    monkeypatch.setattr(DemoScript, "run", fail)
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     assert main.run(["demo"]) == 1
     (kept,) = tmp_path.iterdir()
