@@ -41,5 +41,11 @@ class SimulationObserver:
     def on_death(self, machine: "Machine", power: bool) -> None:
         """Called when a process ends. ``power`` is true if its machine lost power."""
 
+    def on_generations_adopted(self, process: "Process") -> None:
+        """Called when replicas of a node have adopted a reap generation and become writable."""
+
+    def on_restored(self, machine: "Machine", taken_at: int) -> None:
+        """Called when a disk has been restored from a backup that was taken at ``taken_at``."""
+
     def on_destroyed(self, machine: "Machine", key: bytes = b"", since: int = -1) -> None:
         """Called when a disk has lost a key, or everything written after ``since``."""

@@ -27,7 +27,6 @@ from kvorum.simulator.checks.lag import LagChecker
 from kvorum.simulator.checks.liveness import LivenessChecker
 from kvorum.simulator.checks.lost_regions import LostRegionChecker
 from kvorum.simulator.checks.wiped_region import WipedRegionChecker
-from kvorum.simulator.faults.user_changes import UserWorkload
 from kvorum.simulator.observer import SimulationObserver
 from kvorum.simulator.plans.plan import FIRST_CLIENT, Plan
 from kvorum.simulator.runtime.machine import Machine
@@ -145,7 +144,6 @@ class World:
             self.story = TraceFormatter(self, lambda text: trace.remark(self.schedule.now, text))
         self.clients: list[SimulatedClient] = []
         self.liveness = LivenessChecker(self) if plan.prompt else None
-        self.users = UserWorkload(self) if plan.users else None
         self.atomic = AtomicWorkload(self) if any(table.atomic for table in plan.tables) else None
         self.lag = LagChecker(self)
         if is_judged and plan.regions:

@@ -9,14 +9,17 @@ if TYPE_CHECKING:
 
 
 def check_hint_bounds(
-    process: "Process", key: bytes, before: Hint | None, hint: Hint | None
+    process: "Process", key: bytes, before: Hint | None, hint: Hint | None, *, has_moved: bool
 ) -> None:
-    """Check a node's hint size limits after one of its hints has changed."""
+    """Check a node's hint size limits after one of its hints has changed.
+
+    ``has_moved`` says whether any partition has moved during the run.
+    """
     config = process.world.plan.config
     hints = process.node.hints
     largest_backlog = max((backlog.bytes for backlog in hints.backlogs.values()), default=0)
     full = largest_backlog > config.hint_bytes_per_peer_max
-    if full and process.world.moved_at:
+    if full and has_moved:
         # After a partition has moved, hints for a former owner are readdressed to the current
         # owners, even if that exceeds the limit for these owners. No other hint may exceed it.
         full = hint is not None and _grows_full_backlog(process, key, before, hint)

@@ -59,8 +59,17 @@ class History(OutcomeObserver):
         self.writes[write.put_id] = write
 
     def on_turn(self, process: "Process", overlay_before: int) -> None:
+        buffer = process.store.buffer
+        if buffer.bytes >= buffer.limit_bytes:
+            self._world.crowded = True
         check_memory_bounds(process, overlay_before)
         check_not_stuck(process)
+
+    def on_generations_adopted(self, process: "Process") -> None:
+        self._world.checks.on_generations_adopted(process)
+
+    def on_restored(self, machine: "Machine", taken_at: int) -> None:
+        self._world.wiped_regions.end(machine.region, taken_at)
 
     def on_put_comes(self, port: "SimulatedInboundConnection", payload: bytes) -> None:
         put = PutRequest(payload)
@@ -213,7 +222,7 @@ class History(OutcomeObserver):
             else:
                 self._on_record(process, key, b"", record_of(hint.copy))
             return
-        check_hint_bounds(process, key, before, hint)
+        check_hint_bounds(process, key, before, hint, has_moved=bool(self._world.moved_at))
         record = record_of(before.copy) if before is not None else b""
         if hint is not None:
             note = ", ".join(map(self._world.name_of, hint.owners))

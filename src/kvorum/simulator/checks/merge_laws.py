@@ -5,13 +5,11 @@ merging is idempotent, commutative, associative and lossless. The checker sample
 merges each with two earlier records of the same key.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvorum.model.records import merge as siblings
 from kvorum.model.records.record import supersedes
-
-if TYPE_CHECKING:
-    from kvorum.simulator.simulation import World
+from kvorum.simulator.reporter import Reporter
 
 SAMPLE_EVERY: Final = 4  # One in this many new records is checked.
 
@@ -19,8 +17,8 @@ SAMPLE_EVERY: Final = 4  # One in this many new records is checked.
 class MergeLaws:
     """Checks the merge laws on a sample of the stored records."""
 
-    def __init__(self, world: "World") -> None:
-        self._world = world
+    def __init__(self, reporter: Reporter) -> None:
+        self._reporter = reporter
         self._seen = 0
         # The last two sampled records of each key.
         self._sampled: dict[bytes, tuple[bytes, bytes]] = {}
@@ -35,8 +33,8 @@ class MergeLaws:
         broken = broken_law(record, older, newer)
         if broken:
             texts = ", ".join(operand.hex() for operand in (record, older, newer))
-            self._world.fail(f"merge: merging is not {broken} on {texts}")
-        self._world.count("records merged by law")
+            self._reporter.fail(f"merge: merging is not {broken} on {texts}")
+        self._reporter.count("records merged by law")
 
 
 def broken_law(a: bytes, b: bytes, c: bytes) -> str:

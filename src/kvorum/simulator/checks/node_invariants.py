@@ -43,8 +43,6 @@ def check_memory_bounds(process: "Process", overlay_before: int) -> None:
                 f"but the limit is {link.queue_bytes_max}"
             )
     buffer = process.store.buffer
-    if buffer.bytes >= buffer.limit_bytes:
-        process.world.crowded = True
     # A topology and a vote on the next topology are written even if the memtable is full.
     metadata_bytes = (
         METADATA_BYTES + 2 * TOPOLOGY_BYTES_PER_PARTITION * process.node.ring.partitions

@@ -16,7 +16,8 @@ from kvorum.errors import NotAllowed, Refused
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.model.users import OWNER, Level, key_of
 from kvorum.simulator.checks.users import COVERING, UserChecks, UserEdit, UserKey
-from kvorum.simulator.workloads.key_value import SECRET, SimulatedClient
+from kvorum.simulator.plans.plan import SECRET
+from kvorum.simulator.workloads.key_value import SimulatedClient
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import ROLE_CONTROL, ROLE_FORWARD
 from kvorum.wire.messages.users import UserAnswer

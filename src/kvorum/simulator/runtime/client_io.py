@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from mypy_extensions import mypyc_attr
 
@@ -10,10 +10,8 @@ from kvorum.client.core.connection_pool import IoAdapter
 from kvorum.client.core.session import ClientSession
 from kvorum.client.net.addresses import Address
 from kvorum.client.ops.requests import Request
+from kvorum.simulator.runtime.client_world import ClientWorld
 from kvorum.simulator.runtime.network import Attempt, End, Receiver
-
-if TYPE_CHECKING:
-    from kvorum.simulator.simulation import World
 
 # The reading of a client's monotonic clock when the simulation begins.
 CLOCK_START_US: Final = 1_000_000_000
@@ -52,7 +50,7 @@ class SimulatedIoAdapter(IoAdapter):
 
     def __init__(
         self,
-        world: "World",
+        world: ClientWorld,
         host: int,
         addresses: list[Address],
         client_id: bytes,

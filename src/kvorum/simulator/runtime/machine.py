@@ -25,7 +25,7 @@ from kvorum.storage.wal_replay import segment_number
 
 if TYPE_CHECKING:
     from kvorum.simulator.checks.key_history import AcknowledgedCopy
-    from kvorum.simulator.simulation import World
+    from kvorum.simulator.runtime.node_world import NodeWorld
 
 # The wall clock time at which every simulation begins: 2026-01-01.
 EPOCH: Final = 1_767_225_600_000_000
@@ -83,7 +83,7 @@ class Snapshot(NamedTuple):
 class Machine:
     """A simulated computer. ``process`` is the node that runs on it, or None if it is down."""
 
-    def __init__(self, world: "World", member: int, volatile: bool, topology: Topology) -> None:
+    def __init__(self, world: "NodeWorld", member: int, volatile: bool, topology: Topology) -> None:
         """The node is started with ``topology``, but uses the one in its store if that is newer."""
         self.world = world
         self.member = member
@@ -314,7 +314,7 @@ class Machine:
         # The backup may contain data that the disk lost after the backup was taken.
         self.losses = snapshot.losses[:]
         self._destroyed(snapshot.taken_at)
-        self.world.wiped_regions.end(self.region, snapshot.taken_at)
+        self.world.observer.on_restored(self, snapshot.taken_at)
 
     def flip_log_bit(self, random: Random) -> str:
         """Flip a bit in the write-ahead log of a stopped node, and describe its location."""

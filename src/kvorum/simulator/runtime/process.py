@@ -27,6 +27,7 @@ from kvorum.protocol.connections.session import RefusedWrites
 from kvorum.protocol.environment import Environment
 from kvorum.protocol.node import Node
 from kvorum.protocol.topology.sync import newest_topology
+from kvorum.simulator.plans.plan import SECRET
 from kvorum.simulator.runtime.connections import (
     Connection,
     SimulatedInboundConnection,
@@ -35,7 +36,6 @@ from kvorum.simulator.runtime.connections import (
 )
 from kvorum.simulator.runtime.disk import Moment
 from kvorum.simulator.runtime.network import End
-from kvorum.simulator.workloads.key_value import SECRET
 from kvorum.storage.engine import EngineFull
 from kvorum.storage.flush import Commit
 from kvorum.storage.store import Store
@@ -89,7 +89,7 @@ class SimulatedEnvironment(Environment):
         if event in UNEXPECTED_EVENTS:
             self._process.report_failure(f"{event}: {detail}")
         if event == "generations_adopted":
-            machine.world.checks.on_generations_adopted(self._process)
+            machine.world.observer.on_generations_adopted(self._process)
         if event == "topology_in_force":
             machine.world.on_topology(machine, self._process.node.ring.topology)
 

@@ -9,7 +9,7 @@ nodes. Every outcome is passed to the checkers.
 
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from mypy_extensions import mypyc_attr
 
@@ -38,7 +38,7 @@ from kvorum.model.quorum import Durability
 from kvorum.model.users import OWNER, key_of
 from kvorum.simulator.checks.key_history import OK, REFUSED, UNKNOWN, Write
 from kvorum.simulator.checks.read_your_writes import check_get_after
-from kvorum.simulator.plans.plan import FIRST_CLIENT, PlannedWork, TablePlan
+from kvorum.simulator.plans.plan import FIRST_CLIENT, SECRET, PlannedWork, TablePlan
 from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
 from kvorum.wire.client_frames import FALLBACK_READ, MAY_MISS, READ_FIRST
 from kvorum.wire.messages import TableAnswer
@@ -46,9 +46,6 @@ from kvorum.wire.messages.ranges import RangeAnswer
 
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
-
-# The cluster secret, from which the keys of its users are derived.
-SECRET: Final = b"of the simulated cluster"
 
 
 def key_name(number: int, keys: int) -> str:
@@ -76,6 +73,8 @@ class WorkloadOperation:
 @mypyc_attr(allow_interpreted_subclasses=True)
 class SimulatedClient(SimulatedIoAdapter):
     """A client that performs the plan's operations and reports their outcomes to the checkers."""
+
+    world: "World"
 
     def __init__(
         self,
