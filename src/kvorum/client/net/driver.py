@@ -334,6 +334,6 @@ def _forked(batch: list[Any]) -> KvorumError:
 def interrupted(batch: list[Any], text: str) -> KvorumError:
     """Return the error for requests that were sent, but whose responses cannot be waited for."""
     for request in batch:
-        if request.changes:
+        if request.is_write:
             return OutcomeUnknown(text, request.put_id)
     return Refused(text)
