@@ -19,7 +19,7 @@ from kvorum.model.cluster.topology import TOPOLOGY_FORMAT, Member
 from kvorum.model.tables import TableSettings
 from kvorum.model.users import Register
 from kvorum.protocol.broadcast_queue import BroadcastQueue
-from kvorum.protocol.environment import ClientPort, Environment
+from kvorum.protocol.environment import ClientChannel, Environment
 from kvorum.protocol.members.membership import Membership
 from kvorum.protocol.timers import Timers
 from kvorum.simulator.runtime.scheduler import Schedule
@@ -150,7 +150,7 @@ class GossipNode(Environment):
     def entropy(self, size: int) -> bytes:
         raise AssertionError("membership must not generate random ids")
 
-    def forward(self, target: int) -> ClientPort | None:
+    def forward(self, target: int) -> ClientChannel | None:
         raise AssertionError("there are no clients")
 
     def drop_peer(self, target: int) -> None:

@@ -23,7 +23,7 @@ from kvorum.model.cluster.topology import Member, make_topology
 from kvorum.model.key_hashing import locate, partition_of
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE_ID, TableSettings
-from kvorum.protocol.environment import ClientPort, Environment
+from kvorum.protocol.environment import ClientChannel, Environment
 from kvorum.protocol.node import Node
 from kvorum.storage.engines.memory import MemoryEngine
 from kvorum.storage.flush import drain
@@ -77,7 +77,7 @@ class _StubEnvironment(Environment):
         self.sent.append((target, message))
         return True
 
-    def forward(self, target: int) -> ClientPort | None:
+    def forward(self, target: int) -> ClientChannel | None:
         return None
 
     def drop_peer(self, target: int) -> None:
@@ -96,7 +96,7 @@ class _StubEnvironment(Environment):
         raise AssertionError(reason)
 
 
-class _Client(ClientPort):
+class _Client(ClientChannel):
     """A client that remembers the context from the last put of each key."""
 
     def __init__(self) -> None:

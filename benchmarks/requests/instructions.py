@@ -33,7 +33,7 @@ from benchmarks.harness.results import ROOT, append, show
 from kvorum.compiler.modules import compiled_modules
 from kvorum.model.quorum import Durability
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.node import Node
 from kvorum.wire.batch_client import Link
 from kvorum.wire.batch_server import BatchServer
@@ -165,7 +165,7 @@ def _toggled_functions() -> list[str]:
         return f"CPyDef_{prefixes[method.__module__]}{method.__qualname__}".replace(".", "___")
 
     # The handlers call the client's send method, so toggling collection there excludes the client.
-    client_send = f"{c_name(ClientPort.send)}__{ClientPort.__name__}_glue"
+    client_send = f"{c_name(ClientChannel.send)}__{ClientChannel.__name__}_glue"
     return [*map(c_name, HANDLERS), client_send]
 
 

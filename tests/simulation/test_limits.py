@@ -5,7 +5,7 @@ import pytest
 from kvorum.model.rate_limits import BYTES, REQUESTS, subject_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.model.users import Register, UserRegistry
-from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.tables.rate_limiter import RateLimiter
 from kvorum.simulator.plans.generate import draw_plan
 from kvorum.simulator.run import run_seed
@@ -42,7 +42,7 @@ def test_every_promise_holds_for_a_table_over_its_limit() -> None:
 def test_who_refuses_what_it_writes_is_convicted(monkeypatch: pytest.MonkeyPatch) -> None:
     honest = RateLimiter.admit
 
-    def admit(self: RateLimiter, client: ClientPort, payload: bytes) -> ClientPort | None:
+    def admit(self: RateLimiter, client: ClientChannel, payload: bytes) -> ClientChannel | None:
         return honest(self, client, payload) or RecordingPort()
 
     monkeypatch.setattr(RateLimiter, "admit", admit)

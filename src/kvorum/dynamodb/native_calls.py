@@ -13,7 +13,7 @@ from kvorum.errors import BadRequest, Overloaded, QuorumNotMet, Refused
 from kvorum.http.connection import HttpConnection
 from kvorum.protocol.connections.authorization import Caller
 from kvorum.protocol.connections.inbound import InboundSession
-from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.requests.validation import TOO_MANY_IN_FLIGHT
 from kvorum.server.net.connection import Accepted
 from kvorum.server.node_driver import Turns
@@ -62,11 +62,11 @@ class NativeCalls:
         self.open_count = 0
 
     @staticmethod
-    def is_api(client: ClientPort) -> bool:
+    def is_api(client: ClientChannel) -> bool:
         """Return whether a request comes from a DynamoDB operation of this node."""
         return isinstance(client, HttpConnection) and isinstance(client.server, DynamoApi)
 
-    def answer(self, client: ClientPort, query: DynamoQuery) -> None:
+    def answer(self, client: ClientChannel, query: DynamoQuery) -> None:
         """Run the operation that ``query`` names and send the response. Raises ``Refused``."""
         name = query.operation.encode()
         operation = OPERATIONS.get(name) or tool_operations.OPERATIONS.get(name)
@@ -90,7 +90,10 @@ class NativeCalls:
         self._run(client, operation, headers, query.body, caller, respond)
 
     def drop_if_unused(
-        self, client: ClientPort, request: TableDrop, drop: Callable[[ClientPort, TableDrop], None]
+        self,
+        client: ClientChannel,
+        request: TableDrop,
+        drop: Callable[[ClientChannel, TableDrop], None],
     ) -> None:
         """Call ``drop`` if no DynamoDB table uses the storage table, and refuse otherwise.
 
@@ -113,7 +116,7 @@ class NativeCalls:
 
     def _run(
         self,
-        client: ClientPort,
+        client: ClientChannel,
         operation: Operation,
         headers: dict[bytes, bytes],
         body: bytes,
@@ -134,7 +137,7 @@ class NativeCalls:
         connection.advance()
 
     def _finish(
-        self, client: ClientPort, on_response: OnResponse, status: int, body: bytes
+        self, client: ClientChannel, on_response: OnResponse, status: int, body: bytes
     ) -> None:
         client.end_request()
         self.open_count -= 1
@@ -142,7 +145,7 @@ class NativeCalls:
             on_response(status, body)
 
 
-def _caller_of(client: ClientPort) -> Caller | None:
+def _caller_of(client: ClientChannel) -> Caller | None:
     """Return the user of a native connection, or None if it needs no authentication."""
     if not isinstance(client, Accepted) or not isinstance(client.session, InboundSession):
         # Without the session there is no way to know whose rights apply.

@@ -17,7 +17,7 @@ from kvorum.errors import BadRequest, UnknownTable
 from kvorum.model.dynamodb_names import PREFIX, is_storage_name, parse_storage_name
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TableSettings
-from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature
 from kvorum.protocol.request_handlers import RequestHandler, anybody
 from kvorum.server.node_driver import Turns
@@ -68,7 +68,7 @@ class NativePort(Feature):
         self._has_calls = True
         return NativeCalls(self._turns)
 
-    def _on_operation(self, client: ClientPort, query: DynamoQuery) -> None:
+    def _on_operation(self, client: ClientChannel, query: DynamoQuery) -> None:
         self._calls.answer(client, query)
 
     def _storage_table(self, name: str) -> TableSettings | None:
@@ -83,7 +83,7 @@ class NativePort(Feature):
         stored = (parse_storage_name(table.name) for table in self._registry.tables())
         return any(parsed is not None and PREFIX + parsed.table == name for parsed in stored)
 
-    def _on_table_query(self, client: ClientPort, query: TableQuery) -> None:
+    def _on_table_query(self, client: ClientChannel, query: TableQuery) -> None:
         """Look up a table. Don't advise creating it if the name is that of a DynamoDB table."""
         name = query.name
         if self._means_dynamodb_table(name):
@@ -100,13 +100,13 @@ class NativePort(Feature):
             )
         self._core_handlers[TableQuery].handle(client, query)
 
-    def _on_table_create(self, client: ClientPort, request: TableCreate) -> None:
+    def _on_table_create(self, client: ClientChannel, request: TableCreate) -> None:
         """Create a table, unless its name would hide a DynamoDB table from the commands."""
         if not is_storage_name(request.name) and self._means_dynamodb_table(request.name):
             raise BadRequest(f"{request.name} is the name of a DynamoDB table; choose another name")
         self._core_handlers[TableCreate].handle(client, request)
 
-    def _on_table_set(self, client: ClientPort, request: TableSet) -> None:
+    def _on_table_set(self, client: ClientChannel, request: TableSet) -> None:
         """Change a table's settings. For a storage table, only the rate limits can be changed."""
         settings = self._storage_table(request.name)
         if settings is not None:
@@ -124,7 +124,7 @@ class NativePort(Feature):
                 )
         self._core_handlers[TableSet].handle(client, request)
 
-    def _on_table_drop(self, client: ClientPort, request: TableDrop) -> None:
+    def _on_table_drop(self, client: ClientChannel, request: TableDrop) -> None:
         """Drop a table, unless it is a storage table that a DynamoDB table still uses."""
         drop = self._core_handlers[TableDrop].handle
         # The API drops a storage table only after it has removed it from the description.

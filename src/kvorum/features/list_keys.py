@@ -26,7 +26,7 @@ from kvorum.model.records.record import holds_value
 from kvorum.model.records.stored_record import partition_key_of, record_offset
 from kvorum.protocol.background_scheduler import RECORD_READ, Task
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientPort, first_request_number
+from kvorum.protocol.environment import ClientChannel, first_request_number
 from kvorum.protocol.feature import Feature, MessageHandler
 from kvorum.protocol.replicas.partition_state import ANY_COMPLETE_REPLICA
 from kvorum.protocol.replicas.scanner import ROWS_MAX
@@ -82,7 +82,7 @@ class _Page:
 
     __slots__ = ("catching_up", "client", "end", "keys", "query", "size", "start", "tried")
 
-    def __init__(self, client: ClientPort, query: KeysQuery) -> None:
+    def __init__(self, client: ClientChannel, query: KeysQuery) -> None:
         self.client = client
         self.query = query
         self.keys: list[KeyPair] = []
@@ -115,7 +115,7 @@ class KeyListing(Task, Feature):
 
     # Client requests.
 
-    def on_query(self, client: ClientPort, query: KeysQuery) -> None:
+    def on_query(self, client: ClientChannel, query: KeysQuery) -> None:
         """Validate a client's query and start filling its page."""
         self._core.tables.live(query.table_id)
         if not 1 <= query.limit <= PAGE_KEYS_MAX:

@@ -26,7 +26,7 @@ from kvorum.model.binary import count_bits
 from kvorum.model.quorum import RequestSettings
 from kvorum.model.records.causal_context import ContextInvalid, check_context, has_seen
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientPort, refused
+from kvorum.protocol.environment import ClientChannel, refused
 from kvorum.protocol.feature import Feature
 from kvorum.protocol.request_handlers import RequestHandler, readers
 from kvorum.protocol.requests.get import GetCoordinator
@@ -132,7 +132,7 @@ class ReadYourWritesGet(GetCoordinator):
     def __init__(
         self,
         core: Core,
-        client: ClientPort,
+        client: ClientChannel,
         request: int,
         table: RequestSettings,
         key: bytes,
@@ -333,7 +333,7 @@ class ReadYourWrites(Feature):
             ):
                 request.expire()
 
-    def on_query(self, client: ClientPort, query: AfterQuery) -> None:
+    def on_query(self, client: ClientChannel, query: AfterQuery) -> None:
         """Start a read. Raises ``Refused``."""
         core = self._core
         requests, config = core.requests, core.config

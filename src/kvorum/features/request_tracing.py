@@ -19,7 +19,7 @@ from kvorum.errors import BadRequest, Overloaded
 from kvorum.model.key_hashing import TABLE_ID_BYTES
 from kvorum.model.users import Level
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature
 from kvorum.protocol.request_handlers import RequestHandler, RequiredRight, right_for_table
 from kvorum.protocol.requests.put import PutCoordinator
@@ -99,7 +99,7 @@ class TracingHandler(ReplyHandler):
         self.trace.record_new_requests("asked")
 
 
-class RequestTrace(ClientPort):
+class RequestTrace(ClientChannel):
     """The trace of one request. It stands in for the client until the trace is complete."""
 
     __slots__ = (
@@ -118,7 +118,11 @@ class RequestTrace(ClientPort):
     )  # fmt: skip
 
     def __init__(
-        self, core: Core, open_traces: "dict[RequestTrace, None]", client: ClientPort, request: int
+        self,
+        core: Core,
+        open_traces: "dict[RequestTrace, None]",
+        client: ClientChannel,
+        request: int,
     ) -> None:
         super().__init__()
         self._core = core
@@ -276,7 +280,7 @@ class Tracer(Feature):
     def has_pending_requests(self) -> bool:
         return bool(self.open)
 
-    def on_query(self, client: ClientPort, query: TraceQuery) -> None:
+    def on_query(self, client: ClientChannel, query: TraceQuery) -> None:
         """Trace the get or put that a client describes."""
         _check(query)
         if query.put:
@@ -310,13 +314,13 @@ class Tracer(Feature):
             )
         self.start_trace(client, query.request, frame[LENGTH_BYTES:])
 
-    def on_request(self, client: ClientPort, request: int, payload: bytes) -> None:
+    def on_request(self, client: ClientChannel, request: int, payload: bytes) -> None:
         """Trace a client's get or put frame, and respond to ``request`` with the trace."""
         port = self._core.limits.admit(client, payload)
         if port is not None:
             self.start_trace(port, request, payload)
 
-    def start_trace(self, client: ClientPort, request: int, payload: bytes) -> None:
+    def start_trace(self, client: ClientChannel, request: int, payload: bytes) -> None:
         """Start a client's get or put, and send the client its trace. Raises ``FrameInvalid``."""
         if len(self.open) >= TRACES_MAX:
             client.refuse(

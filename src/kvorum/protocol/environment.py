@@ -39,7 +39,7 @@ LATENCIES_KEPT: Final = 2048
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class ClientPort(ABC):
+class ClientChannel(ABC):
     """The channel for responses to one client, or to one node that forwards requests."""
 
     __slots__ = ("awaited_bytes", "closed", "forwards", "in_flight", "resolutions")
@@ -114,7 +114,7 @@ class PeerNetwork(ABC):
         """Send the frames that a link has queued in the current iteration."""
 
     @abstractmethod
-    def forward(self, target: int) -> ClientPort | None:
+    def forward(self, target: int) -> ClientChannel | None:
         """Return the connection for forwarded requests, or None if it is not open yet."""
 
     @abstractmethod
@@ -168,7 +168,7 @@ class Environment(ABC):
         """
         return self.peers is not None and self.peers.send(target, message)
 
-    def forward(self, target: int) -> ClientPort | None:
+    def forward(self, target: int) -> ClientChannel | None:
         """Return the connection on which requests are forwarded to ``target``.
 
         If there is none yet, this starts to open one and returns None.
@@ -273,7 +273,7 @@ def counts_of(env: Environment, table: RequestSettings) -> TableCounts:
 
 
 def count_answered(
-    env: Environment, client: ClientPort, counts: OperationCounts, since: int
+    env: Environment, client: ClientChannel, counts: OperationCounts, since: int
 ) -> None:
     """Count a request that this node has coordinated successfully. It started at ``since``."""
     took = env.now - since

@@ -17,7 +17,7 @@ from typing import Any, Final
 from mypy_extensions import mypyc_attr
 
 from kvorum.errors import BAD_REQUEST
-from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.request_handlers import RequestHandler
 from kvorum.wire.client_frames import (
     REQUEST_NUMBER_OFFSET,
@@ -134,7 +134,9 @@ class TableKind(ABC):
     """Serves the requests for one special kind of table, and controls its records' life cycle."""
 
     @abstractmethod
-    def on_request(self, client: ClientPort, payload: bytes, put: PutRequest | None = None) -> None:
+    def on_request(
+        self, client: ClientChannel, payload: bytes, put: PutRequest | None = None
+    ) -> None:
         """Handle a get or a put from a client or from a forwarding node."""
 
     def repair(self, key: bytes) -> None:
@@ -155,7 +157,9 @@ class TableKind(ABC):
 class UnsupportedKind(TableKind):
     """Stands in for a kind of table that this node lacks, for example one from a later release."""
 
-    def on_request(self, client: ClientPort, payload: bytes, put: PutRequest | None = None) -> None:
+    def on_request(
+        self, client: ClientChannel, payload: bytes, put: PutRequest | None = None
+    ) -> None:
         number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
         client.send(refused_frame(number, BAD_REQUEST, UNSUPPORTED_KIND))
 

@@ -18,7 +18,7 @@ from kvorum.errors import BAD_CONTEXT, CONFLICT, NOT_ALLOWED, THROTTLED, without
 from kvorum.model.binary import u32
 from kvorum.model.key_hashing import TABLE_ID_BYTES
 from kvorum.model.keyspace import SPACE_LOG
-from kvorum.protocol.environment import ClientPort, count_duration
+from kvorum.protocol.environment import ClientChannel, count_duration
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.client_frames import (
     CHANGE,
@@ -65,7 +65,9 @@ def allowing_for_write(frame: bytes) -> bytes:
     return unknown_frame(number, without_assurance(text))
 
 
-def refuse(shared: SharedState, client: ClientPort, payload: bytes, code: int, text: str) -> None:
+def refuse(
+    shared: SharedState, client: ClientChannel, payload: bytes, code: int, text: str
+) -> None:
     """Refuse and count a get or put that has not been admitted. Raises ``FrameInvalid``."""
     if len(payload) < GET_HEAD_BYTES:
         raise FrameInvalid("the request is truncated")
@@ -74,7 +76,7 @@ def refuse(shared: SharedState, client: ClientPort, payload: bytes, code: int, t
 
 
 def count_response(
-    shared: SharedState, client: ClientPort, payload: bytes, frame: bytes, received_at: int
+    shared: SharedState, client: ClientChannel, payload: bytes, frame: bytes, received_at: int
 ) -> None:
     """Count the get or put in ``payload``, whose response is ``frame``."""
     counts = None if client.forwards else _counts_of(shared, payload)
@@ -94,7 +96,7 @@ def count_response(
         count_duration(counts, shared.env.now - received_at)
 
 
-def count_refusal(shared: SharedState, client: ClientPort, payload: bytes, code: int) -> None:
+def count_refusal(shared: SharedState, client: ClientChannel, payload: bytes, code: int) -> None:
     """Count a refused request. Requests that neither read nor write records are ignored."""
     counts = None if client.forwards else _counts_of(shared, payload)
     if counts is not None:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from kvorum.model.tables import CONSUMERS, LEGACY_CONSUMERS
 from kvorum.model.users import EVERYTHING, MONITOR, Level
-from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.environment import ClientChannel
 
 if TYPE_CHECKING:
     from kvorum.protocol.shared_state import SharedState
@@ -76,7 +76,7 @@ def right_to_create(shared: "SharedState", name: str) -> RequiredRight:
 class RequestHandler(NamedTuple):
     """The function that handles one type of control request, and the checks that precede it."""
 
-    handle: Callable[[ClientPort, Any], None]  # Handles the request. It may raise ``Refused``.
+    handle: Callable[[ClientChannel, Any], None]  # Handles the request. It may raise ``Refused``.
     needs: RightsFunction = owners
     # Whether the request counts against the rate limits of users and tables.
     is_counted: bool = False

@@ -22,7 +22,7 @@ from kvorum.model.records.record import record_digest
 from kvorum.model.records.stored_record import partition_key_of, record_of
 from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_RECEIVED, Task
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.codec import encode
@@ -143,14 +143,14 @@ class StaleCopies(Task):
 
     # Client requests.
 
-    def on_request(self, client: ClientPort, request: AsideQuestion) -> None:
+    def on_request(self, client: ClientChannel, request: AsideQuestion) -> None:
         """Handle a client's request to list or discard set-aside records."""
         if isinstance(request, AsideQuery):
             self._on_query(client, request)
         else:
             self._on_discard(client, request)
 
-    def _on_query(self, client: ClientPort, query: AsideQuery) -> None:
+    def _on_query(self, client: ClientChannel, query: AsideQuery) -> None:
         if not 1 <= query.limit <= ASIDE_PAGE_MAX:
             raise BadRequest(
                 f"the limit must be between 1 and {ASIDE_PAGE_MAX}, but it is {query.limit}"
@@ -171,7 +171,7 @@ class StaleCopies(Task):
                 break
         client.send(encode(AsideAnswer(query.request, copies)))
 
-    def _on_discard(self, client: ClientPort, request: AsideDiscard) -> None:
+    def _on_discard(self, client: ClientChannel, request: AsideDiscard) -> None:
         store, count = self._store, len(request.copies)
         if count > ASIDE_PAGE_MAX:
             raise BadRequest(

@@ -23,7 +23,7 @@ from kvorum.model.records.stored_record import NO_OWN, pack_copy
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.clock_monitor import PeerClocks
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientPort, Environment
+from kvorum.protocol.environment import ClientChannel, Environment
 from kvorum.protocol.node import Node
 from kvorum.protocol.replicas.catch_up import CatchUp
 from kvorum.protocol.replicas.partition_state import Partitions
@@ -84,7 +84,7 @@ def outcome_of(payload: bytes) -> Outcome:
     return Refusal(code, text) if kind == REFUSED else Unknown(text)
 
 
-class RecordingPort(ClientPort):
+class RecordingPort(ClientChannel):
     """A client's connection; keeps what was sent on it."""
 
     __slots__ = ("payloads",)
@@ -159,7 +159,7 @@ class RecordingEnvironment(Environment):
         self.sent: list[tuple[int, Message]] = []
         self.unreachable: dict[int, None] = {}  # members without a control connection
         self.is_cut = False  # connections to members lead nowhere; else nobody listens there
-        self.forward_ports: dict[int, ClientPort] = {}
+        self.forward_ports: dict[int, ClientChannel] = {}
         self.forward_wanted: list[int] = []
         self.dropped: list[int] = []
         self.reported: list[tuple[str, dict[str, Any]]] = []
@@ -179,7 +179,7 @@ class RecordingEnvironment(Environment):
         self.sent.append((target, message))
         return True
 
-    def forward(self, target: int) -> ClientPort | None:
+    def forward(self, target: int) -> ClientChannel | None:
         self.forward_wanted.append(target)
         return self.forward_ports.get(target)
 

@@ -11,7 +11,7 @@ from typing import Any, cast
 from kvorum.config import NodeConfig
 from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import record_of
-from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.environment import ClientChannel
 from kvorum.wire.batch_client import Link
 from kvorum.wire.batch_server import BatchServer
 from kvorum.wire.framing import LENGTH_BYTES
@@ -21,7 +21,7 @@ from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology
 
 
-class _Relay(ClientPort):
+class _Relay(ClientChannel):
     """One end of a forwarding connection between two nodes."""
 
     __slots__ = ("_back", "_cluster", "_here", "_there")

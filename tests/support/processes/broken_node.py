@@ -14,7 +14,7 @@ import pytest
 import structlog
 
 from kvorum.protocol.anti_entropy.sessions import AntiEntropy
-from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.hints.handoff import Handoff
 from kvorum.protocol.node import Node
 from kvorum.protocol.replicas.partition_state import Partitions
@@ -58,7 +58,7 @@ def stumbles_over_two_keys() -> None:
     """One key is more than the code can take, another breaks an invariant."""
     honest = Node.on_client
 
-    def on_client(self: Node, client: ClientPort, payload: bytes) -> None:
+    def on_client(self: Node, client: ClientChannel, payload: bytes) -> None:
         if b"key of a fault" in payload:
             raise RuntimeError("a fault\nin two lines")
         assert b"key of the end" not in payload

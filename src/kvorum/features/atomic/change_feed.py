@@ -35,7 +35,7 @@ from kvorum.model.quorum import Resolution
 from kvorum.model.records.record import HEAD_BYTES, Value
 from kvorum.model.records.stored_record import record_offset
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientPort, refused
+from kvorum.protocol.environment import ClientChannel, refused
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.client_frames import (
     DEFAULT,
@@ -105,7 +105,7 @@ class _FeedRequest:
         "verifying_partition",
     )  # fmt: skip
 
-    def __init__(self, client: ClientPort, query: ChangesQuery, deadline: int) -> None:
+    def __init__(self, client: ClientChannel, query: ChangesQuery, deadline: int) -> None:
         self.client = client
         self.query = query
         self.position = query.position
@@ -125,7 +125,7 @@ class _FeedRequest:
         self.has_asked_leader = False
 
 
-class _PositionCheck(ClientPort):
+class _PositionCheck(ClientChannel):
     """Receives a leader's response to the query whether its log has reached a position."""
 
     __slots__ = ("_feeds", "_index", "_request_number")
@@ -160,7 +160,7 @@ class ChangeFeeds:
         self._last_number = 0
         self._is_polling = False
 
-    def on_query(self, client: ClientPort, query: ChangesQuery) -> None:
+    def on_query(self, client: ClientChannel, query: ChangesQuery) -> None:
         """Accept a consumer's request, and respond as soon as there is a change."""
         core = self._core
         table = core.tables.live(query.table_id)
@@ -334,7 +334,7 @@ class ChangeFeeds:
     # Reading old entries that the leader lacks.
 
     def on_owner_log_scan(
-        self, client: ClientPort, payload: bytes, key: bytes, owner_rank: int
+        self, client: ClientChannel, payload: bytes, key: bytes, owner_rank: int
     ) -> None:
         """Serve a scan of a log from one particular owner, which need not be the leader.
 

@@ -11,7 +11,7 @@ from typing import Final
 from kvorum.errors import Overloaded, QuorumNotMet
 from kvorum.features.atomic.change_feed import OWNER_TIMEOUT_US, WAIT_MAX_US, WAITING_REQUESTS_MAX
 from kvorum.features.atomic.raft.primary_region import PrimaryRegion
-from kvorum.protocol.environment import ClientPort, Environment, refused
+from kvorum.protocol.environment import ClientChannel, Environment, refused
 from kvorum.protocol.timers import Timers
 from kvorum.wire.codec import decode_answer, encode
 from kvorum.wire.framing import LENGTH_BYTES
@@ -22,7 +22,7 @@ from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery
 CHECK_INTERVAL_US: Final = 100_000
 
 
-class RemoteConsumer(ClientPort):
+class RemoteConsumer(ClientChannel):
     """The channel to a node in another region that has relayed a consumer's request."""
 
     __slots__ = ("_env", "_member")
@@ -41,7 +41,7 @@ class _RelayedRequest:
 
     __slots__ = ("client", "deadline", "query", "started_at", "target")
 
-    def __init__(self, client: ClientPort, query: ChangesQuery, now: int) -> None:
+    def __init__(self, client: ClientChannel, query: ChangesQuery, now: int) -> None:
         self.client = client
         self.query = query
         self.started_at = now
@@ -63,7 +63,7 @@ class ChangeFeedRelay:
         self._last_number = 0
         self._is_timer_set = False
 
-    def on_query(self, client: ClientPort, query: ChangesQuery) -> None:
+    def on_query(self, client: ClientChannel, query: ChangesQuery) -> None:
         """Accept a consumer's request, and relay it."""
         if len(self._requests) >= WAITING_REQUESTS_MAX:
             raise Overloaded(

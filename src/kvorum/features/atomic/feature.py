@@ -19,7 +19,7 @@ from kvorum.features.atomic.raft.log_drain import LogDrain
 from kvorum.features.atomic.requests import AtomicRequests
 from kvorum.model.quorum import Resolution
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import BatchHandler, Feature, MessageHandler, TableKind
 from kvorum.protocol.request_handlers import RequestHandler, readers
 from kvorum.wire.batch_client import LATER, OP_LOG, OTHER_EPOCH
@@ -111,7 +111,7 @@ class AtomicTables(Feature):
         status.partitions_led = len(self.groups.leaders)
         status.logs_behind = self.groups.logs_behind
 
-    def _on_consumer_query(self, client: ClientPort, query: ChangesQuery) -> None:
+    def _on_consumer_query(self, client: ClientChannel, query: ChangesQuery) -> None:
         """Handle a consumer's change feed request."""
         handler = self.feeds.on_query if self.groups.primary_region.is_here else self.relay.on_query
         handler(client, query)

@@ -59,7 +59,7 @@ from kvorum.model.records.record import (
 )
 from kvorum.model.records.stored_record import NO_OWN, pack_copy, partition_key_of, record_of
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientPort, record_latency
+from kvorum.protocol.environment import ClientChannel, record_latency
 from kvorum.protocol.feature import TableKind
 from kvorum.protocol.outcomes import allowing_for_write, count_response, refuse
 from kvorum.protocol.replicas.version_writer import NotWritten
@@ -122,7 +122,7 @@ class AtomicRequest(PendingRequest):
     def __init__(
         self,
         requests: "AtomicRequests",
-        client: ClientPort,
+        client: ClientChannel,
         number: int,
         table_id: bytes,
         key: bytes,
@@ -192,7 +192,9 @@ class AtomicRequests(TableKind):
 
     # Admission.
 
-    def on_request(self, client: ClientPort, payload: bytes, put: PutRequest | None = None) -> None:
+    def on_request(
+        self, client: ClientChannel, payload: bytes, put: PutRequest | None = None
+    ) -> None:
         """Admit a get or put from a client, or from a node that has forwarded it."""
         request = self._parse_get(client, payload) if put is None else self._parse_put(client, put)
         if request is None:
@@ -208,7 +210,7 @@ class AtomicRequests(TableKind):
         self.in_flight += 1
         self.route(request)
 
-    def _parse_get(self, client: ClientPort, payload: bytes) -> AtomicRequest | None:
+    def _parse_get(self, client: ClientChannel, payload: bytes) -> AtomicRequest | None:
         _, flags, key_length, number, r, _, sort_length, table_id = unpack_get(payload, 0)
         key_end = GET_HEAD_BYTES + key_length
         if flags & SLICE:
@@ -242,7 +244,7 @@ class AtomicRequests(TableKind):
         key = locator.engine_key(table_id, payload[GET_HEAD_BYTES:key_end], payload[key_end:])
         return AtomicRequest(self, client, number, table_id, key, payload, None)
 
-    def _parse_put(self, client: ClientPort, put: PutRequest) -> AtomicRequest | None:
+    def _parse_put(self, client: ClientChannel, put: PutRequest) -> AtomicRequest | None:
         limits = self._requests
         text, code = "", BAD_REQUEST
         if (

@@ -19,7 +19,7 @@ from kvorum.model.merkle import LEAVES, NO_LEAF, leaf_start, spans_of
 from kvorum.model.records.stored_record import NO_OWN, with_own
 from kvorum.protocol.background_scheduler import RECORD_READ, RUN_SENT, Task
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature, MessageHandler
 from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
 from kvorum.protocol.request_handlers import RequestHandler
@@ -66,7 +66,7 @@ class BackupReader(Task, Feature):
     def describe(self, status: StatusAnswer) -> None:
         self._last.describe(status)
 
-    def on_query(self, client: ClientPort, query: BackupQuery) -> None:
+    def on_query(self, client: ClientChannel, query: BackupQuery) -> None:
         """Respond to a hash query, or start reading a page of records."""
         if isinstance(query, HashesQuery):
             if query.ended or query.incomplete_ended:
@@ -107,7 +107,7 @@ class BackupReader(Task, Feature):
                 cost += spent
         return cost
 
-    def _read(self, client: ClientPort, query: CopyQuery) -> Iterator[int]:
+    def _read(self, client: ClientChannel, query: CopyQuery) -> Iterator[int]:
         """Read one page and send it. Yields the cost of each chunk."""
         scanner = Scanner(self._core.store)
         rows: list[tuple[bytes, bytes]] = []
@@ -134,7 +134,7 @@ class BackupReader(Task, Feature):
 
     def _send_page(
         self,
-        client: ClientPort,
+        client: ClientChannel,
         query: CopyQuery,
         rows: list[tuple[bytes, bytes]],
         next_start: bytes,

@@ -29,7 +29,7 @@ from kvorum.model.records.merge import merge
 from kvorum.model.records.record import RecordInvalid, check_layout, holds_value, supersedes
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientPort, count_duration, record_latency, refused
+from kvorum.protocol.environment import ClientChannel, count_duration, record_latency, refused
 from kvorum.protocol.feature import Feature
 from kvorum.protocol.outcomes import count_refused_query
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
@@ -71,7 +71,7 @@ class RangePage:
     )  # fmt: skip
 
     def __init__(
-        self, ranges: "RangeReads", client: ClientPort, query: RangeQuery, prefix: bytes
+        self, ranges: "RangeReads", client: ClientChannel, query: RangeQuery, prefix: bytes
     ) -> None:
         self.ranges = ranges
         self.client = client
@@ -393,7 +393,7 @@ class RangeReads(Feature):
     def on_sweep(self) -> bool:
         return self.open > 0
 
-    def on_query(self, client: ClientPort, query: RangeQuery) -> None:
+    def on_query(self, client: ClientChannel, query: RangeQuery) -> None:
         """Start reading a page. Raises ``Refused``."""
         try:
             self._check(client, query)
@@ -408,7 +408,7 @@ class RangeReads(Feature):
         self.advance(page)
         self._core.schedule_sweep()
 
-    def _check(self, client: ClientPort, query: RangeQuery) -> None:
+    def _check(self, client: ClientChannel, query: RangeQuery) -> None:
         """Raise ``Refused`` if the query is invalid or the node is overloaded."""
         core = self._core
         requests = core.requests

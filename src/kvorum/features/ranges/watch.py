@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 from kvorum.errors import Overloaded, QuorumNotMet
 from kvorum.model.merkle import leaf_of
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature
 from kvorum.protocol.request_handlers import RequestHandler, readers
 from kvorum.wire.codec import encode
@@ -40,7 +40,7 @@ WATCHES_MAX: Final = 50_000
 class KeyWatch(NamedTuple):
     """A client's request to be notified when the change token of a key changes."""
 
-    client: ClientPort
+    client: ClientChannel
     request: int
     key: bytes
     mark: int | None
@@ -60,7 +60,7 @@ class KeyWatches(Feature):
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
         return {WaitQuery: RequestHandler(self.on_query, readers)}
 
-    def on_query(self, client: ClientPort, query: WaitQuery) -> None:
+    def on_query(self, client: ClientChannel, query: WaitQuery) -> None:
         """Respond immediately if the change token differs, and otherwise register a watch."""
         core = self._core
         core.tables.live(query.table_id)

@@ -34,7 +34,7 @@ from kvorum.model.cluster.topology import TOPOLOGY_FORMAT, Member, Topology, Wor
 from kvorum.model.cluster.topology_history import with_note
 from kvorum.model.keyspace import KEY_TOPOLOGY
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.replicas.partition_state import ReplicaRole, is_agreed
 from kvorum.protocol.tables.table_service import CONFIRM_TIMEOUT_US
 from kvorum.wire.messages.membership_changes import (
@@ -302,7 +302,7 @@ class RebalanceController:
     # Changes that clients request.
 
     def on_request(
-        self, client: ClientPort, message: JoinQuery | MemberChange | RecoverQuery
+        self, client: ClientChannel, message: JoinQuery | MemberChange | RecoverQuery
     ) -> None:
         """Handle a client's request for a membership change. Raises ``BadRequest``."""
         if isinstance(message, MemberChange) and self._is_vital(message.name):
@@ -329,7 +329,7 @@ class RebalanceController:
         self._try_edits()
         self.wake()
 
-    def _check_join(self, client: ClientPort, message: JoinQuery) -> None:
+    def _check_join(self, client: ClientChannel, message: JoinQuery) -> None:
         """Raise ``BadRequest`` if a joining node's release or clock is incompatible.
 
         The joining node sends its request through a client of its own release, so the client's
@@ -443,7 +443,7 @@ class RebalanceController:
                 "upgrade it first"
             )
 
-    def _declare_regions_lost(self, client: ClientPort, request: RecoverQuery) -> None:
+    def _declare_regions_lost(self, client: ClientChannel, request: RecoverQuery) -> None:
         """Declare regions lost: by a vote if enough voters remain, and otherwise without one."""
         core = self._core
         topology = core.ring.topology

@@ -15,7 +15,7 @@ from kvorum.features.rebalancing.controller import RebalanceController
 from kvorum.features.rebalancing.paxos import TopologyPaxos
 from kvorum.features.rebalancing.topology_file_reload import EditedFile
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature, MessageHandler
 from kvorum.protocol.request_handlers import RequestHandler
 from kvorum.wire.messages import Message, StatusAnswer
@@ -77,6 +77,6 @@ class Rebalancing(Feature):
         )
         status.partitions_kept = len(self.controller.draining_partitions())
 
-    def _on_request(self, client: ClientPort, request: Any) -> None:
+    def _on_request(self, client: ClientChannel, request: Any) -> None:
         self.controller.on_request(client, request)
         self._core.reconfiguration.apply_newest()

@@ -23,7 +23,7 @@ from kvorum.model.cluster.topology import (
     check_topology,
     encode_topology,
 )
-from kvorum.protocol.environment import ClientPort, refused
+from kvorum.protocol.environment import ClientChannel, refused
 from kvorum.wire.codec import encode
 from kvorum.wire.messages.membership_changes import (
     JoinAnswer,
@@ -41,7 +41,7 @@ class RequestedChange(ABC, Generic[W]):
 
     __slots__ = ("began_at", "client", "request")
 
-    def __init__(self, client: ClientPort, request: W, now: int) -> None:
+    def __init__(self, client: ClientChannel, request: W, now: int) -> None:
         self.client = client
         self.request = request
         self.began_at = now

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 from kvorum.errors import NOT_ALLOWED, NotAllowed, Refused, Throttled
 from kvorum.model.rate_limits import LIMITS
 from kvorum.model.users import EVERYTHING, MONITOR, OWNER, Level, key_of, login_of, rights_text
-from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.node import Node
 from kvorum.protocol.outcomes import count_refusal
 from kvorum.protocol.request_handlers import NO_RIGHT, RequiredRight, owners, right_to_create
@@ -212,7 +212,7 @@ class Access:
         settings = self._tables.live(table_id)
         return "" if settings is None else settings.name
 
-    def allowed(self, client: ClientPort, caller: Caller, payloads: list[bytes]) -> list[bytes]:
+    def allowed(self, client: ClientChannel, caller: Caller, payloads: list[bytes]) -> list[bytes]:
         """Return the requests that the caller may make, and send refusals for the others."""
         allowed = []
         for payload in payloads:
@@ -222,7 +222,7 @@ class Access:
                 count_refusal(self._node, client, payload, NOT_ALLOWED)
         return allowed
 
-    def _check_request(self, client: ClientPort, caller: Caller, payload: bytes) -> bool:
+    def _check_request(self, client: ClientChannel, caller: Caller, payload: bytes) -> bool:
         kind = payload[0]
         if kind == CONTROL:
             return self._check_control_request(
@@ -260,7 +260,7 @@ class Access:
         return self._limits.try_admit(client, number, len(payload), caller.user, caller.user)
 
     def _check_control_request(
-        self, client: ClientPort, caller: Caller, message: Any, size: int
+        self, client: ClientChannel, caller: Caller, message: Any, size: int
     ) -> bool:
         needs = self.required_rights(message)
         for need in needs:

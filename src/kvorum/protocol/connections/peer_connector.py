@@ -29,7 +29,7 @@ from mypy_extensions import mypyc_attr
 
 from kvorum.model.cluster.topology import Member
 from kvorum.protocol.connections.session import SessionConnection
-from kvorum.protocol.environment import ClientPort, PeerNetwork
+from kvorum.protocol.environment import ClientChannel, PeerNetwork
 from kvorum.wire.batch_client import Link
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import (
@@ -423,7 +423,7 @@ class PeerConnections(PeerNetwork):
         connector.connection.send(encode(message))
         return True
 
-    def forward(self, target: int) -> ClientPort | None:
+    def forward(self, target: int) -> ClientChannel | None:
         """Return the connection for forwarded requests, or None while there is no usable one."""
         connector = self._connectors.get((target, ROLE_FORWARD))
         if connector is None and target in self._members:

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import mypyc_attr
 
-from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.environment import ClientChannel
 from kvorum.wire.framing import FrameReader
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ LARGE_FRAME: Final = 4096  # Frames with more bytes than this count toward ``out
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class SessionConnection(ClientPort):
+class SessionConnection(ClientChannel):
     """The interface that a driver implements to give a session its connection."""
 
     __slots__ = ("confirms_writes", "dirty", "large_output", "output_bytes_max", "paused")

@@ -17,7 +17,7 @@ from kvorum.model.key_hashing import (
     engine_key,
 )
 from kvorum.model.records.stored_record import own_dot, record_of
-from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.hints.hint_store import Hints
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.codec import encode
@@ -39,7 +39,7 @@ class _PendingExplain:
 
     __slots__ = ("client", "missing", "response")
 
-    def __init__(self, client: ClientPort, response: ExplainAnswer) -> None:
+    def __init__(self, client: ClientChannel, response: ExplainAnswer) -> None:
         self.client = client
         self.response = response
         self.missing: dict[int, None] = {}
@@ -83,7 +83,7 @@ class Inspection:
         record.volatile = store.volatile
         return record
 
-    def on_local_query(self, client: ClientPort, query: LocalQuery) -> None:
+    def on_local_query(self, client: ClientChannel, query: LocalQuery) -> None:
         """Respond with this node's stored records for some keys."""
         if len(query.table_id) != TABLE_ID_BYTES or len(query.keys) > LOCAL_KEYS_MAX:
             raise BadRequest(
@@ -97,7 +97,7 @@ class Inspection:
         ]
         client.send(encode(LocalAnswer(query.request, records)))
 
-    def on_explain(self, client: ClientPort, query: ExplainQuery) -> None:
+    def on_explain(self, client: ClientChannel, query: ExplainQuery) -> None:
         """Ask all owners and fallback nodes of a key for their stored records."""
         shared = self._shared
         ring = shared.ring

@@ -33,7 +33,7 @@ from kvorum.model.binary import count_bits
 from kvorum.model.quorum import RequestSettings, Resolution
 from kvorum.model.records.stored_record import NO_OWN, pack_copy
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
 from kvorum.protocol.replicas.record_sender import RecordSender
 from kvorum.protocol.requests.cross_region_read import RemoteRegionRead
@@ -112,7 +112,7 @@ class QuorumRead(ReplyHandler):
     def __init__(
         self,
         core: Core,
-        client: ClientPort,
+        client: ClientChannel,
         request: int,
         table: RequestSettings,
         key: bytes,

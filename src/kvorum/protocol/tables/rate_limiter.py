@@ -13,7 +13,7 @@ from typing import Any
 from kvorum.errors import THROTTLED, Throttled
 from kvorum.model.key_hashing import TABLE_ID_BYTES
 from kvorum.model.rate_limits import BYTES, REQUESTS, SECOND, Allowance, limit_text
-from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.outcomes import count_refusal
 from kvorum.protocol.shared_state import SharedState
 from kvorum.protocol.tables.table_service import Tables
@@ -30,7 +30,7 @@ from kvorum.wire.codec import decode_control
 from kvorum.wire.framing import CONTROL, GET, PUT
 
 # A function that decides whether to admit a request, like ``RateLimiter.admit``.
-Gate = Callable[[ClientPort, bytes], ClientPort | None]
+Gate = Callable[[ClientChannel, bytes], ClientChannel | None]
 
 
 def table_in(payload: bytes) -> bytes:
@@ -42,12 +42,12 @@ def table_in(payload: bytes) -> bytes:
     return b""
 
 
-class MeteredChannel(ClientPort):
+class MeteredChannel(ClientChannel):
     """Counts the bytes of one response against a table's limit, and passes it on to the client."""
 
     __slots__ = ("_client", "_limits", "_subject")
 
-    def __init__(self, limits: "RateLimiter", client: ClientPort, subject: str) -> None:
+    def __init__(self, limits: "RateLimiter", client: ClientChannel, subject: str) -> None:
         super().__init__()
         # Inherit the count, so that the client's limit on requests in flight still applies.
         self.in_flight = client.in_flight
@@ -104,7 +104,7 @@ class RateLimiter:
             self._bucket(subject, BYTES).left -= size * SECOND
 
     def try_admit(
-        self, client: ClientPort, request: int, size: int, subject: str, name: str
+        self, client: ClientChannel, request: int, size: int, subject: str, name: str
     ) -> bool:
         """Count a request of ``size`` bytes. If it is throttled, send a refusal and
         return False.
@@ -137,7 +137,7 @@ class RateLimiter:
         self._gate = None
         del self.limited_tables[b""]
 
-    def admit(self, client: ClientPort, payload: bytes) -> ClientPort | None:
+    def admit(self, client: ClientChannel, payload: bytes) -> ClientChannel | None:
         """Count a client's request against the limits of its table.
 
         Returns the channel for the response, or None if the request was throttled and has been

@@ -34,7 +34,7 @@ from kvorum.model.tables import (
 from kvorum.model.users import Register, UserRegistry, register_problem
 from kvorum.protocol.background_scheduler import BackgroundScheduler
 from kvorum.protocol.clock_monitor import ClockLease
-from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import UNSUPPORTED_KIND, UnsupportedKind
 from kvorum.protocol.hints.hint_store import Hints
 from kvorum.protocol.replicas.record_store import RecordStore
@@ -78,7 +78,7 @@ class _PendingChange:
 
     def __init__(
         self,
-        client: ClientPort,
+        client: ClientChannel,
         update: TablesUpdate,
         respond: Callable[[list[int]], Message],
         waiting: dict[int, None],
@@ -291,7 +291,7 @@ class Tables:
         limited = [table.id for table in tables if table.id in self.users.limited_tables]
         return [limit for table_id in limited for limit in self.users.limits(subject_of(table_id))]
 
-    def on_query(self, client: ClientPort, query: TableQuery) -> None:
+    def on_query(self, client: ClientChannel, query: TableQuery) -> None:
         """Respond with the table that has the requested name."""
         settings = self._registry.by_name(query.name)
         if settings is None:
@@ -299,17 +299,17 @@ class Tables:
         tables = list(self._registry.conflicts(query.name)) or [settings]
         client.send(encode(self.described(client, query.request, tables)))
 
-    def on_list(self, client: ClientPort, query: TableList) -> None:
+    def on_list(self, client: ClientChannel, query: TableList) -> None:
         """Respond with all tables, once their records have been counted."""
         client.begin_request()
         self.counting.count(partial(self._send_list, client, query.request))
 
-    def _send_list(self, client: ClientPort, request: int) -> None:
+    def _send_list(self, client: ClientChannel, request: int) -> None:
         client.answer(encode(self.described(client, request, self._registry.tables())))
 
     def described(
         self,
-        client: ClientPort,
+        client: ClientChannel,
         request: int,
         tables: list[TableSettings],
         unreached: Sequence[int] = (),
@@ -338,7 +338,7 @@ class Tables:
             self.counting.is_estimate,
         )
 
-    def on_create(self, client: ClientPort, create: TableCreate) -> None:
+    def on_create(self, client: ClientChannel, create: TableCreate) -> None:
         """Create a table, or return the existing table if it has the requested settings.
 
         Only the settings that the client specifies are compared. An operator may have changed the
@@ -449,7 +449,7 @@ class Tables:
         _check_fixed(atomic, settings, create.options)
         return atomic
 
-    def _create_late(self, client: ClientPort, create: TableCreate) -> None:
+    def _create_late(self, client: ClientChannel, create: TableCreate) -> None:
         """Handle a create request that had to wait for the initial sync."""
         client.end_request()
         if client.closed:
@@ -459,7 +459,7 @@ class Tables:
         except Refused as error:
             client.refuse(create.request, error)
 
-    def on_set(self, client: ClientPort, update: TableSet) -> None:
+    def on_set(self, client: ClientChannel, update: TableSet) -> None:
         """Change the settings of a table."""
         current = self._registry.by_name(update.name)
         if current is None:
@@ -486,7 +486,7 @@ class Tables:
         limits = self._new_limits(current.id, update.limits)
         self._change(client, update.request, settings, limits)
 
-    def on_drop(self, client: ClientPort, drop: TableDrop) -> None:
+    def on_drop(self, client: ClientChannel, drop: TableDrop) -> None:
         """Drop a table."""
         current = self._registry.by_name(drop.name)
         conflicts = self._registry.conflicts(drop.name)
@@ -544,7 +544,7 @@ class Tables:
 
     def _change(
         self,
-        client: ClientPort,
+        client: ClientChannel,
         request: int,
         settings: TableSettings,
         limits: Sequence[Register] = (),
@@ -589,7 +589,7 @@ class Tables:
 
     def replicate(
         self,
-        client: ClientPort,
+        client: ClientChannel,
         tables: list[TableSettings],
         users: Sequence[Register],
         respond: Callable[[list[int]], Message],

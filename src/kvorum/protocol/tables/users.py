@@ -17,7 +17,7 @@ from kvorum.model.users import (
     rights_text,
     secret_id_of,
 )
-from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.tables.table_service import Tables
 from kvorum.wire.codec import encode
 from kvorum.wire.messages.users import UserAnswer, UserChange, UserList
@@ -29,7 +29,7 @@ def is_for_backup(message: UserList | UserChange) -> bool:
 
 
 def handle_backup_request(
-    tables: Tables, client: ClientPort, message: UserList | UserChange, secret_id: str = ""
+    tables: Tables, client: ClientChannel, message: UserList | UserChange, secret_id: str = ""
 ) -> None:
     """Send all user records for a backup, or merge the records of a restore.
 
@@ -58,7 +58,7 @@ class Accounts:
         self.secret = secret  # The cluster secret from which users' keys are derived.
         self.ca = ca  # The CA certificates with which clients verify the cluster.
 
-    def on_request(self, client: ClientPort, message: UserList | UserChange) -> None:
+    def on_request(self, client: ClientChannel, message: UserList | UserChange) -> None:
         """List the users, or make a change.
 
         Raises ``Refused`` if the request cannot be carried out.

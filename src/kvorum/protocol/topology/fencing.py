@@ -29,7 +29,7 @@ from kvorum.model.cluster.lost_regions import (
 from kvorum.model.cluster.topology import Topology, decode_topology, encode_topology
 from kvorum.model.keyspace import KEY_GIVEN_UP
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientPort
+from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.outcomes import count_refused_query, refuse
 from kvorum.wire.codec import decode_control
 from kvorum.wire.framing import CONTROL
@@ -99,7 +99,7 @@ class Fencing:
         core.timers.release()
         core.env.report("goes_on_again")
 
-    def _admit(self, client: ClientPort, payload: bytes) -> ClientPort | None:
+    def _admit(self, client: ClientChannel, payload: bytes) -> ClientChannel | None:
         """Return the client if a fenced node serves its request. Otherwise, refuse the request."""
         core = self._core
         assert self.by is not None
