@@ -54,7 +54,11 @@ def test_a_request_for_nothing_is_told_what_is_missing(monkeypatch: pytest.Monke
         ),
         (ask(node, "POST"), 400, "does not name an operation"),
         (node.call("ListTables", b" " * 51), 413, "Too large"),
-        (node.call("ListTables", gzip.compress(b" " * 51), **ZIPPED), 413, "Too large: unpacked"),
+        (
+            node.call("ListTables", gzip.compress(b" " * 51), **ZIPPED),
+            413,
+            "Too large: the decompressed body",
+        ),
         (node.call("ListTables", gzip.compress(b"{}")[:-1], **ZIPPED), 400, "is truncated"),
         (
             ask(node, "POST", "host.docker.internal:8000"),
