@@ -189,7 +189,7 @@ class Stage:
             Durability[options.get("durability", "one").upper()],
             False,
         )
-        config = NodeConfig(replace_after_s=0)  # Nothing is decided that no story is about.
+        config = NodeConfig(replace_after_s=0)  # Nothing is decided that no formatter is about.
         if "hints" in options:
             room = int(options["hints"])
             config = NodeConfig(
@@ -232,7 +232,7 @@ class Stage:
         self.client.name = "client"
         self._pass(MEET)
         self._rest_exchange()
-        self.world.story = TraceFormatter(self.world, self._tell)
+        self.world.formatter = TraceFormatter(self.world, self._tell)
 
     def _do_table(self, words: list[str], options: dict[str, str]) -> None:
         default = self._tables["default"]
@@ -460,30 +460,30 @@ class Stage:
         return engine_key(self.world.ring.hash_key, settings.id, key.encode(), b"")
 
     def _do_gossip(self, words: list[str], options: dict[str, str]) -> None:
-        assert self.world.story is not None
-        self.world.story.with_gossip = True
+        assert self.world.formatter is not None
+        self.world.formatter.with_gossip = True
 
     def _do_lag(self, words: list[str], options: dict[str, str]) -> None:
-        assert self.world.story is not None
-        self.world.story.with_lag = True
+        assert self.world.formatter is not None
+        self.world.formatter.with_lag = True
 
     def _do_show(self, words: list[str], options: dict[str, str]) -> None:
         key = self._engine_key(words[0])
-        story = self.world.story
-        assert story is not None
+        formatter = self.world.formatter
+        assert formatter is not None
         for machine in self.world.machines.values():
             if machine.process is None:
                 self._lines.append(f"{machine.name}  is down")
             elif machine.member in self.world.owners_of(key):
                 copy = machine.process.store.get(key)
-                held = story.record(record_of(copy)) if copy else "nothing"
+                held = formatter.record(record_of(copy)) if copy else "nothing"
                 held = "something damaged" if copy == b"" else held
                 self._lines.append(f"{machine.name}  holds {held}")
             else:
                 hint = machine.process.node.hints.hint(key)
                 if hint is not None:
                     owners = ", ".join(self.world.machines[owner].name for owner in hint.owners)
-                    held = story.record(record_of(hint.copy))
+                    held = formatter.record(record_of(hint.copy))
                     self._lines.append(f"{machine.name}  keeps {held} for {owners}")
 
 

@@ -139,9 +139,11 @@ class World:
         self.without_disk: dict[int, tuple[int, tuple[int, ...]]] = {}
         # By epoch: the hash of the topology, and when each machine applied it.
         self._topologies: dict[int, tuple[bytes, dict[Machine, int]]] = {}
-        self.story: TraceFormatter | None = None
+        self.formatter: TraceFormatter | None = None
         if trace.keep:
-            self.story = TraceFormatter(self, lambda text: trace.remark(self.schedule.now, text))
+            self.formatter = TraceFormatter(
+                self, lambda text: trace.remark(self.schedule.now, text)
+            )
         self.clients: list[SimulatedClient] = []
         self.liveness = LivenessChecker(self) if plan.prompt else None
         self.atomic = AtomicWorkload(self) if any(table.atomic for table in plan.tables) else None

@@ -391,11 +391,11 @@ def _gossip(message: GossipMessage, target: Members | None, host: Host) -> str:
     """
     match message:
         case Probe():
-            told = target is None or _brings_news(message.news, target)
-            return _news("Probe", message.news, host) if told else ""
+            is_shown = target is None or _brings_news(message.news, target)
+            return _news("Probe", message.news, host) if is_shown else ""
         case ProbeAck():
-            told = target is None or _brings_news(message.news, target)
-            return _news("ProbeAck", message.news, host) if told else ""
+            is_shown = target is None or _brings_news(message.news, target)
+            return _news("ProbeAck", message.news, host) if is_shown else ""
         case ProbeRequest():
             return _news(f"ProbeRequest of {host(message.target)}", message.news, host)
         case ProbeRelayed():

@@ -29,7 +29,7 @@ def differences(world: "World", history: History) -> list[str]:
             problems.append(f"{name} differs between {' and '.join(_grouped(records))}")
     if not all(ring.is_still for ring in (world.ring, *world.remote_rings)):
         problems.append("partitions are still being moved")
-    if not all(wish.done for wish in world.membership_requests):
+    if not all(request.done for request in world.membership_requests):
         problems.append("a membership change is still pending")
     epoch = world.ring.epoch
     if world.has_lost_topology:

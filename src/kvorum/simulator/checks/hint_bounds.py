@@ -25,8 +25,8 @@ def check_hint_bounds(
         full = hint is not None and _grows_full_backlog(process, key, before, hint)
     if hints.bytes > config.hint_bytes_max or full:
         process.world.fail(
-            f"hint bounds: {process.machine.name} holds {hints.bytes} bytes of hints, {largest_backlog} of "
-            "them for one owner"
+            f"hint bounds: {process.machine.name} holds {hints.bytes} bytes of hints, "
+            f"{largest_backlog} of them for one owner"
         )
 
 

@@ -144,8 +144,8 @@ class History(OutcomeObserver):
             return
         machine = process.machine
         node = process.node
-        if self._world.story is not None:
-            self._world.story.forgotten(machine.name, key, old)
+        if self._world.formatter is not None:
+            self._world.formatter.forgotten(machine.name, key, old)
         partition = node.ring.partition_of_engine_key(key)
         if node.partitions.current[partition] < 0:
             # A node without a disk restarts with an empty store.
@@ -310,8 +310,8 @@ class History(OutcomeObserver):
         self, process: "Process", key: bytes, record: bytes, owner: "Machine"
     ) -> None:
         """Check that an owner has the record of a delivered hint, and track the owner's copy."""
-        if self._world.story is not None:
-            self._world.story.let_go(process.machine.name, key, owner.name)
+        if self._world.formatter is not None:
+            self._world.formatter.let_go(process.machine.name, key, owner.name)
         key_history = self.keys.get(key)
         if (
             key_history is None
@@ -397,8 +397,8 @@ class History(OutcomeObserver):
         if dots is None:
             dots = self._records[record] = self._on_new_record(process, key, old, record)
             self._laws.on_record(key, record)
-        if self._world.story is not None:
-            self._world.story.stored(process.machine.name, key, record, note)
+        if self._world.formatter is not None:
+            self._world.formatter.stored(process.machine.name, key, record, note)
         position = process.store.position
         held = process.dot_positions
         before = self._records.get(old, ())

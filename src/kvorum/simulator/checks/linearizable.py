@@ -83,7 +83,10 @@ def linearizability_error(
         position = positions.get(operation.put_id, 0) if operation.kind != READ else 0
         if position:
             if position <= earliest or not operation.makes(states[position - 1], states[position]):
-                return f"the {operation.kind} of {operation.value!r} cannot have been the write {position}"
+                return (
+                    f"the {operation.kind} of {operation.value!r} cannot have been the write "
+                    f"{position}"
+                )
         elif operation.ended == NEVER:
             # An operation with an unknown outcome that is not among the writes had no effect.
             continue

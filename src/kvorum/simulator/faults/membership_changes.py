@@ -113,13 +113,17 @@ class MembershipRequest:
 
 def join(world: "World", fault: PlannedFault, random: Random) -> str:
     """Add a node to the cluster, unless the cluster has reached its maximum size."""
-    number = len(world.all_machines) + sum(not wish.done for wish in world.membership_requests)
+    number = len(world.all_machines) + sum(
+        not request.done for request in world.membership_requests
+    )
     return "" if number >= MEMBERS_MAX else add_member(world)
 
 
 def add_member(world: "World") -> str:
     """Request that a new node joins, start it once it is accepted, and return its name."""
-    number = len(world.all_machines) + sum(not wish.done for wish in world.membership_requests)
+    number = len(world.all_machines) + sum(
+        not request.done for request in world.membership_requests
+    )
     name = world.new_name()
 
     def ask() -> ControlRequest[JoinAnswer]:
@@ -192,8 +196,8 @@ class DeclareLostRequest(MembershipRequest):
         """Send the request only to member ``by``, because two members could each apply it."""
         self._regions = regions
         self._lost = lost
-        wish = partial(ControlRequest, RecoverQuery(0, [], regions), MemberChanged)
-        super().__init__(world, wish, lambda _: world.count("regions given up"), by)
+        request = partial(ControlRequest, RecoverQuery(0, [], regions), MemberChanged)
+        super().__init__(world, request, lambda _: world.count("regions given up"), by)
 
     def send(self) -> None:
         """Send the request, unless an earlier attempt succeeded and only its response was lost.

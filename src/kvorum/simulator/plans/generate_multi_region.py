@@ -93,7 +93,7 @@ def draw_regions(seed: int) -> Plan:
         if atomic.random() < 0.3:
             at = atomic.randrange(plan.duration // 2, plan.duration)
             faults.append(PlannedFault(at, "move_home", atomic.randint(1, 2 * size)))
-    plan.faults = tuple(sorted(faults, key=lambda one: one.at))
+    plan.faults = tuple(sorted(faults, key=lambda planned: planned.at))
     return plan
 
 

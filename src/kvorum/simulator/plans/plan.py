@@ -162,7 +162,7 @@ class Plan:
     def patient(self) -> bool:
         """Whether the timeouts are so long that only a fault can make a request time out."""
         slowest = 60 * (2 * self.delay + self.jitter + self.gather) + 20 * self.disk_delay
-        slowest += 12 * max((each.delay for each in self.distances), default=0)
+        slowest += 12 * max((distance.delay for distance in self.distances), default=0)
         least = min(self.config.request_timeout_ms * 1_000, self.client_timeout)
         return slowest < least and not self.work_takes_time
 

@@ -78,8 +78,8 @@ class SimulatedIoAdapter(IoAdapter):
     def send(self, channel: int, frame: bytes) -> None:
         connection = self.channels.get(channel)
         if connection is not None and connection.end is not None:
-            if self.world.story is not None:
-                self.world.story.sent(connection.end, frame)
+            if self.world.formatter is not None:
+                self.world.formatter.sent(connection.end, frame)
             connection.end.send(frame)
 
     def close(self, channel: int) -> None:

@@ -24,7 +24,7 @@ class ClientWorld(Protocol):
     network: Network
 
     @property
-    def story(self) -> EventFormatter | None:
+    def formatter(self) -> EventFormatter | None:
         """The formatter of the readable trace, or None if no such trace is kept."""
 
     def member_at(self, address: Address) -> int:

@@ -124,10 +124,10 @@ class Connection(SessionConnection, Receiver):
         self.large_output = 0
         output, self.output = self.output, []
         if self.socket is not None and not self.gone:
-            story = self.process.world.story
-            if story is not None:
+            formatter = self.process.world.formatter
+            if formatter is not None:
                 for frame in output:
-                    story.sent(self.socket, frame)
+                    formatter.sent(self.socket, frame)
             self.socket.send(b"".join(output))
 
     def end(self) -> None:
@@ -252,9 +252,9 @@ class SimulatedInboundConnection(Connection):
         if not self.gone:
             self.process.world.observer.on_frames_leave(self, self.output)
         if self.puts and not self.gone:
-            witness = self.process.world.observer
+            observer = self.process.world.observer
             for frame in self.output:
-                witness.on_answer_leaves(self.process, self, frame)
+                observer.on_answer_leaves(self.process, self, frame)
         super().flush()
         if self.accepted.held:
             self.schedule_held_frames()

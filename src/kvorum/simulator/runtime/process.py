@@ -83,8 +83,8 @@ class SimulatedEnvironment(Environment):
 
     def report(self, event: str, **detail: Any) -> None:
         machine = self._process.machine
-        if machine.world.story is not None:
-            machine.world.story.reported(machine.name, event, detail)
+        if machine.world.formatter is not None:
+            machine.world.formatter.reported(machine.name, event, detail)
         self._process.machine.tell(f"{event} {detail}" if detail else event)
         if event in UNEXPECTED_EVENTS:
             self._process.report_failure(f"{event}: {detail}")

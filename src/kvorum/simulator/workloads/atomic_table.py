@@ -300,8 +300,8 @@ class AtomicWorkload:
         problems: list[str] = []
         world = self._world
         for name, key in sorted(self._keys.items()):
-            machines = [world.all_machines[each] for each in world.ring.owners_of_engine_key(key)]
-            records = [each.stored(key) for each in machines]
+            machines = [world.all_machines[owner] for owner in world.ring.owners_of_engine_key(key)]
+            records = [machine.stored(key) for machine in machines]
             if len(set(records)) > 1:
                 problems.append(f"{name} of the atomic table differs between its owners")
         return problems
