@@ -234,7 +234,7 @@ def late_repair(stage: Stage) -> None:
     assert everywhere(stage, [], "A"), "reaped while the repair is on its way"
     stage.play("heal b > c", "pass 10ms")
     assert values(stage, "A")["c"] == [], "the repair brought the value back"
-    assert "c → b Answer: stale generation" in stage.take_lines()
+    assert "c → b Response: stale generation" in stage.take_lines()
     stage.play("pass 30s")
 
 

@@ -152,7 +152,7 @@ class Stage:
         return lines
 
     def _tell(self, line: str) -> None:
-        if " Exchange: " in line and self._exchange != "shown":
+        if " AntiEntropy: " in line and self._exchange != "shown":
             return
         if not line.endswith("of control") and not line.endswith("of control  (cut)"):
             self._lines.append(line)

@@ -115,9 +115,9 @@ if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
 
 STATUS_NAMES: Final = (
-    "ok", "record", "later", "failed here", "overloaded", "unwritable", "stale generation",
-    "other epoch", "not taken", "elsewhere", "malformed", "not ready", "record, behind",
-    "behind, and holds nothing", "slice", "differs",
+    "ok", "record", "retry later", "damaged", "overloaded", "unwritable", "stale generation",
+    "newer epoch", "not a replica", "too large", "malformed", "not ready", "record, catching up",
+    "no record, catching up", "slice", "differs",
 )  # fmt: skip
 VALUE_CHARACTERS: Final = 24
 Host = Callable[[int], str]  # Maps a member id to the member's name.
@@ -177,10 +177,10 @@ class TraceFormatter:
         self._tell(f"{machine}  stores {self.key(key)} = {self.record(record)}{note}")
 
     def forgotten(self, machine: str, key: bytes, record: bytes) -> None:
-        self._tell(f"{machine}  forgets {self.key(key)} = {self.record(record)}")
+        self._tell(f"{machine}  removes {self.key(key)} = {self.record(record)}")
 
     def let_go(self, machine: str, key: bytes, owner: str) -> None:
-        self._tell(f"{machine}  lets go of {self.key(key)} for {owner}")
+        self._tell(f"{machine}  removes its hint of {self.key(key)} for {owner}")
 
     def sent(self, end: "End", frame: bytes) -> None:
         """Describe a frame that is being sent, and remember the names of the keys in it."""
@@ -192,7 +192,7 @@ class TraceFormatter:
         elif kind == ANSWERS:
             lines = self._answers(payload)
         elif kind == MARK:
-            lines = ["Mark: all that you sent is on disk"]
+            lines = ["Mark: all writes received from you are on disk"]
         elif kind in (PUT, GET):
             lines = [self._request(payload)]
         elif kind in (PUT_OK, GET_OK, REFUSED, UNKNOWN):
@@ -291,7 +291,7 @@ class TraceFormatter:
                 lines.append(f"ReplicaPut {self.key(key)} = {record}  (hint for {owner})")
             elif op == OP_LOG:
                 _, _, before, _, _, _, taken = decode_append_entries(body)
-                lines.append(f"LogRows: {len(taken)}{'' if before else ', the first ones'}")
+                lines.append(f"AppendEntries: {len(taken)}{'' if before else ', from the start'}")
             elif op == OP_RANGE:
                 lines.append(_slice_request(body))
             elif op == OP_RUN:
@@ -307,20 +307,20 @@ class TraceFormatter:
         lines = []
         for status in payload[HEAD_BYTES:position]:
             if status == ANSWERED_OK:
-                lines.append("Answer: ok")
+                lines.append("Response: ok")
                 continue
             length = int.from_bytes(payload[position : position + 4], "little")
             position += EXTRA_BYTES
             body = payload[position : position + length]
             position += length
             if status == ANSWERED_RECORD:
-                lines.append(f"Answer: {self.record(body)}")
+                lines.append(f"Response: {self.record(body)}")
             elif status == SLICE:
-                lines.append(f"Answer: {_slice_response(body, self.record)}")
+                lines.append(f"Response: {_slice_response(body, self.record)}")
             elif status == RECORD_BEHIND:
-                lines.append(f"Answer: {self.record(body)}, behind")
+                lines.append(f"Response: {self.record(body)}, catching up")
             else:
-                lines.append(f"Answer: {STATUS_NAMES[status]}")
+                lines.append(f"Response: {STATUS_NAMES[status]}")
         return lines
 
     def _found(self, found: Found) -> str:
@@ -354,7 +354,7 @@ def _anti_entropy(message: Control) -> str:
     match message:
         case ExchangeDigest(known=known, asks=asks):
             text = "my digest" if known else "no digest yet"
-            text += ", tell me yours" if asks else ""
+            text += ", send me yours" if asks else ""
         case BlocksQuery(blocks=blocks):
             text = f"which of {len(blocks)} blocks differ?"
         case BlocksAnswer(differing=differing, unknown=unknown):
@@ -364,23 +364,23 @@ def _anti_entropy(message: Control) -> str:
         case LeavesAnswer(differing=differing, unknown=unknown):
             text = f"{len(differing)} differ" + (f", {len(unknown)} unknown" if unknown else "")
         case EntriesQuery(leaves=leaves, keys=keys):
-            text = f"of {len(leaves)} leaves I hold {len(keys)} keys"
+            text = f"I hold {len(keys)} keys in {len(leaves)} leaves"
         case EntriesAnswer(wanted=wanted, sent=sent, failed=failed):
             text = f"sent {sent}, wanted {len(wanted)}" + (f", failed {failed}" if failed else "")
         case StretchesQuery(leaf=leaf, bounds=bounds):
-            text = f"which of {len(bounds) - 1} stretches of leaf {leaf} differ?"
+            text = f"which of {len(bounds) - 1} key ranges of leaf {leaf} differ?"
         case StretchesAnswer(differing=differing):
             text = f"{len(differing)} differ"
         case _:
             return ""
-    return f"Exchange: {text}"
+    return f"AntiEntropy: {text}"
 
 
 def _election(message: Control) -> str:
     """Return the line for a Raft election message, or an empty string for any other message."""
     if isinstance(message, LogVote):
-        return f"LogVote: {'yes' if message.granted else 'no'}"
-    return "LogClaim" if isinstance(message, LogClaim) else ""
+        return f"RequestVoteResponse: {'yes' if message.granted else 'no'}"
+    return "RequestVote" if isinstance(message, LogClaim) else ""
 
 
 def _gossip(message: GossipMessage, target: Members | None, host: Host) -> str:
@@ -426,19 +426,21 @@ def _new_belief(event: str, detail: dict[str, Any], host: Host) -> str:
     if kind != "member" or "incarnation" not in detail:
         return ""
     by = f", says {host(detail['by'])}" if detail["by"] else ""
-    return f"believes {host(detail['member'])} {state} in {detail['incarnation']}{by}"
+    return f"believes {host(detail['member'])} {state} (incarnation {detail['incarnation']}){by}"
 
 
 def _news(what: str, news: News, host: Host) -> str:
     updates = [_belief(belief, host) for belief in news.beliefs]
     updates += [f"table {settings.name}" for settings in news.tables]
-    own = f"I am {news.own.state.name.lower()} in {news.own.incarnation}"
+    own = f"I am {news.own.state.name.lower()} (incarnation {news.own.incarnation})"
     return f"{what}: {'; '.join([own, *updates])}"
 
 
 def _belief(belief: Belief, host: Host) -> str:
     by = f", says {host(belief.by)}" if belief.by else ""
-    return f"{host(belief.member)} {belief.state.name.lower()} in {belief.incarnation}{by}"
+    return (
+        f"{host(belief.member)} {belief.state.name.lower()} (incarnation {belief.incarnation}){by}"
+    )
 
 
 def _range(message: Control, shown: Callable[[Found], str]) -> str:
@@ -464,7 +466,7 @@ def _slice_response(payload: bytes, record: Callable[[bytes], str]) -> str:
     parts = [f"{_text(sort_key)} = {record(encoded)}" for sort_key, encoded in answer.rows]
     if answer.lacking:
         parts.append(f"unknown: {len(answer.lacking)}")
-    return ", ".join(parts) + (", behind" if answer.behind else "")
+    return ", ".join(parts) + (", catching up" if answer.behind else "")
 
 
 def _text(key: bytes) -> str:
@@ -475,21 +477,25 @@ def _reaping(message: Control, key: Callable[[bytes], str], host: Host) -> str:
     """Return the line for a message of a reap round. ``key`` and ``host`` format names."""
 
     def generation(of: int) -> str:
-        return f"generation {number_of(of)} of {host(raised_by(of))}" if of else "the first one"
+        return (
+            f"generation {number_of(of)} of {host(raised_by(of))}"
+            if of
+            else "the initial generation"
+        )
 
     match message:
         case GenerationQuery():
-            text = "where do you stand?"
+            text = "which generation are you in?"
         case GenerationState(generation=at, adopted=adopted):
-            text = f"I stand at {generation(at)}" if adopted else "I serve nothing of it yet"
+            text = f"I am in {generation(at)}" if adopted else "I do not serve the partition yet"
         case ReapRaise(generation=at, keys=keys):
-            text = f"enter {generation(at)} and state what you hold of {', '.join(map(key, keys))}"
+            text = f"enter {generation(at)} and report your versions of {', '.join(map(key, keys))}"
         case ReapStatement(keys=stated):
-            text = "I stated " + ", ".join(map(_stated, stated))
+            text = "I have " + ", ".join(map(_stated, stated))
         case ReapCommit(generation=at):
-            text = f"{generation(at)} is going to drop; write that down"
+            text = f"{generation(at)} will remove records; persist that"
         case ReapCommitted():
-            text = "written down, on disk"
+            text = "persisted on disk"
         case ReapDrop(reaped=reaped):
             text = "drop " + ", ".join(
                 f"{len(item.retired)} actors of {key(item.key)}" if item.retired else key(item.key)
@@ -502,10 +508,10 @@ def _reaping(message: Control, key: Callable[[bytes], str], host: Host) -> str:
 
 def _stated(statement: KeyStatement) -> str:
     if statement.stray:
-        return "a stray copy"
+        return "a stray record"
     if not statement.version:
         return "nothing"
-    return "a version that may go" if statement.goes else "a version that is alive"
+    return "a reapable version" if statement.goes else "a live version"
 
 
 def _target_state(target: TargetState) -> str:

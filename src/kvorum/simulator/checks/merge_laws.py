@@ -48,5 +48,5 @@ def broken_law(a: bytes, b: bytes, c: bytes) -> str:
     if merge(both, c) != merge(a, merge(b, c)):
         return "associative"
     if not supersedes(both, a) or not supersedes(both, b):
-        return "without loss"
+        return "lossless"
     return ""
