@@ -46,7 +46,7 @@ def test_the_zone_is_the_given_one_or_else_that_of_the_environment(
     monkeypatch.setenv("KVORUM_ZONE", "'north' ")
     for given, zone in ({}, "north"), ({"zone": "south"}, "south"):
         with (
-            pytest.warns(UserWarning, match=f"zone '{zone}': no node names its zone") as told,
+            pytest.warns(UserWarning, match=f"zone '{zone}': no node has a zone") as told,
             connected(kind, node.address, **given),
         ):
             pass
@@ -353,7 +353,7 @@ def test_aconnect_can_be_awaited_and_then_entered(node: FakeNode) -> None:
         await client.table("default").put("alice", b"book")
         async with client:
             assert await client.table("default")["alice"] == b"book"
-        with pytest.raises(kvorum.Refused, match="connects once"):
+        with pytest.raises(kvorum.Refused, match="connect only once"):
             await client
 
     asyncio.run(story())
@@ -381,9 +381,9 @@ def test_region_comes_from_the_argument_or_else_the_environment(
 
 def test_an_asyncio_client_is_no_use_in_another_event_loop(node: FakeNode) -> None:
     async def elsewhere(client: kvorum.AsyncClient) -> None:
-        with pytest.raises(kvorum.Refused, match="connect in this one too"):
+        with pytest.raises(kvorum.Refused, match="connect a separate client in this loop"):
             await client.table("default").put("alice", b"pen")
-        with pytest.raises(kvorum.Refused, match="connect in this one too"):
+        with pytest.raises(kvorum.Refused, match="connect a separate client in this loop"):
             await client.close()
 
     async def story() -> None:
@@ -398,6 +398,6 @@ def test_an_asyncio_client_is_no_use_in_another_event_loop(node: FakeNode) -> No
 @each_client
 @pytest.mark.parametrize("host", ["cache..internal", "x" * 70 + ".internal"])
 def test_a_name_that_can_be_no_hosts_is_told_as_such(kind: str, host: str) -> None:
-    refused = pytest.raises(kvorum.NoNodeReachable, match="cannot be a host's name")
+    refused = pytest.raises(kvorum.NoNodeReachable, match="is not a valid host name")
     with refused, connected(kind, f"{host}:7401"):
         pass

@@ -138,7 +138,7 @@ def test_many_keys_are_deleted_at_once(table: Any, key: str) -> None:
     assert not any(table.get_many(keys))
     *_, refused = table.delete_many([*keys, ""], return_exceptions=True)
     assert isinstance(refused, kvorum.BadRequest)
-    with pytest.raises(kvorum.BadRequest, match="not the one key"):
+    with pytest.raises(kvorum.BadRequest, match="not the single key"):
         table.delete_many(key)
 
 
@@ -287,7 +287,7 @@ def test_a_merge_that_fails_writes_nothing(table: Any, key: str) -> None:
     table.put(key, b"old")
     with pytest.raises(RuntimeError, match="cannot merge"):
         table.update(key, merge)
-    with pytest.raises(kvorum.BadRequest, match="a value is bytes"):
+    with pytest.raises(kvorum.BadRequest, match="a value must be bytes"):
         table.update(key, lambda values: "text")
     assert table.get(key).value == b"old"
 
@@ -358,12 +358,12 @@ def test_a_last_write_wins_table_keeps_one(client: Any, name: str) -> None:
     ("key", "options", "text"),
     [
         ("", {}, "the key is empty"),
-        (5, {}, "a key is bytes or str, not int"),
+        (5, {}, "a key must be bytes or str, not int"),
         ("alice", {"w": 0}, "w=0"),
         ("alice", {"w": 4}, "w=4: must lie between 1 and n=3"),
         ("alice", {"durability": "some"}, "must be none, one, quorum or all"),
         ("alice", {"ttl_seconds": -1}, "ttl_seconds=-1"),
-        ("alice", {"context": 5}, "a context is what a get or put returned"),
+        ("alice", {"context": 5}, "a context must be the .context"),
     ],
 )
 def test_bad_requests_say_what_is_wrong(
@@ -512,7 +512,7 @@ def test_a_wait_ends_when_somebody_writes(cluster: RunningCluster, table: Any, k
             assert table.wait(key).value == value, "there is a value already"
             assert table.wait(key, found, 0.1) == found, "the time is over"
             nothing = found
-    with pytest.raises(kvorum.BadRequest, match="what a get has returned"):
+    with pytest.raises(kvorum.BadRequest, match="the result of a get"):
         table.wait(key, b"10 %")
 
 

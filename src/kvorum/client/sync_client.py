@@ -1,6 +1,6 @@
 """The blocking client: no event loop, no thread of its own, shareable between threads.
 
-A ``Driver`` (``client/net/driver.py``) owns the connections, the locks and the series of put ids. A client
+A ``Driver`` (``net/driver.py``) owns the connections, the locks and the series of put ids. A client
 normally has one. At each call it checks whether that driver can be used, and creates another one:
 
 - in a forked process, which must share neither sockets nor put ids with its parent;

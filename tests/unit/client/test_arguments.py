@@ -69,7 +69,7 @@ def test_several_addresses() -> None:
     for nothing in ([], "", '""', ","):
         with pytest.raises(BadRequest, match="no address"):
             parse_addresses(nothing)
-    with pytest.raises(BadRequest, match="separated by commas"):
+    with pytest.raises(BadRequest, match="addresses with commas"):
         parse_addresses("a:1 b:2")
 
 
@@ -90,21 +90,21 @@ def put(**changes: Any) -> Any:
     ("changes", "text"),
     [
         ({"key": ""}, "the key is empty"),
-        ({"key": None}, "a key is bytes or str, not NoneType"),
-        ({"key": "\ud800"}, "cannot be written as UTF-8"),
+        ({"key": None}, "a key must be bytes or str, not NoneType"),
+        ({"key": "\ud800"}, "cannot be encoded as UTF-8"),
         ({"sort_key": 7}, "a sort key is bytes or str"),
         ({"sort_key": 0}, "a sort key is bytes or str"),
-        ({"value": "text"}, "a value is bytes, not str: write value.encode()"),
-        ({"value": {"a": 1}}, "a value is bytes, not dict: .* values=kvorum.JSON"),
-        ({"value": bytearray()}, r"a value is bytes, not bytearray: write bytes\(value\)"),
+        ({"value": "text"}, "a value must be bytes, not str: pass value.encode()"),
+        ({"value": {"a": 1}}, "a value must be bytes, not dict: .* values=kvorum.JSON"),
+        ({"value": bytearray()}, r"a value must be bytes, not bytearray: pass bytes\(value\)"),
         ({"w": 1.5}, "w=1.5"),
         ({"w": 255}, "w=255"),
         ({"durability": "disk"}, "none, one, quorum or all"),
         ({"ttl_seconds": 0}, "ttl_seconds=0"),
         ({"ttl_seconds": float("nan")}, "ttl_seconds=nan"),
-        ({"context": 1}, "a context is what a get or put returned"),
-        ({"content_type": 5}, "a content type is a str, not int"),
-        ({"content_type": "\ud800"}, "cannot be written as UTF-8"),
+        ({"context": 1}, "a context must be the .context"),
+        ({"content_type": 5}, "a content type must be a str, not int"),
+        ({"content_type": "\ud800"}, "cannot be encoded as UTF-8"),
         ({"sloppy": "no"}, "sloppy='no': must be True, False or None"),
     ],
 )
@@ -127,7 +127,7 @@ def test_a_delete_without_a_context_asks_the_node_to_read_first() -> None:
 def test_a_context_may_be_the_text_that_it_was_shown_as() -> None:
     stored = results.Stored(bytes(range(256)), (), 1, 1, b"")
     assert make_delete("t", "k", stored.context_text).context == stored.context
-    with pytest.raises(BadContext, match="not what a get or put gave"):
+    with pytest.raises(BadContext, match="is invalid; pass the .context_text"):
         make_delete("t", "k", "a+b/")
     with pytest.raises(BadContext, match="after is empty"):
         make_get_after("t", "k", b"", b"", None, None)
@@ -143,9 +143,9 @@ def test_durations() -> None:
 
 def test_keys_and_names() -> None:
     assert key_bytes("ü") == "ü".encode()
-    with pytest.raises(BadRequest, match="a table is named"):
+    with pytest.raises(BadRequest, match="a table name must be"):
         table_name("")
-    with pytest.raises(BadRequest, match="cannot be written as UTF-8"):
+    with pytest.raises(BadRequest, match="cannot be encoded as UTF-8"):
         table_name("\ud800")
     with pytest.raises(BadRequest, match="siblings, lww, set, map, counter or atomic"):
         make_create_table("t", {"resolution": "newest"})
@@ -191,7 +191,7 @@ def test_a_table_is_told_by_its_id_or_what_is_printed_of_it() -> None:
 def test_what_is_no_item_of_put_many(item: Any) -> None:
     (made,) = puts_of("t", [item])
     assert isinstance(made, BadRequest)
-    assert "an item is (key, value)" in str(made)
+    assert "an item must be (key, value)" in str(made)
 
 
 def test_a_time_to_live_can_be_taken_off_a_table() -> None:
@@ -313,7 +313,7 @@ def test_attempts_may_be_any_number() -> None:
 
 
 def test_limits_are_a_mapping() -> None:
-    with pytest.raises(BadRequest, match="limits=500: must be as"):
+    with pytest.raises(BadRequest, match="limits=500: must be a dict such as"):
         make_set_table("t", {}, cast(Any, 500))
 
 

@@ -66,7 +66,7 @@ def test_async_map_has_update(client):
         (lambda client: client.create_table("lww", ttl_seconds=5), "set_table"),
         (lambda client: client.table("lww", values=kvorum.Codec(str, str)).set("a", 1), "codec"),
         (lambda client: client.table("lww").get_many(["a"], after=b"context"), "is a dict"),
-        (lambda client: client.table("lww").get_many([("a", "b", "c")]), "pair of key and sort"),
+        (lambda client: client.table("lww").get_many([("a", "b", "c")]), r"\(key, sort_key\) pair"),
     ],
 )
 def test_mistake_gets_the_right_hint(client, use, hint):

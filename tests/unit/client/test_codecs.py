@@ -45,10 +45,10 @@ def test_a_value_comes_back_as_it_went(codec: Any, value: Any, stored: bytes | N
     ("codec", "value", "text"),
     [
         (kvorum.TEXT, b"book", "is str, not bytes"),
-        (kvorum.TEXT, "\ud800", "cannot be written"),
+        (kvorum.TEXT, "\ud800", "cannot be encoded"),
         (kvorum.JSON, b"book", "bytes is not JSON"),
-        (kvorum.JSON, float("nan"), "cannot be written"),
-        (kvorum.Codec(str, str), 7, "a value is bytes, not str"),
+        (kvorum.JSON, float("nan"), "cannot be encoded"),
+        (kvorum.Codec(str, str), 7, "a value must be bytes, not str"),
     ],
 )
 def test_a_value_that_the_codec_cannot_say(codec: Any, value: Any, text: str) -> None:

@@ -31,7 +31,9 @@ _EXPIRED: Final = 10
 # Messages for the alerts with which a peer rejects our certificate, by OpenSSL's name.
 _ALERTS: Final = {
     "TLSV1_ALERT_UNKNOWN_CA": OTHER_CLUSTER.format("the peer reports that our certificate"),
-    "SSLV3_ALERT_CERTIFICATE_EXPIRED": "the peer rejected our certificate as expired: compare the clocks of both machines",
+    "SSLV3_ALERT_CERTIFICATE_EXPIRED": (
+        "the peer rejected our certificate as expired: compare the clocks of both machines"
+    ),
     "SSLV3_ALERT_BAD_CERTIFICATE": (
         "the peer rejected our certificate as not valid yet: compare the clocks of both machines"
     ),

@@ -50,7 +50,7 @@ def test_region_that_lists_records_but_does_not_send_them_is_missing(cluster, tm
     run = client._run
 
     def refuse_in_us(ask):
-        if isinstance(ask.question, CopyQuery) and ask.target > 3:
+        if isinstance(ask.query, CopyQuery) and ask.target > 3:
             raise Overloaded("busy")
         return run(ask)
 

@@ -24,7 +24,7 @@ from tests.support.members import some_topology
         ("10.0.0.1:7401", "0.0.0.0:7401", "--listen: .* at which other nodes and clients reach"),
         ("10.0.0.1:7401", "[::]:7401", "--listen: .* at which other nodes and clients reach"),
         ("10.0.0.1:7401", "10.0.0.4:0", "--listen: .* from 1 to 65535"),
-        ("10.0.0.1:7401", "224.0.0.1:7401", "--listen: .* no node can be there"),
+        ("10.0.0.1:7401", "224.0.0.1:7401", "--listen: .* cannot be a node's address"),
         ("10.0.0.1:0", "10.0.0.4:7401", "--join: .* from 1 to 65535"),
         ("10.0.0.4", "10.0.0.4:7401", "this node's own address"),
     ],

@@ -172,11 +172,14 @@ WRONG: list[tuple[Callable[[kvorum.Client], object], str]] = [
     (lambda client: client.counters("carts")["alice"].add(), r"client.maps\('carts'\)"),
     (lambda client: client.sets("views")["alice"].add(5), r"client.counters\('views'\)"),
     (lambda client: client.table("views").add("alice", 5), r"client.counters\('views'\)"),
-    (lambda client: client.maps("carts")["alice"].change(remove="book"), "a list of names"),
+    (lambda client: client.maps("carts")["alice"].change(remove="book"), "a list of field names"),
     (lambda client: client.maps("carts")["alice"].change({5: 1}), "is a str, not int"),
-    (lambda client: client.maps("carts")["alice"].change({"\ud800": 1}), "written as UTF-8"),
+    (lambda client: client.maps("carts")["alice"].change({"\ud800": 1}), "encoded as UTF-8"),
     (lambda client: client.maps("carts")["alice"].change({"x" * 70_000: 1}), "65535 at most"),
-    (lambda client: client.sets("tags")["alice"].add(*range(1001)), "100[0-9] elements, but its table"),
+    (
+        lambda client: client.sets("tags")["alice"].add(*range(1001)),
+        "100[0-9] elements, but its table",
+    ),
     (lambda client: client.table("views").set("home", b"5"), "under each key. To change it"),
     (lambda client: client.counters("views")["home"].add("5"), "'5': a text"),
     (lambda client: client.counters("views")["home"].add(0.5), "0.5: must be a whole number"),
@@ -187,8 +190,11 @@ WRONG: list[tuple[Callable[[kvorum.Client], object], str]] = [
     (lambda client: client.counters("default")["home"].add(), "has plain values"),
     (lambda client: client.create_table("v", resolution="counter", ttl_seconds=5), "not expire"),
     (lambda client: list(client.sets("tags")), "keys()"),
-    (lambda client: client.maps("carts").__setitem__("alice", {"book": 2}), "change it by its"),
-    (lambda client: client.sets("tags").__setitem__("a", client.sets("tags")["b"]), "change it by"),
+    (lambda client: client.maps("carts").__setitem__("alice", {"book": 2}), "change it with its"),
+    (
+        lambda client: client.sets("tags").__setitem__("a", client.sets("tags")["b"]),
+        "change it with",
+    ),
     (lambda client: client.sets("tags", values=str), "values="),
 ]
 

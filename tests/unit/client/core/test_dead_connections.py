@@ -95,7 +95,7 @@ def test_a_cluster_that_was_made_anew_is_to_be_connected_to_anew(alone: Scripted
     put = alone.put()
     alone.welcome(1, cluster_id=b"cluster2")
     assert isinstance(error_of(put), NoNodeReachable)
-    assert "connect anew" in str(put.error)
+    assert "create a new client" in str(put.error)
     assert everywhere(alone) == []
 
 

@@ -98,7 +98,7 @@ def test_of_two_sides_it_stays_with_the_one_that_it_has_learned_first() -> None:
     assert routes.removals == ("us",)
     assert routes.problem_with(line_of(eu)) == ""
     assert "without us: these are two clusters now" in routes.problem_with(line_of(us))
-    assert "has yet to hear that us was given up as lost" in routes.problem_with(line_of(TWO))
+    assert "has not yet learned that us was declared lost" in routes.problem_with(line_of(TWO))
 
 
 def test_a_client_goes_to_others_where_its_own_region_stands_still() -> None:

@@ -175,7 +175,7 @@ def test_a_node_that_accepts_and_never_greets_is_given_up() -> None:
     for member in (1, 2, 3):
         world.session.on_opened(world.channel(member))
     world.pass_time(2 * SECOND)
-    assert "no answer to our greeting" in str(error_of(get))
+    assert "the connection attempt or handshake timed out" in str(error_of(get))
 
 
 # Puts in doubt.

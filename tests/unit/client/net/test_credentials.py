@@ -41,7 +41,7 @@ def test_a_file_names_the_ca_for_plain_addresses(tmp_path: Path) -> None:
     )
     assert read_connection_config("a:1") == ConnectionConfig([Address("a", 1)])
     file.write_text("nothing")
-    with pytest.raises(SettingsInvalid, match="has no certificate: name the"):
+    with pytest.raises(SettingsInvalid, match="has no certificate: use the"):
         read_connection_config("a:1", str(file))
     with pytest.raises(SettingsInvalid, match="No such file"):
         read_connection_config("a:1", str(tmp_path / "b.pem"))
@@ -50,7 +50,7 @@ def test_a_file_names_the_ca_for_plain_addresses(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("given", "told"),
     [
-        (["a:1", "kvorum://b:1"], "give it alone"),
+        (["a:1", "kvorum://b:1"], "cannot be combined"),
         ("a:1,kvorum://b:1", "without kvorum://"),
         ("kvorum://a:1/?ca=MII*", "damaged"),
         ("kvorum://a:1/?cert=MIIB", "ends with"),
@@ -83,7 +83,7 @@ def test_wherever_a_login_is_cut_short_the_error_asks_whether_all_was_copied() -
     for length in range(url.index(KEY), len(url)):
         read = read_or_refuse(url[:length])
         if isinstance(read, str):
-            assert "was all of it copied?" in read
+            assert "check that it was copied completely" in read
             assert KEY[:4] not in read
         else:  # It may be for nodes whose CA the system trusts.
             assert not read.ca
@@ -130,7 +130,7 @@ def test_wherever_a_file_is_cut_short_the_error_asks_whether_all_was_copied(tmp_
         file.write_text(whole[start:end])
         read = read_or_refuse("a:1", file)
         if isinstance(read, str):
-            assert "was all of it copied?" in read or "CERT" not in whole[start:end]
+            assert "check that it was copied completely" in read or "CERT" not in whole[start:end]
         elif "PRIVATE" in whole[start:end]:
             assert read == owner
         else:  # The CA alone is a ca.pem.

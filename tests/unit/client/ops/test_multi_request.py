@@ -241,7 +241,7 @@ def test_results_stand_in_the_order_of_the_requests() -> None:
 
 @pytest.mark.parametrize("key", ["alice", b"alice"])
 def test_one_key_is_not_taken_for_a_key_a_letter(key: Any) -> None:
-    with pytest.raises(BadRequest, match="not the one key"):
+    with pytest.raises(BadRequest, match="not the single key"):
         list(gets_of("default", key, None, None))
-    with pytest.raises(BadRequest, match="not the one key"):
+    with pytest.raises(BadRequest, match="not the single key"):
         make_local_get("default", key, b"", 1)

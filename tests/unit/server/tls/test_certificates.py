@@ -90,7 +90,9 @@ def test_old_logins_hold_until_the_end(tmp_path: Path) -> None:
 def test_half_a_file_is_refused(tmp_path: Path, cut: int) -> None:
     file = tmp_path / "cluster.pem"
     file.write_bytes(new_cluster().encode()[:cut])
-    with pytest.raises(SettingsInvalid, match=r"is not a whole|was all of it copied"):
+    with pytest.raises(
+        SettingsInvalid, match=r"is not a whole|check that it was copied completely"
+    ):
         read_cluster_file(file)
 
 
@@ -130,7 +132,7 @@ def test_a_login_without_its_end_leads_to_a_question(tmp_path: Path) -> None:
     client = trust.connect(Address("localhost", 1))
     node = TlsStream(security_of(tmp_path, "a", new_cluster()).members, accepted=True)
     node.receive(client.start())
-    with pytest.raises(TlsFailed, match=r"\?ca=\.\.\.: was all of it copied\?"):
+    with pytest.raises(TlsFailed, match=r"\?ca=\.\.\.: check that it was copied completely\?"):
         client.receive(node.take_output())
 
 
