@@ -55,6 +55,14 @@ def wait_for_summary(browser: Browser, health: str, headline: str) -> None:
     )
 
 
+def wait_for_partitions(browser: Browser, row: list[str]) -> None:
+    """Wait until the only row has these unavailable nodes, partition count and replicas left."""
+    browser.wait_until(
+        lambda: browser.texts("#partitions tr > :not(:last-child)") == row,
+        f"the partitions with unavailable replicas are not {row}",
+    )
+
+
 def fault_tolerance_text(admin: str) -> str:
     with urlopen(f"http://{admin}/api/overview") as response:
         text: str = json.load(response)["margin"]["text"]
@@ -83,9 +91,11 @@ def test_page_shows_node_statistics_and_reports_only_the_killed_node() -> None:
             lambda: int(node_values(browser, "b")["Records"].replace(",", "") or 0) >= 300,
             "the records are not counted",
         )
+        browser.wait_until(
+            lambda: node_values(browser, "b")["Partitions"] == "64", "b is not complete"
+        )
         values = node_values(browser, "b")
         assert values["Address"] == str(cluster.processes["b"].address)
-        assert values["Partitions"] == "64"
         assert values["Memory"].endswith(" MiB")
         assert values["Disk free"].endswith(("MiB", "GiB", "TiB"))
         assert not browser.find("#actions-card").is_displayed()
@@ -98,7 +108,7 @@ def test_page_shows_node_statistics_and_reports_only_the_killed_node() -> None:
         wait_for_summary(browser, "Warning", "Node c is unreachable.")
         details = f"Some partitions have 2 of 3 replicas available. {fault_tolerance_text(admin)}"
         browser.wait_for_text("#summary-details", details)
-        assert browser.texts("#partitions tr > :not(:last-child)") == ["c", "64", "2"]
+        wait_for_partitions(browser, ["c", "64", "2"])
         remove = f"kvorum remove c --lost --nodes {cluster.processes['a'].address}"
         assert browser.texts("#actions code")[1] == remove
         assert "Data stored only on c will be lost" in browser.text("#actions")
@@ -135,7 +145,7 @@ def test_suggested_command_restarts_a_node_and_too_few_nodes_are_a_warning() -> 
             client.change_member("c", "lose")
         browser.get(f"http://shop.1:key@{admin}/")  # Credentials in the URL must not break fetch.
         browser.wait_for_text("#headline", "too few nodes for the replication factor of 3.")
-        assert browser.text("#health") == "Warning"
+        browser.wait_for_text("#health", "Warning")
         browser.wait_for_text("#actions h3", "Add a node")
         browser.wait_for_text("#actions code", "kvorum up --scale 3")
         browser.save_screenshot("too-few-nodes")
@@ -178,15 +188,16 @@ def test_network_partition_shows_unavailable_tables_and_replication_lag(tmp_path
             client.create_table("seats", resolution="atomic")
         browser.get(us["admin"])
         browser.wait_for_text("#headline", "Replication lag is ")
+        browser.wait_for_text("#nodes", "Region us")
         assert browser.texts("#nodes .group") == ["Region eu", "Region us"]
 
         assert command_line.kvorum("up", "--data", str(tmp_path), "--cut", "us").code == 0
         browser.wait_for_text("#headline", "Table seats is unavailable in region us.")
         browser.wait_for_text("#headline", "Regions eu and us cannot reach each other.")
         browser.wait_for_text("#headline", " s in region us.")
-        assert browser.text("#health") == "Outage"
+        browser.wait_for_text("#health", "Outage")
         browser.wait_for_text("#tables", "unavailable in us")
-        assert browser.text("#actions h3") == "Regions eu and us cannot reach each other"
+        browser.wait_for_text("#actions", "Regions eu and us cannot reach each other")
         browser.save_screenshot("network-partition")
         assert browser.low_contrast_texts() == []
 
@@ -221,10 +232,7 @@ def test_hints_are_shown_until_they_are_delivered() -> None:
         assert not browser.find("#hints-table").is_displayed()
         assert "Hints stored" not in browser.text("#repair-counters")
         cluster.processes["d"].kill()
-        browser.wait_until(
-            lambda: browser.texts("#partitions tr > :not(:last-child)") == ["d", "48", "2"],
-            "the partitions of d are not listed",
-        )
+        wait_for_partitions(browser, ["d", "48", "2"])
         with cluster.connect("a") as client:
             for number in range(60):
                 client.table("default").put(f"key {number}", b"book")
@@ -235,7 +243,7 @@ def test_hints_are_shown_until_they_are_delivered() -> None:
 
         # A put is acknowledged before its last hint is stored, and the page polls once a second.
         browser.wait_until(shows_all_hints, "the page does not show the stored hints")
-        assert browser.text("#repairs-summary").endswith(" hints are waiting for delivery")
+        browser.wait_for_text("#repairs-summary", " hints are waiting for delivery")
         browser.wait_for_text("#repair-counters", "Hints stored for unavailable nodes")
         browser.save_screenshot("hints")
         assert browser.low_contrast_texts() == []
@@ -260,7 +268,7 @@ def test_page_reports_when_its_own_node_is_down_and_recovers(cluster: RunningClu
         wait_for_recovery()
         cluster.processes["a"].kill()
         assert browser.wait_for_text("#poll-error", "Node a is unreachable.") < SHOWN_WITHIN_SECONDS
-        assert browser.text("#health") == "Unknown"
+        browser.wait_for_text("#health", "Unknown")
         browser.save_screenshot("own-node-down")
         assert browser.low_contrast_texts() == []
         cluster.start_again("a")

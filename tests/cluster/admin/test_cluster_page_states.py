@@ -46,7 +46,8 @@ def region(name: str, lag_us: int) -> dict[str, Any]:
 
 
 def test_healthy_cluster_shows_no_warning_and_groups_nodes_by_zone(page: Browser) -> None:
-    assert page.texts("#health, #headline") == ["Healthy", "All 12 nodes are up."]
+    page.wait_for_text("#health", "Healthy")
+    assert page.text("#headline") == "All 12 nodes are up."
     assert not page.find("#actions-card").is_displayed()
     assert page.text("#pending-repairs") == ""
     assert "This is normal while clients are writing." in page.text("#anti-entropy")
@@ -64,7 +65,7 @@ def test_headline_names_high_and_unknown_replication_lag(fake: FakeCluster, page
     ):
         fake.overview_changes = {"regions": [region("home", 500_000), region("us", lag_us)]}
         page.wait_for_text("#headline", text)
-        assert page.text("#health") == health
+        page.wait_for_text("#health", health)
 
 
 def test_unreachable_region_gets_no_destructive_command(fake: FakeCluster, page: Browser) -> None:
@@ -93,7 +94,7 @@ def test_overdue_and_incomplete_backups_are_warnings(fake: FakeCluster, page: Br
     ):
         fake.overview_changes = {"backup": backup}
         page.wait_for_text("#backup", text)
-        assert page.text("#health") == health
+        page.wait_for_text("#health", health)
 
 
 def test_errors_appear_in_the_headline_and_charts_have_axes(
@@ -101,7 +102,7 @@ def test_errors_appear_in_the_headline_and_charts_have_axes(
 ) -> None:
     fake.failures_per_poll = 500
     page.wait_for_text("#headline", "% of requests are failing.")
-    assert page.text("#health") == "Warning"
+    page.wait_for_text("#health", "Warning")
     # The fake reports up to 9,998 errors in each interval of ten seconds.
     assert page.texts("#error-chart .value-tick") == ["0", "500", "1,000"]
     assert page.find_all("#error-chart path.errors")
@@ -124,7 +125,7 @@ def test_names_and_messages_are_never_interpreted_as_html(fake: FakeCluster, pag
     markup = "<b>bold</b>"
     fake.overview_changes = {"unavailable_tables": {"home": [markup]}, "outages": [markup]}
     page.wait_for_text("#headline", f"Table {markup} is unavailable.")
-    assert page.text("#health") == "Outage"
+    page.wait_for_text("#health", "Outage")
     assert markup in page.text("#summary-details")
     assert page.find_all("b") == []
 

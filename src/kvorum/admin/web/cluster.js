@@ -18,7 +18,7 @@ async function poll() {
   if (state.topology?.epoch !== overview.topology_epoch) state.topology = await get("api/topology");
   state.overview = overview;
   state.lastUpdateMs = Date.now();
-  const includesSlowData = state.polls++ % SLOW_DATA_EVERY_POLLS === 0;
+  const includesSlowData = ++state.polls >= state.nextSlowDataPoll;
 
   // Each step is a separate task, so that the page stays responsive with a hundred nodes.
   const steps = [updateRequestRates, renderSummary, renderActions, renderRegions, renderNodes, renderPartitions];
@@ -31,6 +31,8 @@ async function poll() {
   if (includesSlowData) {
     addHistory(await get("api/history", { after: latestSampleMs() * 1000 }));
     renderCharts();
+    // This is not reached if the request fails, so the next poll tries again.
+    state.nextSlowDataPoll = state.polls + SLOW_DATA_EVERY_POLLS;
   }
   renderRepairs(await get("api/repairs"));
   addEvents(await get("api/events", { after: state.lastEventNumber }));

@@ -32,7 +32,10 @@ function renderRepairs(repairs) {
   const pending = describePendingRepairs(repairs);
   updateList($("pending-repairs"), pending);
   const hints = `${plural(repairs.hints, "hint is", "hints are")} waiting for delivery`;
-  setText($("repairs-summary"), repairs.hints ? hints : pending.length ? "In progress" : "No backlog");
+  // The backlog of an unreachable node is unknown, so the page then speaks only of hints.
+  const allRespond = Object.values(state.overview.nodes).every(node => node.answers);
+  const idle = allRespond ? "No backlog" : "No hints are waiting";
+  setText($("repairs-summary"), repairs.hints ? hints : pending.length ? "In progress" : idle);
 
   // Replicas always differ while writes are in flight, so this is a note and not a backlog.
   setText($("anti-entropy"), repairs.differ.length

@@ -15,6 +15,7 @@ const state = {
   lastEventNumber: 0,
   lastUpdateMs: 0,
   polls: 0,
+  nextSlowDataPoll: 0,
 };
 
 /* The label and severity for each node state of the API. */
