@@ -1,4 +1,4 @@
-"""``kvorum dynamodb``: one node that serves the DynamoDB API, for development and tests."""
+"""The ``kvorum dynamodb`` command: one node with the DynamoDB API, for development and tests."""
 
 import asyncio
 import os
@@ -77,13 +77,13 @@ def dynamodb(
     admin: AdminAddress = "127.0.0.1:7490",
     config: SettingsFile = None,
 ) -> int:
-    """Run one node with the DynamoDB API, in place of DynamoDB Local, until Ctrl-C.
+    """Run a single node with the DynamoDB API until Ctrl-C, as a replacement for DynamoDB Local.
 
-    It has no replicas, no TLS and no users: any access key and region are accepted. For a cluster,
-    use kvorum up --dynamodb or kvorum serve --dynamodb.
+    The node has no replication, TLS or users, and it accepts any access key and region. To run a
+    cluster, use kvorum up --dynamodb or kvorum serve --dynamodb.
 
-    With --load, requests wait until all tables are loaded. Tables that --data has already are left
-    as they are.
+    With --load, requests wait until all tables are loaded. Tables that already exist in --data are
+    not loaded again.
     """
     addresses = {
         "--port": Address(HOST, port),
@@ -98,9 +98,10 @@ def dynamodb(
                 "there could read and write everything. Add --allow-insecure-network to accept that"
             )
     seeds = [] if load is None else read_seeds(load)
-    os.environ.pop(SECURE_VARIABLE, None)  # It is for another cluster; this node has no TLS.
+    # This node has no TLS, so the variable can only be meant for another cluster.
+    os.environ.pop(SECURE_VARIABLE, None)
     loader = _Loader(lambda: load_seeds(seeds, str(addresses["--port"])))
-    # Ports open in this order, so the health check also waits for the tables.
+    # The ports open in this order, so the health check also waits until the tables are loaded.
     services = [
         Service(addresses["--listen"], lambda node, address: _LoadedApi(node, address, loader)),
         Service(addresses["--admin"], AdminPort),
@@ -126,7 +127,7 @@ def dynamodb(
 
 
 def _topology(data: Path | None, port: int, engine: str) -> Topology:
-    """Return the topology of the node. A data directory has the same layout as for kvorum up."""
+    """Return the node's topology. The data directory has the same layout as for ``kvorum up``."""
     if data is None:
         members = (Member(1, NODE, HOST, port),)
         entropy = os.urandom(ENTROPY_BYTES)
@@ -145,19 +146,20 @@ class _Loader(Thread):
     def __init__(self, load: Callable[[], None]) -> None:
         super().__init__(name="load", daemon=True)
         self._load = load
-        self.error: Exception | None = None  # The command raises it after the node has stopped.
+        # The command raises this error after the node has stopped.
+        self.error: Exception | None = None
         self.is_abandoned = False
 
     def run(self) -> None:
         try:
             self._load()
         except Exception as error:
-            if not self.is_abandoned:  # Otherwise the error only says that the node is stopping.
+            if not self.is_abandoned:  # Errors are expected once the node is stopping.
                 self.error = error
 
 
 class _LoadedApi(DynamoApi):
-    """The DynamoDB port, whose connections wait in the backlog until the tables are loaded."""
+    """The DynamoDB API server. Connections wait in the listen backlog until loading finishes."""
 
     def __init__(self, node: RunningNode, address: Address, loader: _Loader) -> None:
         super().__init__(node.turns, node.config, is_loopback(address.host))

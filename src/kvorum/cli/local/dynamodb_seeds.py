@@ -28,8 +28,8 @@ class Seed(NamedTuple):
     """One table to create, and the files with its items."""
 
     file: Path
-    definition: Document  # the input of CreateTable
-    time_to_live: Document  # empty if the file has no TimeToLiveSpecification
+    definition: Document  # The input of CreateTable.
+    time_to_live: Document  # Empty if the file has no TimeToLiveSpecification.
     items: list[Path]
 
 
@@ -75,7 +75,7 @@ def _read_seed(file: Path, others: list[Path]) -> Seed:
 
 
 def _definition_of(described: Document) -> Document:
-    """Return the input of CreateTable for an on-demand table like one that was described."""
+    """Convert the output of DescribeTable to the input of CreateTable, with on-demand billing."""
     definition = _only(
         described, "TableName", "AttributeDefinitions", "KeySchema", "StreamSpecification"
     )
@@ -92,7 +92,7 @@ def _only(document: Document, *names: str) -> Document:
 
 
 def load_seeds(seeds: list[Seed], nodes: str) -> None:
-    """Create and fill the tables, except those that are complete already."""
+    """Create the tables and import their items, skipping tables that are already loaded."""
     if not seeds:
         return
     with connect_to(nodes, secure="") as client:

@@ -1,4 +1,4 @@
-"""The topology of a cluster that ``kvorum up`` runs: made once, and held against its options."""
+"""Creates the topology for ``kvorum up``, or checks an existing one against the options."""
 
 import os
 from collections import Counter
@@ -30,7 +30,7 @@ HOST: Final = "127.0.0.1"
 
 
 def region_names(text: str) -> list[str]:
-    """Return the regions in a list such as ``eu,us``. Raises ``ValueError``."""
+    """Parse a list of regions such as ``eu,us``. Raises ``ValueError`` if it is invalid."""
     names = text.split(",") if text else []
     for name in names:
         if MEMBER_NAME.fullmatch(name) is None:
@@ -51,9 +51,9 @@ def local_topology(
     partitions: int,
     regions: Sequence[str] = (),
 ) -> Topology:
-    """Return the topology in ``data``, made there if it is missing.
+    """Read the topology in ``data``, or create the directory and return a new topology.
 
-    There are so many ``nodes`` in each region.
+    ``nodes`` is the number of nodes in each region.
     """
     if data.exists() and not data.is_dir():
         raise SettingsInvalid(f"{data} is a file, not a directory: give another one with --data")
@@ -72,7 +72,7 @@ def local_topology(
     )
     topology = make_topology(
         members,
-        DEFAULT_N,  # Fewer nodes keep as many copies as they can, until others join.
+        DEFAULT_N,  # With fewer nodes than this, every node is a replica until more nodes join.
         partitions,
         os.urandom(ENTROPY_BYTES),
         default_durability=Durability.NONE if engine == "memory" else Durability.ONE,
@@ -90,7 +90,7 @@ def _check_options(
     port: int,
     regions: Sequence[str],
 ) -> None:
-    """Raise ``SettingsInvalid`` if the cluster is another one than the options ask for."""
+    """Raise ``SettingsInvalid`` if the existing cluster does not match the options."""
     if regions and sorted(regions) != [*topology.regions]:
         known = ", ".join(map(region_name, topology.regions))
         raise SettingsInvalid(
@@ -118,7 +118,7 @@ def _check_options(
 
 
 def _check_new(data: Path) -> None:
-    """Refuse to begin a new cluster over the data of another one."""
+    """Refuse to create a cluster in a directory that contains the data of another cluster."""
     orphans = sorted(one.name for one in data.iterdir() if has_data(one)) if data.is_dir() else []
     if orphans:
         raise SettingsInvalid(

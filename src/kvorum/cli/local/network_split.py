@@ -1,7 +1,7 @@
-"""``kvorum up --cut`` and ``--heal``: a broken cable between the regions of a local cluster.
+"""``kvorum up --cut`` and ``--heal``: simulate a network partition between local regions.
 
-The nodes look at a file in the cluster's folder (``server/net/network_split.py``), so the command only writes
-that, and waits until they have noticed.
+The nodes poll a file in the cluster's folder (see ``server/net/network_split.py``), so the command
+only writes that file and waits until the nodes have noticed.
 """
 
 import time
@@ -21,18 +21,18 @@ from kvorum.model.cluster.regions import region_name
 from kvorum.retry import AGAIN_SECONDS, Patience
 
 CUT_FILE: Final = "cut"
-NOTICE_SECONDS: Final = 20.0  # in which nodes notice, if any is to
+NOTICE_SECONDS: Final = 20.0  # How long to wait for the nodes to report the change.
 
 
 def no_cut(data: Path) -> Path:
-    """Return the file that names the regions which are cut off, after a cut of an earlier run."""
+    """Remove a network partition left by an earlier run, and return the control file's path."""
     file = data.absolute() / CUT_FILE
     file.unlink(missing_ok=True)
     return file
 
 
 def cut_regions(data: Path, wanted: Sequence[str]) -> None:
-    """Cut regions off from the others, or end the cut if none is ``wanted``."""
+    """Disconnect the ``wanted`` regions from the others, or reconnect all if the list is empty."""
     check_running(data)
     topology = read_topology(data / TOPOLOGY_FILE)
     known = [region_name(region) for region in topology.regions]

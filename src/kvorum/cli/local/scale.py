@@ -1,8 +1,9 @@
-"""``kvorum up --scale``: more nodes, or fewer, for a cluster that ``kvorum up`` runs.
+"""``kvorum up --scale``: adds or removes nodes of a cluster that ``kvorum up`` is running.
 
-The command asks the cluster itself to let nodes go. New nodes have to be started by the ``kvorum
-up`` that runs, since they end with it: the command leaves a wish in the cluster's folder, and finds
-the answer there. Who has the folder's lock is the one that runs.
+To remove nodes, the command sends leave requests to the cluster. New nodes must be started by the
+running ``kvorum up`` process, so that they stop with it. The command therefore writes a request
+file into the cluster's folder, and polls for a response file. The running process holds the
+folder's lock, which is how the command knows that it is alive.
 """
 
 import contextlib
@@ -44,20 +45,21 @@ LOOK_SECONDS: Final = 0.1
 
 
 class Wish(msgspec.Struct):
-    """The wish of the command for more nodes, and what the running ``kvorum up`` made of it.
+    """A request for more nodes. The running ``kvorum up`` fills in the results and returns it.
 
-    The two may be of different releases.
+    The two processes may be of different releases, so the field names must not change.
     """
 
     id: str = ""
-    more: int = 0  # nodes to start
-    regions: list[str] = []  # that of each, as people name it; those of older releases name none
-    nodes: dict[str, dict[str, object]] = {}  # those that have joined, by name
-    problems: list[str] = []  # why others have not
+    more: int = 0  # The number of nodes to start.
+    # The region name for each new node. Requests from older releases leave this empty.
+    regions: list[str] = []
+    nodes: dict[str, dict[str, object]] = {}  # The nodes that have joined, by name.
+    problems: list[str] = []  # The errors of the nodes that failed to join.
 
 
 def is_running(data: Path) -> bool:
-    """Return whether a ``kvorum up`` runs a cluster in this folder."""
+    """Return whether ``kvorum up`` is running a cluster in this folder."""
     if not (data / TOPOLOGY_FILE).exists():
         return False
     with contextlib.closing(DiskFolder(str(data))) as folder:
@@ -69,7 +71,7 @@ def is_running(data: Path) -> bool:
 
 
 def check_running(data: Path) -> None:
-    """Raise ``CommandFailed`` unless a cluster runs in this folder."""
+    """Raise ``CommandFailed`` unless a cluster is running in this folder."""
     if not is_running(data):
         raise CommandFailed(
             f"no cluster runs in {data}: start it with kvorum up, and type this in another "
@@ -78,15 +80,15 @@ def check_running(data: Path) -> None:
 
 
 def node_name(index: int) -> str:
-    """Return a node's name: a, b, ... z, and then n27, n28, ..."""
+    """Return the name of the node with this index: a to z, then n27, n28 and so on."""
     return chr(ord("a") + index) if index < 26 else f"n{index + 1}"
 
 
-# What the command does.
+# The requesting side, which runs in ``kvorum up --scale``.
 
 
 def scale(data: Path, wanted: int, fewer_copies: bool) -> None:
-    """Let the cluster that runs in a folder have so many nodes in each region."""
+    """Resize the cluster that is running in ``data`` to ``wanted`` nodes in each region."""
     check_running(data)
     addresses = [member.address for member in read_topology(data / TOPOLOGY_FILE).members]
     file = local_file(data, False)
@@ -100,7 +102,7 @@ def scale(data: Path, wanted: int, fewer_copies: bool) -> None:
             )
         going: list[Member] = []
         back: list[str] = []
-        regions: list[str] = []  # of nodes to be started
+        regions: list[str] = []  # The region of each node that must be started.
         for region, view in zip(topology.regions, views, strict=True):
             going += sorted(view.staying, key=lambda member: member.id)[wanted:]
             lacking = wanted - len(view.staying)
@@ -133,18 +135,18 @@ def scale(data: Path, wanted: int, fewer_copies: bool) -> None:
 
 
 def _take_back(client: Client, topology: Topology, wanted: int) -> list[str]:
-    """Let nodes stay that are about to leave, rather than start new ones."""
+    """Cancel the departure of up to ``wanted`` leaving nodes, and return their names."""
     found: list[str] = []
     for member in topology.members:
         if len(found) < wanted and member.state == "leaving":
-            with contextlib.suppress(BadRequest):  # It has just gone.
+            with contextlib.suppress(BadRequest):  # The node has just finished leaving.
                 client.change_member(member.name, "stay")
                 found.append(member.name)
     return found
 
 
 def _ask_for(data: Path, regions: list[str]) -> Wish:
-    """Let the running ``kvorum up`` start nodes; return once they have joined, or failed."""
+    """Ask the running ``kvorum up`` to start nodes, and wait until they have joined or failed."""
     wish = Wish(os.urandom(8).hex(), len(regions), regions)
     write_atomically(data / WISH_FILE, msgspec.json.encode(wish))
     while True:
@@ -158,7 +160,7 @@ def _ask_for(data: Path, regions: list[str]) -> Wish:
 
 
 def _is_over(topology: Topology, planned: dict[int, int]) -> bool:
-    """Return whether everybody owns what was planned, and nobody is about to go."""
+    """Return whether rebalancing is complete: planned owners own data, and no node is leaving."""
     if any(member.state for member in topology.members):
         return False
     owning = {owner for entry in topology.partitions for owner in entry.owners}
@@ -166,21 +168,21 @@ def _is_over(topology: Topology, planned: dict[int, int]) -> bool:
     return planned.keys() & there <= owning and not any(each.others for each in topology.partitions)
 
 
-# What the running ``kvorum up`` does.
+# The responding side, which runs in the ``kvorum up`` process that owns the nodes.
 
 
 class Scaling:
-    """Starts the nodes that ``kvorum up --scale`` wishes for, and notes who has left."""
+    """Starts the nodes that ``kvorum up --scale`` requests, and reports nodes that have left."""
 
     def __init__(self, cluster: LocalCluster) -> None:
         self._cluster = cluster
         self._starting: list[NodeProcess] = []
         self._wish = Wish()
         for file in (WISH_FILE, ANSWER_FILE):
-            (cluster.folder / file).unlink(missing_ok=True)  # Of an earlier run.
+            (cluster.folder / file).unlink(missing_ok=True)  # Remove the files of an earlier run.
 
     def look(self) -> None:
-        """Do what there is to do, without waiting for anything."""
+        """Check on starting nodes, or handle a new request. Does not block."""
         if self._starting:
             for node in self._starting[:]:
                 self._look_at(node)
@@ -201,7 +203,7 @@ class Scaling:
             self._finish()
 
     def _start(self, region: str) -> NodeProcess:
-        """Start one more node, on the next ports that are free; in the only region without one."""
+        """Start a node on the next free ports. ``region`` may be empty if there is only one."""
         cluster = self._cluster
         nodes = list(cluster.processes.values())
         name = self._free_name()
@@ -221,7 +223,7 @@ class Scaling:
         return cluster.add_node(name, address, ports, region)
 
     def _free_name(self) -> str:
-        """Return a name that no node has had here: the data of one that has left stays its own."""
+        """Return a name that was never used here, because a former node's data may still exist."""
         folder = self._cluster.folder
         known = {member.name for member in self._cluster.topology.members}
         known |= self._cluster.processes.keys() | {file.stem for file in folder.iterdir()}
@@ -246,11 +248,11 @@ class Scaling:
         write_atomically(self._cluster.folder / ANSWER_FILE, msgspec.json.encode(self._wish))
 
     def is_starting(self, node: NodeProcess) -> bool:
-        """Return whether a node has yet to join."""
+        """Return whether a node has been started but has not joined yet."""
         return node in self._starting
 
     def has_left(self, node: NodeProcess) -> bool:
-        """Return whether a node that has ended is not a member any more; forget it then."""
+        """Return whether a node exited because it left the cluster, and if so stop tracking it."""
         if node.exit_code != 0:
             return False
         topology = self._cluster.save_topology()

@@ -1,4 +1,4 @@
-"""``kvorum up``: a cluster on this machine, one process a node, as long as the command runs."""
+"""The ``kvorum up`` command, which runs a cluster on this machine with one process per node."""
 
 import shlex
 import signal
@@ -86,7 +86,7 @@ Partitions = Annotated[
     "with --dynamodb, whose scans ask for each.",
 ]
 WATCH_SECONDS: Final = 0.2
-# Exit codes of nodes that somebody has stopped or killed.
+# The exit codes of a node that was stopped or killed on purpose, as opposed to failing.
 FROM_OUTSIDE: Final = (0, -signal.SIGINT, -signal.SIGTERM, -signal.SIGKILL)
 
 RUNS_ALREADY: Final = (
@@ -96,7 +96,7 @@ RUNS_ALREADY: Final = (
 
 
 class Change(NamedTuple):
-    """The options that change a cluster which runs, from another terminal."""
+    """The options that change a running cluster from another terminal."""
 
     scale: Scale = None
     fewer_copies: FewerCopies = False
@@ -104,7 +104,7 @@ class Change(NamedTuple):
     heal: Heal = False
 
     def make(self, data: Path) -> bool:
-        """Make the change that is asked for; return whether any is."""
+        """Apply the requested change. Returns False if no change was requested."""
         if self.scale is not None:
             scale_cluster(data, self.scale, self.fewer_copies)
         elif self.cut or self.heal:
@@ -141,11 +141,12 @@ def up(
 ) -> None:
     """Run a cluster on this machine until Ctrl-C, which stops all nodes cleanly.
 
-    The data stays, and the next kvorum up goes on with it. A node that ends is reported and the
-    others go on. The exit code is 1 if one has failed, and was not stopped or killed.
+    The data is kept, and the next kvorum up continues with it. If a node exits, the command reports
+    this and the other nodes keep running. The exit code is 1 if a node failed, as opposed to being
+    stopped or killed.
 
-    Nodes join or leave while it runs with 'kvorum up --scale N' in another terminal. Ctrl-C there
-    stops watching, not the change.
+    To add or remove nodes, run 'kvorum up --scale N' in another terminal. If you interrupt that
+    command, the change continues in the background.
     """
     if change.make(data):
         return
@@ -177,7 +178,7 @@ def up(
 
 
 def _start(cluster: LocalCluster, stop: StopSignals) -> None:
-    """Start all nodes, and show what is waited for."""
+    """Start all nodes, and show progress until they are ready."""
     names = ", ".join(cluster.processes)
     out.note(f"starting nodes {names}; their data and logs are in {cluster.folder}")
     cluster.start()
@@ -191,7 +192,7 @@ def _start(cluster: LocalCluster, stop: StopSignals) -> None:
 
 @contextmanager
 def locked(data: Path) -> Iterator[None]:
-    """Keep other clusters out of the folder, and show that this one runs, while inside."""
+    """Hold the folder's lock, which excludes other clusters and shows that this one is running."""
     with closing(DiskFolder(str(data))) as folder:
         folder.lock()
         yield
@@ -225,7 +226,8 @@ def _say_ready(cluster: LocalCluster) -> None:
         out.line(f"DynamoDB's API: {scheme}://{ports}")
     out.line("Ready. In another terminal:")
     if (first.host, first.port) != (HOST, FIRST_PORT):
-        # A client stays in the region of the node that answers first.
+        # List only one region, because a client stays in the region of the node that responds
+        # first.
         near = [each for each in cluster.processes.values() if each.member.region == first.region]
         out.line(f"  export KVORUM_NODES={','.join(node.address for node in near)}")
     if cluster.secure:
@@ -233,7 +235,8 @@ def _say_ready(cluster: LocalCluster) -> None:
     out.line("  kvorum put alice book")
     out.line("  kvorum get alice")
     if several:
-        far = next(iter(firsts.values()))  # The last region comes first.
+        # ``firsts`` is in reverse order, so this is a node of the last region.
+        far = next(iter(firsts.values()))
         name = region_name(far.member.region)
         out.line(f"  kvorum get alice --nodes {far.address}     # in {name}")
         out.line(f"  kvorum up --cut {name}")
@@ -248,7 +251,7 @@ def _say_ready(cluster: LocalCluster) -> None:
 
 
 def _say_stopped(data: Path, ended: list[NodeProcess], was_asked: bool) -> None:
-    """Say how it was, once no node runs; raise ``CommandFailed`` if any has failed before that."""
+    """Report the shutdown. Raises ``CommandFailed`` if a node had failed earlier."""
     failed = [node.name for node in ended if node.exit_code not in FROM_OUTSIDE or not was_asked]
     if failed:
         raise CommandFailed(f"{', '.join(failed)} died; see the logs in {data}")
@@ -258,9 +261,9 @@ def _say_stopped(data: Path, ended: list[NodeProcess], was_asked: bool) -> None:
 
 
 def watch(cluster: LocalCluster, stop: StopSignals) -> list[str]:
-    """Wait until we are asked to stop or nobody is left; return the names of the nodes that died.
+    """Supervise the nodes until a stop signal arrives or none is left, and return those that died.
 
-    One that was started again by hand is not among them: it is in the hands of who has done so.
+    A node that the user restarted by hand is not returned, because the user now manages it.
     """
     dead: list[str] = []
     taken_over: list[str] = []
@@ -274,9 +277,10 @@ def watch(cluster: LocalCluster, stop: StopSignals) -> list[str]:
             if node.running or scaling.is_starting(node):
                 continue
             if node.name in taken_over:
-                node.runs_elsewhere()  # which keeps its process id in the file
+                # Called for its side effect, which keeps the process ID file up to date.
+                node.runs_elsewhere()
             elif node.name not in dead:
-                node.wait()  # which takes its process id out of the file
+                node.wait()  # This also removes the node's process ID from the file.
                 if not scaling.has_left(node):
                     dead.append(node.name)
                     say_dead(node)

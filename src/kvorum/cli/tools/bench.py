@@ -1,4 +1,4 @@
-"""``kvorum bench``: put a load on a cluster, and say what it carried and how fast it answered."""
+"""The ``kvorum bench`` command, which measures a cluster's throughput and latency under load."""
 
 import multiprocessing
 import os
@@ -55,8 +55,8 @@ def bench(
 ) -> None:
     """Measure throughput and latency under a load of gets and puts.
 
-    All keys are put once before anything is measured. If the load generator takes nearly 100 % of a
-    core per process, add --processes.
+    Every key is written once before the measurement starts. If the load generator uses nearly 100 %
+    of a core per process, it is the bottleneck, so increase --processes.
     """
     slots = processes * connections * pipeline
     if slots > keys:
@@ -64,7 +64,8 @@ def bench(
     with connect_to(nodes) as client:
         made = all(one.name != table for one in client.tables())
         addresses: str | list[str] = nodes
-        if nodes == DEFAULT_NODES:  # Not all of these need belong to the cluster that was found.
+        # Some of the default addresses may not belong to the cluster that was found.
+        if nodes == DEFAULT_NODES:
             addresses = [member.address for member in client._near.members]
         load = Load(
             addresses,
@@ -85,17 +86,17 @@ def bench(
             show(load, run_load(load), durability or table_named(client, table).durability)
         finally:
             if made and not keep:
-                with suppress(UnknownTable):  # It may not have come to be.
+                with suppress(UnknownTable):  # Creating the table may have failed.
                     client.drop_table(table)
 
 
 def run_load(load: Load) -> list[Measured]:
-    """Run the load generator's processes with live progress, and return what each measured."""
+    """Run the load generator's processes with live progress, and return their measurements."""
     context = multiprocessing.get_context("spawn")
     started: list[tuple[BaseProcess, Connection]] = []
     try:
         for number in range(load.processes):
-            ours: Any  # Windows has its own class for the ends of a pipe.
+            ours: Any  # Typed as Any because Windows uses a different class for the ends of a pipe.
             ours, theirs = context.Pipe()
             process: BaseProcess = context.Process(
                 target=generate, args=(load, number, theirs), daemon=True
@@ -116,24 +117,26 @@ def run_load(load: Load) -> list[Measured]:
 
 @contextmanager
 def _quiet_start() -> Iterator[None]:
-    """Let Ctrl-C wait, here and in a process that is started inside until that asks for it.
+    """Defer Ctrl-C while a child process starts. The child inherits this until it is ready.
 
-    One that it met while it still imports its modules would print a traceback. Nor does such a
-    process look for them in the current folder, as with ``kvorum.build_info.started_by``.
+    Otherwise, a child that is interrupted during its imports would print a traceback. This also
+    keeps the child from importing modules from the current folder, like
+    ``kvorum.build_info.started_by``.
     """
     safe_path = os.environ.get(SAFE_PATH, "")
     os.environ[SAFE_PATH] = "1"
     if IS_POSIX:
-        resource_tracker.ensure_running()  # Started later, it would unblock the signal.
+        # Start the resource tracker now, because starting it unblocks SIGINT.
+        resource_tracker.ensure_running()
     try:
         with interrupts_deferred():
             yield
     finally:
-        os.environ[SAFE_PATH] = safe_path  # Empty, it is as if unset.
+        os.environ[SAFE_PATH] = safe_path  # Python treats an empty value as unset.
 
 
 def _follow(load: Load, pipes: list[Connection]) -> list[Measured]:
-    """Return what each process measured; show how far they are until then."""
+    """Start the measurement when all processes are ready, show progress, and return the results."""
     results: list[Measured] = []
     waiting = list(pipes)
     ready = operations = errors = 0

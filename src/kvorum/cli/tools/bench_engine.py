@@ -1,4 +1,4 @@
-"""``kvorum bench-engine``: storage engines side by side on this machine's disk."""
+"""The ``kvorum bench-engine`` command, which compares storage engines on this machine's disk."""
 
 from html import escape
 from pathlib import Path
@@ -15,7 +15,7 @@ from kvorum.storage.engine import StorageError
 if TYPE_CHECKING:
     from kvorum.server.disk.engine_benchmark import Figures
 
-# What is measured, in the order of the table, and how a figure is written.
+# The label and number format of each measurement, in the order of the table.
 MEASURES: Final = {
     "put_1": ("durable puts/s, 1 in flight", "{:,.0f}"),
     "put_64": ("durable puts/s, 64 in flight", "{:,.0f}"),
@@ -30,7 +30,7 @@ MEASURES: Final = {
     "open": ("open after a crash, ms", "{:,.0f}"),
     "space": ("space on disk / size of the data", "{:.2f}"),
 }
-# Of the picture, in pixels.
+# The layout of the chart. Sizes are in pixels.
 WIDTH: Final = 760
 COLUMNS: Final = 2
 BAR: Final = 18
@@ -58,10 +58,11 @@ def bench_engine(
 ) -> None:
     """Measure storage engines on this machine's disk.
 
-    Everything is written to a new folder that is removed afterwards. An engine with a server needs
-    an empty database there, which keeps what was written.
+    The data is written to a temporary folder that is removed afterwards. An engine that uses a
+    database server needs an empty database, and the data is not removed from that database.
     """
-    from kvorum.server.disk.engine_benchmark import measure  # Other commands do without.
+    # Imported here so that --help does not load the engines.
+    from kvorum.server.disk.engine_benchmark import measure
     from kvorum.server.disk.engine_registry import find_engine
 
     url = read_config(config).engine_url
@@ -95,7 +96,7 @@ def _show(found: "dict[str, Figures]") -> None:
 
 
 def draw_bars(title: str, found: "dict[str, Figures]") -> str:
-    """Return the figures as SVG: for each measure some bars, on a scale of their own from 0."""
+    """Render the results as SVG, with one bar chart per measurement, each on its own scale."""
     width = WIDTH // COLUMNS
     height = len(found) * BAR + 44
     rows = -(-len(MEASURES) // COLUMNS)

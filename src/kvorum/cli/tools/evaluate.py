@@ -1,4 +1,4 @@
-"""``kvorum evaluate``: the experiments of the Dynamo paper, beside its own figures."""
+"""The ``kvorum evaluate`` command, which repeats the experiments of the Dynamo paper."""
 
 import platform
 from pathlib import Path
@@ -35,13 +35,15 @@ def evaluate(
         int, "--regions N", "How many regions the clusters of 'growth' have.", {"min": 1, "max": 3}
     ] = 1,
 ) -> None:
-    """Repeat the experiments of the Dynamo paper, and draw a page of them beside its figures.
+    """Repeat the experiments of the Dynamo paper, and write a report that compares the results.
 
-    This takes about three minutes. Sections 6.1 and 6.4 start nodes and measure this machine. The
-    others are simulated and equal everywhere; 'growth' has the figures of 3 to 100 nodes, and more
-    with --nodes 1000. Ctrl-C ends it, and keeps the sizes that are done.
+    This takes about three minutes. Sections 6.1 and 6.4 start real nodes and measure this machine.
+    The other sections are simulated, and give the same results on every machine. The 'growth'
+    section measures clusters of 3 to 100 nodes, or larger ones with --nodes 1000. If you interrupt
+    that section with Ctrl-C, the report includes the cluster sizes that have finished.
     """
-    from kvorum.evaluate.experiments import GROWTH, NAMES, run_experiments  # Its help does without.
+    # Imported here so that --help is fast.
+    from kvorum.evaluate.experiments import GROWTH, NAMES, run_experiments
     from kvorum.evaluate.report import draw_page
     from kvorum.evaluate.scalability import expense
 
@@ -63,7 +65,7 @@ def evaluate(
 
 
 def _document(section: "Section") -> dict[str, object]:
-    """Return a section without its picture."""
+    """Return a section as a JSON document, without its chart."""
     return {
         "section": section.number,
         "title": section.title,

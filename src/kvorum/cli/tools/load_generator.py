@@ -1,11 +1,11 @@
-"""The load of ``kvorum bench``: what one process of the generator does, and what it measures.
+"""One process of the load generator of ``kvorum bench``, and its measurements.
 
-A closed loop: each connection keeps as many requests under way as the pipeline is deep, and sends
-the next one when one is answered. So latency is measured under this load, and a slow answer holds
-its successors back instead of being counted against them.
+The generator is a closed loop: each connection keeps a fixed number of requests in flight, and
+sends the next request when a response arrives. A slow response therefore delays later requests
+instead of adding to their measured latency (coordinated omission).
 
-Each process has keys of its own and never two requests on one key, and writes with the context
-it was given last; so the load makes no siblings.
+Each process has its own keys, never has two requests in flight for one key, and writes with the
+latest context that it received. As a result, the load creates no siblings.
 """
 
 import asyncio
@@ -28,14 +28,15 @@ from kvorum.model.quorum import DurabilityName
 from kvorum.operating_system import accept_interrupts, new_event_loop
 
 REPORT_SECONDS: Final = 0.25
-FILL_AT_ONCE: Final = 2_000  # keys
-PATIENCE_SECONDS: Final = 60.0  # with an answer: a slow one is to be measured
+FILL_AT_ONCE: Final = 2_000  # The number of keys per batch when the table is filled.
+# The timeout is long so that slow responses are measured instead of failing.
+PATIENCE_SECONDS: Final = 60.0
 ZIPF_EXPONENT: Final = 0.99
 Kind = Literal["get", "put"]
 
 
 class Load(NamedTuple):
-    """The description of a load, as it travels to the processes of the generator."""
+    """The parameters of a load, which are sent to each generator process."""
 
     addresses: str | list[str]
     table: str
@@ -43,24 +44,26 @@ class Load(NamedTuple):
     value_bytes: int
     read_share: float
     distribution: str
-    connections: int  # of each process
+    connections: int  # The number of clients in each process.
     pipeline: int
     processes: int
     seconds: float
-    durability: DurabilityName | None  # of every put; else the table's
-    levels: tuple[float, ...] = (1.0,)  # one after the other: shares of the load
-    through_one: bool = False  # each client uses one node, and not the owners of a key
+    # The durability of every put, or None for the table's default.
+    durability: DurabilityName | None
+    levels: tuple[float, ...] = (1.0,)  # The fractions of the full load to run, one after another.
+    # Whether each client sends all requests to one node instead of to each key's owners.
+    through_one: bool = False
 
 
 class Histogram(Counter[int]):
-    """Latencies in whole microseconds, each with the number of times that it was measured."""
+    """Counts how often each latency, in whole microseconds, was measured."""
 
     @property
     def mean(self) -> float:
         return sum(each * count for each, count in self.items()) / max(1, self.total())
 
     def percentile(self, percent: float) -> int:
-        """Return the latency that ``percent`` of all do not exceed; 0 if there are none."""
+        """Return the latency at the given percentile, or 0 if the histogram is empty."""
         wanted = ceil(self.total() * percent / 100)
         for latency in sorted(self):
             wanted -= self[latency]
@@ -70,7 +73,7 @@ class Histogram(Counter[int]):
 
 
 def together(parts: Iterable[Histogram]) -> Histogram:
-    """Return the latencies of several measurements as one."""
+    """Merge several histograms into one."""
     whole = Histogram()
     for part in parts:
         whole.update(part)
@@ -78,17 +81,18 @@ def together(parts: Iterable[Histogram]) -> Histogram:
 
 
 class Report(NamedTuple):
-    """The progress of one process: counts since its last report."""
+    """The progress of one process since its previous report."""
 
-    phase: str  # "load" or "run"
+    phase: str  # Either "load" or "run".
     operations: int
     errors: int
 
 
 class Measured(NamedTuple):
-    """The measurements of one process at its end."""
+    """The final measurements of one process."""
 
-    levels: list[tuple[Histogram, Histogram]]  # gets and puts at each level
+    # The latencies of gets and of puts at each load level.
+    levels: list[tuple[Histogram, Histogram]]
     errors: Counter[str]
     not_found: int
     siblings: int
@@ -105,19 +109,19 @@ class Measured(NamedTuple):
 
 
 def chooser(distribution: str, keys: int, dice: random.Random) -> Callable[[], int]:
-    """Return a function that draws key indexes: all alike, or few of them most of the time."""
+    """Return a function that picks random key indexes with a uniform or Zipfian distribution."""
     if distribution == "uniform":
         return lambda: dice.randrange(keys)
     weights = list(accumulate((rank + 1) ** -ZIPF_EXPONENT for rank in range(keys)))
     total = weights[-1]
-    # The popular keys are spread over the key space, and so over the ring.
+    # Shuffle the ranks so that the popular keys are spread over the ring.
     order = list(range(keys))
     dice.shuffle(order)
     return lambda: order[min(bisect(weights, dice.random() * total), keys - 1)]
 
 
 class Generator:
-    """One process of the generator: its clients, its keys with their contexts, its histograms."""
+    """One generator process, with its clients, its keys and their contexts, and its histograms."""
 
     def __init__(self, load: Load, number: int, pipe: Connection) -> None:
         self.load = load
@@ -132,7 +136,7 @@ class Generator:
         self.errors = Counter[str]()
         self.not_found = 0
         self.siblings = 0
-        self.operations = 0  # since the last report
+        self.operations = 0  # The operations and failures since the last report.
         self.failures = 0
         self.ending = 0.0
 
@@ -149,7 +153,7 @@ class Generator:
             reporter.cancel()
             self.tell("load")
             self.pipe.send(Report("run", 0, 0))
-            # All processes begin together: what is measured is one load.
+            # Wait for the start signal, so that all processes measure the same period.
             await asyncio.to_thread(self.pipe.recv)
             reporter = asyncio.create_task(self.report("run"))
             return await self.measure(tables)
@@ -172,13 +176,14 @@ class Generator:
         )
 
     async def fill(self, table: AsyncTable) -> None:
-        """Put every key once, so that gets find something and puts have contexts."""
+        """Write every key once, so that gets find a value and puts have a context."""
         for start in range(0, len(self.keys), FILL_AT_ONCE):
             keys = self.keys[start : start + FILL_AT_ONCE]
             contexts = [one.context for one in await table.get_many(keys)]
             puts = ((key, self.value(), seen) for key, seen in zip(keys, contexts, strict=True))
             await table.put_many(puts, durability=self.load.durability, retry=True)
-            # What was written twice, as the first answer was late, only a get has seen whole.
+            # Read the contexts back, because a retried put can leave a sibling that its own context
+            # omits.
             for index, one in enumerate(await table.get_many(keys), start):
                 self.contexts[index] = one.context
             self.operations += len(keys)
@@ -203,7 +208,9 @@ class Generator:
         return Measured(levels, self.errors, self.not_found, self.siblings, seconds, cpu_seconds)
 
     async def work(self, table: AsyncTable) -> None:
-        """Keep one slot of the pipeline busy: a request, its answer, the next one."""
+        """Send requests one after another until the time is up, filling one slot of
+        the pipeline.
+        """
         read_share = self.load.read_share
         while time.perf_counter() < self.ending:
             index = self.free_key()
@@ -219,7 +226,8 @@ class Generator:
             except KvorumError as error:
                 self.errors[type(error).__name__] += 1
                 self.failures += 1
-                await asyncio.sleep(0.01)  # A cluster that refuses is not to be stormed.
+                # Back off to avoid flooding a cluster that is rejecting requests.
+                await asyncio.sleep(0.01)
             else:
                 histogram[int((time.perf_counter() - start) * 1_000_000)] += 1
                 self.operations += 1
@@ -263,9 +271,9 @@ class Generator:
 def generate(load: Load, number: int, pipe: Connection) -> None:
     """Run one process's share of the load."""
     result: Any
-    # Where the pipe has ended, whoever started us is gone, or has no more use for us.
+    # A closed pipe means that the parent process has exited or no longer needs the result.
     with suppress(EOFError, KeyboardInterrupt, ConnectionError), pipe:
-        # Whoever started us has held it back until now.
+        # The parent process deferred Ctrl-C until now.
         accept_interrupts()
         try:
             with asyncio.Runner(loop_factory=new_event_loop) as runner:

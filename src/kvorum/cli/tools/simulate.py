@@ -1,4 +1,4 @@
-"""``kvorum simulate``: run whole clusters on virtual time, under faults, and judge promises."""
+"""The ``kvorum simulate`` command, which checks clusters under faults in virtual time."""
 
 import time
 from contextlib import closing
@@ -28,8 +28,8 @@ from kvorum.simulator.run import (
 FAILURES_SHOWN = 20
 SEEDS = 100
 PROCESSES_MAX = 256
-POINTS_REQUIRED_FROM = 1_000  # seeds; a run of fewer may well miss a fault point
-COUNTERS_REQUIRED_FROM = 10_000  # some count what hardly any seed comes upon
+POINTS_REQUIRED_FROM = 1_000  # A run with fewer seeds can easily miss a fault point.
+COUNTERS_REQUIRED_FROM = 10_000  # Some counters count events that very few seeds reach.
 
 First = Annotated[int | None, "--from SEED", "The first of them; unset: 1.", {"min": 0}]
 Minutes = Annotated[
@@ -79,11 +79,11 @@ def simulate(
     require_points: RequirePoints = None,
     regions: Regions = False,
 ) -> None:
-    """Run simulated clusters with faults, and check that every promise is kept.
+    """Run simulated clusters with injected faults, and check that all guarantees hold.
 
-    A seed decides everything: the cluster, its load, each fault and every delay. A seed that fails
-    is printed with the command that repeats it. A plan is what a seed draws, as TOML, to be made
-    smaller and kept.
+    The simulation is deterministic: a seed determines the cluster, its workload, and every fault
+    and delay. If a seed fails, the command prints how to reproduce the failure. A plan is the
+    scenario that a seed generates. It can be shrunk, and saved as a TOML file.
     """
     if seed is not None or plan_file is not None:
         _check_alone(seed, plan_file, {"--seeds": seeds, "--from": first, "--minutes": minutes})
@@ -104,7 +104,7 @@ def simulate(
 
 
 def _check_alone(seed: int | None, plan_file: Path | None, others: dict[str, object]) -> None:
-    """Raise if options for many runs, or for another run, stand beside one seed or plan."""
+    """Raise ``SettingsInvalid`` if another option conflicts with ``--seed`` or ``--plan``."""
     if seed is not None and plan_file is not None:
         raise SettingsInvalid("--seed and --plan exclude each other: a plan has its own seed")
     for option, given in others.items():
@@ -113,7 +113,7 @@ def _check_alone(seed: int | None, plan_file: Path | None, others: dict[str, obj
 
 
 def _check_output(file: Path) -> None:
-    """Raise now, and not after the run, if the plan cannot be written there."""
+    """Check before the run that the output file is writable, so that no result is lost."""
     was_there = file.exists()
     with using(f"--output {file}"):
         file.open("a").close()
@@ -162,7 +162,7 @@ def _run_one(plan: Plan, trace: bool, shrink: bool, output: Path | None) -> None
 
 
 def _run_many(seeds: range, processes: int, minutes: float | None, regions: bool) -> Totals:
-    """Run the seeds and show what came of them, even if that is interrupted."""
+    """Run the seeds and print the results, even if the run is interrupted."""
     totals = Totals()
     begun = time.monotonic()
     try:
