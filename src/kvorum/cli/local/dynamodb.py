@@ -39,7 +39,9 @@ NODE: Final = "a"
 PARTITIONS: Final = 4  # A Scan reads every partition, so a single node is fastest with few.
 POLL_SECONDS: Final = 0.02
 
-ApiAddress = Annotated[str, "--listen HOST[:PORT]", "Where to serve the DynamoDB API."]
+ApiAddress = Annotated[
+    str, "--listen HOST[:PORT]", "The address on which to serve the DynamoDB API."
+]
 SeedFolder = Annotated[
     Path | None,
     "--load DIR",
@@ -49,22 +51,23 @@ SeedFolder = Annotated[
 DataFolder = Annotated[
     Path | None,
     "--data DIR",
-    "Keep the tables in this directory. Without it they are in memory only.",
+    "Store the tables in this directory. By default, they are kept in memory only.",
     {"check": directory},
 ]
 InsecureNetwork = Annotated[
     bool,
     "--allow-insecure-network",
-    "Listen beyond this machine, although anybody there can then read and write everything.",
+    "Allow listening on a network address. Anyone who can connect can then read and write all "
+    "data.",
 ]
 NativePortNumber = Annotated[
     int,
     "--port PORT",
-    "The native port on 127.0.0.1, for kvorum's other commands.",
+    "The port of the native protocol on 127.0.0.1, which the other kvorum commands use.",
     {"min": 1, "max": 65535},
 ]
 AdminAddress = Annotated[
-    str, "--admin HOST[:PORT]", "Where to serve health checks, metrics and the admin page."
+    str, "--admin HOST[:PORT]", "The address for health checks, metrics and the admin page."
 ]
 
 
@@ -94,8 +97,9 @@ def dynamodb(
     for option, address in addresses.items():
         if not is_loopback(address.host) and not allow_insecure_network:
             raise SettingsInvalid(
-                f"{option} {address} is reachable from other machines or containers, and anybody "
-                "there could read and write everything. Add --allow-insecure-network to accept that"
+                f"{option} {address} is reachable from other machines or containers, and anyone "
+                "who connects could read and write all data. To accept this risk, add "
+                "--allow-insecure-network"
             )
     seeds = [] if load is None else read_seeds(load)
     # This node has no TLS, so the variable can only be meant for another cluster.

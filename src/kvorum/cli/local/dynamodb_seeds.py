@@ -42,13 +42,18 @@ def read_seeds(folder: Path) -> list[Seed]:
     for file in files:
         if file not in used and ".items" in file.name:
             name = file.name.rpartition(".items")[0]
-            raise SettingsInvalid(f"{file} has no table: define it in {name}{DEFINITION_SUFFIX}")
+            raise SettingsInvalid(
+                f"{file} has no table definition. Define the table in {name}{DEFINITION_SUFFIX}"
+            )
         if file not in used:
-            out.note(f"{file} is ignored: it is neither NAME{DEFINITION_SUFFIX} nor NAME.items.*")
+            out.note(
+                f"ignoring {file}, because its name matches neither NAME{DEFINITION_SUFFIX} "
+                "nor NAME.items.*"
+            )
     names = [seed.definition["TableName"] for seed in seeds]
     for seed, name in zip(seeds, names, strict=True):
         if names.count(name) > 1:
-            raise SettingsInvalid(f"{seed.file}: another file defines the table {name} too")
+            raise SettingsInvalid(f"{seed.file}: the table {name} is also defined in another file")
     return seeds
 
 
@@ -61,7 +66,7 @@ def _read_seed(file: Path, others: list[Path]) -> Seed:
             definition |= _definition_of(definition.pop("Table"))
         time_to_live = msgspec.convert(definition.pop("TimeToLiveSpecification", {}), Document)
     except (msgspec.DecodeError, UnicodeDecodeError, TypeError, AttributeError) as error:
-        raise SettingsInvalid(f"{file} is not the JSON definition of a table: {error}") from None
+        raise SettingsInvalid(f"{file} is not a valid JSON table definition: {error}") from None
     definition.setdefault("TableName", name)
     if "ProvisionedThroughput" not in definition:
         definition.setdefault("BillingMode", "PAY_PER_REQUEST")
@@ -117,7 +122,7 @@ def _load(client: Client, seed: Seed, nodes: str) -> None:
         arn = created["TableDescription"]["TableArn"]
     tags = call("ListTagsOfResource", {"ResourceArn": arn}).get("Tags", [])
     if all(tag["Key"] != LOADING_TAG for tag in tags):
-        out.note(f"table {name} exists already, and is left as it is")
+        out.note(f"table {name} already exists, so it is not loaded again")
         return
     out.note(f"loading table {name}")
     expiry = call("DescribeTimeToLive", table)["TimeToLiveDescription"]

@@ -35,11 +35,11 @@ def region_names(text: str) -> list[str]:
     for name in names:
         if MEMBER_NAME.fullmatch(name) is None:
             raise ValueError(
-                "must be names with commas between them, each of a-z 0-9 _ . - and with a letter "
-                "or digit first"
+                "must be a comma-separated list of names that consist of a-z 0-9 _ . - and "
+                "begin with a letter or digit"
             )
     if len(names) > len(set(names)):
-        raise ValueError("names a region twice")
+        raise ValueError("must not name a region twice")
     return [region_from_text(name) for name in names]
 
 
@@ -56,7 +56,7 @@ def local_topology(
     ``nodes`` is the number of nodes in each region.
     """
     if data.exists() and not data.is_dir():
-        raise SettingsInvalid(f"{data} is a file, not a directory: give another one with --data")
+        raise SettingsInvalid(f"{data} is a file, not a directory. Choose a directory with --data")
     file = data / TOPOLOGY_FILE
     if file.exists():
         topology = read_topology(file)
@@ -65,7 +65,9 @@ def local_topology(
     _check_new(data)
     places = [region for region in regions or ("",) for _ in range(nodes or FIRST_NODES)]
     if port + len(places) - 1 > MAX_MEMBER_ID:
-        raise SettingsInvalid(f"--port {port}: {len(places)} ports from there on do not exist")
+        raise SettingsInvalid(
+            f"--port {port}: too high, because the cluster needs {len(places)} consecutive ports"
+        )
     members = tuple(
         Member(index + 1, node_name(index), HOST, port + index, region=region)
         for index, region in enumerate(places)
@@ -94,26 +96,28 @@ def _check_options(
     if regions and sorted(regions) != [*topology.regions]:
         known = ", ".join(map(region_name, topology.regions))
         raise SettingsInvalid(
-            f"{file} is of a cluster with the regions {known}: leave --regions out, or give "
-            "another directory with --data. A node can join in a new region: kvorum serve --region"
+            f"{file} describes an existing cluster with the regions {known}. Omit --regions, or "
+            "choose another directory with --data. To add a region to this cluster, use kvorum "
+            "serve --region"
         )
     own = Counter(member.region for member in local_members(topology, file.parent))
     present = max(own.values())
     if nodes not in (None, present):
         raise SettingsInvalid(
-            f"{file} is of a cluster of {present} nodes, not {nodes}: give --nodes {present}, "
-            f"or another directory with --data. Once it runs, kvorum up --scale {nodes} "
-            "changes that"
+            f"{file} describes an existing cluster of {present} nodes, not {nodes}. Use --nodes "
+            f"{present}, or choose another directory with --data. To resize the cluster once it "
+            f"is running, use kvorum up --scale {nodes}"
         )
     if topology.members[0].port != port:
         raise SettingsInvalid(
-            f"{file} is of a cluster whose first port is {topology.members[0].port}, not "
-            f"{port}: give --port {topology.members[0].port}, or another directory"
+            f"{file} describes an existing cluster whose first port is "
+            f"{topology.members[0].port}, not {port}. Use --port {topology.members[0].port}, or "
+            "choose another directory with --data"
         )
     if engine == "memory" and topology.default_durability != Durability.NONE:
         raise SettingsInvalid(
-            f"{file} promises writes on disk, which --engine memory cannot keep: give another "
-            "directory with --data"
+            f"{file} describes an existing cluster that stores writes on disk, which --engine "
+            "memory cannot do. Choose another directory with --data"
         )
 
 
@@ -122,7 +126,7 @@ def _check_new(data: Path) -> None:
     orphans = sorted(one.name for one in data.iterdir() if has_data(one)) if data.is_dir() else []
     if orphans:
         raise SettingsInvalid(
-            f"{data / TOPOLOGY_FILE} is gone, while {data} has the data of {', '.join(orphans)}, "
-            "which belongs to the cluster of that file: restore it, or give another directory "
-            "with --data"
+            f"{data / TOPOLOGY_FILE} is missing, but {data} contains data of the nodes "
+            f"{', '.join(orphans)}, which cannot start without it. Restore the file, or choose "
+            "another directory with --data"
         )

@@ -39,14 +39,16 @@ def cut_regions(data: Path, wanted: Sequence[str]) -> None:
     names = [region_name(region) for region in wanted]
     if len(known) == 1:
         raise BadRequest(
-            f"the cluster in {data} has one region: kvorum up --regions eu,us starts one with two, "
-            "in another directory"
+            f"the cluster in {data} has only one region. To start a cluster with two, run kvorum "
+            "up --regions eu,us with another --data directory"
         )
     for name in names:
         if name not in known:
-            raise BadRequest(f"there is no region {name}; there are {', '.join(known)}")
+            raise BadRequest(f"there is no region {name}; the regions are {', '.join(known)}")
     if len(wanted) == len(known):
-        raise BadRequest("name the regions on one side of the cut only")
+        raise BadRequest(
+            "--cut names all regions. Name only those on one side of the network partition"
+        )
     if wanted:
         write_atomically(data / CUT_FILE, " ".join(names).encode())
     else:
@@ -58,7 +60,11 @@ def cut_regions(data: Path, wanted: Sequence[str]) -> None:
             text = connectivity_text(regions_of(client.learn_topology(), client.statuses()))
             if bool(text) == bool(wanted) or patience.is_over():
                 break
-            out.progress("waiting until the nodes notice")
+            out.progress("waiting for the nodes to detect the change")
             time.sleep(AGAIN_SECONDS)
     out.json({"cut": names, "text": text})
-    out.line(f"{text}. To end the cut: kvorum up --heal" if text else "all regions hear each other")
+    out.line(
+        f"{text}. To reconnect the regions: kvorum up --heal"
+        if text
+        else "all regions are connected"
+    )

@@ -74,8 +74,8 @@ def check_running(data: Path) -> None:
     """Raise ``CommandFailed`` unless a cluster is running in this folder."""
     if not is_running(data):
         raise CommandFailed(
-            f"no cluster runs in {data}: start it with kvorum up, and type this in another "
-            "terminal; --data names another folder"
+            f"no cluster is running in {data}. Start it with kvorum up and run this command in "
+            "another terminal, or select another folder with --data"
         )
 
 
@@ -97,8 +97,8 @@ def scale(data: Path, wanted: int, fewer_copies: bool) -> None:
         views = views_of(topology)
         if any(wanted < min(each.n, len(each.staying)) for each in views) and not fewer_copies:
             raise BadRequest(
-                f"with {wanted} nodes there would be fewer than n={topology.n} copies of "
-                "everything; allow it with --fewer-copies"
+                f"with {wanted} nodes, each record would have fewer than n={topology.n} "
+                "replicas. To allow this, add --fewer-copies"
             )
         going: list[Member] = []
         back: list[str] = []
@@ -119,7 +119,8 @@ def scale(data: Path, wanted: int, fewer_copies: bool) -> None:
             parts = [f"{', '.join(coming)} joined"] if coming else []
             parts += [f"{', '.join(left)} will leave"] if left else []
             out.note(
-                f"{'; '.join(parts)}; {moves_ahead(client)}. Ctrl-C stops watching, not the change"
+                f"{'; '.join(parts)}; {moves_ahead(client)}. If you press Ctrl-C, the change "
+                "continues in the background"
             )
             planned = planned_transfers(topology)
             topology = watch_moves(client, lambda now: _is_over(now, planned))
@@ -129,9 +130,11 @@ def scale(data: Path, wanted: int, fewer_copies: bool) -> None:
     if answer.problems:
         raise CommandFailed("; ".join(answer.problems))
     nodes = "node" if len(names) == 1 else "nodes"
-    out.line(f"{len(names)} {nodes}: {', '.join(names)}; every copy has its place")
+    out.line(f"{len(names)} {nodes}: {', '.join(names)}; rebalancing is complete")
     if down := [name for name in names if isinstance(statuses.get(name), KvorumError)]:
-        out.note(f"no answer from {', '.join(down)}: kvorum status shows how to start such a node")
+        out.note(
+            f"no response from {', '.join(down)}. Run kvorum status to see how to restart a node"
+        )
 
 
 def _take_back(client: Client, topology: Topology, wanted: int) -> list[str]:
@@ -155,7 +158,9 @@ def _ask_for(data: Path, regions: list[str]) -> Wish:
             if answer.id == wish.id:
                 return answer
         if not is_running(data):
-            raise CommandFailed(f"the kvorum up that ran in {data} has ended")
+            raise CommandFailed(
+                f"the kvorum up process for {data} exited before the new nodes had joined"
+            )
         time.sleep(LOOK_SECONDS)
 
 
@@ -240,7 +245,9 @@ class Scaling:
             node.wait()
             del self._cluster.processes[node.name]
             said = node.log_tail().strip().splitlines()
-            self._wish.problems.append(f"node {node.name}: {said[-1] if said else 'it ended'}")
+            self._wish.problems.append(
+                f"node {node.name}: {said[-1] if said else 'exited without a message'}"
+            )
 
     def _finish(self) -> None:
         self._cluster.save_topology()

@@ -35,63 +35,71 @@ DYNAMODB_PARTITIONS: Final = 128
 Regions = Annotated[
     str,
     "--regions NAME,...",
-    "Let a new cluster have these regions, each with --nodes nodes and a copy of everything.",
+    "The regions of a new cluster. Each region has --nodes nodes and a replica of all data.",
     {"check": region_names},
 ]
 Cut = Annotated[
     str,
     "--cut REGION,...",
-    "Cut regions off from the others in the cluster that runs in DIR, as if a cable was broken.",
+    "Simulate a network partition between these regions and the others, in the cluster that is "
+    "running in DIR.",
     {"check": region_names},
 ]
-Heal = Annotated[bool, "--heal", "End the cut."]
+Heal = Annotated[bool, "--heal", "End the network partition that --cut started."]
 Scale = Annotated[
     int | None,
     "--scale N",
-    "Let the cluster that runs in DIR have so many nodes.",
+    "Resize the cluster that is running in DIR to N nodes in each region.",
     {"min": 1, "max": 100},
 ]
-FewerCopies = Annotated[bool, "--fewer-copies", "With --scale: allow fewer nodes than copies."]
+FewerCopies = Annotated[
+    bool, "--fewer-copies", "With --scale, allow fewer nodes than the replication factor."
+]
 Secure = Annotated[
-    bool, "--secure", "Speak TLS and ask clients for logins, from now on, as DIR keeps it."
+    bool,
+    "--secure",
+    (
+        "Use TLS and require credentials from clients. The setting is saved in DIR and "
+        "applies to later runs."
+    ),
 ]
 
 Dynamodb = Annotated[
-    bool, "--dynamodb", "Serve DynamoDB's API, too, on ports 8000, 8001 and so on."
+    bool, "--dynamodb", "Also serve the DynamoDB API, on ports 8000, 8001 and so on."
 ]
 DynamodbPort = Annotated[
     int | None,
     "--dynamodb-port PORT",
-    "The first node's port for DynamoDB's API; 8000 with --dynamodb alone.",
+    "The first node's port for the DynamoDB API. The default with --dynamodb is 8000.",
     {"min": 1, "max": 65535},
 ]
 HttpPort = Annotated[
     int | None,
     "--http-port PORT",
-    "The first node's port for HTTP; 0: none. By default 80 above --port, or just behind "
-    "the native ports of more than 80 nodes.",
+    "The first node's HTTP port, or 0 to disable HTTP. The default is --port plus 80, or with "
+    "more than 80 nodes the port after the last native port.",
     {"min": 0, "max": 65535},
 ]
 AdminPort = Annotated[
     int | None,
     "--admin-port PORT",
-    "The first node's administration port; 0: none. By default 90 above --port, or just "
-    "behind the HTTP ports of more than 10 nodes.",
+    "The first node's admin port, or 0 to disable it. The default is --port plus 90, or with "
+    "more than 10 nodes the port after the last HTTP port.",
     {"min": 0, "max": 65535},
 ]
 Partitions = Annotated[
     int | None,
     "--partitions N",
-    "Equal parts of the ring, a power of two, fixed for ever. By default 1024, and 128 "
-    "with --dynamodb, whose scans ask for each.",
+    "The number of partitions, a power of two that cannot be changed later. The default is "
+    "1024, or 128 with --dynamodb because a Scan reads every partition.",
 ]
 WATCH_SECONDS: Final = 0.2
 # The exit codes of a node that was stopped or killed on purpose, as opposed to failing.
 FROM_OUTSIDE: Final = (0, -signal.SIGINT, -signal.SIGTERM, -signal.SIGKILL)
 
 RUNS_ALREADY: Final = (
-    "the cluster in {} runs already. If one of its nodes is down, kvorum status shows how to start "
-    "that; kvorum up --scale N changes how many there are"
+    "the cluster in {} is already running. If one of its nodes is down, kvorum status shows how "
+    "to restart it. To change the number of nodes, use kvorum up --scale N"
 )
 
 
@@ -119,17 +127,23 @@ def up(
     nodes: Annotated[
         int | None,
         "--nodes N",
-        "How many nodes, each a process of its own, in each region; 3 at first.",
+        "The number of nodes in each region. The default for a new cluster is 3.",
         {"min": 1, "max": 100},
     ] = None,
     change: Change = NO_CHANGE,
     regions: Regions = "",
     data: Annotated[
-        Path, "--data DIR", "Where everything is kept; made if missing.", {"check": directory}
+        Path,
+        "--data DIR",
+        "The directory for the cluster's data and logs. It is created if it does not exist.",
+        {"check": directory},
     ] = Path("kvorum-data"),
     engine: EngineName = None,
     port: Annotated[
-        int, "--port PORT", "The first node's port; the others follow.", {"min": 1, "max": 65535}
+        int,
+        "--port PORT",
+        "The first node's port. The other nodes use the following ports.",
+        {"min": 1, "max": 65535},
     ] = FIRST_PORT,
     http_port: HttpPort = None,
     admin_port: AdminPort = None,
@@ -247,7 +261,7 @@ def _say_ready(cluster: LocalCluster) -> None:
         out.line("  kvorum user add shop --write default --monitor")
     elif http is not None:
         out.line(f"  curl -i http://{http}/tables/default/keys/alice")
-    out.line("Ctrl-C stops all nodes; the data stays.")
+    out.line("Press Ctrl-C to stop all nodes. The data directory is kept.")
 
 
 def _say_stopped(data: Path, ended: list[NodeProcess], was_asked: bool) -> None:
@@ -257,7 +271,7 @@ def _say_stopped(data: Path, ended: list[NodeProcess], was_asked: bool) -> None:
         raise CommandFailed(f"{', '.join(failed)} died; see the logs in {data}")
     out.note(f"stopped; the data is in {data}")
     for node in ended:
-        out.note(f"{node.exit_text()} before that")
+        out.note(f"earlier, {node.exit_text()}")
 
 
 def watch(cluster: LocalCluster, stop: StopSignals) -> list[str]:
@@ -288,7 +302,10 @@ def watch(cluster: LocalCluster, stop: StopSignals) -> list[str]:
                 dead.remove(node.name)
                 taken_over.append(node.name)
                 out.json({"back": node.name})
-                out.line(f"node {node.name} runs again; who started it has to stop it, too")
+                out.line(
+                    f"node {node.name} was restarted outside this command, so Ctrl-C here "
+                    "will not stop it"
+                )
         scaling.look()
         time.sleep(WATCH_SECONDS)
     cluster.save_topology()
@@ -298,8 +315,8 @@ def watch(cluster: LocalCluster, stop: StopSignals) -> list[str]:
 def say_dead(node: NodeProcess) -> None:
     code = node.exit_code or 0
     out.json({"died": node.name, "exit_code": code})
-    out.line(f"{node.exit_text()}; the others go on. Its log: {node.log}")
+    out.line(f"{node.exit_text()}; the other nodes keep running. Its log: {node.log}")
     last = node.log_tail().rstrip().splitlines()[-3:]
     for line in last if code != -signal.SIGKILL else []:
         out.line(f"  {line}")
-    out.line(f"To bring it back, in another terminal in this folder:\n  {node.command_line}")
+    out.line(f"To restart it, run this in another terminal in this folder:\n  {node.command_line}")

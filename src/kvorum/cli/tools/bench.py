@@ -30,23 +30,31 @@ PERCENTILES: Final = (50.0, 90.0, 99.0, 99.9)
 
 
 def bench(
-    keys: Annotated[int, "--keys N", "How many different keys.", {"min": 1}] = 10_000,
-    value_bytes: Annotated[
-        int, "--value-bytes BYTES", "The size of every value.", {"min": 0}
-    ] = 100,
+    keys: Annotated[int, "--keys N", "The number of distinct keys.", {"min": 1}] = 10_000,
+    value_bytes: Annotated[int, "--value-bytes BYTES", "The size of each value.", {"min": 0}] = 100,
     read_share: Annotated[
-        float, "--read-share SHARE", "How many of the requests are gets.", {"min": 0, "max": 1}
+        float,
+        "--read-share SHARE",
+        "The fraction of requests that are gets, from 0 to 1.",
+        {"min": 0, "max": 1},
     ] = 0.5,
     distribution: Annotated[
-        Literal["zipfian", "uniform"], "--distribution", "How keys are drawn."
+        Literal["zipfian", "uniform"],
+        "--distribution",
+        "The distribution from which keys are chosen.",
     ] = "zipfian",
     connections: Annotated[
-        int, "--connections N", "Clients of each process; each connects to every node.", {"min": 1}
+        int,
+        "--connections N",
+        "The number of clients in each process. Each client connects to every node.",
+        {"min": 1},
     ] = 4,
     pipeline: Annotated[
-        int, "--pipeline N", "Requests that each client keeps under way.", {"min": 1}
+        int, "--pipeline N", "The number of requests that each client keeps in flight.", {"min": 1}
     ] = 16,
-    processes: Annotated[int, "--processes N", "Processes that make the load.", {"min": 1}] = 1,
+    processes: Annotated[
+        int, "--processes N", "The number of processes that generate load.", {"min": 1}
+    ] = 1,
     seconds: Annotated[float, "--seconds SECONDS", "How long to measure.", {"min": 0.1}] = 10.0,
     table: TableName = TABLE,
     durability: Durability = None,
@@ -60,7 +68,9 @@ def bench(
     """
     slots = processes * connections * pipeline
     if slots > keys:
-        raise SettingsInvalid(f"{slots} requests at a time need as many --keys, not {keys}")
+        raise SettingsInvalid(
+            f"--keys must be at least {slots}, the number of concurrent requests, but is {keys}"
+        )
     with connect_to(nodes) as client:
         made = all(one.name != table for one in client.tables())
         addresses: str | list[str] = nodes
@@ -147,7 +157,7 @@ def _follow(load: Load, pipes: list[Connection]) -> list[Measured]:
             try:
                 told = pipe.recv()
             except EOFError:
-                raise CommandFailed("a process of the load generator died") from None
+                raise CommandFailed("a load generator process exited unexpectedly") from None
             if isinstance(told, str):
                 raise CommandFailed(told)
             if isinstance(told, Measured):

@@ -40,20 +40,26 @@ COLOURS: Final = ("#4269d0", "#efb118", "#ff725c", "#6cc5b0", "#3ca951", "#a463f
 
 def bench_engine(
     engines: Annotated[
-        str, "NAME,...", "The engines, as for kvorum serve --engine."
+        str, "NAME,...", "The engines to compare, named as for kvorum serve --engine."
     ] = "lmdb,rocksdb,sqlite",
     folder: Annotated[
         Path | None,
         "--data DIR",
-        "Measure the disk of this directory; by default that of temporary files.",
+        "A directory on the disk to measure. The default is the temporary directory.",
         {"check": directory},
     ] = None,
-    records: Annotated[int, "--records N", "How many records there are.", {"min": 1000}] = 100_000,
-    value_bytes: Annotated[int, "--value-bytes N", "How long each value is.", {"min": 1}] = 1000,
+    records: Annotated[
+        int, "--records N", "The number of records to load.", {"min": 1000}
+    ] = 100_000,
+    value_bytes: Annotated[
+        int, "--value-bytes N", "The size of each value in bytes.", {"min": 1}
+    ] = 1000,
     seconds: Annotated[
-        float, "--seconds SECONDS", "How long each kind of put is measured.", {"min": 0.01}
+        float, "--seconds SECONDS", "How long to run each put benchmark.", {"min": 0.01}
     ] = 3.0,
-    plot: Annotated[Path | None, "--plot FILE", "Draw the figures into this SVG file."] = None,
+    plot: Annotated[
+        Path | None, "--plot FILE", "Write a bar chart of the results to this SVG file."
+    ] = None,
     config: SettingsFile = None,
 ) -> None:
     """Measure storage engines on this machine's disk.
@@ -69,7 +75,9 @@ def bench_engine(
     names = engines.split(",")
     for name in names:
         if not find_engine(name).capabilities.durable:
-            raise CommandFailed(f"the engine {name} keeps nothing on a disk")
+            raise CommandFailed(
+                f"the engine {name} cannot be measured, because it does not store data on disk"
+            )
     found: dict[str, Figures] = {}
     for name in names:
         with TemporaryDirectory(prefix="kvorum-bench-", dir=folder) as place:

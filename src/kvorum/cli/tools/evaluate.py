@@ -15,24 +15,34 @@ if TYPE_CHECKING:
 
 
 def evaluate(
-    output: Annotated[Path, "--output FILE", "The page with all figures and pictures."] = Path(
-        "evaluation.html"
-    ),
+    output: Annotated[
+        Path, "--output FILE", "The HTML report to write, with all tables and charts."
+    ] = Path("evaluation.html"),
     only: Annotated[
         list[Literal["6.1", "6.2", "6.3", "6.4", "growth"]] | None,
         "--only",
-        "Only this section; repeatable.",
+        "Run only this section. Can be repeated.",
     ] = None,
-    seed: Annotated[int, "--seed N", "What decides the simulated experiments.", {"min": 0}] = 1,
-    effort: Annotated[float, "--effort TIMES", "Take so many times as long.", {"min": 0.01}] = 1.0,
+    seed: Annotated[
+        int, "--seed N", "The random seed of the simulated experiments.", {"min": 0}
+    ] = 1,
+    effort: Annotated[
+        float,
+        "--effort TIMES",
+        "Multiply the length of the experiments by this factor.",
+        {"min": 0.01},
+    ] = 1.0,
     nodes: Annotated[
         int,
         "--nodes N",
-        "How many nodes in each region 'growth' goes up to.",
+        "The largest number of nodes per region in the 'growth' experiment.",
         {"min": 3, "max": 2000},
     ] = 100,
     regions: Annotated[
-        int, "--regions N", "How many regions the clusters of 'growth' have.", {"min": 1, "max": 3}
+        int,
+        "--regions N",
+        "The number of regions in the 'growth' experiment.",
+        {"min": 1, "max": 3},
     ] = 1,
 ) -> None:
     """Repeat the experiments of the Dynamo paper, and write a report that compares the results.
@@ -61,7 +71,7 @@ def evaluate(
     sections.sort(key=lambda section: section.number or "beyond")
     output.write_text(draw_page(sections, _about(seed)), encoding="utf-8")
     out.json({"page": str(output), "sections": [_document(each) for each in sections]})
-    out.note(f"the page with all pictures is {output}")
+    out.note(f"the report with all charts is in {output}")
 
 
 def _document(section: "Section") -> dict[str, object]:
@@ -77,7 +87,8 @@ def _document(section: "Section") -> dict[str, object]:
 
 def _about(seed: int) -> str:
     return (
-        f"kvorum {__version__} with {platform.python_implementation()} {platform.python_version()} "
-        f"on {usable_cores()} cores ({platform.machine()}), seed {seed}. What a seed "
-        "decides is equal on every machine; what was measured here describes this one."
+        f"kvorum {__version__} with {platform.python_implementation()} "
+        f"{platform.python_version()} on {usable_cores()} cores ({platform.machine()}), seed "
+        f"{seed}. Simulated results are the same on every machine; measured results describe "
+        "this machine."
     )

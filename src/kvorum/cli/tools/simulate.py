@@ -31,49 +31,56 @@ PROCESSES_MAX = 256
 POINTS_REQUIRED_FROM = 1_000  # A run with fewer seeds can easily miss a fault point.
 COUNTERS_REQUIRED_FROM = 10_000  # Some counters count events that very few seeds reach.
 
-First = Annotated[int | None, "--from SEED", "The first of them; unset: 1.", {"min": 0}]
+First = Annotated[int | None, "--from SEED", "The first seed to run. The default is 1.", {"min": 0}]
 Minutes = Annotated[
     float | None,
     "--minutes MINUTES",
-    "Go on for so long, however many seeds that makes.",
+    "Keep running new seeds for this many minutes.",
     {"min": 0.01},
 ]
 RequirePoints = Annotated[
     bool | None,
     "--require-points/--no-require-points",
-    "Fail if a fault point of the code is never hit, or a counter never raised that "
-    "should be; unset: from 1000 seeds on, and from 10000 for counters.",
+    "Fail if a fault injection point is never hit, or an expected counter stays at zero. By "
+    "default, fault points are required in runs of at least 1000 seeds, and counters in runs of "
+    "at least 10000.",
 ]
 Regions = Annotated[
-    bool, "--regions", "Draw clusters with two regions, which are cut off, come and go."
+    bool,
+    "--regions",
+    "Simulate clusters with two regions, which are disconnected, added and removed.",
 ]
 
 
 def simulate(
     seeds: Annotated[
-        int | None, "--seeds N", f"How many seeds to run; unset: {SEEDS}.", {"min": 1}
+        int | None, "--seeds N", f"The number of seeds to run. The default is {SEEDS}.", {"min": 1}
     ] = None,
     first: First = None,
     seed: Annotated[
-        int | None, "--seed N", "Run this one seed instead, and say how it went.", {"min": 0}
+        int | None, "--seed N", "Run only this seed, and print its result.", {"min": 0}
     ] = None,
-    plan_file: Annotated[Path | None, "--plan FILE", "Run the plan in this file instead."] = None,
+    plan_file: Annotated[
+        Path | None,
+        "--plan FILE",
+        "Run the plan in this file instead of generating plans from seeds.",
+    ] = None,
     trace: Annotated[
-        bool, "--trace", "With --seed or --plan: print everything that happens."
+        bool, "--trace", "With --seed or --plan, print every event of the simulation."
     ] = False,
     shrink: Annotated[
         bool,
         "--shrink",
-        "With --seed or --plan: if it fails, look for the smallest plan that still does.",
+        "With --seed or --plan, if the run fails, search for the smallest plan that still fails.",
     ] = False,
     output: Annotated[
-        Path | None, "--output FILE", "With --seed or --plan: write the plan to this file."
+        Path | None, "--output FILE", "With --seed or --plan, write the plan to this file."
     ] = None,
     minutes: Minutes = None,
     processes: Annotated[
         int,
         "--processes N",
-        "Processes at once; 0: one for each core.",
+        "The number of parallel processes, or 0 for one per core.",
         {"min": 0, "max": PROCESSES_MAX},
     ] = 0,
     require_points: RequirePoints = None,
@@ -88,7 +95,9 @@ def simulate(
     if seed is not None or plan_file is not None:
         _check_alone(seed, plan_file, {"--seeds": seeds, "--from": first, "--minutes": minutes})
         if regions and plan_file is not None:
-            raise SettingsInvalid("--regions is for seeds: a plan says where its members are")
+            raise SettingsInvalid(
+                "--regions cannot be combined with --plan, because a plan defines its own regions"
+            )
         if output is not None:
             _check_output(output)
         draw = draw_regions if regions else draw_plan
@@ -96,7 +105,7 @@ def simulate(
         _run_one(plan, trace, shrink, output)
         return
     if shrink or output is not None or trace:
-        raise SettingsInvalid("--trace, --shrink and --output are for one seed or one plan")
+        raise SettingsInvalid("--trace, --shrink and --output require --seed or --plan")
     first = 1 if first is None else first
     count = seeds or (SEEDS if minutes is None else 1 << 30)
     totals = _run_many(range(first, first + count), processes, minutes, regions)
@@ -106,10 +115,12 @@ def simulate(
 def _check_alone(seed: int | None, plan_file: Path | None, others: dict[str, object]) -> None:
     """Raise ``SettingsInvalid`` if another option conflicts with ``--seed`` or ``--plan``."""
     if seed is not None and plan_file is not None:
-        raise SettingsInvalid("--seed and --plan exclude each other: a plan has its own seed")
+        raise SettingsInvalid(
+            "--seed and --plan cannot be combined, because a plan contains its own seed"
+        )
     for option, given in others.items():
         if given is not None:
-            raise SettingsInvalid(f"{option} is for many seeds, not for one seed or one plan")
+            raise SettingsInvalid(f"{option} cannot be combined with --seed or --plan")
 
 
 def _check_output(file: Path) -> None:
@@ -127,10 +138,10 @@ def _judge_many(totals: Totals, require_points: bool | None) -> None:
     unset = require_points is None
     points = require_points or (unset and totals.seeds >= POINTS_REQUIRED_FROM)
     if points and totals.points_never_hit:
-        raise CommandFailed(f"never hit: {', '.join(totals.points_never_hit)}")
+        raise CommandFailed(f"fault points never hit: {', '.join(totals.points_never_hit)}")
     counters = require_points or (unset and totals.seeds >= COUNTERS_REQUIRED_FROM)
     if counters and totals.counters_at_zero:
-        raise CommandFailed(f"never counted: {', '.join(totals.counters_at_zero)}")
+        raise CommandFailed(f"counters that stayed at zero: {', '.join(totals.counters_at_zero)}")
 
 
 def _read(file: Path) -> Plan:
@@ -152,12 +163,14 @@ def _run_one(plan: Plan, trace: bool, shrink: bool, output: Path | None) -> None
         if output is None:
             out.line(write_plan(plan, result.failures[0].splitlines()))
     elif shrink:
-        out.note("nothing to shrink: it does not fail")
+        out.note("nothing to shrink, because the run did not fail")
     if output is not None:
-        comments = result.failures[0].splitlines() if result.failures else ["It holds."]
-        with using(f"the plan is not in {output}", CommandFailed):
+        comments = (
+            result.failures[0].splitlines() if result.failures else ["This plan passes all checks."]
+        )
+        with using(f"cannot write the plan to {output}", CommandFailed):
             output.write_text(write_plan(plan, comments), encoding="utf-8")
-        out.note(f"the plan is in {output}; run it: kvorum simulate --plan {output}")
+        out.note(f"wrote the plan to {output}. To run it: kvorum simulate --plan {output}")
     _show_one(result, trace)
 
 
@@ -168,7 +181,7 @@ def _run_many(seeds: range, processes: int, minutes: float | None, regions: bool
     try:
         _add_up(totals, seeds, processes, minutes, regions)
     except KeyboardInterrupt:
-        out.note("interrupted; until then:")
+        out.note("interrupted; the results so far:")
         raise
     finally:
         _show_many(totals, time.monotonic() - begun)
@@ -196,7 +209,7 @@ def _show_failure(result: Result, option: str) -> None:
     for failure in result.failures:
         out.note(f"seed {result.seed}: {failure}")
     out.note(f"replay it: kvorum simulate --seed {result.seed}{option} --trace")
-    out.note(f"make it small: kvorum simulate --seed {result.seed}{option} --shrink")
+    out.note(f"shrink it: kvorum simulate --seed {result.seed}{option} --shrink")
 
 
 def _show_one(result: Result, trace: bool) -> None:
@@ -257,15 +270,15 @@ def _show_many(totals: Totals, seconds: float) -> None:
     ):
         out.table([what, number], [[name, str(counts[name])] for name in sorted(counts)])
     out.line(
-        f"{totals.seeds} seeds ({totals.inside} of them with faults that leave every promise "
-        f"standing), {totals.operations} operations, {totals.fault_count} faults, "
+        f"{totals.seeds} seeds ({totals.inside} of them within the fault model that the "
+        f"guarantees cover), {totals.operations} operations, {totals.fault_count} faults, "
         f"{totals.virtual_hours:.2f} virtual hours in {seconds:.0f} s"
     )
     out.line(
-        f"{totals.outside_promise} writes lost outside the promise; promised writes lost, and "
-        f"other failures: {len(totals.failed)} seeds"
+        f"{len(totals.failed)} seeds failed; {totals.outside_promise} writes were lost to faults "
+        "that the guarantees do not cover"
     )
     if totals.points_never_hit:
         out.line(f"fault points never hit: {', '.join(totals.points_never_hit)}")
     if totals.counters_at_zero:
-        out.line(f"never counted: {', '.join(totals.counters_at_zero)}")
+        out.line(f"counters that stayed at zero: {', '.join(totals.counters_at_zero)}")
