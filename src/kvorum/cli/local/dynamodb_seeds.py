@@ -81,18 +81,18 @@ def _read_seed(file: Path, others: list[Path]) -> Seed:
 
 def _definition_of(described: Document) -> Document:
     """Convert the output of DescribeTable to the input of CreateTable, with on-demand billing."""
-    definition = _only(
+    definition = _select_fields(
         described, "TableName", "AttributeDefinitions", "KeySchema", "StreamSpecification"
     )
     for kind in ("GlobalSecondaryIndexes", "LocalSecondaryIndexes"):
         if indexes := described.get(kind):
             definition[kind] = [
-                _only(index, "IndexName", "KeySchema", "Projection") for index in indexes
+                _select_fields(index, "IndexName", "KeySchema", "Projection") for index in indexes
             ]
     return definition
 
 
-def _only(document: Document, *names: str) -> Document:
+def _select_fields(document: Document, *names: str) -> Document:
     return {name: document[name] for name in names if name in document}
 
 
@@ -126,9 +126,13 @@ def _load(client: Client, seed: Seed, nodes: str) -> None:
         return
     out.note(f"loading table {name}")
     expiry = call("DescribeTimeToLive", table)["TimeToLiveDescription"]
-    wanted = seed.time_to_live
-    if wanted and wanted.get("Enabled", True) and expiry["TimeToLiveStatus"] == "DISABLED":
-        specification = {"TimeToLiveSpecification": {"Enabled": True} | wanted}
+    ttl_setting = seed.time_to_live
+    if (
+        ttl_setting
+        and ttl_setting.get("Enabled", True)
+        and expiry["TimeToLiveStatus"] == "DISABLED"
+    ):
+        specification = {"TimeToLiveSpecification": {"Enabled": True} | ttl_setting}
         call("UpdateTimeToLive", table | specification, writes=True)
     if seed.items:
         first, *more = map(str, seed.items)

@@ -24,7 +24,7 @@ from kvorum.model.cluster.topology import (
 from kvorum.model.quorum import Durability
 from kvorum.server.disk.datadir import has_data
 
-FIRST_NODES: Final = 3
+DEFAULT_NODE_COUNT: Final = 3
 FIRST_PORT: Final = 7401
 HOST: Final = "127.0.0.1"
 
@@ -63,14 +63,16 @@ def local_topology(
         _check_options(file, topology, nodes, engine, port, regions)
         return topology
     _check_new(data)
-    places = [region for region in regions or ("",) for _ in range(nodes or FIRST_NODES)]
-    if port + len(places) - 1 > MAX_MEMBER_ID:
+    node_regions = [
+        region for region in regions or ("",) for _ in range(nodes or DEFAULT_NODE_COUNT)
+    ]
+    if port + len(node_regions) - 1 > MAX_MEMBER_ID:
         raise SettingsInvalid(
-            f"--port {port}: too high, because the cluster needs {len(places)} consecutive ports"
+            f"--port {port}: too high, because the cluster needs {len(node_regions)} consecutive ports"
         )
     members = tuple(
         Member(index + 1, node_name(index), HOST, port + index, region=region)
-        for index, region in enumerate(places)
+        for index, region in enumerate(node_regions)
     )
     topology = make_topology(
         members,
@@ -100,8 +102,8 @@ def _check_options(
             "choose another directory with --data. To add a region to this cluster, use kvorum "
             "serve --region"
         )
-    own = Counter(member.region for member in local_members(topology, file.parent))
-    present = max(own.values())
+    nodes_per_region = Counter(member.region for member in local_members(topology, file.parent))
+    present = max(nodes_per_region.values())
     if nodes not in (None, present):
         raise SettingsInvalid(
             f"{file} describes an existing cluster of {present} nodes, not {nodes}. Use --nodes "
@@ -123,7 +125,9 @@ def _check_options(
 
 def _check_new(data: Path) -> None:
     """Refuse to create a cluster in a directory that contains the data of another cluster."""
-    orphans = sorted(one.name for one in data.iterdir() if has_data(one)) if data.is_dir() else []
+    orphans = (
+        sorted(child.name for child in data.iterdir() if has_data(child)) if data.is_dir() else []
+    )
     if orphans:
         raise SettingsInvalid(
             f"{data / TOPOLOGY_FILE} is missing, but {data} contains data of the nodes "

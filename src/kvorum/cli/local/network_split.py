@@ -21,10 +21,10 @@ from kvorum.model.cluster.regions import region_name
 from kvorum.retry import AGAIN_SECONDS, Patience
 
 CUT_FILE: Final = "cut"
-NOTICE_SECONDS: Final = 20.0  # How long to wait for the nodes to report the change.
+DETECTION_TIMEOUT_SECONDS: Final = 20.0  # How long to wait for the nodes to report the change.
 
 
-def no_cut(data: Path) -> Path:
+def reset_cut_file(data: Path) -> Path:
     """Remove a network partition left by an earlier run, and return the control file's path."""
     file = data.absolute() / CUT_FILE
     file.unlink(missing_ok=True)
@@ -54,11 +54,11 @@ def cut_regions(data: Path, wanted: Sequence[str]) -> None:
     else:
         (data / CUT_FILE).unlink(missing_ok=True)
     addresses = [member.address for member in topology.members]
-    patience = Patience(NOTICE_SECONDS)
+    timeout = Patience(DETECTION_TIMEOUT_SECONDS)
     with Client(addresses, secure=local_file(data, False)) as client:
         while True:
             text = connectivity_text(regions_of(client.learn_topology(), client.statuses()))
-            if bool(text) == bool(wanted) or patience.is_over():
+            if bool(text) == bool(wanted) or timeout.is_over():
                 break
             out.progress("waiting for the nodes to detect the change")
             time.sleep(AGAIN_SECONDS)

@@ -39,12 +39,12 @@ from kvorum.model.cluster.regions import region_name, views_of
 from kvorum.model.cluster.topology import Member, Topology
 from kvorum.server.disk.filesystem import DiskFolder
 
-WISH_FILE: Final = "scale.json"
-ANSWER_FILE: Final = "scaled.json"
-LOOK_SECONDS: Final = 0.1
+REQUEST_FILE: Final = "scale.json"
+RESPONSE_FILE: Final = "scaled.json"
+POLL_INTERVAL_SECONDS: Final = 0.1
 
 
-class Wish(msgspec.Struct):
+class ScaleRequest(msgspec.Struct):
     """A request for more nodes. The running ``kvorum up`` fills in the results and returns it.
 
     The two processes may be of different releases, so the field names must not change.
@@ -95,40 +95,43 @@ def scale(data: Path, wanted: int, fewer_copies: bool) -> None:
     with Client(addresses, timeout_seconds=CHANGE_TIMEOUT_SECONDS, secure=file) as client:
         topology = client.learn_topology()
         views = views_of(topology)
-        if any(wanted < min(each.n, len(each.staying)) for each in views) and not fewer_copies:
+        if (
+            any(wanted < min(region_view.n, len(region_view.staying)) for region_view in views)
+            and not fewer_copies
+        ):
             raise BadRequest(
                 f"with {wanted} nodes, each record would have fewer than n={topology.n} "
                 "replicas. To allow this, add --fewer-copies"
             )
-        going: list[Member] = []
-        back: list[str] = []
+        leaving: list[Member] = []
+        reinstated: list[str] = []
         regions: list[str] = []  # The region of each node that must be started.
         for region, view in zip(topology.regions, views, strict=True):
-            going += sorted(view.staying, key=lambda member: member.id)[wanted:]
-            lacking = wanted - len(view.staying)
-            returning = _take_back(client, view, lacking)
-            back += returning
-            regions += [region_name(region)] * (lacking - len(returning))
-        for member in reversed(going):
+            leaving += sorted(view.staying, key=lambda member: member.id)[wanted:]
+            shortfall = wanted - len(view.staying)
+            returning = _cancel_leaves(client, view, shortfall)
+            reinstated += returning
+            regions += [region_name(region)] * (shortfall - len(returning))
+        for member in reversed(leaving):
             client.change_member(member.name, "leave", fewer_copies=fewer_copies)
-        left = [member.name for member in going]
-        answer = _ask_for(data, regions) if regions else Wish()
-        coming = [*back, *answer.nodes]
+        left = [member.name for member in leaving]
+        response = _request_nodes(data, regions) if regions else ScaleRequest()
+        joined = [*reinstated, *response.nodes]
         topology = client.learn_topology()
-        if coming or going:
-            parts = [f"{', '.join(coming)} joined"] if coming else []
+        if joined or leaving:
+            parts = [f"{', '.join(joined)} joined"] if joined else []
             parts += [f"{', '.join(left)} will leave"] if left else []
             out.note(
                 f"{'; '.join(parts)}; {moves_ahead(client)}. If you press Ctrl-C, the change "
                 "continues in the background"
             )
             planned = planned_transfers(topology)
-            topology = watch_moves(client, lambda now: _is_over(now, planned))
+            topology = watch_moves(client, lambda now: _is_rebalanced(now, planned))
         statuses = client.statuses()
     names = [member.name for member in topology.members]
-    out.json({"nodes": names, "joined": coming, "left": left, "epoch": topology.epoch})
-    if answer.problems:
-        raise CommandFailed("; ".join(answer.problems))
+    out.json({"nodes": names, "joined": joined, "left": left, "epoch": topology.epoch})
+    if response.problems:
+        raise CommandFailed("; ".join(response.problems))
     nodes = "node" if len(names) == 1 else "nodes"
     out.line(f"{len(names)} {nodes}: {', '.join(names)}; rebalancing is complete")
     if down := [name for name in names if isinstance(statuses.get(name), KvorumError)]:
@@ -137,40 +140,42 @@ def scale(data: Path, wanted: int, fewer_copies: bool) -> None:
         )
 
 
-def _take_back(client: Client, topology: Topology, wanted: int) -> list[str]:
+def _cancel_leaves(client: Client, topology: Topology, wanted: int) -> list[str]:
     """Cancel the departure of up to ``wanted`` leaving nodes, and return their names."""
-    found: list[str] = []
+    names: list[str] = []
     for member in topology.members:
-        if len(found) < wanted and member.state == "leaving":
+        if len(names) < wanted and member.state == "leaving":
             with contextlib.suppress(BadRequest):  # The node has just finished leaving.
                 client.change_member(member.name, "stay")
-                found.append(member.name)
-    return found
+                names.append(member.name)
+    return names
 
 
-def _ask_for(data: Path, regions: list[str]) -> Wish:
+def _request_nodes(data: Path, regions: list[str]) -> ScaleRequest:
     """Ask the running ``kvorum up`` to start nodes, and wait until they have joined or failed."""
-    wish = Wish(os.urandom(8).hex(), len(regions), regions)
-    write_atomically(data / WISH_FILE, msgspec.json.encode(wish))
+    request = ScaleRequest(os.urandom(8).hex(), len(regions), regions)
+    write_atomically(data / REQUEST_FILE, msgspec.json.encode(request))
     while True:
         with contextlib.suppress(FileNotFoundError):
-            answer = msgspec.json.decode((data / ANSWER_FILE).read_bytes(), type=Wish)
-            if answer.id == wish.id:
-                return answer
+            response = msgspec.json.decode((data / RESPONSE_FILE).read_bytes(), type=ScaleRequest)
+            if response.id == request.id:
+                return response
         if not is_running(data):
             raise CommandFailed(
                 f"the kvorum up process for {data} exited before the new nodes had joined"
             )
-        time.sleep(LOOK_SECONDS)
+        time.sleep(POLL_INTERVAL_SECONDS)
 
 
-def _is_over(topology: Topology, planned: dict[int, int]) -> bool:
+def _is_rebalanced(topology: Topology, planned: dict[int, int]) -> bool:
     """Return whether rebalancing is complete: planned owners own data, and no node is leaving."""
     if any(member.state for member in topology.members):
         return False
     owning = {owner for entry in topology.partitions for owner in entry.owners}
-    there = {member.id for member in topology.members}
-    return planned.keys() & there <= owning and not any(each.others for each in topology.partitions)
+    member_ids = {member.id for member in topology.members}
+    return planned.keys() & member_ids <= owning and not any(
+        partition.others for partition in topology.partitions
+    )
 
 
 # The responding side, which runs in the ``kvorum up`` process that owns the nodes.
@@ -182,28 +187,28 @@ class Scaling:
     def __init__(self, cluster: LocalCluster) -> None:
         self._cluster = cluster
         self._starting: list[NodeProcess] = []
-        self._wish = Wish()
-        for file in (WISH_FILE, ANSWER_FILE):
+        self._request = ScaleRequest()
+        for file in (REQUEST_FILE, RESPONSE_FILE):
             (cluster.folder / file).unlink(missing_ok=True)  # Remove the files of an earlier run.
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Check on starting nodes, or handle a new request. Does not block."""
         if self._starting:
             for node in self._starting[:]:
-                self._look_at(node)
+                self._check_starting(node)
             if not self._starting:
                 self._finish()
             return
-        file = self._cluster.folder / WISH_FILE
+        file = self._cluster.folder / REQUEST_FILE
         if not file.exists():
             return
-        self._wish = msgspec.json.decode(file.read_bytes(), type=Wish)
+        self._request = msgspec.json.decode(file.read_bytes(), type=ScaleRequest)
         file.unlink()
         try:
-            for region in self._wish.regions or [""] * self._wish.more:
+            for region in self._request.regions or [""] * self._request.more:
                 self._starting.append(self._start(region))
         except KvorumError as error:
-            self._wish.problems.append(str(error))
+            self._request.problems.append(str(error))
         if not self._starting:
             self._finish()
 
@@ -234,25 +239,25 @@ class Scaling:
         known |= self._cluster.processes.keys() | {file.stem for file in folder.iterdir()}
         return next(name for name in map(node_name, count()) if name not in known)
 
-    def _look_at(self, node: NodeProcess) -> None:
+    def _check_starting(self, node: NodeProcess) -> None:
         if node.listens():
             self._starting.remove(node)
-            self._wish.nodes[node.name] = node_document(node)
+            self._request.nodes[node.name] = node_document(node)
             out.json({"joined": node.name, **node_document(node)})
             out.line(f"node {node.name} has joined, on {node.address}")
         elif not node.running:
             self._starting.remove(node)
             node.wait()
             del self._cluster.processes[node.name]
-            said = node.log_tail().strip().splitlines()
-            self._wish.problems.append(
-                f"node {node.name}: {said[-1] if said else 'exited without a message'}"
+            log_lines = node.log_tail().strip().splitlines()
+            self._request.problems.append(
+                f"node {node.name}: {log_lines[-1] if log_lines else 'exited without a message'}"
             )
 
     def _finish(self) -> None:
         self._cluster.save_topology()
         save_ports(self._cluster.folder, self._cluster.processes.values())
-        write_atomically(self._cluster.folder / ANSWER_FILE, msgspec.json.encode(self._wish))
+        write_atomically(self._cluster.folder / RESPONSE_FILE, msgspec.json.encode(self._request))
 
     def is_starting(self, node: NodeProcess) -> bool:
         """Return whether a node has been started but has not joined yet."""

@@ -12,7 +12,7 @@ from kvorum.cli.cluster.certificates import local_file
 from kvorum.cli.framework.common_options import EngineName, directory
 from kvorum.cli.framework.output import out
 from kvorum.cli.local.initial_topology import FIRST_PORT, HOST, local_topology, region_names
-from kvorum.cli.local.network_split import cut_regions, no_cut
+from kvorum.cli.local.network_split import cut_regions, reset_cut_file
 from kvorum.cli.local.scale import Scaling, is_running
 from kvorum.cli.local.scale import scale as scale_cluster
 from kvorum.cli.node.child_processes import (
@@ -93,17 +93,17 @@ Partitions = Annotated[
     "The number of partitions, a power of two that cannot be changed later. The default is "
     "1024, or 128 with --dynamodb because a Scan reads every partition.",
 ]
-WATCH_SECONDS: Final = 0.2
+POLL_INTERVAL_SECONDS: Final = 0.2
 # The exit codes of a node that was stopped or killed on purpose, as opposed to failing.
-FROM_OUTSIDE: Final = (0, -signal.SIGINT, -signal.SIGTERM, -signal.SIGKILL)
+STOPPED_EXIT_CODES: Final = (0, -signal.SIGINT, -signal.SIGTERM, -signal.SIGKILL)
 
-RUNS_ALREADY: Final = (
+ALREADY_RUNNING: Final = (
     "the cluster in {} is already running. If one of its nodes is down, kvorum status shows how "
     "to restart it. To change the number of nodes, use kvorum up --scale N"
 )
 
 
-class Change(NamedTuple):
+class UpChangeOptions(NamedTuple):
     """The options that change a running cluster from another terminal."""
 
     scale: Scale = None
@@ -111,7 +111,7 @@ class Change(NamedTuple):
     cut: Cut = ""
     heal: Heal = False
 
-    def make(self, data: Path) -> bool:
+    def apply(self, data: Path) -> bool:
         """Apply the requested change. Returns False if no change was requested."""
         if self.scale is not None:
             scale_cluster(data, self.scale, self.fewer_copies)
@@ -120,7 +120,7 @@ class Change(NamedTuple):
         return self.scale is not None or bool(self.cut) or self.heal
 
 
-NO_CHANGE: Final = Change()
+NO_CHANGE: Final = UpChangeOptions()
 
 
 def up(
@@ -130,7 +130,7 @@ def up(
         "The number of nodes in each region. The default for a new cluster is 3.",
         {"min": 1, "max": 100},
     ] = None,
-    change: Change = NO_CHANGE,
+    change: UpChangeOptions = NO_CHANGE,
     regions: Regions = "",
     data: Annotated[
         Path,
@@ -162,33 +162,37 @@ def up(
     To add or remove nodes, run 'kvorum up --scale N' in another terminal. If you interrupt that
     command, the change continues in the background.
     """
-    if change.make(data):
+    if change.apply(data):
         return
-    kept_in = engine or read_config(config).engine
-    first = dynamodb_port or (DEFAULT_PORTS["--dynamodb"] if dynamodb else 0)
-    parts = partitions or (DYNAMODB_PARTITIONS if first else DEFAULT_PARTITIONS)
-    topology = local_topology(data, nodes, kept_in, port, parts, region_names(regions))
+    engine_name = engine or read_config(config).engine
+    first_dynamodb_port = dynamodb_port or (DEFAULT_PORTS["--dynamodb"] if dynamodb else 0)
+    partition_count = partitions or (
+        DYNAMODB_PARTITIONS if first_dynamodb_port else DEFAULT_PARTITIONS
+    )
+    topology = local_topology(
+        data, nodes, engine_name, port, partition_count, region_names(regions)
+    )
     members = local_members(topology, data)
     if is_running(data):
-        raise InUse(RUNS_ALREADY.format(data))
+        raise InUse(ALREADY_RUNNING.format(data))
     check_native_ports(members)
     file = local_file(data, secure)
     options = ["--config", str(config.absolute())] if config is not None else []
     if needed_format(topology.members) == REGIONS_FORMAT:
-        options += ["--cut-file", str(no_cut(data))]
-    ports = further_ports(data, members, port, http_port, admin_port, first)
+        options += ["--cut-file", str(reset_cut_file(data))]
+    ports = further_ports(data, members, port, http_port, admin_port, first_dynamodb_port)
     with (
         locked(data),
         StopSignals() as stop,
-        LocalCluster(topology, data, kept_in, options, ports, file) as cluster,
+        LocalCluster(topology, data, engine_name, options, ports, file) as cluster,
     ):
         _start(cluster, stop)
         save_ports(data, cluster.processes.values())
-        _say_ready(cluster)
+        _print_ready(cluster)
         ended = [cluster.processes[name] for name in watch(cluster, stop)]
         out.note("stopping")
         cluster.stop()
-    _say_stopped(data, ended, stop.number != 0)
+    _report_stopped(data, ended, stop.number != 0)
 
 
 def _start(cluster: LocalCluster, stop: StopSignals) -> None:
@@ -212,19 +216,26 @@ def locked(data: Path) -> Iterator[None]:
         yield
 
 
-def _say_ready(cluster: LocalCluster) -> None:
+def _print_ready(cluster: LocalCluster) -> None:
     addresses = ",".join(cluster.addresses)
     nodes = {node.name: node_document(node) for node in cluster.processes.values()}
     out.json({"ready": True, "addresses": addresses, "nodes": nodes})
     scheme = "https" if cluster.secure else "http"
     firsts = {node.member.region: node for node in reversed(cluster.processes.values())}
-    several = len(firsts) > 1
+    has_regions = len(firsts) > 1
     out.table(
-        ["node", *(["region"] if several else []), "!address", "!http", "!admin page", ">process"],
+        [
+            "node",
+            *(["region"] if has_regions else []),
+            "!address",
+            "!http",
+            "!admin page",
+            ">process",
+        ],
         [
             [
                 node.name,
-                *([region_name(node.member.region)] if several else []),
+                *([region_name(node.member.region)] if has_regions else []),
                 node.address,
                 f"{scheme}://{node.http}" if node.http else "none",
                 f"{scheme}://{node.admin}/" if node.admin else "none",
@@ -242,17 +253,21 @@ def _say_ready(cluster: LocalCluster) -> None:
     if (first.host, first.port) != (HOST, FIRST_PORT):
         # List only one region, because a client stays in the region of the node that responds
         # first.
-        near = [each for each in cluster.processes.values() if each.member.region == first.region]
-        out.line(f"  export KVORUM_NODES={','.join(node.address for node in near)}")
+        local_nodes = [
+            process
+            for process in cluster.processes.values()
+            if process.member.region == first.region
+        ]
+        out.line(f"  export KVORUM_NODES={','.join(node.address for node in local_nodes)}")
     if cluster.secure:
         out.line(f"  export KVORUM_SECURE={shlex.quote(cluster.secure)}")
     out.line("  kvorum put alice book")
     out.line("  kvorum get alice")
-    if several:
+    if has_regions:
         # ``firsts`` is in reverse order, so this is a node of the last region.
-        far = next(iter(firsts.values()))
-        name = region_name(far.member.region)
-        out.line(f"  kvorum get alice --nodes {far.address}     # in {name}")
+        remote_node = next(iter(firsts.values()))
+        name = region_name(remote_node.member.region)
+        out.line(f"  kvorum get alice --nodes {remote_node.address}     # in {name}")
         out.line(f"  kvorum up --cut {name}")
         out.line("  kvorum up --heal")
     out.line("  kvorum status")
@@ -264,9 +279,13 @@ def _say_ready(cluster: LocalCluster) -> None:
     out.line("Press Ctrl-C to stop all nodes. The data directory is kept.")
 
 
-def _say_stopped(data: Path, ended: list[NodeProcess], was_asked: bool) -> None:
+def _report_stopped(data: Path, ended: list[NodeProcess], stop_requested: bool) -> None:
     """Report the shutdown. Raises ``CommandFailed`` if a node had failed earlier."""
-    failed = [node.name for node in ended if node.exit_code not in FROM_OUTSIDE or not was_asked]
+    failed = [
+        node.name
+        for node in ended
+        if node.exit_code not in STOPPED_EXIT_CODES or not stop_requested
+    ]
     if failed:
         raise CommandFailed(f"{', '.join(failed)} died; see the logs in {data}")
     out.note(f"stopped; the data is in {data}")
@@ -297,7 +316,7 @@ def watch(cluster: LocalCluster, stop: StopSignals) -> list[str]:
                 node.wait()  # This also removes the node's process ID from the file.
                 if not scaling.has_left(node):
                     dead.append(node.name)
-                    say_dead(node)
+                    report_dead_node(node)
             elif node.runs_elsewhere():
                 dead.remove(node.name)
                 taken_over.append(node.name)
@@ -306,13 +325,13 @@ def watch(cluster: LocalCluster, stop: StopSignals) -> list[str]:
                     f"node {node.name} was restarted outside this command, so Ctrl-C here "
                     "will not stop it"
                 )
-        scaling.look()
-        time.sleep(WATCH_SECONDS)
+        scaling.poll()
+        time.sleep(POLL_INTERVAL_SECONDS)
     cluster.save_topology()
     return dead
 
 
-def say_dead(node: NodeProcess) -> None:
+def report_dead_node(node: NodeProcess) -> None:
     code = node.exit_code or 0
     out.json({"died": node.name, "exit_code": code})
     out.line(f"{node.exit_text()}; the other nodes keep running. Its log: {node.log}")

@@ -20,7 +20,7 @@ from kvorum.cli.framework.common_options import (
     table_named,
 )
 from kvorum.cli.framework.output import out
-from kvorum.cli.tools.load_generator import Histogram, Load, Measured, generate, together
+from kvorum.cli.tools.load_generator import Histogram, Load, Measured, generate, merge_histograms
 from kvorum.errors import CommandFailed, SettingsInvalid, UnknownTable
 from kvorum.operating_system import IS_POSIX, interrupts_deferred
 
@@ -72,7 +72,7 @@ def bench(
             f"--keys must be at least {slots}, the number of concurrent requests, but is {keys}"
         )
     with connect_to(nodes) as client:
-        made = all(one.name != table for one in client.tables())
+        is_new_table = all(existing.name != table for existing in client.tables())
         addresses: str | list[str] = nodes
         # Some of the default addresses may not belong to the cluster that was found.
         if nodes == DEFAULT_NODES:
@@ -91,11 +91,11 @@ def bench(
             durability,
         )
         try:
-            if made:
+            if is_new_table:
                 client.create_table(table, durability=durability)
             show(load, run_load(load), durability or table_named(client, table).durability)
         finally:
-            if made and not keep:
+            if is_new_table and not keep:
                 with suppress(UnknownTable):  # Creating the table may have failed.
                     client.drop_table(table)
 
@@ -106,16 +106,18 @@ def run_load(load: Load) -> list[Measured]:
     started: list[tuple[BaseProcess, Connection]] = []
     try:
         for number in range(load.processes):
-            ours: Any  # Typed as Any because Windows uses a different class for the ends of a pipe.
-            ours, theirs = context.Pipe()
+            parent_end: (
+                Any  # Typed as Any because Windows uses a different class for the ends of a pipe.
+            )
+            parent_end, child_end = context.Pipe()
             process: BaseProcess = context.Process(
-                target=generate, args=(load, number, theirs), daemon=True
+                target=generate, args=(load, number, child_end), daemon=True
             )
             with _quiet_start():
                 process.start()
-            theirs.close()
-            started.append((process, ours))
-        return _follow(load, [pipe for _, pipe in started])
+            child_end.close()
+            started.append((process, parent_end))
+        return _collect_results(load, [pipe for _, pipe in started])
     finally:
         for process, pipe in started:
             pipe.close()
@@ -145,37 +147,37 @@ def _quiet_start() -> Iterator[None]:
         os.environ[SAFE_PATH] = safe_path  # Python treats an empty value as unset.
 
 
-def _follow(load: Load, pipes: list[Connection]) -> list[Measured]:
+def _collect_results(load: Load, pipes: list[Connection]) -> list[Measured]:
     """Start the measurement when all processes are ready, show progress, and return the results."""
     results: list[Measured] = []
     waiting = list(pipes)
     ready = operations = errors = 0
-    begun = 0.0
+    started_at = 0.0
     while waiting:
         readable = wait(waiting)
         for pipe in [pipe for pipe in waiting if pipe in readable]:
             try:
-                told = pipe.recv()
+                message = pipe.recv()
             except EOFError:
                 raise CommandFailed("a load generator process exited unexpectedly") from None
-            if isinstance(told, str):
-                raise CommandFailed(told)
-            if isinstance(told, Measured):
-                results.append(told)
+            if isinstance(message, str):
+                raise CommandFailed(message)
+            if isinstance(message, Measured):
+                results.append(message)
                 waiting.remove(pipe)
-            elif told.phase == "run" and not begun:
+            elif message.phase == "run" and not started_at:
                 ready += 1
             else:
-                operations += told.operations
-                errors += told.errors
-        if ready == len(pipes) and not begun:
+                operations += message.operations
+                errors += message.errors
+        if ready == len(pipes) and not started_at:
             for pipe in pipes:
                 pipe.send("go")
-            begun, operations = time.monotonic(), 0
-        if not begun:
+            started_at, operations = time.monotonic(), 0
+        if not started_at:
             out.progress(f"{operations:,} of {load.keys:,} keys loaded")
             continue
-        seconds = time.monotonic() - begun
+        seconds = time.monotonic() - started_at
         out.progress(
             f"{seconds:.0f} of {load.seconds:g} s: "
             f"{operations / max(seconds, 0.001):,.0f} operations/s, {errors} errors"
@@ -184,8 +186,8 @@ def _follow(load: Load, pipes: list[Connection]) -> list[Measured]:
 
 
 def show(load: Load, results: list[Measured], durability: str) -> None:
-    gets = together(result.gets for result in results)
-    puts = together(result.puts for result in results)
+    gets = merge_histograms(result.gets for result in results)
+    puts = merge_histograms(result.puts for result in results)
     errors = sum((result.errors for result in results), Counter[str]())
     seconds = max(result.seconds for result in results)
     cpu = sum(result.cpu_seconds for result in results) / seconds / load.processes
@@ -220,7 +222,7 @@ def _row(histogram: Histogram, seconds: float) -> list[str]:
     if not count:
         return ["0", "0", *[""] * (len(PERCENTILES) + 1)]
     latencies = [histogram.percentile(percent) / 1000 for percent in (*PERCENTILES, 100)]
-    return [f"{count:,}", f"{count / seconds:,.0f}", *[f"{each:.2f}" for each in latencies]]
+    return [f"{count:,}", f"{count / seconds:,.0f}", *[f"{latency:.2f}" for latency in latencies]]
 
 
 def _document(histogram: Histogram, seconds: float) -> dict[str, float]:

@@ -35,7 +35,7 @@ WIDTH: Final = 760
 COLUMNS: Final = 2
 BAR: Final = 18
 LABEL: Final = 64
-COLOURS: Final = ("#4269d0", "#efb118", "#ff725c", "#6cc5b0", "#3ca951", "#a463f2", "#97bbf5")
+COLORS: Final = ("#4269d0", "#efb118", "#ff725c", "#6cc5b0", "#3ca951", "#a463f2", "#97bbf5")
 
 
 def bench_engine(
@@ -78,35 +78,35 @@ def bench_engine(
             raise CommandFailed(
                 f"the engine {name} cannot be measured, because it does not store data on disk"
             )
-    found: dict[str, Figures] = {}
+    results: dict[str, Figures] = {}
     for name in names:
-        with TemporaryDirectory(prefix="kvorum-bench-", dir=folder) as place:
+        with TemporaryDirectory(prefix="kvorum-bench-", dir=folder) as scratch:
             try:
-                found[name] = measure(
-                    name, Path(place), url, records, value_bytes, seconds, out.progress
+                results[name] = measure(
+                    name, Path(scratch), url, records, value_bytes, seconds, out.progress
                 )
             except (StorageError, OSError) as error:
                 raise CommandFailed(f"{name}: {error}") from error
     if plot is not None:
         title = f"Storage engines: {records:,} records of {value_bytes:,} bytes"
         with using(plot, CommandFailed):
-            plot.write_text(draw_bars(title, found))
-    out.json({"records": records, "value_bytes": value_bytes, "engines": found})
-    _show(found)
+            plot.write_text(draw_bars(title, results))
+    out.json({"records": records, "value_bytes": value_bytes, "engines": results})
+    _show(results)
 
 
-def _show(found: "dict[str, Figures]") -> None:
+def _show(results: "dict[str, Figures]") -> None:
     rows = [
-        [text, *(form.format(one[key]) for one in found.values())]
+        [text, *(form.format(figures[key]) for figures in results.values())]
         for key, (text, form) in MEASURES.items()
     ]
-    out.table(["measure", *(f">{name}" for name in found)], rows)
+    out.table(["measure", *(f">{name}" for name in results)], rows)
 
 
-def draw_bars(title: str, found: "dict[str, Figures]") -> str:
+def draw_bars(title: str, results: "dict[str, Figures]") -> str:
     """Render the results as SVG, with one bar chart per measurement, each on its own scale."""
     width = WIDTH // COLUMNS
-    height = len(found) * BAR + 44
+    height = len(results) * BAR + 44
     rows = -(-len(MEASURES) // COLUMNS)
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {rows * height + 36}" '
@@ -117,15 +117,15 @@ def draw_bars(title: str, found: "dict[str, Figures]") -> str:
     for number, (key, (measure, form)) in enumerate(MEASURES.items()):
         left, top = number % COLUMNS * width + 10, number // COLUMNS * height + 50
         parts.append(f'<text x="{left}" y="{top}" font-weight="bold">{escape(measure)}</text>')
-        most = max(one[key] for one in found.values()) or 1
-        for place, (name, one) in enumerate(found.items()):
-            y = top + 8 + place * BAR
-            length = max(one[key] / most * (width - LABEL - 90), 1)
+        largest = max(figures[key] for figures in results.values()) or 1
+        for position, (name, figures) in enumerate(results.items()):
+            y = top + 8 + position * BAR
+            length = max(figures[key] / largest * (width - LABEL - 90), 1)
             parts += [
                 f'<text x="{left}" y="{y + 12}">{escape(name)}</text>',
                 f'<rect x="{left + LABEL}" y="{y}" width="{length:.1f}" height="{BAR - 4}" '
-                f'fill="{COLOURS[place % len(COLOURS)]}"/>',
+                f'fill="{COLORS[position % len(COLORS)]}"/>',
                 f'<text x="{left + LABEL + length + 5:.1f}" y="{y + 12}">'
-                f"{escape(form.format(one[key]))}</text>",
+                f"{escape(form.format(figures[key]))}</text>",
             ]
     return "\n".join([*parts, "</svg>", ""])

@@ -70,7 +70,7 @@ def evaluate(
         out.line()
     sections.sort(key=lambda section: section.number or "beyond")
     output.write_text(draw_page(sections, _about(seed)), encoding="utf-8")
-    out.json({"page": str(output), "sections": [_document(each) for each in sections]})
+    out.json({"page": str(output), "sections": [_document(finished) for finished in sections]})
     out.note(f"the report with all charts is in {output}")
 
 

@@ -28,9 +28,9 @@ from kvorum.model.quorum import DurabilityName
 from kvorum.operating_system import accept_interrupts, new_event_loop
 
 REPORT_SECONDS: Final = 0.25
-FILL_AT_ONCE: Final = 2_000  # The number of keys per batch when the table is filled.
+FILL_BATCH_KEYS: Final = 2_000  # The number of keys per batch when the table is filled.
 # The timeout is long so that slow responses are measured instead of failing.
-PATIENCE_SECONDS: Final = 60.0
+REQUEST_TIMEOUT_SECONDS: Final = 60.0
 ZIPF_EXPONENT: Final = 0.99
 Kind = Literal["get", "put"]
 
@@ -60,24 +60,24 @@ class Histogram(Counter[int]):
 
     @property
     def mean(self) -> float:
-        return sum(each * count for each, count in self.items()) / max(1, self.total())
+        return sum(latency * count for latency, count in self.items()) / max(1, self.total())
 
     def percentile(self, percent: float) -> int:
         """Return the latency at the given percentile, or 0 if the histogram is empty."""
-        wanted = ceil(self.total() * percent / 100)
+        remaining = ceil(self.total() * percent / 100)
         for latency in sorted(self):
-            wanted -= self[latency]
-            if wanted <= 0:
+            remaining -= self[latency]
+            if remaining <= 0:
                 return latency
         return 0
 
 
-def together(parts: Iterable[Histogram]) -> Histogram:
+def merge_histograms(parts: Iterable[Histogram]) -> Histogram:
     """Merge several histograms into one."""
-    whole = Histogram()
+    merged = Histogram()
     for part in parts:
-        whole.update(part)
-    return whole
+        merged.update(part)
+    return merged
 
 
 class Report(NamedTuple):
@@ -101,26 +101,26 @@ class Measured(NamedTuple):
 
     @property
     def gets(self) -> Histogram:
-        return together(gets for gets, _ in self.levels)
+        return merge_histograms(gets for gets, _ in self.levels)
 
     @property
     def puts(self) -> Histogram:
-        return together(puts for _, puts in self.levels)
+        return merge_histograms(puts for _, puts in self.levels)
 
 
-def chooser(distribution: str, keys: int, dice: random.Random) -> Callable[[], int]:
+def key_chooser(distribution: str, keys: int, rng: random.Random) -> Callable[[], int]:
     """Return a function that picks random key indexes with a uniform or Zipfian distribution."""
     if distribution == "uniform":
-        return lambda: dice.randrange(keys)
+        return lambda: rng.randrange(keys)
     weights = list(accumulate((rank + 1) ** -ZIPF_EXPONENT for rank in range(keys)))
     total = weights[-1]
     # Shuffle the ranks so that the popular keys are spread over the ring.
     order = list(range(keys))
-    dice.shuffle(order)
-    return lambda: order[min(bisect(weights, dice.random() * total), keys - 1)]
+    rng.shuffle(order)
+    return lambda: order[min(bisect(weights, rng.random() * total), keys - 1)]
 
 
-class Generator:
+class LoadGenerator:
     """One generator process, with its clients, its keys and their contexts, and its histograms."""
 
     def __init__(self, load: Load, number: int, pipe: Connection) -> None:
@@ -129,8 +129,8 @@ class Generator:
         self.keys = [f"key{index:012d}" for index in range(number, load.keys, load.processes)]
         self.contexts: dict[int, bytes] = {}
         self.busy: set[int] = set()
-        self.dice = random.Random(number + 1)
-        self.choose = chooser(load.distribution, len(self.keys), self.dice)
+        self.rng = random.Random(number + 1)
+        self.choose = key_chooser(load.distribution, len(self.keys), self.rng)
         self.gets = Histogram()
         self.puts = Histogram()
         self.errors = Counter[str]()
@@ -138,7 +138,7 @@ class Generator:
         self.siblings = 0
         self.operations = 0  # The operations and failures since the last report.
         self.failures = 0
-        self.ending = 0.0
+        self.ends_at = 0.0
 
     async def run(self) -> Measured:
         load = self.load
@@ -151,7 +151,7 @@ class Generator:
                 await client.connect()
             tables = [client.table(load.table) for client in clients]
             reporter.cancel()
-            self.tell("load")
+            self.send_report("load")
             self.pipe.send(Report("run", 0, 0))
             # Wait for the start signal, so that all processes measure the same period.
             await asyncio.to_thread(self.pipe.recv)
@@ -168,7 +168,7 @@ class Generator:
             addresses = addresses[number % len(addresses)]
         return AsyncClient(
             addresses,
-            timeout_seconds=PATIENCE_SECONDS,
+            timeout_seconds=REQUEST_TIMEOUT_SECONDS,
             only_given=self.load.through_one,
             secure=secure_file(),
             zone=zone_of_client(),
@@ -177,15 +177,17 @@ class Generator:
 
     async def fill(self, table: AsyncTable) -> None:
         """Write every key once, so that gets find a value and puts have a context."""
-        for start in range(0, len(self.keys), FILL_AT_ONCE):
-            keys = self.keys[start : start + FILL_AT_ONCE]
-            contexts = [one.context for one in await table.get_many(keys)]
-            puts = ((key, self.value(), seen) for key, seen in zip(keys, contexts, strict=True))
+        for start in range(0, len(self.keys), FILL_BATCH_KEYS):
+            keys = self.keys[start : start + FILL_BATCH_KEYS]
+            contexts = [found.context for found in await table.get_many(keys)]
+            puts = (
+                (key, self.value(), context) for key, context in zip(keys, contexts, strict=True)
+            )
             await table.put_many(puts, durability=self.load.durability, retry=True)
             # Read the contexts back, because a retried put can leave a sibling that its own context
             # omits.
-            for index, one in enumerate(await table.get_many(keys), start):
-                self.contexts[index] = one.context
+            for index, found in enumerate(await table.get_many(keys), start):
+                self.contexts[index] = found.context
             self.operations += len(keys)
 
     def value(self) -> bytes:
@@ -193,17 +195,17 @@ class Generator:
 
     async def measure(self, tables: list[AsyncTable]) -> Measured:
         cpu = time.process_time()
-        start = self.ending = time.perf_counter()
+        start = self.ends_at = time.perf_counter()
         slots = [table for _ in range(self.load.pipeline) for table in tables]
         levels = []
         for level in self.load.levels:
             self.gets, self.puts = Histogram(), Histogram()
             levels.append((self.gets, self.puts))
-            self.ending += self.load.seconds / len(self.load.levels)
+            self.ends_at += self.load.seconds / len(self.load.levels)
             working = slots[: max(1, round(level * len(slots)))]
             await asyncio.gather(*[self.work(table) for table in working])
         seconds = time.perf_counter() - start
-        self.tell("run")
+        self.send_report("run")
         cpu_seconds = time.process_time() - cpu
         return Measured(levels, self.errors, self.not_found, self.siblings, seconds, cpu_seconds)
 
@@ -212,12 +214,12 @@ class Generator:
         the pipeline.
         """
         read_share = self.load.read_share
-        while time.perf_counter() < self.ending:
+        while time.perf_counter() < self.ends_at:
             index = self.free_key()
             self.busy.add(index)
             start = time.perf_counter()
             try:
-                if self.dice.random() < read_share:
+                if self.rng.random() < read_share:
                     await self.get(table, index)
                     histogram = self.gets
                 else:
@@ -260,9 +262,9 @@ class Generator:
     async def report(self, phase: str) -> None:
         while True:
             await asyncio.sleep(REPORT_SECONDS)
-            self.tell(phase)
+            self.send_report(phase)
 
-    def tell(self, phase: str) -> None:
+    def send_report(self, phase: str) -> None:
         self.pipe.send(Report(phase, self.operations, self.failures))
         self.operations = 0
         self.failures = 0
@@ -277,7 +279,7 @@ def generate(load: Load, number: int, pipe: Connection) -> None:
         accept_interrupts()
         try:
             with asyncio.Runner(loop_factory=new_event_loop) as runner:
-                result = runner.run(Generator(load, number, pipe).run())
+                result = runner.run(LoadGenerator(load, number, pipe).run())
         except KvorumError as error:
             result = f"{type(error).__name__}: {error}"
         pipe.send(result)

@@ -93,7 +93,9 @@ def simulate(
     scenario that a seed generates. It can be shrunk, and saved as a TOML file.
     """
     if seed is not None or plan_file is not None:
-        _check_alone(seed, plan_file, {"--seeds": seeds, "--from": first, "--minutes": minutes})
+        _check_single_run_options(
+            seed, plan_file, {"--seeds": seeds, "--from": first, "--minutes": minutes}
+        )
         if regions and plan_file is not None:
             raise SettingsInvalid(
                 "--regions cannot be combined with --plan, because a plan defines its own regions"
@@ -109,30 +111,32 @@ def simulate(
     first = 1 if first is None else first
     count = seeds or (SEEDS if minutes is None else 1 << 30)
     totals = _run_many(range(first, first + count), processes, minutes, regions)
-    _judge_many(totals, require_points)
+    _check_totals(totals, require_points)
 
 
-def _check_alone(seed: int | None, plan_file: Path | None, others: dict[str, object]) -> None:
+def _check_single_run_options(
+    seed: int | None, plan_file: Path | None, others: dict[str, object]
+) -> None:
     """Raise ``SettingsInvalid`` if another option conflicts with ``--seed`` or ``--plan``."""
     if seed is not None and plan_file is not None:
         raise SettingsInvalid(
             "--seed and --plan cannot be combined, because a plan contains its own seed"
         )
-    for option, given in others.items():
-        if given is not None:
+    for option, value in others.items():
+        if value is not None:
             raise SettingsInvalid(f"{option} cannot be combined with --seed or --plan")
 
 
 def _check_output(file: Path) -> None:
     """Check before the run that the output file is writable, so that no result is lost."""
-    was_there = file.exists()
+    existed = file.exists()
     with using(f"--output {file}"):
         file.open("a").close()
-        if not was_there:
+        if not existed:
             file.unlink()
 
 
-def _judge_many(totals: Totals, require_points: bool | None) -> None:
+def _check_totals(totals: Totals, require_points: bool | None) -> None:
     if totals.failed:
         raise CommandFailed(f"{len(totals.failed)} of {totals.seeds} seeds failed")
     unset = require_points is None
@@ -177,18 +181,18 @@ def _run_one(plan: Plan, trace: bool, shrink: bool, output: Path | None) -> None
 def _run_many(seeds: range, processes: int, minutes: float | None, regions: bool) -> Totals:
     """Run the seeds and print the results, even if the run is interrupted."""
     totals = Totals()
-    begun = time.monotonic()
+    started_at = time.monotonic()
     try:
-        _add_up(totals, seeds, processes, minutes, regions)
+        _accumulate_results(totals, seeds, processes, minutes, regions)
     except KeyboardInterrupt:
         out.note("interrupted; the results so far:")
         raise
     finally:
-        _show_many(totals, time.monotonic() - begun)
+        _show_many(totals, time.monotonic() - started_at)
     return totals
 
 
-def _add_up(
+def _accumulate_results(
     totals: Totals, seeds: range, processes: int, minutes: float | None, regions: bool
 ) -> None:
     end = time.monotonic() + minutes * 60 if minutes is not None else None
@@ -199,8 +203,8 @@ def _add_up(
             totals.add(result)
             if result.failures and len(totals.failed) <= FAILURES_SHOWN:
                 _show_failure(result, " --regions" if regions else "")
-            wanted = f" of {len(seeds):,}" if end is None else ""
-            out.progress(f"{totals.seeds:,}{wanted} seeds, {len(totals.failed)} failed")
+            of_total = f" of {len(seeds):,}" if end is None else ""
+            out.progress(f"{totals.seeds:,}{of_total} seeds, {len(totals.failed)} failed")
             if end is not None and time.monotonic() > end:
                 break
 
@@ -227,15 +231,15 @@ def _show_one(result: Result, trace: bool) -> None:
         raise CommandFailed(f"seed {result.seed} failed")
 
 
-def _figures(found: RunStats) -> dict[str, Any]:
+def _figures(stats: RunStats) -> dict[str, Any]:
     return {
-        "operations": found.operations,
-        "outcomes": found.counts,
-        "faults": found.faults,
-        "fault_points": found.points,
-        "counters": found.counters,
-        "inside_the_promise": found.inside,
-        "lost_outside_the_promise": found.outside_promise,
+        "operations": stats.operations,
+        "outcomes": stats.counts,
+        "faults": stats.faults,
+        "fault_points": stats.points,
+        "counters": stats.counters,
+        "inside_the_promise": stats.inside,
+        "lost_outside_the_promise": stats.outside_promise,
     }
 
 

@@ -11,8 +11,8 @@ import msgspec
 import pytest
 
 from kvorum.cli.local.initial_topology import local_topology
-from kvorum.cli.local.scale import Wish
-from kvorum.cli.local.up import say_dead
+from kvorum.cli.local.scale import ScaleRequest
+from kvorum.cli.local.up import report_dead_node
 from kvorum.cli.node.child_processes import TOPOLOGY_FILE, LocalCluster, NodePorts, NodeProcess
 from kvorum.cli.node.port_checks import default_ports, further_ports, save_ports
 from kvorum.errors import SettingsInvalid
@@ -72,7 +72,7 @@ def test_who_loses_a_node_is_told_how_to_bring_it_back(
     topology = local_topology(folder, 2, "lmdb", 7401, 32)
     ports = [NodePorts(7491, 7481), NodePorts(7492, 7482)]
     with LocalCluster(topology, folder, "lmdb", (), ports) as cluster:
-        say_dead(cluster.processes["b"])
+        report_dead_node(cluster.processes["b"])
     assert capsys.readouterr().out.splitlines()[-1] == (
         f"  kvorum serve --topology '{folder}/topology.json' --name b --engine lmdb "
         f"--data '{folder}/b' --admin 127.0.0.1:7492 --http 127.0.0.1:7482"
@@ -130,8 +130,8 @@ def test_one_that_keeps_its_data_in_memory_is_found_by_its_port(tmp_path: Path) 
 
 def test_a_cluster_that_runs_is_scaled_by_the_command_of_another_release() -> None:
     answer = b'{"id": "1", "nodes": {"b": {"pid": 7}}, "problems": []}'
-    assert msgspec.json.decode(answer, type=Wish).nodes == {"b": {"pid": 7}}
-    told = msgspec.json.decode(msgspec.json.encode(Wish("1", 2, ["eu", "us"])))
+    assert msgspec.json.decode(answer, type=ScaleRequest).nodes == {"b": {"pid": 7}}
+    told = msgspec.json.decode(msgspec.json.encode(ScaleRequest("1", 2, ["eu", "us"])))
     assert told == {"id": "1", "more": 2, "regions": ["eu", "us"], "nodes": {}, "problems": []}
 
 

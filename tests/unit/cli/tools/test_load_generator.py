@@ -11,7 +11,7 @@ from typing import Any, NoReturn, cast
 
 import pytest
 
-from kvorum.cli.tools.load_generator import Generator, Histogram, Load, chooser, generate
+from kvorum.cli.tools.load_generator import Histogram, Load, LoadGenerator, generate, key_chooser
 from kvorum.errors import QuorumNotMet
 
 LOAD = Load(["a:1"], "t", 4, 10, 0.5, "uniform", 1, 1, 1, 1.0, "quorum")
@@ -38,7 +38,7 @@ class Table:
 
 def test_every_put_asks_for_the_durability_of_the_load() -> None:
     table = Table()
-    generator = Generator(LOAD, 0, cast(Any, None))
+    generator = LoadGenerator(LOAD, 0, cast(Any, None))
 
     async def load() -> None:
         await generator.fill(cast(Any, table))
@@ -50,7 +50,7 @@ def test_every_put_asks_for_the_durability_of_the_load() -> None:
 
 def test_uniform_draws_all_keys_alike_and_zipfian_few_of_them_most_of_the_time() -> None:
     for distribution, most in (("uniform", range(80, 130)), ("zipfian", range(400, 2_000))):
-        draw = chooser(distribution, 100, random.Random(1))
+        draw = key_chooser(distribution, 100, random.Random(1))
         drawn = Counter(draw() for _ in range(10_000))
         assert min(drawn) == 0, distribution
         assert max(drawn) == 99
@@ -62,10 +62,10 @@ def test_a_process_that_fails_last_ends_quietly(monkeypatch: pytest.MonkeyPatch)
     ours, theirs = Pipe()
     ours.close()
 
-    async def refused(generator: Generator) -> NoReturn:
+    async def refused(generator: LoadGenerator) -> NoReturn:
         raise QuorumNotMet("no disk")
 
-    monkeypatch.setattr(Generator, "run", refused)
+    monkeypatch.setattr(LoadGenerator, "run", refused)
     monkeypatch.setattr("uvloop.new_event_loop", asyncio.new_event_loop)  # which leaves no pipe
     generate(LOAD, 0, theirs)
 
