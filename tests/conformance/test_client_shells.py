@@ -205,7 +205,7 @@ def test_a_put_is_told_at_once_that_its_node_is_gone_from_all_its_addresses(
     node.answer = die
     with (
         connected(kind, resolve_to(monkeypatch, port, node.port)) as client,
-        pytest.raises(kvorum.OutcomeUnknown, match="is gone: Connection refused"),
+        pytest.raises(kvorum.OutcomeUnknown, match="has stopped: Connection refused"),
     ):
         client.table("default").put("alice", b"book")
 

@@ -92,8 +92,8 @@ def put(**changes: Any) -> Any:
         ({"key": ""}, "the key is empty"),
         ({"key": None}, "a key must be bytes or str, not NoneType"),
         ({"key": "\ud800"}, "cannot be encoded as UTF-8"),
-        ({"sort_key": 7}, "a sort key is bytes or str"),
-        ({"sort_key": 0}, "a sort key is bytes or str"),
+        ({"sort_key": 7}, "a sort key must be bytes or str"),
+        ({"sort_key": 0}, "a sort key must be bytes or str"),
         ({"value": "text"}, "a value must be bytes, not str: pass value.encode()"),
         ({"value": {"a": 1}}, "a value must be bytes, not dict: .* values=kvorum.JSON"),
         ({"value": bytearray()}, r"a value must be bytes, not bytearray: pass bytes\(value\)"),
@@ -171,7 +171,7 @@ def test_settings_that_no_table_can_have(name: str, wrong: Any, told: str) -> No
 def test_settings_that_tables_do_not_have_are_named() -> None:
     for options in ({"size": 5}, {"resolution": "lww"}):
         wrong: Any = options
-        with pytest.raises(TypeError, match="there are r, w, durability"):
+        with pytest.raises(TypeError, match="allowed settings are r, w, durability"):
             make_set_table("t", wrong)
 
 
@@ -265,7 +265,7 @@ def test_numbers_of_every_library_are_taken(name: str) -> None:
     take = (WITH_WHOLE_NUMBERS | WITH_NUMBERS)[name]
     for given in (3, Whole(3), Number(3), 3.0, Decimal(3)):
         assert repr(take(given)) in ("3", "3.0")
-    with pytest.raises(BadRequest, match="'3': a text, not a number"):
+    with pytest.raises(BadRequest, match="'3': must be a number, not a string"):
         take("3")
     with pytest.raises(BadRequest, match=r"\[3\]: must be a number, not list"):
         take([3])
@@ -308,7 +308,7 @@ def test_what_cannot_be_added(given: Any) -> None:
 def test_attempts_may_be_any_number() -> None:
     get = make_get("t", "k", b"", None, None)
     Update(get, max, PutOptions(), cast(Any, Whole(3)))
-    with pytest.raises(BadRequest, match="attempts='3': a text, not a number"):
+    with pytest.raises(BadRequest, match="attempts='3': must be a number, not a string"):
         Update(get, max, PutOptions(), cast(Any, "3"))
 
 

@@ -44,7 +44,7 @@ def test_a_value_comes_back_as_it_went(codec: Any, value: Any, stored: bytes | N
 @pytest.mark.parametrize(
     ("codec", "value", "text"),
     [
-        (kvorum.TEXT, b"book", "is str, not bytes"),
+        (kvorum.TEXT, b"book", "must be a str, not bytes"),
         (kvorum.TEXT, "\ud800", "cannot be encoded"),
         (kvorum.JSON, b"book", "bytes is not JSON"),
         (kvorum.JSON, float("nan"), "cannot be encoded"),
@@ -77,7 +77,7 @@ def test_reads_are_equal_if_they_found_the_same() -> None:
     [
         ("ttl", r"put\(\) has no argument 'ttl': write ttl_seconds="),
         ("expire", "write ttl_seconds="),
-        ("quorum", "there are key, value, context, sort_key"),
+        ("quorum", "its arguments are key, value, context, sort_key"),
     ],
 )
 def test_a_wrong_argument_is_told_the_right_one(name: str, text: str) -> None:

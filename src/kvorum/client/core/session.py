@@ -266,8 +266,8 @@ class ClientSession(PendingRequests):
             return
         if len(frame) - 4 > connection.frame_bytes_max > 0:
             self._waiting.pop(request.sequence, None)
-            most = connection.frame_bytes_max
-            text = f"the request has {len(frame)} bytes, but {connection.address} accepts at most {most}"
+            limit = connection.frame_bytes_max
+            text = f"the request has {len(frame)} bytes; {connection.address} accepts only {limit}"
             self.fail_request(request, error_of(TOO_LARGE, text))
             return
         connection.in_flight[number] = request

@@ -82,7 +82,7 @@ def parse_address(text: str, default_port: int = DEFAULT_PORT) -> Address:
         raise BadRequest(f"address {text!r}: must be HOST:PORT")
     if is_group(host):
         raise BadRequest(
-            f"address {text!r}: a multicast or broadcast address cannot be a node's address"
+            f"address {text!r}: a multicast or reserved address cannot be a node's address"
         )
     if not port:
         return Address(host, default_port)

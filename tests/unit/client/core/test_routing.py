@@ -111,7 +111,7 @@ def test_gets_follow_the_nodes_to_other_zones() -> None:
 def test_a_zone_without_nodes_is_told_with_those_that_there_are() -> None:
     world = in_zone("nroth")
     problem = world.session.routes.zone_problem()
-    assert "zone 'nroth': there are north, south, west" in problem
+    assert "zone 'nroth': the zones are north, south, west" in problem
     world.get()
     assert only(world)[0] == world.owners_of(b"alice")[0]
 

@@ -53,7 +53,7 @@ def test_a_file_names_the_ca_for_plain_addresses(tmp_path: Path) -> None:
         (["a:1", "kvorum://b:1"], "cannot be combined"),
         ("a:1,kvorum://b:1", "without kvorum://"),
         ("kvorum://a:1/?ca=MII*", "damaged"),
-        ("kvorum://a:1/?cert=MIIB", "ends with"),
+        ("kvorum://a:1/?cert=MIIB", "must end after"),
         ("kvorum://:secret@a:1/", "NAME:KEY"),
         ("kvorum://name:secret@a:1/", "copied"),
         (f"kvorum://name:{KEY}@a:x/", "the port"),

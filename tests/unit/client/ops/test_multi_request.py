@@ -129,7 +129,9 @@ def test_an_update_whose_second_put_is_refused_stays_in_doubt_over_the_first(
         world.refuse_request(member, world.one_asked(member).number, OVERLOADED)
     assert isinstance(error_of(second), Overloaded)
     assert not story.go_on()
-    with pytest.raises(OutcomeUnknown, match="in doubt; at last: no") as caught:
+    with pytest.raises(
+        OutcomeUnknown, match="may have been applied, and the last attempt failed: no"
+    ) as caught:
         story.update.outcome()
     assert caught.value.put_id == put_id
 
