@@ -43,7 +43,7 @@ class SameTables:
         assert not tables
         assert not users
 
-    def on_told(self, member: int) -> None:
+    def on_synced_with(self, member: int) -> None:
         """Do nothing, because this simulation creates no tables."""
 
 

@@ -55,7 +55,7 @@ class SomeDocuments:
     def learn(self, tables: Sequence[TableSettings], users: Sequence[Register]) -> None:
         self.learned += [*tables, *users]
 
-    def on_told(self, member: int) -> None:
+    def on_synced_with(self, member: int) -> None:
         """Nothing waits for it here."""
 
     # Handshakes and clocks.

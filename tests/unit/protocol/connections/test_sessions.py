@@ -434,7 +434,7 @@ def test_a_connection_without_a_hello_is_idle_after_a_while_and_given_up() -> No
     assert not session.is_idle
     there.one.advance(HELLO_IDLE_US)
     assert session.is_idle
-    session.give_up("no hello came")
+    session.on_handshake_timeout("no hello came")
     assert line.take()[0][0] == REJECT
     assert line.ended
 

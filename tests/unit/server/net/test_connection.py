@@ -335,7 +335,7 @@ def test_a_client_is_let_go_when_all_its_answers_are_on_their_way(caller: Caller
     assert not caller.connection.closed
     caller.transport.unread = 0
     assert not caller.listener.busy
-    caller.listener.let_go()
+    caller.listener.close_finished()
     assert caller.connection.closed
 
 
