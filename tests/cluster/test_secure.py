@@ -82,11 +82,14 @@ def test_a_login_gives_what_its_user_may_do(secure: RunningCluster, shop: str, k
         value = b"x" * 100_000
         client.table("default").set_many({f"{kind}{number}": value for number in range(20)})
         assert client.table("default").get(f"{kind}7").value == value
-        with pytest.raises(kvorum.NotAllowed, match="not admin more: kvorum user set shop --admin"):
+        with pytest.raises(
+            kvorum.NotAllowed,
+            match="not allowed to admin more .* run: kvorum user set shop --admin",
+        ):
             client.create_table("more")
         with secure.connect() as owner:
             owner.change_user("shop", "set", rights={"def*": "read"})
-        with pytest.raises(kvorum.NotAllowed, match="may read def"):
+        with pytest.raises(kvorum.NotAllowed, match="allowed: read def"):
             client.table("default").put(kind, value)
 
 
@@ -117,8 +120,8 @@ def test_a_client_is_told_why_it_cannot_connect(
     for address, told in [
         (url, "another cluster's CA"),
         (secure.addresses[0], "takes only TLS: set KVORUM_SECURE"),
-        (format_connection_url(secure.addresses[0], ca_of(secure)), "wants a login"),
-        (re.sub(":.{27}@", f":{WRONG_KEY}@", shop), "the key is wrong or has ended"),
+        (format_connection_url(secure.addresses[0], ca_of(secure)), "requires credentials"),
+        (re.sub(":.{27}@", f":{WRONG_KEY}@", shop), "the key is wrong or was revoked"),
     ]:
         with pytest.raises(kvorum.NotAllowed, match=told) as refused, connected(kind, address):
             pass
@@ -212,7 +215,9 @@ def greet_as(
         return stranger.greet(member_hello(cluster.topology, 3, 1, ROLE_CONTROL))
 
 
-@pytest.mark.parametrize(("name", "expected"), [("b", "certificate of b"), ("", "no member's")])
+@pytest.mark.parametrize(
+    ("name", "expected"), [("b", "certificate of b"), ("", "no member certificate")]
+)
 def test_only_the_member_itself_is_taken_for_it(
     secure: RunningCluster, tmp_path: Path, name: str, expected: str
 ) -> None:

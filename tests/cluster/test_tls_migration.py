@@ -35,7 +35,7 @@ BUSY = 2  # requests of each client between two steps
 NO_TLS = "this cluster takes only TLS: set KVORUM_SECURE"
 NO_SECURITY = "the node does not use TLS, because it runs without --secure"
 OTHER_CA = "another cluster's CA"
-NO_LOGIN = "the key is wrong or has ended"
+NO_LOGIN = "the key is wrong or was revoked"
 PLAIN_CONNECTIONS = re.compile(r"^kvorum_plain_connections (\d+)", re.MULTILINE)
 
 

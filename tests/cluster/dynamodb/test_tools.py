@@ -431,7 +431,7 @@ def test_commands_use_the_rights_of_the_user_without_any_dynamodb_port(terminal,
                 is_allowed = level != "read" or words in commands["read"]
                 assert (terminal.types(*words, "-t", "dynamodb.carts", nodes) == 0) == is_allowed
                 assert terminal.types(*words, "-t", "dynamodb.secret", nodes) == 1
-                assert "not read dynamodb.secret" in terminal.noted
+                assert "not allowed to read dynamodb.secret" in terminal.noted
             code = terminal.types("table", "set", "dynamodb.carts", "--limit=99/s", nodes)
             assert (code == 0) == (level == "admin")
             with Client(nodes.removeprefix("--nodes=")) as client:

@@ -119,7 +119,7 @@ def test_a_copy_that_runs_beside_the_original_stops(
     with second_process(cluster, tmp_path / "copy") as copy:
         said = said_at_its_end(copy)
         assert copy.returncode == 6
-    assert "another process is running as member 1; two must never do so" in said
+    assert "another process is already running as node a" in said
     assert "Is a copy of this node's data directory in use? Stop one of the two" in said
     assert "Traceback" not in said
     assert node.running

@@ -35,7 +35,9 @@ def test_a_client_that_never_reads_is_cut_off(at_once: bool) -> None:
             wait_for("it is cut off", lambda: "client_cut_off" in node.log_tail())
             assert stranger.is_cut_off()
         assert peak_bytes(node.pid) - before < 64 << 20
-        assert "does not read" in node.log_tail() or "more than it can be sent" in node.log_tail()
+        assert (
+            "does not read" in node.log_tail() or "more data than can be queued" in node.log_tail()
+        )
         with cluster.connect() as client:
             assert client.table("default").get("large").value == b"v" * 1_000_000
 

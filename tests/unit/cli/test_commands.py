@@ -176,7 +176,7 @@ def test_table_rate_limit_applies_until_removed(terminal: Terminal, cluster: Clu
     at_one_node = ("--table", "busy", "--via", "--nodes", cluster.addresses[0])
     assert terminal.types("get", "k", *at_one_node) == 3
     assert terminal.types("get", "k", *at_one_node) == 1
-    assert "table busy is over its limit of 1B/s at this node: come back in" in terminal.noted
+    assert "table busy is over its limit of 1B/s at this node; retry in" in terminal.noted
     assert terminal.types("table", "set", "busy", "--limit", "0B/s", "--json") == 0
     assert terminal.document()["limits"] == {"requests": 9000}
     assert terminal.types("put", "k", "v", *at_one_node) == 0

@@ -58,7 +58,7 @@ def test_who_is_over_the_limit_of_a_table_is_told_when_to_come_back(client: Clie
 def test_no_table_is_called_as_a_step_in_a_path(client: Client, name: str) -> None:
     reply = client.ask("PUT", f"/tables/{name}")
     assert (reply.status, code_of(reply)) == (400, "bad_request")
-    assert "a step in the path of a URL" in reply.json()["detail"]
+    assert "special meaning in URL paths" in reply.json()["detail"]
     assert client.ask("PUT", "/tables/...").status == 201
 
 

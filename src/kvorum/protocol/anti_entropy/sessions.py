@@ -108,7 +108,8 @@ class AntiEntropySession:
         self.compared: list[int] = []  # The partitions that the current diff compares.
         # The comparison requests that the current diff serves.
         self.comparisons: list[Comparison] = []
-        self.peer_completeness = NO_COMPLETENESS_REPORT  # The peer's latest report of which of its replicas are complete.
+        # The peer's latest report of which of its replicas are complete.
+        self.peer_completeness = NO_COMPLETENESS_REPORT
         # The partitions that both nodes hold. Change them only through ``share``.
         self.shared: dict[int, None] = {}
         self._partitions: list[int] = []  # Cache for ``partitions``, or empty.

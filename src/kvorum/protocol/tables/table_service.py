@@ -367,8 +367,8 @@ class Tables:
             differences = differences or self._limit_differences(current.id, create.limits)
             if differences:
                 raise BadRequest(
-                    f"table {create.name!r} already exists with different settings: {differences}. Use "
-                    "set_table() or kvorum table set to change any setting except the resolution"
+                    f"table {create.name!r} already exists with different settings (set_table() "
+                    f"or kvorum table set can change any except the resolution): {differences}"
                 )
             client.send(encode(self.described(client, create.request, [current])))
             return

@@ -261,7 +261,8 @@ def test_what_a_client_asks_for_in_vain_is_refused_at_once() -> None:
     one.node.tables.learn([TableSettings("carts", b"a table!", 1, 1, Resolution.MAP)])
     one.client.resolutions = FIRST_RESOLUTIONS  # It asks by a client of its own release.
     older = JoinQuery(1, "z", "127.0.0.1", 7500)
-    assert "z runs an older kvorum, without the resolution map of 'carts'" in refusal_of(one, older)
+    text = "z runs an older kvorum that does not support the resolution map of table 'carts'"
+    assert text in refusal_of(one, older)
     assert "no member 'z'" in refusal_of(one, MemberChange(1, "z", "stay"))
     one.node.peer_features.formats[2] = 1
     assert "b runs an older version" in refusal_of(one, MemberChange(1, "d", "leave"))

@@ -151,10 +151,13 @@ def test_rights_count_from_the_next_request_on() -> None:
     assert refusals(one, access, caller, get) == []
     one.node.tables.learn([], [Register("reader", "def*", 1, version=(1, 1))])
     [text] = refusals(one, access, caller, get)
-    assert text == "reader may nothing, not read default: kvorum user set reader --read default"
+    assert text == (
+        "user reader is not allowed to read default (allowed: nothing). "
+        "An administrator can run: kvorum user set reader --read default"
+    )
     one.node.tables.learn([], [Register("writer", "", 1, 2, 2)])
     [text] = refusals(one, access, Caller("writer", 1), get)
-    assert "has ended" in text
+    assert "was revoked" in text
     assert refusals(one, access, Caller("writer", 2), get) == []
 
 
@@ -162,9 +165,15 @@ def test_a_writer_hears_how_a_missing_table_comes_to_be() -> None:
     one, access = secure_node()
     [text] = refusals(one, access, Caller("reader", 1), encode(wire.TableCreate(1, "defects")))
     create = "kvorum table create defects; or kvorum user set reader --admin defects"
-    assert text == f"reader may read def*, not admin defects: as administrator, {create}"
+    assert text == (
+        "user reader is not allowed to admin defects (allowed: read def*). "
+        f"An administrator can run: {create}"
+    )
     [text] = refusals(one, access, Caller("reader", 1), encode(wire.TableCreate(1, "secret")))
-    assert text.endswith("not admin secret: kvorum user set reader --admin secret")
+    assert text.endswith(
+        "admin secret (allowed: read def*). "
+        "An administrator can run: kvorum user set reader --admin secret"
+    )
 
 
 def test_who_is_over_the_limit_is_told_when_to_come_back() -> None:
@@ -173,7 +182,7 @@ def test_who_is_over_the_limit_is_told_when_to_come_back() -> None:
     caller, get = Caller("reader", 1), GET[LENGTH_BYTES:]
     assert len(access.allowed(one.client, caller, [get] * 6)) == 4
     answers = [decode_failure(payload) for payload in one.client.take()]
-    text = "reader is over its limit of 4/s at this node: come back in 251 ms"
+    text = "reader is over its limit of 4/s at this node; retry in 251 ms"
     assert answers == [(THROTTLED, text)] * 2
     one.advance(251_000)
     listing = encode(KeysQuery(1, ID, NONE, NONE, 1))[LENGTH_BYTES:]
@@ -190,7 +199,7 @@ def test_bytes_of_answers_count_and_what_is_too_much_is_waited_for() -> None:
     access.count_bytes(caller, 4000 - 6 * len(get))
     one.advance(2_999_000)
     early = access.count(caller)
-    assert str(early).endswith("limit of 1kB/s at this node: come back in 2 ms")
+    assert str(early).endswith("limit of 1kB/s at this node; retry in 2 ms")
     one.advance(2000)
     assert access.count(caller) is None
 
@@ -276,7 +285,7 @@ def test_after_a_change_of_secrets_only_the_new_ones_hold() -> None:
     assert access.log_in("reader.1", key_of(b"new", "reader", 1), "")
     for caller in standing:
         [text] = refusals(one, access, caller, GET)
-        assert "has ended" in text
+        assert "was revoked" in text
 
 
 def test_what_is_no_request_is_left_to_the_node() -> None:

@@ -315,7 +315,7 @@ def test_a_data_connection_carries_nothing_but_batches_and_their_answers(role: s
     opened.session.handle_frames(accepted.take())
     assert handler.told == [("ok", 2), ("disk", 2)]
     for end in (opened, accepted):
-        with pytest.raises(FrameInvalid, match="a data connection carried a frame of kind"):
+        with pytest.raises(FrameInvalid, match="unexpected frame of kind"):
             end.session.handle_frames([bytes((GET,)) * 8])
     there.sessions.end_all()
     assert accepted.ended == "after what was sent"
@@ -344,7 +344,7 @@ def test_batches_wait_while_their_answers_have_no_room() -> None:
 
 def test_a_frame_that_is_no_answer_ends_a_forwarding_connection() -> None:
     _, opened, _ = joined(ROLE_FORWARD)
-    with pytest.raises(FrameInvalid, match="cut short"):
+    with pytest.raises(FrameInvalid, match="truncated"):
         opened.session.handle_frames([b"short"])
 
 
@@ -355,7 +355,7 @@ def test_either_side_can_refuse_a_handshake(role: str) -> None:
         OneNode(1, topology=TOPOLOGY).node.handshakes.hello(2, ROLE_CONTROL)
     )
     assert isinstance(welcome, Welcome)
-    for reply, text in ((Reject("busy", "later"), "later"), (welcome, "is member 2, not member 3")):
+    for reply, text in ((Reject("busy", "later"), "later"), (welcome, "to node b, not node c")):
         one = OneNode(1, topology=TOPOLOGY)
         line = opened_by(one, 3, role)
         line.session.handle_frames([])
@@ -387,7 +387,10 @@ def test_clients_beyond_the_limit_are_refused_and_so_are_all_while_the_node_stop
         assert isinstance(reply, Reject)
         texts.append(reply.text)
         assert refused.ended
-    assert texts == ["1 clients are connected, which is the limit", "this node is stopping"]
+    assert texts == [
+        "this node has reached its limit of 1 client connections (clients_max)",
+        "this node is stopping",
+    ]
 
 
 def test_a_client_may_ask_before_it_is_welcomed_and_is_told_what_was_malformed() -> None:
@@ -449,7 +452,7 @@ def test_whoever_asks_for_more_than_one_turn_may_gather_is_cut_off(end: str) -> 
     line.send(large)
     assert not line.closed, "one frame may have any length"
     line.send(large)
-    assert line.ended == "it asks for more than it can be sent at once"
+    assert line.ended == "it requested more data than can be queued for one connection"
 
 
 @pytest.mark.parametrize("confirms", [True, False])
@@ -492,8 +495,8 @@ def test_who_knows_a_newer_topology_tells_it_to_the_member_that_it_connects_to()
     ("proven", "user", "key", "told"),
     [
         (None, "", "", ""),
-        ("", "", "", "wants a login"),
-        ("", "shop.1", "guessed", "no such login"),
+        ("", "", "", "requires credentials"),
+        ("", "shop.1", "guessed", "invalid credentials"),
         ("", "shop.1", key_of(b"secret", "shop", 1), ""),
     ],
     ids=["open port", "no login", "wrong key", "login"],

@@ -34,7 +34,7 @@ def test_who_is_no_owner_is_owed_nothing_and_who_is_no_fallback_keeps_nothing() 
     assert keeper.keep(keeper.owned_key(False), owner=1) == NOT_TAKEN
     assert "member 1 does not own" in keeper.hints.refusal
     assert keeper.keep(keeper.owned_key(), owner=2) == NOT_TAKEN
-    assert "no listed fallback" in keeper.hints.refusal
+    assert "not a fallback node" in keeper.hints.refusal
     assert keeper.hints.count == 0
 
 

@@ -51,14 +51,14 @@ REJECTED = [
     ("version", {"version_min": 9, "version_max": 9}, "upgrade the older side"),
     ("version", {"version_min": 0, "version_max": 0}, "upgrade the older side"),
     ("cluster", {"cluster_id": b"another!"}, "check the topology files"),
-    ("role", {"role": "oracle"}, "unknown here"),
-    ("malformed", {"start": None}, "names its cluster"),
-    ("malformed", {"cluster_id": b""}, "names its cluster"),
-    ("malformed", {"start": start(0)}, "names its cluster"),
-    ("malformed", {"start": start(1, b"short")}, "names its cluster"),
+    ("role", {"role": "oracle"}, "does not support the connection role"),
+    ("malformed", {"start": None}, "must contain its cluster id"),
+    ("malformed", {"cluster_id": b""}, "must contain its cluster id"),
+    ("malformed", {"start": start(0)}, "must contain its cluster id"),
+    ("malformed", {"start": start(1, b"short")}, "must contain its cluster id"),
     ("target", {"member": 9}, "not in this node's topology"),
-    ("target", {"target": 3}, "this is member 1 (a), not member 3"),
-    ("twice", {"member": 1}, "this very process's place"),
+    ("target", {"target": 3}, "this is node a, not node c"),
+    ("twice", {"member": 1}, "claims to be node a, which is this node"),
 ]
 
 
@@ -82,10 +82,13 @@ def test_a_member_that_could_not_read_a_table_is_told_which() -> None:
     one.node.registry.merge(kept)
     answer = one.node.handshakes.on_hello(hello_of_two(resolutions=0b1))
     assert isinstance(answer, Reject)
-    text = "runs an older kvorum, without the resolution lww of 'newest': upgrade it"
+    text = (
+        "runs an older kvorum that does not support the resolution lww of table 'newest'; "
+        "upgrade it"
+    )
     assert (answer.code, answer.text) == ("version", f"the caller {text}")
     older = msgspec.structs.replace(welcome, resolutions=0b1)
-    assert greeted(one, 2, older) == f"the node there {text}"
+    assert greeted(one, 2, older) == f"the node at that address {text}"
     assert greeted(one, 2, welcome) == ""
 
 
@@ -115,8 +118,8 @@ def test_a_welcome_from_elsewhere_is_no_welcome() -> None:
     welcome = welcomed(two, one.node.handshakes.hello(2, "data"))
     for changes, text in (
         ({"cluster_id": b"another!"}, "another cluster"),
-        ({"member": 3}, "is member 3, not member 2"),
-        ({"start": start(0)}, "does not name its store's start"),
+        ({"member": 3}, "belongs to node c, not node b"),
+        ({"start": start(0)}, "did not report a valid start"),
     ):
         bad = msgspec.structs.replace(welcome, **changes)
         assert text in greeted(one, 2, bad)
@@ -190,7 +193,7 @@ def test_a_node_does_not_stop_while_others_may_still_believe_in_its_last_run() -
     one, other = OneNode(config=config), OneNode(2, config=config)
     last, now = start(1, b"nonce  1"), start(2, b"nonce  2")
     other.node.handshakes.on_control_open(1, last)
-    reject = Reject("twice", "another process is running as member 1")
+    reject = Reject("twice", "another process is already running as node a")
     hello = msgspec.structs.replace(one.node.handshakes.hello(2, "control"), start=now)
     other.env.now += 3 * 2_000_000 - 1
     waited = 0
@@ -205,7 +208,7 @@ def test_a_node_does_not_stop_while_others_may_still_believe_in_its_last_run() -
 
 def test_a_node_whose_place_stays_taken_stops() -> None:
     one = OneNode(config=NodeConfig(probe_interval_ms=100))
-    reject = Reject("twice", "another process is running as member 1")
+    reject = Reject("twice", "another process is already running as node a")
     one.node.on_reject(2, Reject("version", "too old"))
     one.node.on_reject(2, reject)
     for _ in range(3):
@@ -256,7 +259,7 @@ def test_a_node_is_only_the_member_that_its_certificate_names() -> None:
     one = OneNode()
     hello = hello_of_two()
     assert isinstance(one.node.handshakes.on_hello(hello, "b"), Welcome)
-    for proven, told in (("c", "it is b"), ("", "it is b")):
+    for proven, told in (("c", "claims to be b"), ("", "claims to be b")):
         answer = one.node.handshakes.on_hello(hello, proven)
         assert isinstance(answer, Reject)
         assert (answer.code, told in answer.text) == ("certificate", True)

@@ -64,7 +64,7 @@ def test_all_clients_together_have_the_limit_of_a_table() -> None:
         one.put(table=table.id, client=client)
         one.get(table=table.id, client=client)
     answers = [payload for client in others for payload in client.take()]
-    text = "table carts is over its limit of 4/s at this node: come back in 251 ms"
+    text = "table carts is over its limit of 4/s at this node; retry in 251 ms"
     one.client.payloads = answers[4:]
     assert [outcome for _, outcome in one.client.outcomes()] == [Refusal(THROTTLED, text)] * 2
     assert throttled(one, 9) == 0, "other tables have no limit"

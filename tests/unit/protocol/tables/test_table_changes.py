@@ -182,7 +182,8 @@ def test_no_table_allows_records_that_no_member_could_be_sent() -> None:
     ):
         refusal = refused(one, wish)
         assert refusal.code == BAD_REQUEST
-        assert f"max_record_bytes={most + 1}: this node's settings allow {most}" in refusal.text
+        assert f"max_record_bytes={most + 1} is too large" in refusal.text
+        assert f"this node's settings allow {most}" in refusal.text
     answered(one, TableSet(4, "carts", max_record_bytes=most))
 
 
@@ -319,9 +320,9 @@ def test_a_table_takes_another_name_and_keeps_its_records() -> None:
     assert [table.name for table in answered(one, TableList(3)).tables] == ["baskets", "default"]
     made(one)
     for name, new_name, text in (
-        ("carts", "baskets", "there is a table"),
-        ("default", "carts", "keeps its name"),
-        ("carts", "..", "a step in the path"),
+        ("carts", "baskets", "already exists"),
+        ("default", "carts", "cannot be renamed"),
+        ("carts", "..", "special meaning in URL paths"),
         ("carts", "a b", "must be 1 to 128"),
     ):
         answer = refused(one, TableSet(4, name, new_name=new_name))

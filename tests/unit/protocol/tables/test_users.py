@@ -41,13 +41,13 @@ def test_a_change_that_cannot_be_made_says_what_can() -> None:
     answered(one, UserChange(1, "shop", "add"))
     answered(one, UserChange(1, "shop", "key"))
     for question, told in [
-        (UserChange(1, "shop", "add"), "there is a user 'shop' already, who may nothing"),
-        (UserChange(1, "eve", "key"), "kvorum user add makes one"),
+        (UserChange(1, "shop", "add"), "user 'shop' already exists (allowed: nothing)"),
+        (UserChange(1, "eve", "key"), "create it with kvorum user add"),
         (UserChange(1, "shop", "key"), "kvorum user key shop --end 1"),
-        (UserChange(1, "shop", "end", serial=2), "keeps its last key, 2"),
+        (UserChange(1, "shop", "end", serial=2), "its newest key is 2"),
         (UserChange(1, "shop", "set", [("a b", 1)]), "'a b' is neither a table"),
-        (UserChange(1, "shop", "set", [("a", 9)]), "9 is not a right"),
-        (UserChange(1, "shop", "bribe"), "nothing that can be done"),
+        (UserChange(1, "shop", "set", [("a", 9)]), "9 is not a valid access level"),
+        (UserChange(1, "shop", "bribe"), "unknown user operation"),
     ]:
         answer = answered(one, question)
         assert isinstance(answer, ControlRefused)
@@ -77,8 +77,8 @@ def test_nothing_changes_while_nothing_can_be_written_or_there_are_too_many(
     monkeypatch.setattr(users, "USERS_MAX", 1)
     one.node.tables.learn([], [Register("shop", "", 1, 1, 1)])
     for question, told in [
-        (UserChange(1, "eve", "add"), "1 users already, which is the limit"),
-        (UserChange(1, "shop", "set"), "no right was given"),
+        (UserChange(1, "eve", "add"), "its limit of 1 users"),
+        (UserChange(1, "shop", "set"), "no rights were specified"),
     ]:
         answer = answered(one, question)
         assert isinstance(answer, ControlRefused)

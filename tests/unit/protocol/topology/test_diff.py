@@ -60,7 +60,7 @@ def test_a_change_of_another_topology_is_not_applied() -> None:
     change = make_change(joined.epoch, joined.members, filled)
     other = with_entry(founding, 7, owners=(4, 1, 2), fallbacks=())
     for before in (founding, other):
-        with pytest.raises(TopologyInvalid, match="a change of another topology"):
+        with pytest.raises(TopologyInvalid, match="based on a different topology"):
             apply_change(before, change)
     change.entries[0].steps[0] = 1 << 20
     with pytest.raises(TopologyInvalid, match="there is no partition"):

@@ -320,7 +320,7 @@ def test_the_client_that_has_been_idle_longest_makes_room_and_no_member_does() -
         gone.append([each.connection.closed for each in (waiting, idle, lately, member)])
     assert gone == [[False, True, False, False], [False, True, True, False], [True] * 3 + [False]]
     assert decode_reply(idle.take()[-1]) == Reject(
-        STOPPING, "this node needs the connection for others"
+        STOPPING, "this node closed the idle connection to make room for other clients"
     )
     assert listener.clients_open == 0
 

@@ -66,7 +66,8 @@ def test_create_table_is_refused_when_primary_region_is_unreachable() -> None:
     refusal = harness.answer_to(TableCreate(1, "orders"), ControlRefused)
     assert (refusal.code, refusal.text) == (
         QUORUM_NOT_MET,
-        "eu does not answer, and may have a table orders already; nothing was created",
+        "table orders was not created, because the primary region (eu) is unreachable and may "
+        "already have a table of that name. Retry when it is reachable",
     )
 
 
