@@ -202,9 +202,9 @@ def _back_up(
     _warn_if_incomplete(path, manifest)
     if manifest.hints:
         out.note(
-            f"{manifest.hints:,} writes were stored as hints for unreachable nodes. Any of them that "
-            "no reachable owner has is missing from this backup, and will be in the next backup "
-            "after all nodes are back"
+            f"{manifest.hints:,} writes were stored as hints for unreachable nodes. Those that "
+            "did not also reach an owner are missing from this backup. They will be in the next "
+            "backup after all nodes are back"
         )
     if manifest.partitions_moving:
         out.note(
@@ -213,10 +213,10 @@ def _back_up(
         )
     if abs(clock_offset) > CLOCK_TOLERANCE:
         direction = "ahead of" if clock_offset > timedelta() else "behind"
+        offset = duration_text(abs(clock_offset) // timedelta(microseconds=1))
         out.note(
-            f"this machine's clock is {duration_text(abs(clock_offset) // timedelta(microseconds=1))} "
-            f"{direction} the cluster's, so the backup may be dated wrongly. --keep uses the "
-            "earlier of the two clocks"
+            f"this machine's clock is {offset} {direction} the cluster's, so the backup's "
+            "timestamp may be wrong. --keep uses the earlier of the two clocks"
         )
     return clock_offset
 
@@ -378,9 +378,8 @@ def restore(
         _file_errors_as(source, CommandFailed),
     ):
         if at is not None:
-            out.note(
-                f"using the backup {opened.path}, which ended at {local_text(opened.manifest.ended)}"
-            )
+            ended = local_text(opened.manifest.ended)
+            out.note(f"using the backup {opened.path}, which ended at {ended}")
         _warn_if_incomplete(opened.path, opened.manifest)
         restorer = Restore(client, opened, out.count)
         try:

@@ -25,8 +25,9 @@ def explain(record: RecordName, nodes: Nodes = DEFAULT_NODES) -> None:
     explanation = explain_document(record.key, topology, response)
     out.json(explanation)
     out.line(
-        f"{record} in table {record.table}: partition {explanation.partition} of {topology.ring_size} "
-        f"(epoch {explanation.epoch}), owners {', '.join(explanation.owners)}; ring position {explanation.position}"
+        f"{record} in table {record.table}: partition {explanation.partition} of "
+        f"{topology.ring_size} (epoch {explanation.epoch}), "
+        f"owners {', '.join(explanation.owners)}; ring position {explanation.position}"
     )
     rows = [row for replica in explanation.replicas for row in _rows(replica)]
     out.table(["owner", "copy", "on disk", "value", "dot", "written at", "expires"], rows)

@@ -59,12 +59,13 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
         ),
         "demo": Command(
             "kvorum.cli.local.demo:demo",
-            "Show a cluster of three processes that takes writes while one of them is killed.",
+            "Demonstrate a three-node cluster that keeps accepting writes while a node is killed.",
             needs_posix=True,
         ),
         "dynamodb": Command(
             "kvorum.cli.local.dynamodb:dynamodb",
-            "Run one node with the DynamoDB API, in place of DynamoDB Local, until Ctrl-C.",
+            "Run a single node with the DynamoDB API until Ctrl-C, as a replacement for DynamoDB "
+            "Local.",
             needs_posix=True,
         ),
         "init": Command(
@@ -129,13 +130,13 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
         ),
         "simulate": Command(
             "kvorum.cli.tools.simulate:simulate",
-            "Run simulated clusters with faults, and check that every promise is kept.",
+            "Run simulated clusters with injected faults, and check that all guarantees hold.",
             needs_posix=True,
         ),
         "evaluate": Command(
             "kvorum.cli.tools.evaluate:evaluate",
-            "Repeat the experiments of the Dynamo paper, and draw a page of them beside its "
-            "figures.",
+            "Repeat the experiments of the Dynamo paper, and write a report that compares the "
+            "results.",
             needs_posix=True,
         ),
         "secure": Group(
@@ -162,24 +163,25 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
     "Working with a running cluster": {
         "get": Command(
             "kvorum.cli.data.key_commands:get",
-            "Print the value of a key, or all of its siblings, a line each.",
+            "Print the value of a key, or all of its siblings, one per line.",
         ),
         "put": Command(
             "kvorum.cli.data.key_commands:put",
-            "Write a value: over what a get sees now, or over what --context has seen.",
+            "Write a value, replacing the current value of the key and any siblings.",
         ),
         "touch": Command(
-            "kvorum.cli.data.key_commands:touch", "Let the value of a key expire later, or sooner."
+            "kvorum.cli.data.key_commands:touch", "Change the expiry time of a key's value."
         ),
         "delete": Command(
             "kvorum.cli.data.key_commands:delete",
-            "Delete what a get sees now, or what --context has seen.",
+            "Delete a key, or some elements of a set or map.",
         ),
         "add": Command(
-            "kvorum.cli.data.key_commands:add", "Add to a set, a map, a counter or a number."
+            "kvorum.cli.data.key_commands:add",
+            "Add elements to a set or map, or add an amount to a counter or number.",
         ),
         "keys": Command(
-            "kvorum.cli.data.list_commands:keys", "List the keys of a table, a line each."
+            "kvorum.cli.data.list_commands:keys", "List the keys of a table, one per line."
         ),
         "range": Command(
             "kvorum.cli.data.list_commands:read_range",
@@ -195,30 +197,31 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
         ),
         "import": Command(
             "kvorum.cli.importer.command:import_records",
-            "Write the records of a file over what their keys have.",
+            "Import records from JSON or CSV files, replacing the existing values of their keys.",
         ),
         "backup": Command(
             "kvorum.cli.data.backup:backup",
-            "Copy all tables and users into a folder, while the cluster runs and clients write.",
+            "Back up all tables and users to a folder, while the cluster keeps serving requests.",
         ),
         "backup verify": Command(
             "kvorum.cli.data.backup:verify",
-            "Read a backup, and check every record of it. Exit code 1 if any is damaged.",
+            "Check every record of a backup for damage. Exits with 1 if any record is damaged.",
         ),
         "backup list": Command(
             "kvorum.cli.data.backup:list_backups",
-            "List the backups in a folder, the oldest first, with the times at which they ended.",
+            "List the backups in a folder, oldest first, with the time at which each one ended.",
         ),
         "restore": Command(
             "kvorum.cli.data.backup:restore",
-            "Write the records of a backup, with siblings, deletes and expiry, as they were.",
+            "Restore a backup into an empty cluster, or one of its tables into any cluster.",
         ),
         "status": Command(
             "kvorum.cli.cluster.status:status",
             "Show the state of the cluster's nodes and regions, and any problems.",
         ),
         "explain": Command(
-            "kvorum.cli.data.explain:explain", "Show who owns a key, and what each owner holds."
+            "kvorum.cli.data.explain:explain",
+            "Show which nodes own a key, and which versions each of them stores.",
         ),
         "bench": Command(
             "kvorum.cli.tools.bench:bench",
@@ -232,7 +235,7 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
                 "set": "kvorum.cli.data.tables:set_table",
                 "drop": "kvorum.cli.data.tables:drop",
             },
-            "Tables",
+            "Manage tables",
         ),
         "aside": Group(
             {

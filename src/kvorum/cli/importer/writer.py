@@ -107,7 +107,7 @@ class StallBackoff:
         timeout_seconds = STALL_TIMEOUT_SECONDS if has_written else FIRST_WRITE_TIMEOUT_SECONDS
         if now - self._since > timeout_seconds:
             raise ClusterFailed(
-                f"line {line}: the cluster has accepted no writes for {timeout_seconds:g} s: {error}"
+                f"line {line}: the cluster accepted no writes for {timeout_seconds:g} s: {error}"
             )
         if now - self._since >= REPORT_STALL_AFTER_SECONDS and not self._is_reported:
             self._is_reported = True

@@ -68,7 +68,7 @@ def local_topology(
     ]
     if port + len(node_regions) - 1 > MAX_MEMBER_ID:
         raise SettingsInvalid(
-            f"--port {port}: too high, because the cluster needs {len(node_regions)} consecutive ports"
+            f"--port {port}: too high; the cluster needs {len(node_regions)} consecutive ports"
         )
     members = tuple(
         Member(index + 1, node_name(index), HOST, port + index, region=region)
