@@ -67,7 +67,7 @@ def test_several_addresses() -> None:
     for given in ("a:1,b\r\n", "'a:1, b'", "'a:1','b'", "a:1,b,", ['"a:1"', " b "]):
         assert parse_addresses(given) == both
     for nothing in ([], "", '""', ","):
-        with pytest.raises(BadRequest, match="no address"):
+        with pytest.raises(BadRequest, match="no node address"):
             parse_addresses(nothing)
     with pytest.raises(BadRequest, match="addresses with commas"):
         parse_addresses("a:1 b:2")
@@ -127,7 +127,7 @@ def test_a_delete_without_a_context_asks_the_node_to_read_first() -> None:
 def test_a_context_may_be_the_text_that_it_was_shown_as() -> None:
     stored = results.Stored(bytes(range(256)), (), 1, 1, b"")
     assert make_delete("t", "k", stored.context_text).context == stored.context
-    with pytest.raises(BadContext, match="is invalid; pass the .context_text"):
+    with pytest.raises(BadContext, match=r"is invalid; pass the \.context_text"):
         make_delete("t", "k", "a+b/")
     with pytest.raises(BadContext, match="after is empty"):
         make_get_after("t", "k", b"", b"", None, None)

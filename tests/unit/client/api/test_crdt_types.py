@@ -57,7 +57,7 @@ def test_who_takes_elements_for_a_value_is_told_how_to_read_them(cluster: Cluste
     client.maps("carts")["ann"].update({"book": 1, "pen": 1})
     with pytest.raises(kvorum.SiblingsError) as refused:
         _ = client.table("carts").get("ann").value
-    assert "read client.maps(TABLE)[KEY]" in "".join(refused.value.__notes__)
+    assert "read them with client.maps(TABLE)[KEY]" in "".join(refused.value.__notes__)
 
 
 def test_what_both_sides_of_a_cut_have_changed_is_kept(cluster: Cluster) -> None:
@@ -173,15 +173,15 @@ WRONG: list[tuple[Callable[[kvorum.Client], object], str]] = [
     (lambda client: client.sets("views")["alice"].add(5), r"client.counters\('views'\)"),
     (lambda client: client.table("views").add("alice", 5), r"client.counters\('views'\)"),
     (lambda client: client.maps("carts")["alice"].change(remove="book"), "a list of field names"),
-    (lambda client: client.maps("carts")["alice"].change({5: 1}), "is a str, not int"),
+    (lambda client: client.maps("carts")["alice"].change({5: 1}), "must be a str, not int"),
     (lambda client: client.maps("carts")["alice"].change({"\ud800": 1}), "encoded as UTF-8"),
-    (lambda client: client.maps("carts")["alice"].change({"x" * 70_000: 1}), "65535 at most"),
+    (lambda client: client.maps("carts")["alice"].change({"x" * 70_000: 1}), "the limit is 65535"),
     (
         lambda client: client.sets("tags")["alice"].add(*range(1001)),
         "100[0-9] elements, but its table",
     ),
     (lambda client: client.table("views").set("home", b"5"), "under each key. To change it"),
-    (lambda client: client.counters("views")["home"].add("5"), "'5': a text"),
+    (lambda client: client.counters("views")["home"].add("5"), "'5': must be a number"),
     (lambda client: client.counters("views")["home"].add(0.5), "0.5: must be a whole number"),
     (
         lambda client: client.counters("views")["home"].add(1 << 64),

@@ -97,7 +97,7 @@ def test_of_two_sides_it_stays_with_the_one_that_it_has_learned_first() -> None:
     routes.learn(us)
     assert routes.removals == ("us",)
     assert routes.problem_with(line_of(eu)) == ""
-    assert "without us: these are two clusters now" in routes.problem_with(line_of(us))
+    assert "declared us lost: these are two clusters now" in routes.problem_with(line_of(us))
     assert "has not yet learned that us was declared lost" in routes.problem_with(line_of(TWO))
 
 

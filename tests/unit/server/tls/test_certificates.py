@@ -132,7 +132,7 @@ def test_a_login_without_its_end_leads_to_a_question(tmp_path: Path) -> None:
     client = trust.connect(Address("localhost", 1))
     node = TlsStream(security_of(tmp_path, "a", new_cluster()).members, accepted=True)
     node.receive(client.start())
-    with pytest.raises(TlsFailed, match=r"\?ca=\.\.\.: check that it was copied completely\?"):
+    with pytest.raises(TlsFailed, match=r"\?ca=\.\.\.; check that it was copied completely"):
         client.receive(node.take_output())
 
 
