@@ -84,7 +84,7 @@ def test_a_login_gives_what_its_user_may_do(secure: RunningCluster, shop: str, k
         assert client.table("default").get(f"{kind}7").value == value
         with pytest.raises(
             kvorum.NotAllowed,
-            match="not allowed to admin more .* run: kvorum user set shop --admin",
+            match=r"not allowed to admin more .* run: kvorum user set shop --admin",
         ):
             client.create_table("more")
         with secure.connect() as owner:

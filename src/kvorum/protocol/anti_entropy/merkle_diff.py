@@ -577,7 +577,7 @@ class MerkleDiff:
         )
         return [
             (bounds[-1], leaf_start(LEAVES)),
-            *[(bounds[place], bounds[place + 1]) for place in differing],
+            *[(bounds[index], bounds[index + 1]) for index in differing],
         ]
 
     def _send(self, response: EntriesAnswer) -> Work[None]:

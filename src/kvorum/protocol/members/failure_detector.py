@@ -138,11 +138,13 @@ class FailureDetector:
         """Adapt to a change in the set of members."""
         on_demand = self._core.env.on_demand
         self._order = [
-            entry.member for entry in self._members.beliefs() if entry.member not in on_demand
+            belief.member for belief in self._members.beliefs() if belief.member not in on_demand
         ]
         self._next = len(self._order)
-        self._urgent = {entry: None for entry in self._urgent if entry in self._order}
-        for member in [entry for entry in self._suspicions if self._members.of(entry) is None]:
+        self._urgent = {member: None for member in self._urgent if member in self._order}
+        for member in [
+            suspect for suspect in self._suspicions if self._members.of(suspect) is None
+        ]:
             del self._suspicions[member]
         if self._round is not None and self._round.target not in self._order:
             self._round = None
