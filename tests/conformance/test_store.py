@@ -117,7 +117,7 @@ def test_a_value_that_is_touched_lives_on(client: Any, name: str, key: str) -> N
             table.touch(key, expire=5)
         table.put(key, value * 2)
         if table.name == "default":
-            with pytest.raises(kvorum.TooManySiblings, match="2 values"):
+            with pytest.raises(kvorum.TooManySiblings, match="2 siblings"):
                 table.touch(key, 60)
 
 
@@ -433,7 +433,7 @@ def test_what_a_node_has_set_aside_can_be_asked_for(client: Any) -> None:
     assert client.list_aside("a", limit=1) == []
     nothing = kvorum.AsideCopy(bytes(8), b"k", b"", (), (), b"\1" + bytes(40), bytes(32))
     assert client.discard_aside("a", [nothing]) == 0
-    with pytest.raises(kvorum.TooLarge, match="at most 256 set-aside records can be discarded"):
+    with pytest.raises(kvorum.TooLarge, match="at most 256 can be discarded at once"):
         client.discard_aside("a", [nothing] * 257)
     with pytest.raises(kvorum.BadRequest, match="limit 257"):
         client.list_aside(2, limit=257)
