@@ -435,7 +435,7 @@ def test_what_a_node_has_set_aside_can_be_asked_for(client: Any) -> None:
     assert client.discard_aside("a", [nothing]) == 0
     with pytest.raises(kvorum.TooLarge, match="at most 256 can be discarded at once"):
         client.discard_aside("a", [nothing] * 257)
-    with pytest.raises(kvorum.BadRequest, match="limit 257"):
+    with pytest.raises(kvorum.BadRequest, match="between 1 and 256, but it is 257"):
         client.list_aside(2, limit=257)
     with pytest.raises(kvorum.BadRequest, match="no member 'z'"):
         client.list_aside("z")
