@@ -96,7 +96,7 @@ def test_a_value_is_not_read_from_a_closed_stream(says: Says) -> None:
 
 def test_a_trace_ends_as_what_it_traces(says: Says) -> None:
     code, said, complained = says("kvorum trace get nobody")
-    assert (code, "answered after" in said) == (3, True)
+    assert (code, "responded after" in said) == (3, True)
     assert "'nobody' has no value" in complained
 
 

@@ -59,7 +59,7 @@ def test_a_cluster_grows_and_shrinks_while_it_runs_and_starts_again_as_it_was(
     port = free_row(2)
     scale = ("up", "--data", str(tmp_path), "--scale")
     code, _, said = typed(*scale, "2")
-    assert (code, "no cluster runs in" in said) == (1, True)
+    assert (code, "no cluster is running in" in said) == (1, True)
     with up(tmp_path, port, "--nodes", "1", "--partitions", "16") as (process, ready):
         with kvorum.connect(ready["addresses"]) as client:
             client.table("default").put("k", b"v")
@@ -71,9 +71,9 @@ def test_a_cluster_grows_and_shrinks_while_it_runs_and_starts_again_as_it_was(
     with up(tmp_path, port) as (process, ready):
         assert list(ready["nodes"]) == ["a", "b"]
         code, _, said = typed(*scale, "1")
-        assert (code, "allow it with --fewer-copies" in said) == (1, True)
+        assert (code, "To allow this, add --fewer-copies" in said) == (1, True)
         code, said, _ = typed(*scale, "1", "--fewer-copies")
-        assert (code, "1 node: a; every copy has its place" in said) == (0, True)
+        assert (code, "1 node: a; rebalancing is complete" in said) == (0, True)
         with kvorum.connect(ready["nodes"]["a"]["address"]) as client:
             assert client.table("default").get("k").value == b"v"
         assert process.stdout is not None
@@ -109,9 +109,13 @@ def test_a_node_that_is_killed_is_reported_and_the_rest_goes_on(tmp_path: Path) 
             # For ever: nobody waits for what the dead node may have.
             assert [client.status(name).partitions_behind for name in "ac"] == [0, 0]
         code, _, said = typed("up", "--data", str(tmp_path), "--port", str(port))
-        assert (code, "runs already" in said, "kvorum status shows" in said) == (6, True, True)
+        assert (code, "is already running" in said, "kvorum status shows" in said) == (
+            6,
+            True,
+            True,
+        )
         code, _, said = typed("up", "--data", str(tmp_path), "--scale", "3")
-        assert (code, "no answer from b: kvorum status shows" in said) == (0, True)
+        assert (code, "no response from b. Run kvorum status" in said) == (0, True)
         process.terminate()
         assert process.wait() == 0, "whoever killed the node knows it"
 

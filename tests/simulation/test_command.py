@@ -93,7 +93,7 @@ def test_a_run_that_is_interrupted_says_what_came_of_it() -> None:
             os.killpg(run_of_many.pid, signal.SIGKILL)  # its workers too
         run_of_many.wait()
     assert run_of_many.returncode == INTERRUPTED
-    assert "interrupted; until then:" in complained
+    assert "interrupted; the results so far:" in complained
     assert "Traceback" not in complained
     (totals,) = [line for line in said.splitlines() if "virtual hours in" in line]
     assert int(totals.split()[0]) > 0
@@ -171,8 +171,8 @@ def test_counters_that_no_seed_raises_are_named_and_fail_a_run_of_very_many(
     assert run(two_seeds) == OK
     monkeypatch.setattr(simulate, "COUNTERS_REQUIRED_FROM", 2)
     assert run([*two_seeds, "--no-require-points"]) == OK
-    (line,) = (one for one in capsys.readouterr().out.splitlines()[-1:] if "never counted" in one)
+    (line,) = (one for one in capsys.readouterr().out.splitlines()[-1:] if "stayed at zero" in one)
     assert "leaves_mended" in line
     assert "bad_frames" not in line
     assert run(two_seeds) == REFUSED
-    assert "never counted: " in capsys.readouterr().err
+    assert "stayed at zero: " in capsys.readouterr().err

@@ -106,7 +106,7 @@ def test_load_finishes_after_a_failure_and_never_overwrites_a_complete_table(tmp
     (tables / "stock.items.json").write_text('{"no": "key"}\n')
     failed = subprocess.run(command(ports, *options), capture_output=True, text=True, check=False)
     assert failed.returncode == 1
-    assert "stock.items.json, line 1: it has no key attribute 'sku'" in failed.stderr
+    assert "stock.items.json, line 1: the item lacks the key attribute 'sku'" in failed.stderr
     (tables / "stock.items.json").write_text('{"sku": "pen", "shop": "south"}\n')
     with serving(ports, *options) as client:
         assert client.scan(TableName="stock", IndexName="by-shop")["Count"] == 2
@@ -129,7 +129,7 @@ def test_load_finishes_after_a_failure_and_never_overwrites_a_complete_table(tmp
     [
         ("notes.txt", "", "--listen=0.0.0.0", "--allow-insecure-network"),
         ("other.items.json", "{}", "--json", "other.table.json"),
-        ("other.table.json", "[", "--json", "not the JSON definition"),
+        ("other.table.json", "[", "--json", "not a valid JSON table definition"),
         ("other.table.json", "{}", "--json", "keySchema"),
     ],
 )

@@ -11,8 +11,8 @@ from tests.support.waiting import wait_until
 
 KEYS = [f"k{number}" for number in range(40)]
 WRONG = (
-    (("up", "--cut", "asia"), "there is no region asia; there are eu, us"),
-    (("up", "--cut", "eu,us"), "name the regions on one side of the cut only"),
+    (("up", "--cut", "asia"), "there is no region asia; the regions are eu, us"),
+    (("up", "--cut", "eu,us"), "Name only those on one side of the network partition"),
     (("leave", "--region", "asia"), "there is no region asia; the regions are eu, us"),
     (("leave", "--region", "us", "--undo"), "us is not leaving"),
     (("leave", "c", "--region", "us"), "specify either a node name or --region"),
@@ -53,7 +53,7 @@ def test_both_regions_write_in_a_cut_are_equal_after_it_and_one_can_leave(tmp_pa
                     eu.sets("tags")[key].discard("old")
             assert {"old", "us"} in tags(us)
             assert {"eu"} in tags(eu)
-            assert types("up", "--heal") == (0, "all regions hear each other\n")
+            assert types("up", "--heal") == (0, "all regions are connected\n")
             merged = [{"eu", "us", "old"}, {"eu", "us"}] * (len(KEYS) // 2)
             wait_until(lambda: tags(eu) == tags(us) == merged, "the regions are not equal")
         code, said = types("backup", str(tmp_path / "backups"))

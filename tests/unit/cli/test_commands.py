@@ -45,7 +45,7 @@ def test_get_shows_all_siblings_and_put_replaces_them(terminal: Terminal) -> Non
     assert terminal.types("get", "cart", "--one") == 5
     assert terminal.types("get", "cart", "--raw") == 5
     assert terminal.types("put", "cart", "book,pen") == 0
-    assert "in place of 2 siblings" in terminal.noted
+    assert "replaced 2 siblings" in terminal.noted
     assert terminal.types("get", "cart", "--one") == 0
     assert terminal.said == b"book,pen\n"
 
@@ -235,10 +235,10 @@ def test_write_explains_failure_of_its_preceding_read(terminal: Terminal, cluste
     at_a = ("--nodes", cluster.address("a"))
     for command in (["put", "k", "v"], ["trace", "put", "k", "v"]):
         assert terminal.types(*command, "--w", "1", *at_a) == 1
-        assert "the read before the write: too few" in terminal.noted
-        assert "--blind writes without it" in terminal.noted
+        assert "the read before the write failed: too few" in terminal.noted
+        assert "--blind to write without reading first" in terminal.noted
     assert terminal.types("delete", "k", *at_a) == 1
-    assert "--context CONTEXT deletes without it" in terminal.noted
+    assert "--context CONTEXT to delete without reading first" in terminal.noted
     assert terminal.types("put", "k", "v", "--w", "1", "--blind", *at_a) == 0
     assert terminal.types("put", "k", "v2", "--w", "1", "--r", "1", *at_a) == 0
     assert terminal.types("delete", "k", "--w", "1", "--r", "1", *at_a) == 0
@@ -298,7 +298,7 @@ def test_trace_shows_steps_of_put_and_get_on_replicas(
         assert get["outcome"]["values"] == [{"text": "book"}]
         assert "record" in [event["what"] for event in get["events"]]
         assert terminal.types("trace", "get", "alice") == 0
-        assert b"answered after" in terminal.said
+        assert b"responded after" in terminal.said
 
 
 def test_bench_drops_its_table_if_interrupted_during_creation(

@@ -275,8 +275,8 @@ def test_up_refuses_to_create_cluster_over_existing_data(tmp_path: Path) -> None
     for engine in ("lmdb", "memory"):
         code, _, output = kvorum("up", "--data", str(tmp_path), "--engine", engine)
         assert code == 2
-        assert "topology.json is gone, while" in output
-        assert "has the data of a, b," in output
+        assert "topology.json is missing, but" in output
+        assert "contains data of the nodes a, b," in output
     assert sorted(one.name for one in tmp_path.iterdir()) == ["a", "a.log", "b"]
 
 

@@ -47,5 +47,5 @@ def test_another_cluster_at_the_old_addresses_is_not_backed_up(cluster, monkeypa
     following.connect().close()
     with Cluster(seed=2) as other:
         lead_commands_to(other, monkeypatch)
-        with pytest.raises(backup_nodes.SettingsInvalid, match="another cluster"):
+        with pytest.raises(backup_nodes.SettingsInvalid, match="a different cluster"):
             following.connect()

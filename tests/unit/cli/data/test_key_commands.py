@@ -86,9 +86,9 @@ def test_nothing_found_without_the_owners_is_not_told_as_nothing_there(
     found = Found([], b"", known | MAY_MISS | FALLBACK_READ, 4, (4, 5))
     monkeypatch.setattr(kvorum.Table, "get", lambda *_, **__: found)
     assert terminal.types(command, "k") == 3
-    assert "a fallback was read in an owner's stead" in terminal.noted
-    assert "a replica that is still catching up was counted" in terminal.noted
-    assert "at the nodes that answered, and too few of its owners could be" in terminal.noted
+    assert "a fallback node was read instead" in terminal.noted
+    assert "included a replica that is still catching up" in terminal.noted
+    assert "on the nodes that responded, but too few of the key's owners" in terminal.noted
 
 
 @pytest.mark.parametrize("command", ["get", "delete"])

@@ -77,11 +77,11 @@ def test_an_interrupted_import_goes_on_where_it_stopped(
             raise KeyboardInterrupt
         return write(loading, rows)
 
-    for changes, note in (("", "going on behind line 5"), ("x", "has changed")):
+    for changes, note in (("", "resuming after line 5"), ("x", "has changed")):
         with monkeypatch.context() as patched:
             patched.setattr(writer.RowWriter, "write", interrupt)
             assert terminal.types("import", str(saved)) == 130
-        assert "goes on where it stopped" in terminal.noted
+        assert "again to resume the import" in terminal.noted
         assert terminal.types("delete", "on/0") == 0
         saved.write_text(saved.read_text().replace("on/0", "on/0" + changes))
         assert terminal.types("import", str(saved)) == 0
@@ -96,7 +96,9 @@ def test_rows_that_cannot_be_written_are_named(terminal: Terminal, tmp_path: Pat
     long_key = "k" * 5000
     saved.write_text(f"key,value\nstock/a,1\n,2\n{long_key},3\nstock/a,4\nstock/b,5\n")
     assert terminal.types("import", str(saved)) == 1
-    assert terminal.said == b"2 records written; 1 earlier row had the same key\n"
+    assert (
+        terminal.said == b"2 records written; 1 row was replaced by a later row with the same key\n"
+    )
     assert "stock.csv, line 3: the key is empty" in terminal.noted
     assert "stock.csv, line 4: " in terminal.noted
     assert terminal.types("export", "--prefix", "stock/", "--format", "csv") == 0
@@ -112,7 +114,10 @@ def test_a_file_of_own_columns_becomes_documents(terminal: Terminal, tmp_path: P
     assert terminal.types("import", str(saved)) == 1
     assert "--key sku" in terminal.noted
     assert terminal.types("import", str(saved), "--key", "sku", "--numbers", "price") == 0
-    assert terminal.said == b"ok: 2 records written; 1 earlier row had the same key\n"
+    assert (
+        terminal.said
+        == b"ok: 2 records written; 1 row was replaced by a later row with the same key\n"
+    )
     assert terminal.types("get", "own/pen") == 0
     assert terminal.document() == {"name": "Pen", "price": 2}
     assert terminal.types("import", str(saved), "--key", "sku", "--value", "price", "--json") == 0
@@ -139,7 +144,7 @@ def test_counters_come_in_as_they_went_out(terminal: Terminal, tmp_path: Path, f
         assert terminal.said == count
     saved.write_text('{"key": "home", "value": "many"}')
     assert terminal.types("import", str(saved), "--format", "jsonl", *views) == 1
-    assert "line 1: a counter has one whole number" in terminal.noted
+    assert "line 1: the value of a counter must be a single integer" in terminal.noted
 
 
 def test_a_packed_export_is_imported(terminal: Terminal, tmp_path: Path) -> None:

@@ -28,5 +28,6 @@ def test_import_does_not_claim_that_refused_rows_are_written(terminal, tmp_path)
     file = tmp_path / "stock.csv"
     file.write_text("sku;price\nadvice-book;12,5\nadvice-pen;2\n")
     assert terminal.types("import", str(file), "--key", "sku", "--numbers", "price") == 1
-    assert "spreadsheets" in terminal.noted
-    assert "All of it is written" not in terminal.noted
+    assert "a spreadsheet has reformatted" in terminal.noted
+    assert "These rows were imported unchanged." not in terminal.noted
+    assert "except for those that are listed as rejected" in terminal.noted

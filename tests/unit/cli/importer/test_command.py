@@ -113,7 +113,10 @@ def test_who_waits_for_long_is_told_why_and_when_it_is_over(
     monkeypatch.setattr(writer, "sleep", lambda _: None)
     client = Refusing(*[QuorumNotMet("too few")] * 3)
     assert loading(client).write(iter(rows(b"a")))
-    assert client.said == ["waiting for the cluster: too few", "the cluster takes records again"]
+    assert client.said == [
+        "waiting for the cluster: too few",
+        "the cluster is accepting writes again",
+    ]
 
 
 def test_no_more_rows_are_sent_where_some_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -41,7 +41,7 @@ def test_other_text_is_not(cell: str) -> None:
 
 def test_a_cell_that_excel_may_have_cut_is_named() -> None:
     [doubt] = doubts_about(("page", "x" * 32_767), ("other", "x" * 32_766))
-    assert "32,767 characters that Excel keeps" in doubt
+    assert "32,767 characters, which is Excel's limit" in doubt
     assert doubts_about(("smiles", "😀" * 16_383 + "x")), "it counts some characters twice"
     assert not doubts_about(("page", "x" * 32_768))
 
@@ -58,7 +58,7 @@ def test_a_number_in_a_column_of_dates_is_named() -> None:
 def test_sums_and_errors_of_formulas_are_named() -> None:
     rows = [("a", "1"), ("b", "2"), ("Grand total", "3"), ("Summe:", "3"), ("c", "#DIV/0!")]
     total, error = doubts_about(*rows)
-    assert total.startswith("4: 'Grand total' may be a sum")
+    assert total.startswith("4: the row with key 'Grand total' may be a total")
     assert total.endswith(", 2")
     assert error.startswith("6: '#DIV/0!'")
     assert not doubts_about(("total", "of what"), ("sum/a", "1"))
@@ -66,10 +66,10 @@ def test_sums_and_errors_of_formulas_are_named() -> None:
 
 def test_keys_that_nobody_would_type_so_are_named() -> None:
     for row in (("alice ", ""), ("alice", " v")):
-        assert f"{row[0]!r} has a space" in doubts_about(row)[0]
+        assert f"{row[0]!r} has a leading or trailing space" in doubts_about(row)[0]
     for from_table in (True, False):
-        assert "accents" in doubts_about(("ko\u0308ln", ""), from_table=from_table)[0]
-        assert "not seen" in doubts_about(("a\u00a0b", ""), from_table=from_table)[0]
+        assert "normal form (NFC)" in doubts_about(("ko\u0308ln", ""), from_table=from_table)[0]
+        assert "invisible character" in doubts_about(("a\u00a0b", ""), from_table=from_table)[0]
         assert not doubts_about(("köln", ""), from_table=from_table)
     undecodable = DataWarnings()
     undecodable.check_key(2, b"\xff")

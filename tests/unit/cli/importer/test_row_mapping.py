@@ -171,28 +171,28 @@ def test_a_code_page_is_asked_for_and_taken() -> None:
 @pytest.mark.parametrize(
     ("line", "cause"),
     [
-        ('{"key": "a"}', "no 'value'"),
+        ('{"key": "a"}', "no field 'value'"),
         ('{"key": "a", "value": null}', "'value' is null"),
         ('{"key": null, "value": "1"}', "'key' is null"),
         ('{"key": "a", "value": "1", "siblings": [{"value": "2"}]}', "'siblings'"),
-        ('{"key": "a", "content_type": "x", "siblings": [{"value": "2"}]}', "each of them"),
+        ('{"key": "a", "content_type": "x", "siblings": [{"value": "2"}]}', "no other fields"),
         ('{"key": "", "value": "1"}', "key is empty"),
-        ('{"key": true, "value": "1"}', "key is true"),
+        ('{"key": true, "value": "1"}', "key must be a string or a number, but is true"),
         ('{"key": "a", "valeu": "1"}', "valeu"),
         ('{"key": "a", "value": "1", "price": 5}', "--value value"),
         ('{"key": "a", "value": {"base64": "???"}}', "base64"),
         ('{"key": "a", "value": "1", "expires_at": "2030-01-01T00:00:00"}', "time zone"),
         ('{"key": "a", "value": "1", "expires_at": 3600}', "'3600'"),
-        ('{"key": "a", "value": NaN}', "no NaN"),
+        ('{"key": "a", "value": NaN}', "NaN and Infinity are not valid JSON"),
         ('{"key": "a", "value"', "truncated"),
-        ('["a", 1]', 'it is "a", 1. A record is {"key"'),
-        ('[["a", 1]]', 'it is ["a", 1]. A record is {"key"'),
+        ('["a", 1]', 'found "a", 1. A record must look like {"key"'),
+        ('[["a", 1]]', 'found ["a", 1]. A record must look like {"key"'),
         ("{'key': 'a', 'value': '1'}", "json.dumps"),
         ('{"a": "1", "c": "2"}', "to_entries"),
         ('{"columns": ["sku"], "index": [0], "data": [["A1"]]}', "orient='records'"),
         ('{"data": [{"key": "a", "value": ""}]}', "jq -c '.data[]'"),
         ('{"tags": ["new"], "records": [{"key": "a"}]}', "jq -c '.records[]'"),
-        ('{"sku": "a", "tags": ["new"]}', "--key names the field"),
+        ('{"sku": "a", "tags": ["new"]}', "--key to name the field"),
         ('{"a": {"x": 1}, "b": {"x": 2}}', "to_entries"),
         ('{"sku": {"0": "A1"}, "price": {"0": 5}}', "orient='records'"),
         ('{"a":' * 5000 + "1", "recursion"),
@@ -217,38 +217,38 @@ def test_a_bad_row_of_csv_is_named_by_its_line() -> None:
     assert "double quotes" in rows[3].cause
     rows = read(b"key,value,expires_at,sibling\na,1,,1\na,2,,3\nb,1,01/02/2030,\nc,1,,x\n")
     assert [row.line for row in rows] == [2, 3, 4, 5]
-    assert [row.cause.split(",")[0] for row in rows[1:]] == [
-        "sibling 3 does not follow the one before it",
-        "expires_at is '01/02/2030'",
-        "sibling is 'x'",
+    assert [row.cause for row in rows[1:]] == [
+        "sibling 3 does not directly follow the previous sibling of its key",
+        "expires_at must be a time such as 2030-01-31T12:00:00Z, but is '01/02/2030'",
+        "sibling must be a number, but is 'x'",
     ]
 
 
 @pytest.mark.parametrize(
     ("data", "columns", "cause"),
     [
-        (b"id,name\na,1\n", chosen(), "header.*'id', 'name'; --key id"),
-        (b"id,name\na,1\n", chosen("sku"), "header that names 'sku'"),
+        (b"id,name\na,1\n", chosen(), "header.*'id', 'name'; .*add --key id"),
+        (b"id,name\na,1\n", chosen("sku"), "header with the columns 'sku'"),
         (
             b"id,name\na,1\n",
             chosen("id", numbers="price"),
-            "line 1 has no column 'price', but 'id'",
+            "line 1 lacks the column 'price'; it has 'id'",
         ),
         (
             b"id,PRICE\na,1\n",
             chosen("id", numbers="price"),
-            "line 1 has no column 'price', but 'id', 'PRICE'",
+            "line 1 lacks the column 'price'; it has 'id', 'PRICE'",
         ),
         (b"Key,Name\na,1\n", chosen(), "--key Key"),
-        (b"a,1\nb,2\n", chosen(), "the line key,value above it"),
+        (b"a,1\nb,2\n", chosen(), "the header line key,value above it"),
         (b"a: 1\n", chosen(), "separated by a comma"),
         (b"key,value,price\na,1,2\n", chosen(), "'price'.*--value value"),
-        (b"id,name,name\na,1,2\n", chosen("id"), "two columns are called 'name'"),
+        (b"id,name,name\na,1,2\n", chosen("id"), "two columns are named 'name'"),
         (b'key,value\na,"1\nb,2\n', chosen(), "line 2.*quote"),
         (b'{"id": 1, "name": "Ann"}', chosen("id", expires_at="until"), "'until'"),
         (b"PK\x03\x04" + bytes(26) + b"[Content_Types].xml", chosen(), "workbook"),
         (gzip.compress(b"\xd0\xcf\x11\xe0" + bytes(512), mtime=0), chosen(), "workbook"),
-        (b"PK\x03\x04" + bytes(26) + b"stock.csv", chosen(), "zip archive: unzip"),
+        (b"PK\x03\x04" + bytes(26) + b"stock.csv", chosen(), "zip archive. Use: unzip"),
         (
             gzip.compress(b"stock.csv".ljust(257, b"\0") + b"ustar", mtime=0),
             chosen(),
@@ -256,9 +256,17 @@ def test_a_bad_row_of_csv_is_named_by_its_line() -> None:
         ),
         (gzip.compress(b"key,value\n" * 1000, mtime=0)[:-20], chosen(), "cannot be read"),
         (b"<!DOCTYPE html>", chosen(), "HTML"),
-        (b'// exported\n[{"key": "a", "value": 1}]', chosen(), "line 2 begins JSON.*// exported"),
-        (b'/* exported */ [{"key": "a"}]', chosen(), "line 1 has JSON, and '/. exported ./'"),
-        (b'```json\n{\n  "key": "a"\n}\n```\n', chosen(), "line 2 begins JSON"),
+        (
+            b'// exported\n[{"key": "a", "value": 1}]',
+            chosen(),
+            "JSON begins on line 2.*// exported",
+        ),
+        (
+            b'/* exported */ [{"key": "a"}]',
+            chosen(),
+            "JSON on line 1 is preceded by '/. exported ./'",
+        ),
+        (b'```json\n{\n  "key": "a"\n}\n```\n', chosen(), "JSON begins on line 2"),
     ],
 )
 def test_a_file_that_cannot_be_read_is_named_for_what_it_is(
@@ -310,7 +318,7 @@ def test_columns_become_a_document_whose_cells_stay_text() -> None:
 
 def test_numbers_are_asked_for_and_checked() -> None:
     rows = read(STOCK.encode(), chosen("sku", numbers="price, id"))
-    assert "id is '00123456789012345', and not a number" in rows[0].cause
+    assert "id must be a number such as 1234.5, but is '00123456789012345'" in rows[0].cause
     assert rows[1].values[0].data == b'{"name":"Pen, red","price":null,"phone":"\'+1","id":7}'
     with pytest.raises(SettingsInvalid, match="--numbers"):
         chosen("sku", "price", numbers="price")

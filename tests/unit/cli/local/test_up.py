@@ -36,7 +36,7 @@ def test_a_file_is_no_directory(tmp_path: Path) -> None:
     file = tmp_path / "file"
     file.write_text("precious")
     code, _, said = kvorum("up", "--data", str(file))
-    assert (code, "is a file, not a directory: give another one with --data" in said) == (2, True)
+    assert (code, "is a file, not a directory. Choose a directory with --data" in said) == (2, True)
 
 
 def test_a_topology_that_does_not_fit_on_the_disk_is_not_kept_in_part(tmp_path: Path) -> None:
@@ -61,8 +61,8 @@ def test_the_ports_of_many_nodes_keep_apart(nodes: int, http: int, admin: int) -
 
 def test_the_help_tells_where_the_ports_of_many_nodes_are() -> None:
     said = " ".join(kvorum("up", "--help").out.split())
-    assert "80 above --port, or just behind the native ports of more than 80 nodes" in said
-    assert "90 above --port, or just behind the HTTP ports of more than 10 nodes" in said
+    assert "--port plus 80, or with more than 80 nodes the port after the last native port" in said
+    assert "--port plus 90, or with more than 10 nodes the port after the last HTTP port" in said
 
 
 def test_who_loses_a_node_is_told_how_to_bring_it_back(
@@ -146,7 +146,7 @@ def test_each_region_of_a_new_cluster_has_nodes_of_its_own(tmp_path: Path) -> No
     with LocalCluster(topology, tmp_path, "lmdb"):
         pass
     assert local_topology(tmp_path, None, "lmdb", 7401, 32) == topology
-    with pytest.raises(SettingsInvalid, match="with the regions eu, us: leave --regions out"):
+    with pytest.raises(SettingsInvalid, match="with the regions eu, us. Omit --regions"):
         local_topology(tmp_path, None, "lmdb", 7401, 32, ["eu", "asia"])
 
 
