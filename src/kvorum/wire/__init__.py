@@ -1,1 +1,1 @@
-"""Bytes between nodes and clients: messages, frames, batches."""
+"""The wire format that nodes and clients use: frames, control messages and batches."""

@@ -1,29 +1,32 @@
-"""Puts and gets between two nodes, in batches.
+"""The format of batches between nodes, and the side that sends them.
 
-All that a node asks of a peer in one turn travels as one *batch*. The peer answers it by one frame
-at the end of its own turn, after that turn's write to the log, so an ack has the durability level
-``os``. The answers are in the order of the batch, so entries need no ids. Batches are numbered from
-1 on each connection. An answer repeats number and count of its batch; a mismatch ends the
+All operations that a node sends to a peer in one event loop iteration travel as one *batch*. The
+peer responds with one frame at the end of its own iteration, after it has written to its
+write-ahead log (WAL), so an ack has the durability level ``os``. The responses are in the same
+order as the operations, so operations need no ids. Batches are numbered from 1 on each connection.
+A response repeats the number and the operation count of its batch, and a mismatch closes the
 connection.
 
-When the log is on disk the peer sends a *durability mark*: everything that batches up to this
-number have stored is on disk now. Marks are sent only if a request waits for one.
+When the peer has synced its WAL, it sends a *sync ack* with a batch number, which confirms that the
+writes of all batches up to that number are on disk. Sync acks are sent only if a request is waiting
+for one.
 
-Answers can be far longer than what was asked. Once a frame of answers has ``ANSWER_BYTES_MAX``, the
-remaining gets are answered with ``LATER`` and asked again.
+A response can be much larger than its batch. Once a response frame has reached
+``RESPONSE_BYTES_MAX``, the remaining gets receive the status ``LATER``, and the sender retries
+them.
 
-    BATCH    u8 kind | u8 flags | u16 count | u32 number | entries
-    entry    u8 op | u8 zero | u16 key length | u32 body length | u32 epoch | u64 generation |
-             engine key | body
-    hint     u16 owner | u8 w | u8 disks | copy                  (the body of a hint)
-    run      records, one after the other                        (``record_runs.py``)
-    ANSWERS  u8 kind | u8 zero | u16 count | u32 number | one status byte per entry |
-             for each status but OK, in order: u32 length | u64 generation | payload
-    MARK     u8 kind | u8 zero | u16 zero | u32 number
+    BATCH           u8 kind | u8 flags | u16 count | u32 number | operations
+    operation       u8 op | u8 zero | u16 key length | u32 body length | u32 epoch |
+                    u64 generation | engine key | body
+    body of a hint  u16 owner | u8 w | u8 disks | stored record
+    body of a run   a sequence of records (see ``record_runs.py``)
+    BATCH_RESPONSE  u8 kind | u8 flags | u16 count | u32 number | one status byte per operation |
+                    for each status other than OK: u32 length | u64 generation | payload
+    SYNC_ACK        u8 kind | u8 zero | u16 zero | u32 number
 
-``Link`` is the asking end, ``BatchServer`` in ``batch_server.py`` the answering one. Neither has a
-socket: server and simulator both drive them. Batch numbers wrap around, so only their distance is
-compared.
+``Link`` sends batches, and ``BatchServer`` in ``batch_server.py`` responds to them. Neither class
+does any I/O, so both the server and the simulator can drive them. Batch numbers wrap around, so
+they are compared by their difference.
 """
 
 from abc import ABC, abstractmethod
@@ -40,43 +43,59 @@ from kvorum.model.records.stored_record import HEAD_BYTES as COPY_HEAD_BYTES
 from kvorum.model.records.stored_record import NO_OWN, with_own
 from kvorum.wire.framing import BATCH, FrameInvalid, pack_length
 
-# Operations of an entry.
-OP_PUT: Final = 1  # merge the stored entry in the body into the receiver's
-OP_GET: Final = 2  # return the receiver's record; no body
-OP_HINT: Final = 3  # keep the stored entry in the body for an owner that does not answer
-OP_RUN: Final = 4  # merge all entries in the body, which are of one partition and in order
-OP_RANGE: Final = 5  # compare a range of records; the body is a ``SliceQuery``
-OP_BULK: Final = 6  # as ``OP_RUN``, from older nodes, which are told that records may differ
-OP_LOG: Final = 7  # take rows of the partition's change log (``features/atomic``)
-OP_CROSSING: Final = 8  # as ``OP_PUT``, from another region: pass the result on in this one
+# The types of operation in a batch.
+OP_PUT: Final = 1  # Merge the stored record in the body into the receiver's record.
+OP_GET: Final = 2  # Return the receiver's record. The body is empty.
+OP_HINT: Final = 3  # Keep the record in the body as a hint for an unreachable owner.
+# Merge all records in the body, which belong to one partition and are sorted by key.
+OP_RUN: Final = 4
+OP_RANGE: Final = 5  # Compare a range of records. The body is a ``RangeChunkQuery``.
+OP_BULK: Final = 6  # Like ``OP_RUN``, but responds with ``DIFFERS``. Only older releases send it.
+OP_LOG: Final = 7  # Raft's AppendEntries for the partition's log (``features/atomic/raft/``).
+# A put from another region, which the receiver also replicates within its own region.
+OP_CROSSING: Final = 8
 
-WANTS_MARK: Final = 1  # batch flag: a request waits for the durability mark
-NO_MARK: Final = 1  # answers flag: a mark was wanted, but none will come
+WANTS_MARK: Final = 1  # Flag of a batch: a request is waiting for the sync ack.
+NO_MARK: Final = 1  # Flag of a response: the requested sync ack will not be sent.
 
-# Statuses of an answer.
-OK: Final = 0  # put: stored. get: the receiver has no record
-RECORD: Final = 1  # get: the payload is the record, read under the generation
-LATER: Final = 2  # not possible in this turn; ask again
-FAILED_HERE: Final = 3  # get: the receiver's record is damaged
-OVERLOADED: Final = 4  # the receiver has reached a limit
-UNWRITABLE: Final = 5  # the receiver's disk is full or has failed
-STALE_GENERATION: Final = 6  # payload u64, u64: the receiver's higher generation, its last drop
-OTHER_EPOCH: Final = 7  # payload u32: the receiver's epoch of the partition, which is newer
-NOT_TAKEN: Final = 8  # the receiver does not hold the partition, or the table was dropped
-ELSEWHERE: Final = 9  # get: the record is large; ask on the large connection
+# The status codes in the response to a batch.
+OK: Final = 0  # A put was stored, or a get found no record.
+RECORD: Final = 1  # A get found a record, which is the payload.
+LATER: Final = 2  # The operation was postponed, and the sender should retry it.
+FAILED_HERE: Final = 3  # A get found that the receiver's record is damaged.
+OVERLOADED: Final = 4  # The receiver has reached a resource limit.
+UNWRITABLE: Final = 5  # The receiver's disk is full or has failed.
+# The sender's reap generation is out of date. The payload is the receiver's generation (u64) and
+# the last generation that removed data (u64).
+STALE_GENERATION: Final = 6
+# The receiver has a newer epoch of the partition, which is the payload (u32).
+OTHER_EPOCH: Final = 7
+NOT_TAKEN: Final = 8  # The partition is not assigned to the receiver, or the table was dropped.
+# The record is large, so the get must be repeated on the connection for large records.
+ELSEWHERE: Final = 9
 MALFORMED: Final = 10
-NOT_READY: Final = 11  # the receiver does not serve the partition yet; ask others
-RECORD_BEHIND: Final = 12  # as ``RECORD``, but the receiver may lack acknowledged writes
-NOTHING_BEHIND: Final = 13  # as ``OK`` of a get, but the receiver may lack acknowledged writes
-SLICE: Final = 14  # range: the payload is a ``SliceAnswer``; without differences it is ``OK``
-DIFFERS: Final = 15  # bulk: stored, but perhaps merged with other values
+NOT_READY: Final = 11  # The receiver does not serve the partition yet. Try another replica.
+# Like ``RECORD``, but the receiver is catching up and may lack acknowledged writes.
+RECORD_BEHIND: Final = 12
+# A get found no record, but the receiver is catching up and may lack acknowledged writes.
+NOTHING_BEHIND: Final = 13
+# The compared range differs, and the payload is a ``RangeChunkResponse``. If there are no
+# differences, the status is ``OK``.
+SLICE: Final = 14
+# The records of an ``OP_BULK`` were stored, but may have been merged with other values.
+DIFFERS: Final = 15
 
 COUNT_MAX: Final = 65_535
-ANSWER_BYTES_MAX: Final = 8 << 20  # a frame of answers takes no further record beyond this
-UNRESPONSIVE_AFTER: Final = 500_000  # without an answer for so long a peer counts as dead here
-HANGS_AFTER: Final = 250_000  # without one for so long the connection may be what a cut has left
-# A request waits for so long for a peer without which it must be refused. If a path is back, the
-# next attempt to connect has begun by then, and has succeeded (``BACKOFF_LIMIT_MIN_US`` in the driver).
+# No more records are added to a response frame once it has reached this size.
+ANSWER_BYTES_MAX: Final = 8 << 20
+# A peer that has not responded for this long is treated as down by this node.
+UNRESPONSIVE_AFTER: Final = 500_000
+# After this long without a response, the connection may be stuck in TCP retransmission after a
+# network partition.
+HANGS_AFTER: Final = 250_000
+# How long a request waits for an unreachable peer if it cannot succeed without that peer. This is
+# enough for the next connection attempt to start and succeed if the network has recovered (see
+# ``BACKOFF_LIMIT_MIN_US``).
 AWAITED_FOR: Final = 150_000
 NUMBERS: Final = 0xFFFFFFFF
 
@@ -92,11 +111,12 @@ _hint: Final = Struct("<HBB")
 _pack_hint: Final = _hint.pack
 unpack_hint: Final[Unpack[tuple[int, int, int]]] = _hint.unpack_from
 HINT_BYTES: Final = _hint.size
-EXTRA_BYTES: Final = 12  # length and generation before a payload
+# Size of the length and generation fields that precede each payload in a response.
+EXTRA_BYTES: Final = 12
 
 
 def pack_put(key: bytes, copy: bytes, epoch: int, generation: int, op: int = OP_PUT) -> bytes:
-    """Return a put of this node's copy as an entry of a batch, without the local actor."""
+    """Encode a put of a stored record as a batch operation, omitting this node's local actor."""
     made = _begun(op, key, len(copy), epoch, generation)
     write_i32_le(made, read_i32_le(copy, 0))
     made.write(NO_OWN)
@@ -105,7 +125,10 @@ def pack_put(key: bytes, copy: bytes, epoch: int, generation: int, op: int = OP_
 
 
 def _begun(op: int, key: bytes, body_length: i64, epoch: int, generation: i64) -> BytesWriter:
-    """Begin an entry as ``pack_entry`` does; this is the fast way for puts and gets."""
+    """Return a writer that contains the header and the key of an operation.
+
+    The header is the same as that of ``pack_op_header``, but this is faster for puts and gets.
+    """
     key_length: i64 = len(key)
     made = BytesWriter()
     write_i64_le(made, op | key_length << 16 | body_length << 32)
@@ -118,30 +141,36 @@ def _begun(op: int, key: bytes, body_length: i64, epoch: int, generation: i64) -
 def pack_hint(
     key: bytes, owner: int, w: int, disks: int, copy: bytes, epoch: int, generation: int
 ) -> bytes:
-    """Return a hint as an entry of a batch; ``w`` and ``disks`` are what its put has asked for."""
+    """Encode a hint as a batch operation.
+
+    ``w`` is the write quorum of the original put, and ``disks`` is the number of replicas that had
+    to have the put on disk.
+    """
     size = HINT_BYTES + len(copy)
     head = pack_entry(OP_HINT, 0, len(key), size, epoch, generation)
     return b"".join((head, key, _pack_hint(owner, w, disks), with_own(copy, NO_OWN)))
 
 
 def pack_range(key: bytes, query: bytes, epoch: int, generation: int) -> bytes:
-    """Return a query about the range that begins with ``key`` as an entry of a batch."""
+    """Encode a query for the range that starts at ``key`` as a batch operation."""
     return pack_entry(OP_RANGE, 0, len(key), len(query), epoch, generation) + key + query
 
 
 def pack_log(key: bytes, body: bytes, epoch: int) -> bytes:
-    """Return rows of a change log as an entry of a batch; ``key`` begins with the partition."""
+    """Encode a Raft AppendEntries request as a batch operation. ``key`` identifies
+    the partition.
+    """
     return _begun(OP_LOG, key, len(body), epoch, 0).getvalue() + body
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class ReplyHandler(ABC):
-    """Receives what becomes of an entry of a batch; one object per request.
+    """Callbacks that receive the outcome of a batch operation. There is one object per request.
 
-    For each entry exactly one of ``on_ok``, ``on_record``, ``on_behind``, ``on_refusal``,
-    ``on_later`` and ``on_lost`` is called. ``on_slow``, ``on_silence`` and ``on_unresponsive`` can
-    come before that. If ``wants_disk`` is set, ``on_ok`` is followed by ``on_disk``, or by
-    ``on_lost`` if the connection ends before the mark.
+    For each operation, exactly one of ``on_ok``, ``on_record``, ``on_catching_up``, ``on_refusal``,
+    ``on_later`` and ``on_lost`` is called. ``on_slow``, ``on_overdue`` and ``on_unresponsive`` may
+    be called earlier. If ``wants_disk`` is set, ``on_ok`` is followed by ``on_disk``, or by
+    ``on_lost`` if the connection closes before the sync ack arrives.
     """
 
     __slots__ = ("wants_disk",)
@@ -151,42 +180,45 @@ class ReplyHandler(ABC):
 
     @abstractmethod
     def on_ok(self, peer: int) -> None:
-        """The peer has stored the record; or, for a get, it has none."""
+        """Called when the peer has stored a put, or has found no record for a get."""
 
     @abstractmethod
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
-        """The peer has returned its record, or a ``SliceAnswer``, read under ``generation``."""
+        """Called with the peer's record or ``RangeChunkResponse``, read under ``generation``."""
 
     @abstractmethod
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
-        """The peer has refused, with one of the statuses above."""
+        """Called when the peer has refused the operation. ``status`` gives the reason."""
 
     def on_behind(self, peer: int, generation: int, record: bytes) -> None:
-        """The peer has returned its record (empty: none), but may lack acknowledged writes."""
+        """Called with the record of a peer that is catching up and may lack acknowledged writes.
+
+        ``record`` is empty if the peer has no record.
+        """
         self.on_refusal(peer, RECORD_BEHIND, record)
 
     def on_later(self, peer: int) -> None:
-        """The peer could not answer in its turn. Ask it again now."""
+        """Called when it is time to retry an operation that was postponed."""
         self.on_refusal(peer, LATER, b"")
 
     def on_disk(self, peer: int) -> None:
-        """The record that the peer has stored is on its disk."""
+        """Called when the peer has synced the stored record to disk."""
 
     def on_slow(self, peer: int) -> None:
-        """The peer takes longer than in 95 of 100 cases."""
+        """Called when the response is taking longer than the peer's 95th percentile latency."""
 
     def on_silence(self, peer: int) -> None:
-        """The peer's adaptive timeout has passed; its answer may still come."""
+        """Called when the peer's adaptive timeout has expired. The response may still arrive."""
 
     def on_unresponsive(self, peer: int) -> None:
-        """Nothing has come from the peer for ``UNRESPONSIVE_AFTER``; the answer may still come."""
+        """Called after ``UNRESPONSIVE_AFTER_US`` without any response. One may still arrive."""
 
     def on_lost(self, peer: int) -> None:
-        """The connection has ended: no answer, or no mark, will come."""
+        """Called when the connection is lost, so that no response or sync ack will arrive."""
 
 
 class Batch:
-    """One batch, until it is answered and, if that is wanted, marked."""
+    """A batch that is waiting for its response or for its sync ack."""
 
     __slots__ = ("abandoned", "handlers", "hedged", "number", "sent_at", "size", "wants_mark")
 
@@ -205,12 +237,13 @@ class Batch:
 class Link:
     """Sends this node's puts and gets to one peer, over one connection at a time.
 
-    A link outlives its connections. Between two of them ``connected`` is False, and nothing can be
-    asked. The first entry of a turn puts the link on the driver's list of dirty links. At the end
-    of the turn the driver takes its frames (``take_frames``) and writes them at once.
+    A link outlives its connections. While there is no connection, ``connected`` is False and no
+    operation can be sent. The first operation of an event loop iteration adds the link to the
+    driver's list of dirty links. At the end of the iteration, the driver calls ``take_frames`` and
+    writes all the frames together.
 
-    It also enters the peer in ``in_use``. The node looks after no other links than those, so idle
-    ones cost nothing, however many there are.
+    The first operation also adds the peer to ``in_use``. The node checks only those links for
+    timeouts, so idle links cost nothing, however many there are.
     """
 
     __slots__ = (
@@ -233,24 +266,34 @@ class Link:
         self.queue_bytes_max = queue_bytes_max
         self.latency = Latency()
         self.connected = False
-        self.silent = False  # the peer has exceeded its adaptive timeout: ask others first
-        self.alive = False  # connected, and not silent for ``UNRESPONSIVE_AFTER``
-        # A connection is opened when there is something to ask: to have none says nothing.
+        # The peer has exceeded its adaptive timeout, so other replicas should be tried first.
+        self.silent = False
+        # The peer is connected and has not been overdue for ``UNRESPONSIVE_AFTER_US``.
+        self.alive = False
+        # The connection is opened only when it is needed, so its absence does not mean that the
+        # peer is down.
         self.on_call = False
-        self.heard_at = 0  # when the last answer came
-        # Owner -> end of the time in which the peer is sent no hints for it, as it has no room.
+        self.heard_at = 0  # The time at which the last response arrived.
+        # For each owner, the time until which the peer is sent no hints for that owner, because it
+        # had no space for them.
         self.hints_refused_until: dict[int, int] = {}
-        # Bytes that this turn's batch may have: the limit of the queue less all unanswered batches.
-        # -1 while there is no connection.
+        # The maximum size of the current batch, which is the queue limit minus the size of all
+        # batches without a response. It is -1 while there is no connection.
         self._room = -1
         self.in_flight: deque[Batch] = deque()
         self.unmarked: deque[Batch] = deque()
-        self.again: list[ReplyHandler] = []  # answered ``LATER``: to ask again at the next sweep
-        self.awaiting: deque[tuple[int, ReplyHandler]] = deque()  # since when, and who: ``wait``
-        self.turned_away = False  # a put has found no room, or the peer was unresponsive
-        self.ahead = False  # the peer has refused something because it knows a newer topology
-        self.ranges = False  # the peer takes ``OP_RANGE`` and ``OP_BULK``
-        self._late_until = 0  # batches sent before were held up with one that has been noted
+        # Handlers that received ``LATER``. They retry at the next sweep.
+        self.again: list[ReplyHandler] = []
+        # Handlers that are waiting for the peer to come back, each with the time at which it called
+        # ``wait``.
+        self.awaiting: deque[tuple[int, ReplyHandler]] = deque()
+        # The peer may have missed puts, because the queue was full or the peer was unresponsive.
+        self.turned_away = False
+        self.ahead = False  # The peer has refused an operation because it has a newer topology.
+        self.ranges = False  # The peer supports ``OP_RANGE`` and ``OP_BULK``.
+        # Batches that were sent before this time are left out of the latency statistics, because
+        # they were delayed together with a batch that has already been counted.
+        self._late_until = 0
         self._dirty = dirty
         self._in_use = in_use
         self._number = 0
@@ -263,11 +306,11 @@ class Link:
 
     @property
     def unanswered_bytes(self) -> int:
-        """Size of the entries without an answer."""
+        """The total size of the operations that are queued or waiting for a response."""
         return self.queue_bytes_max - self._room + self._bytes if self.connected else 0
 
     def open(self, now: int) -> None:
-        """Begin a new connection."""
+        """Reset the link's state for a newly opened connection."""
         assert not self.connected
         self._room = self.queue_bytes_max
         self.connected = True
@@ -280,17 +323,17 @@ class Link:
 
     @property
     def in_reach(self) -> bool:
-        """Whether the peer can be expected to answer, as far as this node knows."""
+        """Whether the peer can be expected to respond, as far as this node knows."""
         return self.alive or (self.on_call and not self.connected)
 
     @property
     def is_only_probed(self) -> bool:
-        """Whether no request waits for the peer, but perhaps an answer to ``probe`` is due."""
+        """Whether no request is waiting for the peer. A ``probe`` may still be in flight."""
         return not (self.again or self.awaiting or any(batch.handlers for batch in self.in_flight))
 
     @property
     def rests(self) -> bool:
-        """Whether there is nothing to look after."""
+        """Whether the link has no pending work, so that it needs no periodic check."""
         return not (
             self.in_flight
             or self._handlers
@@ -302,15 +345,15 @@ class Link:
         )
 
     def hangs(self, now: int) -> bool:
-        """Return whether the peer is silent for so long that another connection may be better."""
+        """Return whether the peer has been overdue for so long that reconnecting may help."""
         if not self.silent or not self.in_flight:
             return False
         return now - max(self.heard_at, self.in_flight[0].sent_at) >= HANGS_AFTER
 
     def has_room_again(self) -> bool:
-        """Return True once when the peer takes puts again that it was not asked to take before.
+        """Return True once when a peer that may have missed puts can accept them again.
 
-        That is when it has answered after it was unresponsive, and half of the queue is free.
+        That is the case when the peer is responding and at least half of the queue is free.
         """
         if (
             not self.turned_away
@@ -322,25 +365,27 @@ class Link:
         return True
 
     def on_hint_refused(self, owner: int, now: int, until: int) -> None:
-        """Send the peer no hints for ``owner`` before ``until``: it has no room for them."""
+        """Record that the peer has no space for hints for ``owner``, and send it none before
+        ``until``.
+        """
         refused = {each: end for each, end in self.hints_refused_until.items() if end > now}
         refused[owner] = until
         self.hints_refused_until = refused
 
     def refuses_hints(self, owner: int, now: int) -> bool:
-        """Return whether the peer has refused a hint for ``owner`` a short time ago."""
+        """Return whether the peer recently refused a hint for ``owner``."""
         return self.hints_refused_until.get(owner, 0) > now
 
     def put(
         self, key: bytes, copy: bytes, epoch: int, generation: int, handler: ReplyHandler
     ) -> bool:
-        """Ask the peer to store ``copy`` as it is; return False if it can take nothing now."""
+        """Queue a put of an unmodified stored record. Return False if disconnected or full."""
         made = _begun(OP_PUT, key, len(copy), epoch, generation)
         made.write(copy)
         return self.put_entry(made.getvalue(), handler)
 
     def put_entry(self, entry: bytes, handler: ReplyHandler) -> bool:
-        """Ask the peer to store a packed entry; return False if it can take nothing now."""
+        """Queue an encoded write operation. Return False if disconnected or the queue is full."""
         size = self._bytes + len(entry)
         if size > self._room:
             self.turned_away = True
@@ -350,7 +395,10 @@ class Link:
         return True
 
     def ask_entry(self, entry: bytes, handler: ReplyHandler) -> bool:
-        """Ask what an entry says, and change nothing; return False as ``get`` does."""
+        """Queue an encoded operation. Return False if disconnected or the queue is full.
+
+        Unlike ``send_put_op``, a failure is not remembered as a missed put.
+        """
         size = self._bytes + len(entry)
         if size > self._room:
             return False
@@ -358,7 +406,7 @@ class Link:
         return True
 
     def _add(self, entry: bytes, handler: ReplyHandler, size: int) -> None:
-        """Add an entry to this turn's batch, which has ``size`` bytes with it."""
+        """Add an operation to the current batch. ``size`` is the batch's size including it."""
         handlers = self._handlers
         if not handlers:
             self._dirty.append(self)
@@ -372,26 +420,27 @@ class Link:
             self._close_batch()
 
     def get(self, key: bytes, epoch: int, generation: int, handler: ReplyHandler) -> bool:
-        """Ask for the peer's record; return False if there is no connection or no room."""
+        """Queue a get of the peer's record. Return False if disconnected or the queue is full."""
         return self.ask_entry(_begun(OP_GET, key, 0, epoch, generation).getvalue(), handler)
 
     def wait(self, handler: ReplyHandler, now: int) -> None:
-        """Wait for a peer that is not alive: ``on_later`` follows if it soon is, else ``on_lost``.
+        """Wait briefly for an unreachable peer, while the driver tries to connect to it.
 
-        Meanwhile the driver tries to connect to it, once for all who wait.
+        The handler receives ``on_later`` if the peer comes back in time, and otherwise ``on_lost``.
+        All waiting handlers share the same connection attempt.
         """
         self.awaiting.append((now, handler))
         self._dirty.append(self)
         self._in_use[self.peer] = None
 
     def call(self) -> None:
-        """Have the driver connect to a peer that is on call, though nothing is asked yet."""
+        """Ask the driver to connect to an on-demand peer before any operation is queued."""
         self._dirty.append(self)
 
     def divert(self, handler: ReplyHandler, to: ReplyHandler) -> bool:
-        """Have ``to`` receive the answers to all that ``handler`` has asked in this turn.
+        """Redirect the responses to all unsent operations of ``handler`` to the handler ``to``.
 
-        Returns False if that is nothing.
+        Returns False if ``handler`` has no unsent operations.
         """
         found = False
         for handlers in (self._handlers, *(batch.handlers for batch in self._unsent)):
@@ -409,7 +458,7 @@ class Link:
             self._close_batch()
 
     def _close_batch(self) -> None:
-        """Make a frame of the entries collected so far."""
+        """Turn the operations that have been collected so far into a frame."""
         count = len(self._handlers)
         self._number = (self._number + 1) & NUMBERS
         flags = WANTS_MARK if self._wants_mark else 0
@@ -424,7 +473,9 @@ class Link:
         self._wants_mark = False
 
     def take_frames(self, now: int) -> list[bytes]:
-        """Return the frames of this turn, at its end; the driver writes them to the connection."""
+        """Remove and return the queued frames, for the driver to write at the end
+        of the iteration.
+        """
         if self._handlers:
             self._close_batch()
         for batch in self._unsent:
@@ -437,9 +488,9 @@ class Link:
         return frames
 
     def on_answers(self, payload: bytes, now: int) -> None:
-        """Hand the answers to a batch to its handlers.
+        """Pass the responses in a ``BATCH_RESPONSE`` frame to their handlers.
 
-        Raises ``FrameInvalid`` if they do not fit the oldest batch without an answer.
+        Raises ``FrameInvalid`` if the frame does not match the oldest batch in flight.
         """
         if len(payload) < HEAD_BYTES or not self.in_flight:
             raise FrameInvalid("answers came that were not asked for")
@@ -458,7 +509,7 @@ class Link:
         self.silent = False
         self.heard_at = now
         if batch.sent_at >= self._late_until and self.latency.observe(now - batch.sent_at, count):
-            self._late_until = now  # Of those that were held up together one counts.
+            self._late_until = now  # Count only one of several batches that were delayed together.
         batch.wants_mark = batch.wants_mark and not flags & NO_MARK
         if batch.wants_mark:
             self.unmarked.append(batch)
@@ -470,12 +521,12 @@ class Link:
         self._on_mixed_answers(payload, batch, statuses)
 
     def _on_mixed_answers(self, payload: bytes, batch: Batch, statuses: bytes) -> None:
-        """Hand out answers of which some are not ``OK``."""
+        """Dispatch the responses of a batch in which some statuses are not ``OK``."""
         peer = self.peer
         handlers = batch.handlers
         position = HEAD_BYTES + len(statuses)
         size = len(payload)
-        acked: list[ReplyHandler] = []  # those whose mark may still come
+        acked: list[ReplyHandler] = []  # Handlers that may still receive a sync ack.
         index = 0
         for status in statuses:
             handler = handlers[index]
@@ -507,7 +558,10 @@ class Link:
             raise FrameInvalid("bytes follow the last of a batch's answers")
 
     def _put_back(self, batch: Batch, acked: list[ReplyHandler], first: int) -> None:
-        """Keep the batch until ``close``, for the handlers without a valid answer or a mark."""
+        """Put a batch back in flight after a malformed response.
+
+        ``close`` then notifies the handlers that are still waiting for a response or a sync ack.
+        """
         if batch.wants_mark:
             self.unmarked.pop()
         batch.handlers = [handler for handler in acked if handler.wants_disk] + batch.handlers[
@@ -517,7 +571,9 @@ class Link:
         self.in_flight.appendleft(batch)
 
     def on_mark(self, payload: bytes) -> None:
-        """Take a durability mark: what the peer has stored up to a batch is on its disk."""
+        """Handle a sync ack, which confirms that all batches up to its number are on the peer's
+        disk.
+        """
         if len(payload) != HEAD_BYTES:
             raise FrameInvalid("a mark has the wrong length")
         number = int(unpack_head(payload, 0)[3])
@@ -529,7 +585,7 @@ class Link:
                     handler.on_disk(peer)
 
     def sweep(self, now: int) -> None:
-        """Inform the handlers of slow and overdue batches. Runs every few milliseconds."""
+        """Notify the handlers of slow and overdue batches. This runs every few milliseconds."""
         if self.awaiting:
             self._look_after_waits(now)
         if self.again:
@@ -561,7 +617,7 @@ class Link:
                     handler.on_silence(self.peer)
 
     def _look_after_waits(self, now: int) -> None:
-        """Inform those that wait for the peer: it is alive again, or their time is up."""
+        """Notify the waiting handlers if the peer is back or their wait has timed out."""
         if self.alive:
             awaiting, self.awaiting = self.awaiting, deque()
             for _, handler in awaiting:
@@ -572,7 +628,7 @@ class Link:
             self._dirty.append(self)
 
     def end_waits(self, since: int) -> None:
-        """Inform those that have waited for the peer since then: it is not back."""
+        """Call ``on_lost`` for the handlers that began to wait at or before ``since``."""
         awaiting = self.awaiting
         while awaiting and awaiting[0][0] <= since:
             awaiting.popleft()[1].on_lost(self.peer)
@@ -585,7 +641,9 @@ class Link:
                 handler.on_unresponsive(self.peer)
 
     def close(self) -> None:
-        """End the connection; every handler that waits for an answer or a mark is informed."""
+        """Handle a closed connection by notifying all handlers that await a
+        response or sync ack.
+        """
         if not self.connected:
             return
         self.connected = False
@@ -605,5 +663,5 @@ class Link:
         handlers = [handler for batch in batches for handler in batch.handlers] + handlers
         waiting = {handler for _, handler in self.awaiting}
         for handler in handlers:
-            if handler not in waiting:  # Else it asks again on the next connection.
+            if handler not in waiting:  # A waiting handler retries on the next connection instead.
                 handler.on_lost(self.peer)

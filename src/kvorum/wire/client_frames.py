@@ -1,16 +1,17 @@
-"""The frames of clients' puts and gets, and of the answers.
+"""The frames of clients' puts and gets, and of the responses to them.
 
-A request has a head of fixed width, little-endian, and then its variable parts. A delete is a put
-with the flag ``TOMBSTONE``. Tables are named by id. 0 in ``w``, ``r`` and ``ttl``, and ``DEFAULT``
-in ``durability`` and ``sloppy``, stand for the table's setting.
+A request consists of a fixed-size, little-endian header followed by its variable-length fields. A
+delete is a put with the flag ``TOMBSTONE``. Tables are identified by id. To use the table's
+setting, a request has 0 in ``w``, ``r`` or ``ttl``, and ``DEFAULT`` in ``durability`` or
+``sloppy``.
 
-Every put carries a *put id*, so that it can be repeated safely: a random client id and a counter.
-With it come the time when it was first sent, on the coordinator's clock, and the lowest counter
-whose answer the client still needs. From these a coordinator knows whether it has written the put
-before, and how long to remember it.
+Every put carries a *put id*, consisting of a random client id and a counter, so that it can be
+retried safely. It also carries the time at which it was first sent, on the coordinator's clock, and
+the lowest counter for which the client still needs a response. From these, a coordinator can tell
+whether it has already applied the put, and how long it must remember the put id.
 
-A node that owns no copy of the key forwards the same frame to an owner, with another request number
-and the flag ``FORWARDED``.
+A node that is not an owner of the key forwards the same frame to an owner, with a new request
+number and the flag ``FORWARDED``.
 """
 
 from struct import Struct
@@ -31,71 +32,78 @@ from kvorum.wire.framing import (
     pack_length,
 )
 
-TOMBSTONE: Final = 1  # put flag: this is a delete
-FORWARDED: Final = 2  # put and get flag: sent by another node, and not to be forwarded again
-READ_FIRST: Final = 4  # put flag: replace the present values, without a context from the client
-REPEATABLE: Final = 8  # put flag: while in doubt at one node, it may be written at another
-# Put flag, together with ``TOMBSTONE``: the value is a whole record, out of a backup, to be merged.
-# A node that does not know it refuses a delete with a value.
+TOMBSTONE: Final = 1  # Put flag: the request is a delete.
+# Put and get flag: another node forwarded the request, so it must not be forwarded again.
+FORWARDED: Final = 2
+# Put flag: read the current values and replace them, without a context from the client.
+READ_FIRST: Final = 4
+# Put flag: if the outcome is unknown at one node, the put may be retried at another.
+REPEATABLE: Final = 8
+# Put flag: the value is a complete record from a backup, which is to be merged. It is sent together
+# with ``TOMBSTONE``, so that older nodes refuse the request as a delete with a value.
 WHOLE_RECORD: Final = 16
-# Put flag, together with ``TOMBSTONE`` and ``READ_FIRST``: the value that is there gets another
-# time to live. The put has the value ``ANY_VALUE``, since a node that does not know the flag
-# refuses a delete with a value. The answer has no acks if nothing was there.
+# Put flag: give the existing value a new time to live. It is sent together with ``TOMBSTONE``,
+# ``READ_FIRST`` and the value ``ANY_VALUE``, so that older nodes refuse the request as a delete
+# with a value. The response has no acks if the key had no value.
 TOUCH: Final = 32
 ANY_VALUE: Final = b"\0"
-# Put flag, together with ``TOMBSTONE``: the value is a change of elements (``model/records/crdt_set_map.py``),
-# for tables whose records merge by themselves. In an atomic table it is a number to be added to the
-# one that is there, then the least and the highest sum, each after a space and perhaps empty; the
-# answer is that to a get of the sum.
+# Put flag, sent together with ``TOMBSTONE``: the value describes an update of a CRDT
+# (``model/records/crdt_set_map.py``). In an atomic table, the value is instead an amount to add,
+# the lowest allowed sum and the highest allowed sum, separated by spaces. The last two may be
+# empty, and the response is that of a get, containing the sum.
 CHANGE: Final = 64
-# Get flag, for atomic tables: reads the next records of the table between two engine keys of one
-# partition, which stand in place of partition key and sort key (``features/atomic/leader_scan.py``).
-# ``r`` is 1 to begin at the end.
+# Get flag for atomic tables: scan the table's records between two engine keys of one partition
+# (``features/atomic/leader_scan.py``). The two keys are sent in the partition key and sort key
+# fields, and ``r`` is 1 for a reverse scan.
 SLICE: Final = 4
-# In puts the next two stand in a field of their own.
-AGAIN: Final = 1  # put: it may have been sent before
-RELAYED: Final = 64  # put and get: an owner of an atomic table has sent this on to the leader
-DEFAULT: Final = 255  # durability and sloppy: the table's setting
-# Added to ``ttl``: it is the moment itself when the value expires, and not a time to live. A node
-# that does not know it refuses so long a time to live.
+# In a put, the next two flags are in a separate field, at ``RETRY_FLAGS_OFFSET``.
+AGAIN: Final = 1  # The put may have been sent before.
+RELAYED: Final = 64  # An owner of an atomic table has relayed this put or get to the Raft leader.
+DEFAULT: Final = 255  # The value of ``durability`` or ``sloppy`` that selects the table's setting.
+# Added to ``ttl`` to indicate that it is an absolute expiry time rather than a duration. Older
+# nodes refuse the result as too long a time to live.
 MOMENT: Final = 1 << 61
 
-FOUND: Final = 1  # get answer flag: the key has a record, alive or deleted
-LWW: Final = 2  # get answer flag: the table keeps one winner
-MAY_MISS: Final = 4  # get answer flag: may miss acknowledged writes, since an owner behind counted
-FALLBACK_READ: Final = 8  # get answer flag: a fallback was read in place of an owner
-# Get answer flags: above this shift stands the table's ``Resolution``, if its values are elements.
+FOUND: Final = 1  # Get response flag: the key has a record, which may contain only tombstones.
+LWW: Final = 2  # Get response flag: the table uses last write wins.
+# Get response flag: acknowledged writes may be missing, because the quorum included an owner that
+# is catching up.
+MAY_MISS: Final = 4
+FALLBACK_READ: Final = 8  # Get response flag: a fallback node was read instead of an owner.
+# For sets, maps and atomic tables, the bits of the get response flags from this position up hold
+# the table's ``Resolution``.
 RESOLUTION_SHIFT: Final = 4
 
-# Durability of one ack: the write is in memory, in the log, or on disk.
+# The durability level of one ack: in memory, written to the operating system, or on disk.
 LEVEL_MEMORY: Final = 0
 LEVEL_OS: Final = 1
 LEVEL_DISK: Final = 2
 
-# kind, flags, partition key length, request, w, durability, sloppy, content type length,
-# sort key length, ``AGAIN`` and ``RELAYED``, context length, table, client, counter, first sent,
-# lowest open, ttl.
+# Header of a put: kind, flags, partition key length, request number, w, durability, sloppy, content
+# type length, sort key length, retry flags, context length, table id, client id, counter, time
+# first sent, lowest open counter, ttl.
 _put: Final = Struct("<BBHIBBBBHHI8s8sQQQQ")
-_pack_put = Struct("<IBBHIBBBBHHI8s8sQQQQ").pack  # with the frame's length before it
+_pack_put = Struct("<IBBHIBBBBHHI8s8sQQQQ").pack  # Includes the frame's length prefix.
 unpack_put: Final = _put.unpack_from
 PUT_HEAD_BYTES: Final = _put.size
-AGAIN_IN_PUT: Final = 14  # where ``AGAIN`` and ``RELAYED`` stand
-TABLE_IN_PUT: Final = 20  # where its table's id begins
+AGAIN_IN_PUT: Final = 14  # The offset of the flags ``AGAIN`` and ``RELAYED`` in a put.
+TABLE_IN_PUT: Final = 20  # The offset of the table id in a put.
 FIRST_SENT_OFFSET: Final = 44  # The offset of the time at which the put was first sent.
 
-# kind, flags, partition key length, request, r, sloppy, sort key length, table.
+# Header of a get: kind, flags, partition key length, request number, r, sloppy, sort key length,
+# table id.
 _get: Final = Struct("<BBHIBBH8s")
-_pack_get = Struct("<IBBHIBBH8s").pack  # with the frame's length before it
+_pack_get = Struct("<IBBHIBBH8s").pack  # Includes the frame's length prefix.
 unpack_get: Final[Unpack[tuple[int, int, int, int, int, int, int, bytes]]] = _get.unpack_from
 GET_HEAD_BYTES: Final = _get.size
 TABLE_IN_GET: Final = 12
 
-# kind, values beside the new one, number of acks, request, coordinator, w, context length; then the
-# acks and the context.
+# Header of ``PUT_OK``: kind, number of siblings, number of acks, request number, coordinator, w,
+# context length. The acks and the context follow.
 _put_ok: Final = Struct("<BBHIHHI")
 unpack_put_ok: Final = _put_ok.unpack_from
 PUT_OK_HEAD_BYTES: Final = _put_ok.size
-SIBLINGS_TOLD: Final = 255  # stands for so many or more
+SIBLINGS_TOLD: Final = 255  # Larger sibling counts are reported as this value.
 
 # One ack: member id, durability level, 1 if the member is a fallback.
 _ack: Final = Struct("<HBB")
@@ -103,13 +111,15 @@ unpack_ack: Final = _ack.unpack_from
 iter_acks: Final = _ack.iter_unpack
 ACK_BYTES: Final = _ack.size
 
-# kind, flags, number of values, request, coordinator, number of replicas, context length; then the
-# replicas' member ids (u16 each), the context, and the values, encoded as in a record.
+# Header of ``GET_OK``: kind, flags, number of values, request number, coordinator, number of
+# replicas, context length. The replicas' member ids (u16 each), the context and the values follow.
+# The values are encoded as in a record.
 _get_ok: Final = Struct("<BBHIHHI")
 unpack_get_ok: Final = _get_ok.unpack_from
 GET_OK_HEAD_BYTES: Final = _get_ok.size
 
-# kind, code, milliseconds after which to come back if the code is THROTTLED, request; then text.
+# Header of ``REFUSED`` and ``UNKNOWN``: kind, error code, milliseconds to wait before a retry (only
+# for ``THROTTLED``), request number. The error text follows.
 _failure: Final = Struct("<BBHI")
 _pack_failure: Final = _failure.pack
 unpack_failure: Final = _failure.unpack_from
@@ -118,7 +128,7 @@ WAIT_MS_MAX: Final = 0xFFFF
 
 _request_number: Final = Struct("<I")
 unpack_request_number: Final[Unpack[tuple[int]]] = _request_number.unpack_from
-REQUEST_NUMBER_OFFSET: Final = 4  # in every request and answer
+REQUEST_NUMBER_OFFSET: Final = 4  # The same in every request and response.
 FLAGS_OFFSET: Final = 1  # In puts, gets and ``GET_OK`` responses.
 CODE_OFFSET: Final = 1  # In ``REFUSED`` and ``UNKNOWN`` responses.
 
@@ -176,7 +186,7 @@ def put_frame(
 
 @mypyc_attr(acyclic=True, free_list_len=1)
 class PutRequest:
-    """One put or delete, parsed once."""
+    """A parsed put or delete request."""
 
     __slots__ = (
         "after", "again", "client_id", "content_type", "context_length", "counter", "durability",
@@ -187,20 +197,24 @@ class PutRequest:
     )  # fmt: skip
 
     flags: int
-    again: int  # ``AGAIN`` and ``RELAYED``
-    number: int  # of the request; the answer on the same connection repeats it
-    # 0 for ``w`` and ``ttl``, and ``DEFAULT`` for the next two, stand for the table's setting.
+    again: int  # The flags ``AGAIN`` and ``RELAYED``.
+    number: int  # The request number, which the response repeats.
+    # The table's setting applies if ``w`` or ``ttl`` is 0, or if ``durability`` or ``sloppy`` is
+    # ``DEFAULT``.
     w: int
     durability: int
     sloppy: int
     client_id: bytes
-    counter: int  # together with ``client_id`` the put id
-    first_sent: int  # when the client first sent this put, on this node's clock for put ids
-    lowest_open: int  # the client needs no answer any more to its puts below this counter
-    ttl: int  # microseconds
+    counter: int  # The client id and this counter form the put id.
+    # The time at which the client first sent this put, on this node's put-id clock.
+    first_sent: int
+    lowest_open: int  # The client no longer needs responses to its puts with a lower counter.
+    ttl: int  # In microseconds.
 
     def __init__(self, payload: bytes) -> None:
-        """Parse ``payload``. Raises ``FrameInvalid`` if it is shorter than its lengths say."""
+        """Parse ``payload``. Raises ``FrameInvalid`` if it is shorter than its length fields
+        require.
+        """
         if len(payload) < PUT_HEAD_BYTES:
             raise FrameInvalid("a put is cut short")
         self.payload = payload
@@ -221,24 +235,28 @@ class PutRequest:
         self.ttl = u64(payload, 60)
         self.key_end: int = PUT_HEAD_BYTES + self.key_length
         self.sort_end: int = self.key_end + self.sort_length
-        self.value_at: int = self.sort_end + self.context_length  # the content type, then the value
+        # The offset of the content type, which the value follows.
+        self.value_at: int = self.sort_end + self.context_length
         self.type_end: int = self.value_at + type_length
         self.value_bytes: int = len(payload) - self.type_end
         if self.value_bytes < 0:
             raise FrameInvalid("a put is cut short")
         self.partition_key = payload[PUT_HEAD_BYTES : self.key_end]
         self.content_type = payload[self.value_at : self.type_end] if type_length else b""
-        self.put_id = payload[28:44]  # client id and counter, as they stand in a record
-        self.is_touch = self.flags & TOUCH != 0  # the value that is there is to live longer
-        self.after = 0  # clock of the value that this one is a copy of
+        self.put_id = payload[28:44]  # The client id and the counter, encoded as in a record.
+        # The put only gives the existing value a new time to live.
+        self.is_touch = self.flags & TOUCH != 0
+        # If the put rewrites an existing value, this is that value's clock. Otherwise it is 0.
+        self.after = 0
         self.is_delete = self.flags & TOMBSTONE != 0 and not self.is_touch
-        # Whether the value is a whole record, to be merged, or changes elements; found out later.
+        # Whether the value is a complete record to merge, or a CRDT update. Both are set later,
+        # when the put is validated.
         self.is_record = self.is_change = False
-        # The put replaces the key's present values, which this node has to read before.
+        # The put replaces the key's current values, so this node must read them first.
         self.reads_first = self.is_touch or (
             self.flags & READ_FIRST != 0 and not self.context_length
         )
-        self.has_waited = False  # for members that were out of reach
+        self.has_waited = False  # Whether the put has already waited for unreachable members.
 
     @property
     def table_id(self) -> bytes:
@@ -282,7 +300,7 @@ def get_frame(
 
 
 def pack_ack(member: int, level: int, is_fallback: int) -> bytes:
-    """Return one ack, for ``put_ok_frame``."""
+    """Encode one ack for ``put_ok_frame``."""
     made = BytesWriter()
     write_u32(made, member | level << 16 | is_fallback << 24)
     return made.getvalue()
@@ -291,9 +309,10 @@ def pack_ack(member: int, level: int, is_fallback: int) -> bytes:
 def put_ok_frame(
     request: int, coordinator: int, w: int, acks: bytes, context: bytes, siblings: int = 0
 ) -> bytes:
-    """Return the answer to a put that is ok. ``acks`` are encoded by ``pack_ack``.
+    """Return the response frame for a successful put.
 
-    ``siblings`` is the number of other values that stand beside the new one.
+    ``acks`` are encoded by ``pack_ack``, and ``siblings`` is the number of values that the record
+    has in addition to the new one.
     """
     size = PUT_OK_HEAD_BYTES + len(acks) + len(context)
     told = siblings if siblings < SIBLINGS_TOLD else SIBLINGS_TOLD
@@ -313,7 +332,7 @@ def _answer(
     replicas: bytes,
     context: bytes,
 ) -> BytesWriter:
-    """Return the frame of ``size`` bytes as far as puts and gets are answered alike."""
+    """Encode the part that ``PUT_OK`` and ``GET_OK`` share. ``size`` is the full payload size."""
     made = BytesWriter()
     write_i32_le(made, size)
     write_u64(made, kind | second << 8 | count << 16 | request << 32)
@@ -332,7 +351,10 @@ def get_ok_frame(
     value_count: int,
     values: bytes,
 ) -> bytes:
-    """Return the answer to a get. ``replicas`` are u16 each, ``values`` encoded as in a record."""
+    """Return the response frame for a successful get.
+
+    ``replicas`` is a sequence of u16 member ids, and ``values`` are encoded as in a record.
+    """
     size = GET_OK_HEAD_BYTES + len(replicas) + len(context) + len(values)
     made = _answer(
         size,
@@ -350,21 +372,21 @@ def get_ok_frame(
 
 
 def refused_frame(request: int, code: int, text: str, wait_ms: int = 0) -> bytes:
-    """Return the answer to a request that is refused: nothing was written."""
+    """Return the response frame for a refused request, which means that nothing was written."""
     body = text.encode()
     head = _pack_failure(REFUSED, code, min(wait_ms, WAIT_MS_MAX), request)
     return pack_length(FAILURE_HEAD_BYTES + len(body)) + head + body
 
 
 def refused_with(request: int, code: int, text: str, found: bytes) -> bytes:
-    """Return the answer to a refused request, with the answer to a get behind the text."""
+    """Return a refusal whose text is followed by a zero byte and the response to a get."""
     body = text.encode() + b"\0" + found
     head = _pack_failure(REFUSED, code, 0, request)
     return pack_length(FAILURE_HEAD_BYTES + len(body)) + head + body
 
 
 def unknown_frame(request: int, text: str, code: int = 0) -> bytes:
-    """Return the answer to a put whose outcome is unknown: it may survive or not."""
+    """Return the response frame for a put that may or may not have been applied."""
     body = text.encode()
     head = _pack_failure(UNKNOWN, code, 0, request)
     return pack_length(FAILURE_HEAD_BYTES + len(body)) + head + body
@@ -416,7 +438,7 @@ def with_first_sent_shifted(payload: bytes, offset_us: int) -> bytes:
 
 
 def renumbered(payload: bytes, request: int, flags: int) -> bytes:
-    """Return the frame of a request or answer with another number, and with ``flags`` added."""
+    """Return the frame of a request or response with a new request number and added ``flags``."""
     return b"".join(
         (
             pack_length(len(payload)),

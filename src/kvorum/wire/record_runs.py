@@ -1,6 +1,8 @@
-"""Many records of one partition, in order, as one entry of a batch.
+"""Encodes a *run*, a sorted sequence of records of one partition, as a single batch operation.
 
-run      for each record: u16 key length | u32 copy length | engine key | copy
+Each record in the body of the operation has this layout:
+
+    u16 key length | u32 record length | engine key | stored record
 """
 
 from struct import Struct
@@ -17,7 +19,7 @@ ROW_BYTES: Final = _row.size
 
 
 def pack_run(rows: list[tuple[bytes, bytes]], epoch: int, generation: int) -> bytes:
-    """Return a run of records as one entry of a batch. Its key is that of the first record."""
+    """Encode a run as a batch operation, whose key is that of the first record."""
     parts: list[bytes] = []
     for key, copy in rows:
         parts += (_pack_row(len(key), len(copy)), key, copy)
@@ -27,7 +29,7 @@ def pack_run(rows: list[tuple[bytes, bytes]], epoch: int, generation: int) -> by
 
 
 def unpack_run(body: bytes) -> list[tuple[bytes, bytes]]:
-    """Return the records of a run. Raises ``FrameInvalid`` if its lengths do not add up."""
+    """Decode the records of a run. Raises ``FrameInvalid`` if the lengths do not add up."""
     rows: list[tuple[bytes, bytes]] = []
     position, size = 0, len(body)
     while position + ROW_BYTES <= size:

@@ -1,123 +1,133 @@
-"""Messages of exchange: how two owners find the records in which they differ.
+"""Anti-entropy messages, with which two owners find the records in which they differ.
 
-They travel between members, on control connections. A round begins with an ``ExchangeDigest``, one
-hash over everything that both nodes own. If the hashes differ, the receiver starts a descent: it
-asks for blocks, then leaves, then keys (``protocol/anti_entropy/merkle_diff.py``). The records themselves
-are sent as puts, in batches.
+They travel between members on control connections. A round begins with an ``AntiEntropyDigest``,
+which is one hash over all partitions that both nodes own. If the hashes differ, the receiver starts
+a Merkle diff, which compares blocks of leaves, then leaves, and then keys
+(``protocol/anti_entropy/merkle_diff.py``). The records themselves are sent as puts, in batches.
 
-All queries and answers have the field ``number``. The node that asks numbers its descents, and
-answers repeat the number, so that answers to an abandoned descent are recognised. Lists of hashes
-are packed into ``bytes``, eight bytes each, little-endian, in the order of the list beside them.
+The field ``number`` of a query identifies the sender's diff. Responses repeat it, so that responses
+to an abandoned diff can be recognized. Lists of hashes are packed into ``bytes``, with eight
+little-endian bytes per hash, in the order of the accompanying list.
 """
 
 from kvorum.wire.messages import Message
 
 
 class ExchangeMessage(Message):
-    """Base class of the messages below."""
+    """Base class of the anti-entropy messages."""
 
 
 class ExchangeDigest(ExchangeMessage, tag=50):
-    """Begins a round: what the sender holds of all partitions that it shares with the receiver.
+    """Begins a round with a hash of the partitions that the sender shares with the receiver.
 
-    Between equal nodes this is the only message of a round. If the receiver's digest differs, it
-    starts a descent.
+    If the two nodes have the same data, this is the only message of the round. Otherwise the
+    receiver starts a Merkle diff.
     """
 
-    epoch: int  # of the sender's topology; with another epoch the shared partitions may differ
-    digest: int  # one hash over the leaves of the shared partitions
-    known: bool = True  # False: the sender is still recomputing leaves, so ``digest`` says nothing
-    asks: bool = False  # the sender is catching up, and wants the receiver's digest as an answer
+    # The sender's topology epoch. In another epoch, the set of shared partitions may differ.
+    epoch: int
+    digest: int  # One hash over the leaves of the shared partitions.
+    # False if the sender is still recomputing leaves, in which case ``digest`` is meaningless.
+    known: bool = True
+    # The sender is catching up, and wants the receiver to respond with its own digest.
+    asks: bool = False
 
 
 class WholeCopies(ExchangeMessage, tag=59):
-    """Comes before a digest that was asked for, where there are several regions.
+    """Reports which of the sender's replicas are complete.
 
-    A copy that has never been complete needs an exchange with one of them.
+    In a cluster with several regions, this message precedes a requested digest. A replica that has
+    never been complete must run anti-entropy with a complete one.
     """
 
-    whole: bytes  # bit map of the partitions in which the sender lacks nothing
-    all_met: bytes  # of those in which it lacks at most what is in other regions alone
+    whole: bytes  # Bitmap of the partitions for which the sender has all data.
+    # Bitmap of the partitions for which the sender lacks at most data that only other regions have.
+    all_met: bytes
 
 
 class BlocksQuery(ExchangeMessage, tag=51):
-    """Asks which of some blocks of leaves differ. Answered by ``BlocksAnswer``."""
+    """Asks which of some blocks of leaves differ. The response is ``BlocksResponse``."""
 
     number: int
-    blocks: list[int]  # numbers of the blocks
-    hashes: bytes  # the sender's hash of each
+    blocks: list[int]  # Block numbers.
+    hashes: bytes  # The sender's hash of each block.
 
 
 class BlocksAnswer(ExchangeMessage, tag=52):
-    """Answers ``BlocksQuery``. Blocks in neither list are equal."""
+    """The response to ``BlocksQuery``. Blocks that are in neither list are equal."""
 
     number: int
-    differing: list[int]  # blocks whose hashes differ
-    unknown: list[int]  # blocks that the answering node cannot compare now
-    fills: bool = False  # the answering node takes ``EntriesQuery`` with ``most``
-    sums: bool = False  # the answering node takes ``StretchesQuery``
-    longer: int = 1  # it takes queries about leaves and keys that are so many times as long
+    differing: list[int]  # Blocks whose hashes differ.
+    unknown: list[int]  # Blocks that the responder cannot compare at the moment.
+    fills: bool = False  # The responder supports ``RecordsQuery.bulk_records_max``.
+    sums: bool = False  # The responder supports ``SubrangesQuery``.
+    # The responder accepts queries about leaves and keys of this many times the normal size.
+    longer: int = 1
 
 
 class LeavesQuery(ExchangeMessage, tag=53):
-    """Asks which of some leaves differ. Answered by ``LeavesAnswer``."""
+    """Asks which of some leaves differ. The response is ``LeavesResponse``."""
 
     number: int
-    leaves: list[int]  # numbers of the leaves
-    values: bytes  # the sender's value of each
+    leaves: list[int]  # Leaf numbers.
+    values: bytes  # The sender's hash of each leaf.
 
 
 class LeavesAnswer(ExchangeMessage, tag=54):
-    """Answers ``LeavesQuery``. Leaves in neither list are equal."""
+    """The response to ``LeavesQuery``. Leaves that are in neither list are equal."""
 
     number: int
-    differing: list[int]  # leaves whose values differ
-    values: bytes  # the answering node's values of these
-    unknown: list[int]  # leaves that the answering node cannot compare now
+    differing: list[int]  # Leaves whose hashes differ.
+    values: bytes  # The responder's hashes of the differing leaves.
+    unknown: list[int]  # Leaves that the responder cannot compare at the moment.
 
 
 class EntriesQuery(ExchangeMessage, tag=55):
-    """Lists the records that the sender holds in some leaves, within a range of keys.
+    """Lists the sender's records in some leaves, within a range of keys.
 
-    The receiver first sends, as puts, each record that is not listed or has another hash. When
-    these puts are answered it sends ``EntriesAnswer``.
+    The receiver first sends a put for each of its records that is not listed or has a different
+    hash. When those puts have completed, it sends ``RecordsResponse``.
     """
 
     number: int
-    leaves: list[int]  # the leaves that are compared
-    start: bytes  # first engine key of the range
-    end: bytes  # end of the range, excluded
-    keys: list[bytes]  # engine keys of the sender's records
-    hashes: bytes  # the hash of each record
-    # How many records the sender takes as an answer, in runs. 0: each by itself, and few.
+    leaves: list[int]  # The leaves to compare.
+    start: bytes  # The first engine key of the range.
+    end: bytes  # The exclusive end of the range.
+    keys: list[bytes]  # The engine keys of the sender's records.
+    hashes: bytes  # The hash of each record.
+    # The number of records that the receiver may send back in bulk, as runs. If it is 0, the
+    # receiver sends only a few records, one at a time.
     most: int = 0
 
 
 class EntriesAnswer(ExchangeMessage, tag=56):
-    """Answers ``EntriesQuery``, after the missing records have been sent."""
+    """The response to ``RecordsQuery``, sent after the records that the requester lacked."""
 
     number: int
-    end: bytes  # the range is compared up to here, which may be less than was asked for
-    wanted: list[bytes]  # keys of records that the answering node lacks or holds differently
-    sent: int  # records that the answering node has delivered
-    failed: int  # records that it could not deliver
-    hashes: bytes = b""  # of its own records, for the first keys of ``wanted``: those that it holds
+    end: bytes  # The end of the range that was compared, which may be before the requested end.
+    wanted: list[bytes]  # Keys for which the responder has no record or a different record.
+    sent: int  # The number of records that the responder delivered.
+    failed: int  # The number of records that the responder failed to deliver.
+    # Hashes of the responder's records for the keys in ``wanted``. The keys for which it has a
+    # record come first in that list.
+    hashes: bytes = b""
 
 
 class StretchesQuery(ExchangeMessage, tag=57):
-    """Asks which stretches of a leaf with many records differ. Answered by ``StretchesAnswer``."""
+    """Asks which subranges of a large leaf differ. The response is ``SubrangesResponse``."""
 
     number: int
     leaf: int
-    bounds: list[bytes]  # engine keys: each stretch ends where the next one begins
-    hashes: bytes  # the XOR of the hashes of the sender's records in each
+    # The engine keys that delimit the subranges. Each subrange ends where the next one begins.
+    bounds: list[bytes]
+    hashes: bytes  # For each subrange, the XOR of the hashes of the sender's records.
 
 
 class StretchesAnswer(ExchangeMessage, tag=58):
-    """Answers ``StretchesQuery``. Stretches that it does not name are equal."""
+    """The response to ``SubrangesQuery``. Subranges that are not listed are equal."""
 
     number: int
-    differing: list[int]  # places in the list of stretches
+    differing: list[int]  # Indexes of the subranges that differ.
 
 
 Exchanging = (

@@ -1,55 +1,59 @@
-"""Messages with which a client takes a backup: it reads whole records from each owner.
+"""Messages with which a client takes a backup, by reading complete records from each owner.
 
-A partition consists of leaves (``model/merkle.py``), whose hashes tell the client which records it
-needs, and whether it has those of one moment. A field ``request`` numbers a question, and its
-answer repeats the number.
+A partition is divided into Merkle tree leaves (``model/merkle.py``). Their hashes tell the client
+which records it needs to fetch, and whether the records that it has fetched form a consistent
+snapshot.
 """
 
 from kvorum.wire.messages import Message
 
 
 class HashesQuery(Message, tag=94):
-    """Client to an owner: asks for the hashes of some partitions. Answered by ``HashesAnswer``.
+    """Client to owner: requests the leaf hashes of some partitions.
 
-    When a backup is complete, the client tells every node by a last one, without partitions.
+    The response is ``HashesAnswer``. At the end of a backup, the client sends every node a final
+    query without partitions, to report that the backup has ended.
     """
 
     request: int
     partitions: list[int]
-    ended: int = 0  # when the backup did, in seconds since 1970
-    every: int = 0  # after so many seconds another one is to follow; 0: as before
+    ended: int = 0  # The Unix time in seconds at which the backup ended.
+    # The number of seconds until the next backup, or 0 to leave the interval unchanged.
+    every: int = 0
     # Replaces ``ended`` for an incomplete backup, which earlier releases therefore do not count.
     incomplete_ended: int = 0
     missing_regions: list[str] = []  # The regions whose writes the incomplete backup may lack.
 
 
 class HashesAnswer(Message, tag=95):
-    """Answers ``HashesQuery`` with what the node holds in this moment."""
+    """The response to ``HashesQuery``, with the node's current hashes."""
 
     request: int
-    partitions: list[int]  # those asked for of which the node knows the hashes
-    hashes: bytes  # of each leaf of these partitions, eight bytes each, little-endian
-    behind: list[int]  # those of them in which the node may lack acknowledged writes
+    partitions: list[int]  # The requested partitions whose hashes the node knows.
+    hashes: bytes  # The hash of each leaf of these partitions, as eight little-endian bytes.
+    behind: list[int]  # The listed partitions in which the node may lack acknowledged writes.
     wall: int = 0  # The node's clock in microseconds since 1970; 0 from earlier releases.
 
 
 class CopyQuery(Message, tag=96):
-    """Client to an owner: asks for the records in some leaves.
+    """Client to owner: requests the records in some leaves.
 
-    Answered by ``CopyAnswer``, at the pace of background work.
+    The response is ``CopyAnswer``. The node serves the request as background work.
     """
 
     request: int
-    leaves: list[int]  # ascending
-    start: bytes = b""  # engine key to go on from; empty: the first leaf's first one
+    leaves: list[int]  # In ascending order.
+    # The engine key at which to resume, or empty to start at the beginning of the first leaf.
+    start: bytes = b""
 
 
 class CopyAnswer(Message, tag=97):
-    """Answers ``CopyQuery`` with one page."""
+    """The response to ``CopyQuery``, with one page of records."""
 
     request: int
-    rows: list[tuple[bytes, bytes]]  # engine key and copy, as nodes send it to each other
-    next: bytes  # where the next page begins; empty: all has been read
+    # Pairs of engine key and stored record, in the form that nodes send to each other.
+    rows: list[tuple[bytes, bytes]]
+    next: bytes  # The start of the next page, or empty if this is the last page.
 
 
 BackupQuery = HashesQuery | CopyQuery

@@ -4,21 +4,25 @@ from kvorum.wire.messages import Message
 
 
 class DynamoQuery(Message, tag=180):
-    """Client to node: runs one DynamoDB operation with the rights of the client's login.
+    """Client to node: runs one DynamoDB operation with the rights of the connection's user.
 
-    Sent only to nodes whose ``Welcome`` has ``dynamodb`` set. Answered by ``DynamoAnswer``.
+    It is sent only to nodes that set ``dynamodb`` in ``Welcome``. The response is ``DynamoAnswer``.
     """
 
     request: int
-    operation: str  # such as "Scan", or one of those in ``dynamodb/tool_operations.py``
-    body: bytes  # JSON, as on the DynamoDB port
-    call_id: str = ""  # the same in every retry of a call, so that its writes are applied once
+    # A DynamoDB operation such as "Scan", or an operation from ``dynamodb/tool_operations.py``.
+    operation: str
+    body: bytes  # The JSON request body, as it would be sent to the DynamoDB port.
+    # Stays the same when a call is retried, so that its writes are applied only once.
+    call_id: str = ""
     attempt: int = 1
 
 
 class DynamoAnswer(Message, tag=181):
-    """Answers ``DynamoQuery`` with the response that the DynamoDB port would send."""
+    """The response to ``DynamoQuery``, with the status and body that the DynamoDB
+    port would send.
+    """
 
     request: int
-    status: int  # the HTTP status
+    status: int  # The HTTP status code.
     body: bytes

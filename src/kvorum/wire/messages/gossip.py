@@ -1,11 +1,12 @@
-"""Messages of membership: probes of the failure detector, and gossip.
+"""Membership messages: the probes of the failure detector, and gossip.
 
-They travel between members, on control connections. Probes find out which members are alive
-(``protocol/members/failure_detector.py``). Every message except the nack also carries ``News``, so
-gossip needs hardly any messages of its own (``protocol/members/gossip.py``).
+They travel between members on control connections. Probes detect which members are alive
+(``protocol/members/failure_detector.py``). All probe messages except the nack also carry a
+``GossipPayload``, so gossip needs few messages of its own (``protocol/members/gossip.py``).
 
-A field ``number`` is chosen by the node that asks, and repeated in the answer. An ack comes back on
-the connection of its probe; helpers answer on their own connection.
+The sender of a request chooses its ``number``, and the response repeats it. An ack is sent on the
+connection on which the probe arrived. The helper in an indirect probe responds on its own
+connection.
 """
 
 import msgspec
@@ -18,80 +19,86 @@ from kvorum.wire.messages import Message
 
 
 class GossipMessage(Message):
-    """Base class of the messages below."""
+    """Base class of the probe and gossip messages."""
 
 
 class News(msgspec.Struct, array_like=True, gc=False):
-    """The gossip in a message: the sender's own state and versions, and some rumours."""
+    """The gossip that is piggybacked on a message: the sender's state and some recent updates."""
 
-    own: Belief  # what the sender says of itself
-    topology_epoch: int  # of the newest topology document that the sender knows
-    tables_version: int  # a hash over all table settings, users, rights and limits
-    beliefs: list[Belief] = []  # rumours about members
-    tables: list[TableSettings] = []  # rumours about tables
-    users: list[Register] = []  # rumours about users, rights and limits
+    own: Belief  # The sender's own membership status.
+    topology_epoch: int  # The epoch of the newest topology that the sender knows.
+    tables_version: int  # A hash of all table settings, users, access rights and rate limits.
+    beliefs: list[Belief] = []  # Updates to the status of members.
+    tables: list[TableSettings] = []  # Updates to table settings.
+    users: list[Register] = []  # Updates to users, access rights and rate limits.
 
 
 class Probe(GossipMessage, tag=40):
-    """Asks a member for a sign of life; one member in each round. Answered by ``ProbeAck``."""
+    """Checks whether a member is alive. The response is ``ProbeAck``.
+
+    A node probes one member in each round.
+    """
 
     number: int
-    sent_at: int  # the sender's monotonic clock, returned in the ack to measure the round trip
+    # The sender's monotonic clock. The ack returns it, so that the round trip can be measured.
+    sent_at: int
     news: News
 
 
 class ProbeAck(GossipMessage, tag=41):
-    """Answers ``Probe``: the sender is alive."""
+    """The response to ``Probe``, which shows that the sender is alive."""
 
     number: int
-    echo: int  # ``sent_at`` of the probe
-    wall: int  # the sender's wall clock in microseconds, for the detection of clock skew
+    echo: int  # The probe's ``sent_at``.
+    wall: int  # The sender's wall clock in microseconds, which is used to detect clock skew.
     news: News
 
 
 class ProbeRequest(GossipMessage, tag=42):
-    """Asks a helper to probe ``target``, which has not answered the sender.
+    """Asks a helper to probe ``target``, which has not responded to the sender's own probe.
 
-    Answered by ``ProbeRelayed`` when the target answers the helper, or by ``ProbeNack`` if it does
-    not do so in time.
+    The response is ``ProbeRelayed`` if the target responds to the helper in time, and otherwise
+    ``ProbeNack``.
     """
 
     number: int
-    target: int  # member id
+    target: int  # The id of the member to probe.
     news: News
 
 
 class ProbeRelayed(GossipMessage, tag=43):
-    """Answers ``ProbeRequest``: the target has answered the helper, so it is alive."""
+    """A response to ``ProbeRequest``: the target responded to the helper, so it is alive."""
 
     number: int
     news: News
 
 
 class ProbeNack(GossipMessage, tag=44):
-    """Answers ``ProbeRequest``: the target has not answered the helper either.
+    """A response to ``ProbeRequest``: the target did not respond to the helper either.
 
-    It shows the asking node that at least the helper is reachable.
+    This shows the requester that at least the helper is reachable.
     """
 
     number: int
 
 
 class PushPull(GossipMessage, tag=45):
-    """Sends all beliefs of the sender, and asks for all of the receiver's.
+    """Sends the status of all members as the sender knows it, and requests the receiver's view.
 
-    Sent to the first members after a start, to a random member at long intervals, and when versions
-    differ. Answered by ``PushPulled``.
+    A node sends this to the first members that it reaches after starting, to a random member at
+    long intervals, and to a member whose versions differ from its own. The response is
+    ``PushPullResponse``.
     """
 
     number: int
-    news: News  # with all beliefs of the sender
+    news: News  # Contains the status of every member.
 
 
 class EntryChanged(msgspec.Struct, array_like=True, gc=False):
-    """The new entry of some partitions, with the fields of ``PartitionEntry``."""
+    """The new assignment of some partitions. The fields mirror the topology's partition entries."""
 
-    steps: list[int]  # the partitions: the first one, then how far each is from the last
+    # The first partition number, followed by the difference from each partition to the next.
+    steps: list[int]
     epoch: int
     owners: tuple[int, ...]
     fallbacks: tuple[int, ...] = ()
@@ -102,53 +109,54 @@ class EntryChanged(msgspec.Struct, array_like=True, gc=False):
 
 
 class TopologyChanged(GossipMessage, tag=48):
-    """Sends what a newer topology changes, to members whose handshake says that they take it.
+    """Sends a newer topology as a delta, to members that announced support in their handshake.
 
-    Answered by ``TopologyWanted`` if the receiver has no topology that this is a change of.
+    If the receiver has no topology to which the delta applies, it responds with ``TopologyPull``.
     """
 
-    since: int  # the receiver must have this epoch, or a later one
-    epoch: int  # of the newer topology
-    hash: bytes  # of its document
-    previous: bytes  # this and the next three: as in the document
+    since: int  # The delta applies to this epoch and to later ones.
+    epoch: int  # The epoch of the newer topology.
+    hash: bytes  # The hash of the newer topology's document.
+    previous: bytes  # This field and the next three are copied from the newer topology.
     planner: int
     voters: tuple[int, ...]
     next_member: int
-    members: list[Member]  # that are new or others than before
-    gone: list[int]  # ids of members that it names no more
+    members: list[Member]  # Members that were added or changed.
+    gone: list[int]  # The ids of members that were removed.
     entries: list[EntryChanged]
     history: list[EpochNote]
 
 
 class HomeChanged(TopologyChanged, tag=39):
-    """In place of ``TopologyChanged`` once a cluster has begun to change its home."""
+    """Replaces ``TopologyDelta`` once a cluster has begun to change its primary region."""
 
     home_change: HomeChange
 
 
 class PushPulled(GossipMessage, tag=46):
-    """Answers ``PushPull``, with newer documents than the asking node has."""
+    """The response to ``PushPull``, including any state that is newer than the requester's."""
 
     number: int
-    news: News  # with all beliefs of the sender, and all tables if their versions differ
-    document: bytes = b""  # the newest topology document, if the asking node's is older
-    # What differs in it, if that is enough.
+    # Contains the status of every member, and all tables if the two nodes' versions differ.
+    news: News
+    document: bytes = b""  # The newest topology, if the requester has an older one.
+    # The newest topology as a delta, if that is sufficient.
     change: TopologyChanged | HomeChanged | None = None
 
 
 class TopologyTold(GossipMessage, tag=47):
-    """Sends a newer topology document to a member whose ``News`` has named an older epoch."""
+    """Sends a complete topology to a member whose gossip showed an older epoch."""
 
     document: bytes
 
 
 class TopologyWanted(GossipMessage, tag=49):
-    """Asks for a newer topology: the sender could not apply a change.
+    """Requests a newer topology, because the sender could not apply a delta.
 
-    Answered by ``TopologyTold`` or ``TopologyChanged``.
+    The response is ``TopologyPush`` or ``TopologyDelta``.
     """
 
-    epoch: int  # of the newest topology that the sender has; 0: it needs the whole document
+    epoch: int  # The epoch of the sender's newest topology, or 0 if it needs the complete document.
 
 
 Gossiping = (

@@ -1,6 +1,6 @@
-"""Messages about hints: credit for handoff, and queries before eviction.
+"""Messages about hints: flow control for hinted handoff, and queries before hints are evicted.
 
-They travel between members, on control connections. The hinted records themselves are sent as puts,
+They travel between members on control connections. The hinted records themselves are sent as puts,
 in batches.
 """
 
@@ -8,40 +8,45 @@ from kvorum.wire.messages import Message
 
 
 class HandoffOffer(Message, tag=60):
-    """Tells an owner that the sender keeps hints for it; repeated about once a second.
+    """Tells an owner that the sender has hints for it. It is repeated about once a second.
 
-    Answered by ``HandoffCredit`` (``protocol/hints/handoff.py``).
+    The response is ``HandoffCredit`` (``protocol/hints/handoff.py``).
     """
 
-    entries: int  # number of hints; 0: all of them have been delivered
-    bytes: int  # their size
+    entries: int  # The number of hints, or 0 if all have been delivered.
+    bytes: int  # The total size of the hints.
 
 
 class HandoffCredit(Message, tag=61):
-    """Answers ``HandoffOffer``: how much may be on its way to the owner at a time."""
+    """The response to ``HandoffOffer``, which limits the hints that may be in
+    flight to the owner.
+    """
 
-    entries: int  # number of records; 0: none for now
-    bytes: int  # their size
+    entries: int  # The maximum number of records, or 0 to pause the handoff.
+    bytes: int  # The maximum total size of the records.
 
 
 class CoverQuery(Message, tag=62):
-    """Asks an owner whether it holds versions that cover some hints of the sender.
+    """Asks an owner whether it already has the versions in some hints, or newer ones.
 
-    Sent when the sender's room for hints runs out: it may remove hints that enough owners cover
-    (``protocol/hints/eviction.py``). Answered by ``CoverAnswer``.
+    A node sends this when it is running out of space for hints, because it may evict hints that
+    enough owners already cover (``protocol/hints/eviction.py``). The response is
+    ``CoverageResponse``.
     """
 
-    number: int  # chosen by the sender, repeated in the answer
-    keys: list[bytes]  # engine keys
-    claims: list[bytes]  # for each key the hinted record without its values
+    number: int  # Chosen by the sender and repeated in the response.
+    keys: list[bytes]  # The engine keys of the hinted records.
+    claims: list[bytes]  # For each key, the hinted record without its values.
 
 
 class CoverAnswer(Message, tag=63):
-    """Answers ``CoverQuery``, as soon as the records in question are on the owner's disk."""
+    """The response to ``CoverageQuery``, sent once the records concerned are on the
+    owner's disk.
+    """
 
     number: int
-    # One byte for each key. 0: no covering version; 1: one in memory, since this owner keeps
-    # nothing on disk; 2: one on disk.
+    # One byte per key: 0 if the owner has no covering version, 1 if it has one in memory (because
+    # it is a volatile node), and 2 if it has one on disk.
     states: bytes
 
 

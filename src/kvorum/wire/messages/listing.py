@@ -1,64 +1,66 @@
-"""Messages that list the keys of a table, page by page, in the order of the ring.
+"""Messages that list the keys of a table, page by page, in ring order.
 
-A position in a listing is an engine key: the first one that has not been examined. A client can
-continue from the position of any answer, at any node and at any later time, without missing a key
-or seeing one twice. A field ``request`` numbers a query, and its answer repeats the number.
+A position in a listing is the first engine key that has not been examined yet. A client can
+continue from the position in any response, on any node and at any later time, without missing a key
+or seeing one twice.
 """
 
 from typing import Final
 
 from kvorum.wire.messages import Message
 
-CATCHING_UP: Final = "catching up"  # the text of a ``LocalKeysAnswer`` that refuses for this reason
-KeyPair = tuple[bytes, bytes]  # partition key, sort key
+# The ``text`` of a ``LocalKeysResponse`` from a replica that refuses because it is catching up.
+# Nodes compare this string, so it must not change.
+CATCHING_UP: Final = "catching up"
+KeyPair = tuple[bytes, bytes]  # Partition key and sort key.
 
 
 class KeysQuery(Message, tag=84):
-    """Client to node: asks for the next keys of a table that have a value.
+    """Client to node: requests the next page of a table's keys that have a value.
 
-    Answered by ``KeysAnswer`` or ``ControlRefused``.
+    The response is ``KeysAnswer`` or ``ControlRefused``.
     """
 
     request: int
     table_id: bytes
-    prefix: bytes  # list only partition keys that begin with this
-    start: bytes  # position to start from; empty: the beginning of the ring
-    limit: int  # the most keys on the page
+    prefix: bytes  # Only partition keys with this prefix are listed.
+    start: bytes  # The position at which to start, or empty for the beginning of the ring.
+    limit: int  # The maximum number of keys on the page.
 
 
 class KeysAnswer(Message, tag=85):
-    """Answers ``KeysQuery`` with one page.
+    """The response to ``KeysQuery``, with one page of keys.
 
-    A page may be short or empty before the end is reached.
+    A page may be short or empty even if the listing is not complete.
     """
 
     request: int
     keys: list[KeyPair]
-    start: bytes  # position of the next page; empty: the listing is complete
-    text: str = ""  # why the listing cannot go on now, if it cannot
+    start: bytes  # The position of the next page, or empty if the listing is complete.
+    text: str = ""  # If the listing cannot continue at the moment, this is the reason.
 
 
 class LocalKeys(Message, tag=86):
-    """Member to member: asks for the keys that the receiver holds in a range.
+    """Member to member: requests the keys that the receiver stores in a range.
 
-    Sent by the node that serves a ``KeysQuery``. Answered by ``LocalKeysAnswer``, at the pace of
-    background work.
+    The node that serves a ``KeysQuery`` sends this. The receiver handles it as background work, and
+    responds with ``LocalKeysResponse``.
     """
 
     request: int
     table_id: bytes
-    prefix: bytes  # list only partition keys that begin with this
-    start: bytes  # first engine key of the range
-    end: bytes  # end of the range, excluded
-    limit: int  # the most keys in the answer
+    prefix: bytes  # Only partition keys with this prefix are listed.
+    start: bytes  # The first engine key of the range.
+    end: bytes  # The exclusive end of the range.
+    limit: int  # The maximum number of keys in the response.
     # Refuse with ``CATCHING_UP`` instead of listing a replica that may lack acknowledged writes.
     caught_up_only: bool = False
 
 
 class LocalKeysAnswer(Message, tag=87):
-    """Answers ``LocalKeys`` with some keys of the range."""
+    """The response to ``LocalKeysQuery``, with the first keys of the range."""
 
     request: int
     keys: list[KeyPair]
-    start: bytes  # the range is listed up to here
-    text: str = ""  # why nothing could be read, if nothing could
+    start: bytes  # The position up to which the range has been listed.
+    text: str = ""  # If no keys could be read, this is the reason.

@@ -1,7 +1,7 @@
-"""Messages by which members come and go, and by which partitions move to them.
+"""Messages that add and remove members, and that report the progress of rebalancing.
 
-Members tell the planner how far they are (``features/rebalancing/controller.py``). Clients, which are
-commands and nodes that want to join, ask any node for a change of the members.
+Members report their progress to the planner (``features/rebalancing/controller.py``). Command-line
+tools and joining nodes connect as clients, and can send a membership change to any node.
 """
 
 from kvorum.model.cluster.topology import Word
@@ -9,22 +9,23 @@ from kvorum.wire.messages import Message
 
 
 class WordTold(Message, tag=102):
-    """Member to planner, once a second while anything moves: how far the sender is.
+    """Member to planner: reports the sender's progress, once a second while partitions are moving.
 
-    It also answers ``WordQuery``.
+    This is also the response to ``MoveProgressQuery``.
     """
 
     word: Word
 
 
 class WordQuery(Message, tag=103):
-    """Asks a voter for its word; a member does so that has left and wants to stop."""
+    """Asks a voter for its progress report. A member that has left sends this before it stops."""
 
 
 class JoinQuery(Message, tag=104):
-    """Client to node: asks to let a new member in. Answered by ``JoinAnswer``.
+    """Client to node: asks to add a new member. The response is ``JoinAnswer``.
 
-    A node that is a member already, by this name and address, is told so. It may have a new disk.
+    If a member with this name and address already exists, the response describes that member. This
+    lets a node rejoin with a new disk.
     """
 
     request: int
@@ -33,52 +34,56 @@ class JoinQuery(Message, tag=104):
     port: int
     zone: str = ""
     weight: int = 1
-    wall: int = 0  # the new node's wall clock in microseconds; 0: it does not say
-    region: str = ""  # as in ``Member``
+    wall: int = 0  # The joining node's wall clock in microseconds, or 0 if it is not reported.
+    region: str = ""  # The same as ``Member.region``.
 
 
 class JoinAnswer(Message, tag=105):
-    """Answers ``JoinQuery``: the sender is a member now."""
+    """The response to ``JoinQuery``, which confirms that the joining node is now a member."""
 
     request: int
-    member: int  # its id
-    document: bytes  # the topology that has it, to start with
+    member: int  # The new member's id.
+    document: bytes  # A topology that includes the new member, with which the node can start.
 
 
 class MemberChange(Message, tag=106):
-    """Client to node: asks for a change of one member. Answered by ``MemberChanged``."""
+    """Client to node: requests a change to one member. The response is ``MemberChanged``."""
 
     request: int
     name: str
-    # "leave": give its data to others, then stop; "stay": take that back; "lose": its disk is gone
-    # for good; "set": only change what follows; "home": the region of this name becomes home.
+    # "leave" moves the member's data to other nodes and then stops it. "stay" cancels a leave.
+    # "lose" declares the member's disk permanently lost. "set" only changes the fields below.
+    # "home" makes the region called ``name`` the primary region.
     action: str
-    host: str = ""  # a new address; empty: the present one
+    host: str = ""  # The new address, or empty to keep the current one.
     port: int = 0
     zone: str | None = None
     weight: int = 0
-    fewer_copies: bool = False  # let it leave though fewer than ``n`` members stay
-    # ``name`` is that of a region, as people call it: all its members leave, or stay.
+    fewer_copies: bool = False  # Allow the member to leave even if fewer than ``n`` members remain.
+    # ``name`` is the display name of a region, and the action applies to all of its members.
     of_region: bool = False
 
 
 class RecoverQuery(Message, tag=108):
-    """Client to node: asks to go on without most voters, or regions.
+    """Client to node: declares members or entire regions lost, so that the cluster can continue.
 
-    Answered by ``MemberChanged``. Needed if most voters, or their disks, are lost for good: then
-    nothing can be decided any more. Nobody goes on without a region unless a person says so.
+    The response is ``MemberChanged``. This is needed when a majority of the voters, or their disks,
+    are permanently lost, because no topology change can be agreed on then. A region is never
+    declared lost automatically.
     """
 
     request: int
-    without: list[str]  # names of members that are lost
-    regions: list[str] = []  # names of those that are lost with all their members
+    without: list[str]  # The names of the lost members.
+    regions: list[str] = []  # The names of the regions that are lost with all their members.
 
 
 class MemberChanged(Message, tag=107):
-    """Answers ``MemberChange``: the change is decided."""
+    """The response to ``MemberChange``, which confirms that the voters have agreed
+    on the change.
+    """
 
     request: int
-    epoch: int  # of the topology that has it
+    epoch: int  # The epoch of the topology that contains the change.
 
 
 Membership = (

@@ -1,7 +1,8 @@
-"""Messages by which voters decide the next topology (``features/rebalancing/paxos.py``).
+"""Paxos messages, with which voters agree on the next topology.
 
-Each names the epoch that is to be succeeded, and a hash of its topology: a voter with another one
-does not answer. So both have that topology, and a proposed one can travel as what it changes.
+See ``features/rebalancing/paxos.py``. Each message names the epoch and the hash of the topology
+that is to be replaced, and a voter with a different topology does not respond. Both sides therefore
+have the same base, and a proposed topology can be sent as a delta.
 """
 
 import msgspec
@@ -11,15 +12,17 @@ from kvorum.wire.messages.gossip import HomeChanged, TopologyChanged
 
 
 class Ballot(msgspec.Struct, array_like=True, frozen=True, order=True, gc=False):
-    """The number of one attempt. No two attempts have the same."""
+    """A Paxos ballot, which uniquely identifies one attempt of a proposer."""
 
     number: int = 0
-    member: int = 0  # who makes it
-    nonce: bytes = b""  # of its start: a member with a new disk does not know its earlier numbers
+    member: int = 0  # The proposer's member id.
+    # The nonce of the proposer's start. It keeps ballots unique if the proposer has a new disk and
+    # has forgotten its earlier numbers.
+    nonce: bytes = b""
 
 
 class Prepare(Message, tag=110):
-    """Asks a voter to take part in an attempt. Answered by ``Promise``."""
+    """Paxos phase 1: asks a voter to promise a ballot. The response is ``Promise``."""
 
     epoch: int
     hash: bytes
@@ -27,29 +30,35 @@ class Prepare(Message, tag=110):
 
 
 class Promise(Message, tag=111):
-    """The sender accepts nothing of a lower ballot any more; it is on its disk."""
+    """Promises not to accept any lower ballot. The promise is on the sender's disk."""
 
     epoch: int
     hash: bytes
-    ballot: Ballot  # the highest one that it has promised; higher than asked: it has refused
-    accepted: Ballot  # of the topology that it has accepted; number 0: none
-    document: bytes  # always empty
-    # What that topology changes, if there is one.
+    # The highest ballot that the voter has promised. If it is higher than the requested ballot, the
+    # request was rejected.
+    ballot: Ballot
+    # The ballot of the topology that the voter has accepted. Its number is 0 if there is none.
+    accepted: Ballot
+    document: bytes  # Unused and always empty.
+    # The accepted topology as a delta, if there is one.
     change: TopologyChanged | HomeChanged | None = None
 
 
 class Accept(Message, tag=112):
-    """Asks a voter to accept a topology. Answered by ``Accepted``, or by ``Promise`` if refused."""
+    """Paxos phase 2: asks a voter to accept a topology.
+
+    The response is ``Accepted``, or ``Promise`` if the voter rejects the ballot.
+    """
 
     epoch: int
     hash: bytes
     ballot: Ballot
-    document: bytes  # always empty
-    change: TopologyChanged | HomeChanged | None = None  # what the topology changes
+    document: bytes  # Unused and always empty.
+    change: TopologyChanged | HomeChanged | None = None  # The proposed topology as a delta.
 
 
 class Accepted(Message, tag=113):
-    """The sender has accepted the topology of this ballot; it is on its disk."""
+    """Confirms that the sender has accepted this ballot's topology and has synced it to disk."""
 
     epoch: int
     hash: bytes

@@ -1,47 +1,55 @@
-"""What owners of a partition say to each other about who leads its change log.
+"""Raft messages with which the owners of a partition elect the leader of its log.
 
-The rows themselves travel in batches (``features/atomic/raft/append_entries.py``).
+Log entries travel in batches instead (``features/atomic/raft/append_entries.py``).
 """
 
 from kvorum.wire.messages import Message
 
 
 class LogClaim(Message, tag=140):
-    """Asks an owner to enter a higher term, in which the sender leads. Answered by ``LogVote``."""
+    """Asks an owner to vote for the sender in a new term.
+
+    The response is ``RequestVoteResponse``.
+    """
 
     partition: int
-    epoch: int  # of the partition's entry
+    epoch: int  # The partition's topology epoch.
     term: int
-    last_term: int  # of the sender's last row
-    last: int  # number of that row
-    given_by: int = 0  # the leader that has left its place to the sender; 0: none has
+    last_term: int  # The term of the candidate's last log entry.
+    last: int  # The index of the candidate's last log entry.
+    # The leader that transferred its leadership to the candidate, or 0 for a normal election.
+    given_by: int = 0
 
 
 class LogVote(Message, tag=141):
-    """Answers ``LogClaim``."""
+    """Grants or denies the vote that a ``RequestVote`` asked for."""
 
     partition: int
     epoch: int
-    term: int  # of the claim
+    term: int  # The term of the request.
     granted: bool
-    entered: int  # the sender's term
-    leader: int = 0  # whom the sender hears as leader, and so refuses others; 0: nobody
-    counts: bool = True  # the sender's disk has forgotten nothing
+    entered: int  # The voter's current term.
+    # The active leader because of which the voter rejects candidates, or 0 if there is none.
+    leader: int = 0
+    # False if the voter has lost data, so that its vote does not count toward a majority.
+    counts: bool = True
 
 
 class LogWake(Message, tag=142):
-    """Tells a leader that somebody claims its place. It then sends all owners what is new.
+    """Asks a leader for a heartbeat, or transfers leadership.
 
-    Sent by a leader, it leaves its place to the receiver.
+    When a follower sends this to its leader, the leader sends its latest entries to all owners,
+    which shows them that it is still alive. When a leader sends this, it transfers its leadership
+    to the receiver, like Raft's TimeoutNow.
     """
 
     partition: int
 
 
 class LogTerms(Message, tag=143):
-    """Tells a member which logs the sender knows of; among the first on a control connection."""
+    """Tells a member which Raft logs the sender knows of, early on a new control connection."""
 
-    terms: list[tuple[int, int]]  # partition, and the term that the sender has entered
+    terms: list[tuple[int, int]]  # Pairs of a partition and the sender's current term for it.
 
 
 Logging = LogClaim | LogVote | LogWake | LogTerms

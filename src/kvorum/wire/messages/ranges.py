@@ -1,63 +1,67 @@
-"""Messages that read the records between two sort keys of one partition key, page by page.
+"""Messages for range reads, which return the records between two sort keys of a partition key.
 
-Clients send ``RangeQuery`` only to nodes whose ``Welcome`` has ``ranges`` set. Between nodes a page
-is read in *slices* of a few records (``features/ranges/range_read.py``). The coordinator asks about a
-slice by an entry of a batch (``OP_RANGE`` in ``wire/batch_client.py``); its body is a ``SliceQuery``, and
-the payload of the answer a ``SliceAnswer``.
+Clients send ``RangeQuery`` only to nodes that set ``ranges`` in ``Welcome``. Between nodes, a page
+is read in *chunks* of a few records (``features/ranges/range_read.py``). The coordinator queries a
+chunk with the batch operation ``OP_RANGE`` (``wire/batch_client.py``). The body of the operation is
+a ``RangeChunkQuery``, and the payload of its response is a ``RangeChunkResponse``.
 """
 
 import msgspec
 
 from kvorum.wire.messages import Message
 
-RangeRow = tuple[bytes, bytes]  # sort key; the payload of a get's answer, or nothing
+# A sort key and the payload of a get response, which is empty if values were not requested.
+RangeRow = tuple[bytes, bytes]
 
 
 class RangeQuery(Message, tag=120):
-    """Client to node: asks for the records of a key that have a value, in the order of sort keys.
+    """Client to node: requests the records of a partition key that have a value, by sort key.
 
-    Answered by ``RangeAnswer`` or ``ControlRefused``.
+    The response is ``RangeAnswer`` or ``ControlRefused``.
     """
 
     request: int
     table_id: bytes
     partition_key: bytes
-    start: bytes  # the first sort key
-    end: bytes | None  # the end of the range, excluded; None: all sort keys from ``start`` on
-    reverse: bool  # begin at the end of the range
-    limit: int  # the most rows on the page
-    values: bool  # return the values, too
-    r: int = 0  # replicas that must answer for each row; 0: the table's setting
-    sloppy: int = 255  # whether fallbacks may replace owners; 255: the table's setting
+    start: bytes  # The first sort key of the range.
+    end: bytes | None  # The exclusive end of the range, or None for no upper bound.
+    reverse: bool  # Read the range in descending order.
+    limit: int  # The maximum number of rows on the page.
+    values: bool  # Return the values as well as the sort keys.
+    r: int = 0  # The read quorum for each row, or 0 for the table's setting.
+    sloppy: int = 255  # Whether fallback nodes may replace owners, or 255 for the table's setting.
 
 
 class RangeAnswer(Message, tag=121):
-    """Answers ``RangeQuery`` with one page. It may be short or empty before the end is reached."""
+    """The response to ``RangeQuery``. A page may be short or empty even if more rows follow."""
 
     request: int
     rows: list[RangeRow]
-    # Where the next page begins: its ``start``, or with ``reverse`` its ``end``. None: there is no
-    # more.
+    # The ``start`` of the next page, or its ``end`` if the read is in reverse. None on the last
+    # page.
     resume: bytes | None
-    flags: int = 0  # as in the answer to a get, together for all rows: ``MAY_MISS`` and others
+    flags: int = 0  # The get response flags, such as ``MAY_MISS``, of all rows combined.
 
 
 class SliceQuery(msgspec.Struct, array_like=True, gc=False):
-    """The coordinator's hashes of a slice, which begins with the key of the entry."""
+    """The coordinator's hashes of a chunk. The chunk starts at the key of the batch operation."""
 
-    end: bytes  # the end of the slice, excluded
-    reverse: bool  # begin at the end of the slice
-    hashes: bytes  # of its records, eight bytes each, little-endian
+    end: bytes  # The exclusive end of the chunk.
+    reverse: bool  # Read the chunk in descending order.
+    hashes: bytes  # The hash of each of the coordinator's records, as eight little-endian bytes.
 
 
 class SliceAnswer(msgspec.Struct, array_like=True, gc=False):
     """The replica's records that differ from the coordinator's."""
 
-    start: bytes  # all records from here ...
-    end: bytes  # ... to here, excluded, have been compared
-    behind: bool  # the replica may lack acknowledged writes
-    lacking: list[int]  # places in ``hashes`` that no record here has, also outside of this part
-    rows: list[tuple[bytes, bytes]]  # sort key and record of what is in no place of ``hashes``
+    start: bytes  # The start of the range that was compared.
+    end: bytes  # The exclusive end of the range that was compared.
+    behind: bool  # The replica is catching up and may lack acknowledged writes.
+    # Indexes of the query's hashes that match none of the records that the replica compared. This
+    # includes the hashes of records outside the compared range.
+    lacking: list[int]
+    # The sort key and record of each local record whose hash is not in the query.
+    rows: list[tuple[bytes, bytes]]
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -66,16 +70,16 @@ _decode_answer = msgspec.msgpack.Decoder(SliceAnswer).decode
 
 
 class SliceInvalid(ValueError):
-    """Bytes that are neither a query about a slice nor the answer to one."""
+    """The bytes are not a valid ``RangeChunkQuery`` or ``RangeChunkResponse``."""
 
 
 def encode_slice(message: SliceQuery | SliceAnswer) -> bytes:
-    """Return a query or an answer as it stands in a batch."""
+    """Encode a query or a response for use in a batch."""
     return _encode(message)
 
 
 def decode_slice_query(body: bytes) -> SliceQuery:
-    """Return the query in the body of an entry. Raises ``SliceInvalid``."""
+    """Decode the body of an ``OP_RANGE`` operation. Raises ``RangeChunkInvalid``."""
     try:
         return _decode_query(body)
     except msgspec.DecodeError as error:
@@ -83,7 +87,7 @@ def decode_slice_query(body: bytes) -> SliceQuery:
 
 
 def decode_slice_answer(payload: bytes) -> SliceAnswer:
-    """Return the answer in a payload. Raises ``SliceInvalid``."""
+    """Decode the payload of a response to ``OP_RANGE``. Raises ``RangeChunkInvalid``."""
     try:
         return _decode_answer(payload)
     except msgspec.DecodeError as error:

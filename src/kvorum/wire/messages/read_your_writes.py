@@ -1,12 +1,12 @@
-"""The question for a key by which a client wants to see at least what a context has seen."""
+"""The request for a read that includes every write in a given causal context."""
 
 from kvorum.wire.messages import Message
 
 
 class AfterQuery(Message, tag=160):
-    """Client to node: asks for a key as a get does, but for no answer that misses a known write.
+    """Client to node: reads a key like a get, but the result includes all writes in ``context``.
 
-    Sent only to nodes whose ``Welcome`` has ``after`` set. Answered as a get, or by
+    It is sent only to nodes that set ``after`` in ``Welcome``. The response is that of a get, or
     ``ControlRefused``.
     """
 
@@ -14,6 +14,6 @@ class AfterQuery(Message, tag=160):
     table_id: bytes
     partition_key: bytes
     sort_key: bytes
-    context: bytes  # of a get or put of this key
-    r: int = 0  # replicas that must answer; 0: the table's setting
-    sloppy: int = 255  # whether fallbacks may replace owners; 255: the table's setting
+    context: bytes  # The context from an earlier get or put of this key.
+    r: int = 0  # The read quorum, or 0 for the table's setting.
+    sloppy: int = 255  # Whether fallback nodes may replace owners, or 255 for the table's setting.

@@ -1,20 +1,20 @@
-"""Messages of reap rounds: how the holders of a partition agree to remove tombstones.
+"""Messages of reap rounds, in which the nodes of a partition agree to remove tombstones.
 
-They travel between members, on control connections. ``features/tombstones/reap_rounds.py`` describes the
-phases of a round, ``protocol/replicas/reap_generations.py`` the reap generations that fence it. A round
-runs like this:
+They travel between members on control connections. ``features/tombstones/reap_rounds.py`` describes
+the phases of a round, and ``protocol/replicas/reap_generations.py`` describes the reap generations
+that fence it. A round runs as follows:
 
-    owner                                    every other holder
+    coordinating owner                       every other node assigned to the partition
     GenerationQuery   ------------------->
                       <-------------------   GenerationState
-    ReapRaise         ------------------->   enters the generation
-                      <-------------------   ReapStatement
-    ReapCommit        ------------------->   records that this round drops
+    ReapPrepare       ------------------->   enters the new generation
+                      <-------------------   ReapPrepareResponse
+    ReapCommit        ------------------->   records that this round removes data
                       <-------------------   ReapCommitted
-    ReapDrop          ------------------->   (owners only) removes the records
+    ReapDrop          ------------------->   removes the records (owners only)
 
-A *generation* is a number and the member that raised it, packed as ``number << 16 | member``. So
-two members never raise the same one.
+A *generation* consists of a number and the member that started it, packed as
+``number << 16 | member``, so two members never start the same generation.
 """
 
 from typing import Annotated
@@ -23,82 +23,89 @@ import msgspec
 
 from kvorum.wire.messages import Message
 
-Whole = Annotated[int, msgspec.Meta(ge=0)]  # a negative number is refused as malformed
+Whole = Annotated[int, msgspec.Meta(ge=0)]  # The decoder rejects a negative number as malformed.
 
 
 class GenerationStates(Message, tag=70):
-    """The sender's generations of all partitions; the first message on each control connection.
+    """The sender's generation for every partition.
 
-    If the sender ``asks``, it is answered by another ``GenerationStates`` on the same connection.
+    This is the first message on a control connection.
+
+    If ``wants_response`` is set, the receiver responds with its own ``GenerationStates`` on the
+    same connection.
     """
 
-    # Partition, its generation, its last drop. Partitions that are not listed are at the first
-    # generation.
+    # Triples of partition, generation, and the last generation that removed data. Partitions that
+    # are not listed are in the first generation.
     entered: list[tuple[Whole, Whole, Whole]]
-    unadopted: bytes = b""  # bit map of the partitions without a generation at the sender
-    asks: bool = False  # the sender waits for other holders before it serves some partition
-    epoch: int = 0  # of the sender's topology, if the cluster itself has made it
+    unadopted: bytes = b""  # Bitmap of the partitions for which the sender has no generation yet.
+    # The sender needs the generations of other nodes before it can serve some partition.
+    asks: bool = False
+    # The epoch of the sender's topology, if the cluster itself agreed on that topology.
+    epoch: int = 0
 
 
 class GenerationQuery(Message, tag=71):
-    """Asks a holder for its generation of a partition. Answered by ``GenerationState``.
+    """Requests a node's generation for a partition. The response is ``GenerationState``.
 
-    It begins a round. It is also sent when a record has come with a generation that the sender does
-    not know.
+    This message begins a round. A node also sends it when it receives a record with a generation
+    that it does not know.
     """
 
     partition: Whole
 
 
 class GenerationState(Message, tag=72):
-    """The sender's generation of one partition.
+    """The sender's generation for one partition.
 
-    Answers ``GenerationQuery``, and a ``ReapRaise`` whose generation is not higher than the
-    sender's.
+    This is the response to ``GenerationQuery``, and to a ``ReapPrepare`` whose generation is not
+    higher than the sender's.
     """
 
     partition: Whole
-    generation: Whole  # the one that the sender has entered
-    dropped: Whole  # the last generation whose round removed anything; 0: none that is known
-    adopted: bool = True  # False: the sender does not serve the partition yet
+    generation: Whole  # The sender's current generation.
+    dropped: Whole  # The last generation whose round removed data, or 0 if none is known.
+    adopted: bool = True  # False if the sender does not serve the partition yet.
 
 
 class ReapRaise(Message, tag=73):
-    """Asks a holder to enter a new generation, and to state what it holds of some keys.
+    """Asks a node to enter a new generation and to report its versions of some keys.
 
-    Answered by ``ReapStatement`` when the entry is on disk, or by ``GenerationState`` if the
-    generation is not new. A holder that cannot take part does not answer, which blocks the round.
+    The response is ``ReapPrepareResponse`` once the new generation is on disk, or
+    ``GenerationState`` if the generation is not new. A node that cannot participate does not
+    respond, which blocks the round.
     """
 
     partition: Whole
-    generation: Whole  # the new one
-    dropped: Whole  # the last generation whose round removed anything
-    epoch: Whole  # topology epoch of the partition; holders of another epoch do not take part
-    keys: list[bytes]  # engine keys of the records to be removed
+    generation: Whole  # The new generation.
+    dropped: Whole  # The last generation whose round removed data.
+    epoch: Whole  # The partition's topology epoch. Nodes with a different epoch do not participate.
+    keys: list[bytes]  # The engine keys of the records to remove.
 
 
 class KeyStatement(msgspec.Struct, array_like=True, gc=False):
-    """The version of one key that a holder had when it entered the generation."""
+    """The version of one key that a node had when it entered the generation."""
 
-    version: bytes  # digest of the record; empty: no record, or not an owner
-    goes: bool = False  # the record has only tombstones and values that expired long ago
-    own_actor: bytes = b""  # the local actor, under which this holder would write the key again
-    stray: bool = False  # the holder keeps a hint for the key, so the key cannot be reaped
+    version: bytes  # The record's digest. Empty if the node has no record or is not an owner.
+    goes: bool = False  # The record contains only tombstones and values that expired long ago.
+    own_actor: bytes = b""  # The actor under which this node would write the key again.
+    stray: bool = False  # The node has a hint for the key, so the key cannot be reaped.
 
 
 class ReapStatement(Message, tag=74):
-    """Answers ``ReapRaise`` with one statement for each key, in the same order."""
+    """The response to ``ReapPrepare``, with one report per key, in the same order."""
 
     partition: Whole
     generation: Whole
-    epoch: Whole  # topology epoch of the partition at the sender
+    epoch: Whole  # The partition's topology epoch on the sender.
     keys: list[KeyStatement]
 
 
 class ReapCommit(Message, tag=75):
-    """Asks a holder to record that the round of this generation is going to remove something.
+    """Asks a node to record that the round of this generation will remove data.
 
-    Answered by ``ReapCommitted``. Nothing is removed before all holders have answered.
+    The response is ``ReapCommitted``. Nothing is removed until all of the partition's nodes have
+    responded.
     """
 
     partition: Whole
@@ -106,29 +113,31 @@ class ReapCommit(Message, tag=75):
 
 
 class ReapCommitted(Message, tag=76):
-    """Answers ``ReapCommit``: the note is on the sender's disk."""
+    """Confirms that the sender has recorded a ``ReapCommit`` on disk."""
 
     partition: Whole
     generation: Whole
 
 
 class Reaped(msgspec.Struct, array_like=True, gc=False):
-    """One key from which a round removes something."""
+    """A key whose record, or some of whose retired actors, a round removes."""
 
     key: bytes
-    version: bytes  # digest of the record that all owners have stated
-    retired: list[bytes] = []  # remove only these actors from the record; empty: remove the record
+    version: bytes  # The digest of the record that all owners reported.
+    # The actors to remove from the record. If the list is empty, the entire record is removed.
+    retired: list[bytes] = []
 
 
 class ReapDrop(Message, tag=77):
-    """Tells the owners to remove exactly these versions: all holders have committed.
+    """Tells the owners to remove exactly these versions, after all nodes have committed.
 
-    Not answered.
+    There is no response.
     """
 
     partition: Whole
     generation: Whole
-    epoch: Whole  # topology epoch of the partition; owners of another epoch ignore the message
+    # The partition's topology epoch. Owners with a different epoch ignore the message.
+    epoch: Whole
     reaped: list[Reaped]
 
 

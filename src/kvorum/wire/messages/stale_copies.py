@@ -1,8 +1,8 @@
-"""Messages about stale copies: records that a node has set aside because they missed a reap round.
+"""Messages about stale copies, which are records that a node set aside after missing a reap round.
 
-A client sends them to the node that keeps the copies. A copy is named by the engine key that its
-record or hint had, and by the digest of the record: if more is set aside under the same key, the
-digest changes. A field ``request`` numbers a question, and its answer repeats the number.
+A client sends these requests to the node that stores the stale copies. A stale copy is identified
+by the original engine key of its record or hint, together with the record's digest. The digest
+changes if more data is set aside under the same key.
 """
 
 from typing import Final
@@ -11,45 +11,48 @@ import msgspec
 
 from kvorum.wire.messages import Message
 
-ASIDE_PAGE_MAX: Final = 256  # copies on one page, or in one ``AsideDiscard``
+# The maximum number of stale copies on one page or in one ``AsideDiscard``.
+ASIDE_PAGE_MAX: Final = 256
 
 
 class CopyAside(msgspec.Struct, array_like=True, gc=False):
-    """One stale copy. It is never served, and never sent to a member."""
+    """One stale copy. It is never returned by a get and never replicated."""
 
-    key: bytes  # the engine key that it had; the first byte tells a hint from a record
+    key: bytes  # The original engine key. Its first byte shows whether it was a hint or a record.
     partition_key: bytes
-    record: bytes  # encoded as in ``model/records/record.py``
-    hint_for: list[int] = []  # owners that a hint was kept for; empty: it was the node's own record
+    record: bytes  # Encoded as described in ``model/records/record.py``.
+    # The owners for which the hint was intended. Empty if it was the node's own record.
+    hint_for: list[int] = []
 
 
 class AsideQuery(Message, tag=90):
-    """Client to node: asks for the stale copies from ``start`` on. Answered by ``AsideAnswer``."""
+    """Client to node: lists stale copies from ``start`` on. The response is ``AsideAnswer``."""
 
     request: int
-    start: bytes  # an engine key; empty: from the beginning
-    limit: int  # at most ``ASIDE_PAGE_MAX``; large copies can make the page shorter
+    start: bytes  # An engine key, or empty to start at the beginning.
+    limit: int  # At most ``ASIDE_PAGE_MAX``. The page may be shorter if the records are large.
 
 
 class AsideAnswer(Message, tag=91):
-    """Answers ``AsideQuery`` with one page. Only an empty page means the end."""
+    """The response to ``AsideQuery``. The listing is complete only when a page is empty."""
 
     request: int
     copies: list[CopyAside]
 
 
 class AsideDiscard(Message, tag=92):
-    """Client to node: deletes stale copies for good. Answered by ``AsideDiscarded``."""
+    """Client to node: permanently deletes stale copies. The response is ``AsideDiscarded``."""
 
     request: int
-    copies: list[tuple[bytes, bytes]]  # key and digest of each; a copy with another digest stays
+    # The key and digest of each stale copy. A copy whose digest has changed is not deleted.
+    copies: list[tuple[bytes, bytes]]
 
 
 class AsideDiscarded(Message, tag=93):
-    """Answers ``AsideDiscard``."""
+    """The response to ``AsideDiscard``."""
 
     request: int
-    count: int  # copies that were deleted
+    count: int  # The number of stale copies that were deleted.
 
 
 AsideQuestion = AsideQuery | AsideDiscard

@@ -6,35 +6,37 @@ from kvorum.wire.messages import Message
 
 
 class TraceQuery(Message, tag=80):
-    """Client to node: gets or puts a key, and asks for the trace. Answered by ``TraceAnswer``."""
+    """Client to node: runs a get or a put and traces it. The response is ``TraceAnswer``."""
 
-    request: int  # repeated in the answer
+    request: int
     table_id: bytes
     partition_key: bytes
     sort_key: bytes = b""
-    put: bool = False  # True: a put; False: a get
-    value: bytes = b""  # of a put
-    context: bytes = b""  # of a put: what the client has read
-    quorum: int = 0  # ``r`` or ``w``; 0: the table's
-    client: bytes = b""  # of a put: eight random bytes, which make its put id
+    put: bool = False  # True for a put, and False for a get.
+    value: bytes = b""  # The value to put.
+    context: bytes = b""  # The causal context of the put.
+    quorum: int = 0  # The value of ``r`` or ``w``, or 0 for the table's setting.
+    client: bytes = b""  # Eight random bytes from which the put id is formed.
 
 
 class TraceEvent(msgspec.Struct, array_like=True, gc=False):
     """One event of a traced request."""
 
-    at: int  # microseconds since the request was read, to the turn of the coordinator
-    what: str  # the event, such as "asked", "ok" or "on disk"
-    member: int  # the member that it concerns
-    detail: str = ""  # for people
+    # Microseconds since the request was read, with the resolution of one iteration of the
+    # coordinator's event loop.
+    at: int
+    what: str  # The type of event, such as "asked", "ok" or "on disk".
+    member: int  # The id of the member that the event concerns.
+    detail: str = ""  # A human-readable description.
 
 
 class TraceAnswer(Message, tag=81):
-    """Answers ``TraceQuery``, when all replicas have answered or a second has passed."""
+    """The response to ``TraceQuery``, sent when all replicas have responded or after one second."""
 
     request: int
-    coordinator: int  # member id of the node that has coordinated the request
-    answer: bytes  # the frame that the client would have got without a trace
-    events: list[TraceEvent]  # in the order of time
+    coordinator: int  # The member id of the node that coordinated the request.
+    answer: bytes  # The response frame that the client would have received without tracing.
+    events: list[TraceEvent]  # In chronological order.
 
 
 Tracing = TraceQuery | TraceAnswer

@@ -1,6 +1,7 @@
-"""All control messages as one type, which nodes take.
+"""The union of all control messages, which nodes use for decoding.
 
-Clients do without this module: importing all messages would take longer than a short command.
+Clients do not import this module, because importing all messages would take longer than running a
+short command.
 """
 
 from kvorum.wire.messages import (

@@ -1,28 +1,27 @@
-"""Messages by which clients see and change users and rights.
-
-A field ``request`` numbers a question, and its answer repeats the number.
-"""
+"""Messages with which clients list and change users and their access rights."""
 
 from kvorum.model.users import Register
 from kvorum.wire.messages import Message
 
 
 class UserList(Message, tag=130):
-    """Client to node: asks for all users. Answered by ``UserAnswer``."""
+    """Client to node: lists all users. The response is ``UserAnswer``."""
 
     request: int
-    # For backups: asks for all registers, including those of removed users, also without TLS.
+    # Return all registers, including those of removed users, even without TLS. Backups use this.
     everything: bool = False
 
 
 class UserChange(Message, tag=131):
-    """Client to node: changes one user. Answered by ``UserAnswer`` or ``ControlRefused``."""
+    """Client to node: changes one user. The response is ``UserAnswer`` or ``ControlRefused``."""
 
     request: int
     name: str
-    # "add" a user, "set" rights, "key" to add one, "end" the keys up to ``serial``, or "remove"
+    # "add" creates the user, "set" changes rights, "key" adds a key, "end" revokes the keys up to
+    # ``serial``, and "remove" deletes the user.
     what: str
-    # Of "add" and "set": tables and ``Level``, or one of ``LIMITS`` and how much a second.
+    # For "add" and "set": pairs of a table and an access level, or of a name from ``LIMITS`` and an
+    # amount per second.
     rights: list[tuple[str, int]] = []
     serial: int = 0
     # If ``what`` is "restore": the registers of a backup, to be merged. ``name`` is then empty.
@@ -30,15 +29,19 @@ class UserChange(Message, tag=131):
 
 
 class UserAnswer(Message, tag=132):
-    """Answers every question about users, and every change of one."""
+    """The response to every request that lists or changes users."""
 
     request: int
-    users: list[Register]  # each followed by its rights
-    unreached: list[int] = []  # members that have not confirmed the change yet
-    key: str = ""  # the last one of a user that was added or got another one
-    ca: bytes = b""  # and the certificates by which its programs know the cluster, in DER
-    is_everything: bool = False  # The node knows ``UserList.everything`` and has obeyed it.
-    secret_id: str = ""  # With ``is_everything``: see ``secret_id_of``. Empty without TLS.
+    users: list[Register]  # Each user is followed by its access rights.
+    unreached: list[int] = []  # Members that have not confirmed the change yet.
+    key: str = ""  # The newest key, if the request added a user or a key.
+    # The CA certificates (DER) with which clients verify the cluster. They are sent along with
+    # ``key``.
+    ca: bytes = b""
+    # The node supports ``UserList.everything`` and has returned all registers.
+    is_everything: bool = False
+    # The result of ``secret_id_of``, if ``is_everything`` is set. Empty without TLS.
+    secret_id: str = ""
 
 
 UserMessage = UserList | UserChange | UserAnswer
