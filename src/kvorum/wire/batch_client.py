@@ -493,7 +493,7 @@ class Link:
         Raises ``FrameInvalid`` if the frame does not match the oldest batch in flight.
         """
         if len(payload) < HEAD_BYTES or not self.in_flight:
-            raise FrameInvalid("answers came that were not asked for")
+            raise FrameInvalid("received a batch response that is truncated or was not requested")
         _, flags, count, number = unpack_head(payload, 0)
         batch = self.in_flight.popleft()
         handlers = batch.handlers
@@ -501,8 +501,8 @@ class Link:
         if number != batch.number or count != len(handlers) or len(statuses) != count:
             self.in_flight.appendleft(batch)
             raise FrameInvalid(
-                f"answers to batch {number} ({count}) came where batch {batch.number} "
-                f"({len(handlers)}) was due"
+                f"received a response to batch {number} ({count} operations), but expected batch "
+                f"{batch.number} ({len(handlers)} operations)"
             )
         self._room += batch.size
         self.alive = True
@@ -541,7 +541,7 @@ class Link:
                 end += u32(payload, position)
             if end > size:
                 self._put_back(batch, acked, index - 1)
-                raise FrameInvalid("answers are cut short")
+                raise FrameInvalid("a batch response is truncated")
             position += EXTRA_BYTES
             if status in (RECORD, SLICE):
                 handler.on_record(peer, generation, payload[position:end])
@@ -555,7 +555,7 @@ class Link:
             position = end
         batch.handlers = acked
         if position != size:
-            raise FrameInvalid("bytes follow the last of a batch's answers")
+            raise FrameInvalid("a batch response has trailing bytes")
 
     def _put_back(self, batch: Batch, acked: list[ReplyHandler], first: int) -> None:
         """Put a batch back in flight after a malformed response.
@@ -575,7 +575,7 @@ class Link:
         disk.
         """
         if len(payload) != HEAD_BYTES:
-            raise FrameInvalid("a mark has the wrong length")
+            raise FrameInvalid("a sync ack has the wrong length")
         number = int(unpack_head(payload, 0)[3])
         unmarked = self.unmarked
         peer = self.peer

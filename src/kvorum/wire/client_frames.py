@@ -216,7 +216,7 @@ class PutRequest:
         require.
         """
         if len(payload) < PUT_HEAD_BYTES:
-            raise FrameInvalid("a put is cut short")
+            raise FrameInvalid("a put request is truncated")
         self.payload = payload
         self.flags = payload[1]
         self.key_length: int = payload[2] | payload[3] << 8
@@ -240,7 +240,7 @@ class PutRequest:
         self.type_end: int = self.value_at + type_length
         self.value_bytes: int = len(payload) - self.type_end
         if self.value_bytes < 0:
-            raise FrameInvalid("a put is cut short")
+            raise FrameInvalid("a put request is truncated")
         self.partition_key = payload[PUT_HEAD_BYTES : self.key_end]
         self.content_type = payload[self.value_at : self.type_end] if type_length else b""
         self.put_id = payload[28:44]  # The client id and the counter, encoded as in a record.

@@ -39,5 +39,5 @@ def unpack_run(body: bytes) -> list[tuple[bytes, bytes]]:
         position = copy_at + length
         rows.append((body[key_at:copy_at], body[copy_at:position]))
     if position != size:
-        raise FrameInvalid("a run of records is cut short")
+        raise FrameInvalid("a run of records is truncated")
     return rows

@@ -83,7 +83,7 @@ def decode_slice_query(body: bytes) -> SliceQuery:
     try:
         return _decode_query(body)
     except msgspec.DecodeError as error:
-        raise SliceInvalid(f"a query about a slice is malformed: {error}") from error
+        raise SliceInvalid(f"a range chunk query is malformed: {error}") from error
 
 
 def decode_slice_answer(payload: bytes) -> SliceAnswer:
@@ -91,4 +91,4 @@ def decode_slice_answer(payload: bytes) -> SliceAnswer:
     try:
         return _decode_answer(payload)
     except msgspec.DecodeError as error:
-        raise SliceInvalid(f"the answer about a slice is malformed: {error}") from error
+        raise SliceInvalid(f"a range chunk response is malformed: {error}") from error
