@@ -24,7 +24,7 @@ from kvorum.storage.filesystem import LogFile
 from kvorum.storage.store import open_store
 from kvorum.storage.wal_replay import segment_number
 from kvorum.wire.batch_client import OK, RECORD, Link, ReplyHandler
-from kvorum.wire.batch_server import Answers, BatchServer
+from kvorum.wire.batch_server import BatchHandler, BatchServer
 from kvorum.wire.client_frames import DEFAULT, get_frame
 from kvorum.wire.framing import FrameReader
 
@@ -131,7 +131,7 @@ def frames() -> Iterator[Repeat]:
     yield repeated(reader.feed, data)
 
 
-class _FakeReplica(Answers):
+class _FakeReplica(BatchHandler):
     """A fake replica that accepts every put and returns the same record for every get."""
 
     def position(self) -> int:
@@ -191,7 +191,7 @@ def puts_answered() -> Iterator[Repeat]:
         for _ in range(calls):
             for _ in range(BATCH):
                 link.put(KEY, COPY, 1, 0, handler)
-            link.on_answers(server.on_batch(link.take_frames(0)[0][4:])[4:], 0)
+            link.on_responses(server.on_batch(link.take_frames(0)[0][4:])[4:], 0)
 
     yield repeat
 
@@ -206,7 +206,7 @@ def gets_answered() -> Iterator[Repeat]:
         for _ in range(calls):
             for _ in range(BATCH):
                 link.get(KEY, 1, 0, handler)
-            link.on_answers(server.on_batch(link.take_frames(0)[0][4:])[4:], 0)
+            link.on_responses(server.on_batch(link.take_frames(0)[0][4:])[4:], 0)
 
     yield repeat
 

@@ -28,10 +28,10 @@ from kvorum.simulator.plans.plan import TablePlan
 from kvorum.simulator.runtime.process import Process, SimulatedEnvironment
 from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
-from kvorum.wire.batch_client import ENTRY_BYTES, HEAD_BYTES
+from kvorum.wire.batch_client import HEAD_BYTES, OP_HEADER_BYTES
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import Message
-from kvorum.wire.messages.anti_entropy import ExchangeMessage
+from kvorum.wire.messages.anti_entropy import AntiEntropyMessage
 
 SECOND: Final = 1_000_000
 N: Final = 3
@@ -114,7 +114,7 @@ class Meter:
 
     def _counting(self, original: Call) -> Call:
         def send(env: SimulatedEnvironment, target: int, message: Message) -> Any:
-            if isinstance(message, ExchangeMessage):
+            if isinstance(message, AntiEntropyMessage):
                 self.messages += 1
                 self.bytes += FRAME_BYTES + len(encode(message))
             return original(env, target, message)
@@ -127,7 +127,7 @@ class Meter:
         def send(delivery: RecordSender, copy: bytes, generation: int) -> Any:
             self.messages += 2
             heads = 2 * (FRAME_BYTES + HEAD_BYTES)
-            self.bytes += heads + ENTRY_BYTES + len(delivery.key) + len(copy) + 1
+            self.bytes += heads + OP_HEADER_BYTES + len(delivery.key) + len(copy) + 1
             return original(delivery, copy, generation)
 
         return send

@@ -210,7 +210,7 @@ class _ThreeNodes:
         for link in environment.links.values():
             server = self.servers[coordinator.me, link.peer]
             for frame in link.take_frames(environment.now):
-                link.on_answers(server.on_batch(frame[4:])[4:], environment.now)
+                link.on_responses(server.on_batch(frame[4:])[4:], environment.now)
                 busy = True
         for node in self.nodes:
             assert isinstance(node.env, _StubEnvironment)

@@ -49,7 +49,7 @@ KEYS: Final = 20_000
 VALGRIND: Final = ("valgrind", "--tool=callgrind", "--callgrind-out-file=/dev/null")
 # The loop iterations of two runs. Subtracting their counts removes the startup cost.
 TURNS: Final = (5, 45)
-HANDLERS: Final = (Node.on_client, BatchServer.on_batch, Link.take_frames, Link.on_answers)
+HANDLERS: Final = (Node.on_client, BatchServer.on_batch, Link.take_frames, Link.on_responses)
 PROGRAM: Final = """
 import gc, sys
 from benchmarks import coordination

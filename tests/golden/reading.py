@@ -15,10 +15,10 @@ from kvorum.model.records.version_vector import Seen
 from kvorum.storage.identity import read_identity
 from kvorum.wire import client_frames, framing
 from kvorum.wire.batch_client import Link, ReplyHandler
-from kvorum.wire.batch_server import Answers, BatchServer
+from kvorum.wire.batch_server import BatchHandler, BatchServer
 from kvorum.wire.codec import decode_control, decode_hello, decode_reply
 from kvorum.wire.framing import FrameReader
-from kvorum.wire.messages.ranges import decode_slice_query
+from kvorum.wire.messages.ranges import decode_chunk_query
 from tests.golden.samples import KEY
 
 Said = dict[str, Any]
@@ -111,7 +111,7 @@ class _Answered(ReplyHandler):
         self.told.append([status, payload])
 
 
-class _Asked(Answers):
+class _Asked(BatchHandler):
     def __init__(self) -> None:
         super().__init__()
         self.asked: list[Any] = []
@@ -123,7 +123,7 @@ class _Asked(Answers):
         self.asked.append(["put", key, copy, epoch, generation])
         return 0
 
-    def on_crossing(self, key: bytes, copy: bytes, epoch: int, generation: int) -> int:
+    def on_cross_region_put(self, key: bytes, copy: bytes, epoch: int, generation: int) -> int:
         self.asked.append(["crossing", key, copy, epoch, generation])
         return 0
 
@@ -136,7 +136,7 @@ class _Asked(Answers):
         return 0
 
     def on_range(self, key: bytes, body: bytes, epoch: int, generation: int, large: bool) -> int:
-        self.asked.append(["range", key, decode_slice_query(body), epoch, generation])
+        self.asked.append(["range", key, decode_chunk_query(body), epoch, generation])
         return 0
 
 
@@ -147,7 +147,7 @@ def read_link(framed: bytes) -> Any:
         asked = _Asked()
         server = BatchServer(asked, False)
         server.on_batch(payload)
-        return {"asked": asked.asked, "wants a mark": server.mark(0) != b""}
+        return {"asked": asked.asked, "wants a mark": server.take_sync_ack(0) != b""}
     told: list[Any] = []
     link = Link(2, [], {}, 1 << 20, 1 << 20)
     link.open(0)
@@ -156,12 +156,12 @@ def read_link(framed: bytes) -> Any:
         link.get(KEY, 4, 0, _Answered(told))
         link.get(KEY[:33], 4, 0, _Answered(told))
     link.take_frames(0)
-    if payload[0] == framing.ANSWERS:
-        link.on_answers(payload, 10)
+    if payload[0] == framing.BATCH_RESPONSE:
+        link.on_responses(payload, 10)
     else:
-        link.on_answers(bytes((framing.ANSWERS, 0, 3, 0, 1, 0, 0, 0, 0, 0, 0)), 10)
+        link.on_responses(bytes((framing.BATCH_RESPONSE, 0, 3, 0, 1, 0, 0, 0, 0, 0, 0)), 10)
         told.clear()
-        link.on_mark(payload)
+        link.on_sync_ack(payload)
     return {"told": told}
 
 

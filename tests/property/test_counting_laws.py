@@ -67,7 +67,7 @@ class Put:
         elif action == "silence":
             for batch in list(one.env.links[member].in_flight):
                 for asker in batch.handlers:
-                    asker.on_silence(member)
+                    asker.on_overdue(member)
         else:
             status = UNWRITABLE if action == "unwritable" else OVERLOADED
             one.answers(member, (status, b"no"))

@@ -15,7 +15,7 @@ from kvorum.simulator.runtime.process import Process
 from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
 from kvorum.simulator.workloads.key_value import SimulatedClient
-from kvorum.wire.framing import ANSWERS, BATCH, MARK, PUT
+from kvorum.wire.framing import BATCH, BATCH_RESPONSE, PUT, SYNC_ACK
 from tests.support.seeds import first_seed
 
 MILLISECOND = 1_000
@@ -149,6 +149,8 @@ def test_promises_hold_on_slow_nodes_too(offset: int) -> None:
     assert run_plan(plan).failures == []
 
 
-@pytest.mark.parametrize(("kind", "count"), [(BATCH, 300), (ANSWERS, 300), (MARK, 1), (PUT, 1)])
+@pytest.mark.parametrize(
+    ("kind", "count"), [(BATCH, 300), (BATCH_RESPONSE, 300), (SYNC_ACK, 1), (PUT, 1)]
+)
 def test_each_request_of_a_batch_and_each_answer_is_a_message(kind: int, count: int) -> None:
     assert messages_in(bytes((kind, 0)) + (300).to_bytes(2, "little") + bytes(4)) == count

@@ -18,7 +18,7 @@ from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.replicas.version_writer import VersionWriter
 from kvorum.protocol.requests.replica_handler import ReplicaHandler
 from kvorum.storage.write_buffer import Buffer
-from kvorum.wire.messages.reaping import GenerationQuery, ReapRaise, ReapStatement
+from kvorum.wire.messages.reaping import GenerationQuery, ReapPrepare, ReapPrepareResponse
 from tests.simulation.mistakes.core import (
     Break,
     Patch,
@@ -128,11 +128,11 @@ def takes_what_was_read_before_a_reap(patch: Patch) -> None:
 def states_what_it_holds_later(patch: Patch) -> None:
     """A generation is entered at once, and what is held under it is read a second later."""
 
-    def state(self: ReapRounds, raiser: int, asked: ReapRaise) -> None:
+    def state(self: ReapRounds, raiser: int, asked: ReapPrepare) -> None:
         def answer() -> None:
             expired_by = self._core.clocks.expired_by
             keys = [self._statement_of(key, True, expired_by) for key in asked.keys]
-            statement = ReapStatement(asked.partition, asked.generation, asked.epoch, keys)
+            statement = ReapPrepareResponse(asked.partition, asked.generation, asked.epoch, keys)
             self._respond(raiser, statement)
 
         core = self._core

@@ -28,7 +28,7 @@ from kvorum.protocol.requests.replica_set import ReplicaSet, ReplicaSets
 from kvorum.simulator.runtime.process import Process
 from kvorum.simulator.workloads.key_value import WorkloadOperation
 from kvorum.wire.messages import ROLE_DATA
-from kvorum.wire.messages.gossip import TopologyTold
+from kvorum.wire.messages.gossip import TopologyPush
 from tests.simulation.mistakes.core import Break, Patch
 from tests.support.members import with_entry
 from tests.support.scripts import Stage, ends_as
@@ -70,7 +70,7 @@ class Mover:
         for process in self.stage.world.running:
             member = process.machine.member
             if member not in but_for:
-                process.run_turn(partial(process.node.on_control, member, TopologyTold(document)))
+                process.run_turn(partial(process.node.on_control, member, TopologyPush(document)))
         self.stage.play("pass 1ms")
 
     def is_ready(self, *members: int, but_for: int = 0) -> bool:

@@ -8,7 +8,7 @@ import pytest
 from kvorum.config import MEANINGS, NodeConfig, check_config
 from kvorum.errors import SettingsInvalid
 from kvorum.model.tables import MAX_RECORD_BYTES
-from kvorum.wire.batch_client import ANSWER_BYTES_MAX
+from kvorum.wire.batch_client import RESPONSE_BYTES_MAX
 
 hints = get_type_hints(NodeConfig)
 HINT_BYTES = ("hint_bytes_max", "hint_bytes_per_peer_max")
@@ -72,7 +72,7 @@ def test_frames_have_room_for_what_may_be_sent() -> None:
     assert tiny.client_frame_bytes_max == 1 << 16
     for each in (config, tiny, NodeConfig(value_bytes_max=64 << 20)):
         # Three owners' records that meet, and what is in a frame of answers already.
-        assert each.frame_bytes_max > 3 * each.record_bytes_max + ANSWER_BYTES_MAX
+        assert each.frame_bytes_max > 3 * each.record_bytes_max + RESPONSE_BYTES_MAX
         assert each.record_bytes_max >= MAX_RECORD_BYTES
     narrow = NodeConfig(value_bytes_max=1000, peer_queue_bytes_max=4000)
     assert narrow.record_bytes_max == 2000, "what cannot be queued for a peer is not made"

@@ -39,7 +39,7 @@ from kvorum.wire.client_frames import (
     DEFAULT,
     FAILURE_HEAD_BYTES,
     GET_OK_HEAD_BYTES,
-    SLICE,
+    LEADER_SCAN,
     TOMBSTONE,
     failure_code,
     get_frame,
@@ -457,7 +457,7 @@ class ApiCall(Exchange):
 
     def scan_request(self, table: bytes, start: bytes, end: bytes, reverse: bool) -> NodeRequest:
         """Build a request that reads the next records between two engine keys of one partition."""
-        return lambda number: get_frame(number, SLICE, table, start, end, reverse, DEFAULT)
+        return lambda number: get_frame(number, LEADER_SCAN, table, start, end, reverse, DEFAULT)
 
     def change_request(
         self,

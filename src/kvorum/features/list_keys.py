@@ -40,8 +40,8 @@ from kvorum.wire.messages.listing import (
     KeyPair,
     KeysAnswer,
     KeysQuery,
-    LocalKeys,
-    LocalKeysAnswer,
+    LocalKeysQuery,
+    LocalKeysResponse,
 )
 
 PAGE_KEYS_MAX: Final = 1000
@@ -59,7 +59,7 @@ class _Scan:
 
     __slots__ = ("examined", "keys", "member", "query", "scanner", "size")
 
-    def __init__(self, member: int, query: LocalKeys, walk: TableScanner) -> None:
+    def __init__(self, member: int, query: LocalKeysQuery, walk: TableScanner) -> None:
         self.member = member  # The member that requested the scan.
         self.query = query
         self.scanner = walk
@@ -111,7 +111,7 @@ class KeyListing(Task, Feature):
         return {KeysQuery: RequestHandler(self.on_query, readers, is_counted=True)}
 
     def message_handlers(self) -> Mapping[type[Message], MessageHandler]:
-        return {LocalKeys: self.on_local_keys, LocalKeysAnswer: self.on_local_answer}
+        return {LocalKeysQuery: self.on_local_keys, LocalKeysResponse: self.on_local_answer}
 
     # Client requests.
 
@@ -170,7 +170,7 @@ class KeyListing(Task, Feature):
         limit = query.limit - len(page.keys)
         page.end = self._range_end(partition, owner)
         self._number += 1
-        local_query = LocalKeys(
+        local_query = LocalKeysQuery(
             self._number, query.table_id, query.prefix, page.start, page.end, limit, caught_up_only
         )
         if owner == core.me:
@@ -191,7 +191,7 @@ class KeyListing(Task, Feature):
         if page is not None:
             self._request_next_range(page)
 
-    def on_local_answer(self, member: int, answer: LocalKeysAnswer) -> None:
+    def on_local_answer(self, member: int, answer: LocalKeysResponse) -> None:
         """Handle an owner's response with keys."""
         page = self._pending.pop(answer.request, None)
         if page is None:
@@ -228,14 +228,14 @@ class KeyListing(Task, Feature):
 
     # Queries from other members.
 
-    def on_local_keys(self, member: int, message: LocalKeys) -> None:
+    def on_local_keys(self, member: int, message: LocalKeysQuery) -> None:
         """Start a scan for another member, or refuse it."""
         if len(self._scans) >= LISTINGS_MAX or not 1 <= message.limit <= PAGE_KEYS_MAX:
-            self._respond(member, LocalKeysAnswer(message.request, [], message.start, NOT_SERVED))
+            self._respond(member, LocalKeysResponse(message.request, [], message.start, NOT_SERVED))
         else:
             self._serve(member, message)
 
-    def _serve(self, member: int, query: LocalKeys) -> None:
+    def _serve(self, member: int, query: LocalKeysQuery) -> None:
         """Scan as much of the requested range as this node may list, or refuse."""
         ring = self._core.ring
         start = max(query.start, SPACE_RECORDS)
@@ -243,7 +243,7 @@ class KeyListing(Task, Feature):
         partition = ring.partition_of_engine_key(start.ljust(3, b"\0"))
         refusal = self._refusal(partition, query.caught_up_only)
         if refusal:
-            self._respond(member, LocalKeysAnswer(query.request, [], query.start, refusal))
+            self._respond(member, LocalKeysResponse(query.request, [], query.start, refusal))
             return
         while (
             ring.partition_range(partition)[1] < end
@@ -263,7 +263,7 @@ class KeyListing(Task, Feature):
             return NOT_SERVED
         return CATCHING_UP if caught_up_only and partitions.behind[partition] else ""
 
-    def _respond(self, member: int, answer: LocalKeysAnswer) -> None:
+    def _respond(self, member: int, answer: LocalKeysResponse) -> None:
         if member == self._core.me:
             self.on_local_answer(member, answer)
         else:
@@ -271,7 +271,7 @@ class KeyListing(Task, Feature):
 
     # Scanning.
 
-    def _scan(self, member: int, query: LocalKeys, start: bytes, end: bytes) -> None:
+    def _scan(self, member: int, query: LocalKeysQuery, start: bytes, end: bytes) -> None:
         inventory = self._core.records.table_stats
         walk = TableScanner(self._core.store, inventory, query.table_id, start, end)
         self._scans.append(_Scan(member, query, walk))
@@ -315,7 +315,7 @@ class KeyListing(Task, Feature):
     def _end_scan(self, scan: _Scan, problem: str) -> None:
         """Send the result of a scan. After an error, the result covers none of the range."""
         query = scan.query
-        answer = LocalKeysAnswer(query.request, scan.keys, scan.scanner.at)
+        answer = LocalKeysResponse(query.request, scan.keys, scan.scanner.at)
         if problem:
-            answer = LocalKeysAnswer(query.request, [], query.start, problem)
+            answer = LocalKeysResponse(query.request, [], query.start, problem)
         self._respond(scan.member, answer)

@@ -33,7 +33,7 @@ from kvorum.protocol.requests.get import GetCoordinator
 from kvorum.protocol.requests.quorum_read import LocalState
 from kvorum.protocol.requests.replica_set import ReplicaSet
 from kvorum.protocol.requests.validation import TOO_MANY_IN_FLIGHT, bad_get
-from kvorum.wire.batch_client import ELSEWHERE, STALE_GENERATION, Link, ReplyHandler
+from kvorum.wire.batch_client import STALE_GENERATION, USE_LARGE_CONNECTION, Link, ReplyHandler
 from kvorum.wire.client_frames import get_frame
 from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages import Message
@@ -73,8 +73,8 @@ class RemoteReplicaRead(ReplyHandler):
         """
         if link.alive:
             return self.get.send_remote_read(link, self.get.core.ring.epoch, self)
-        if link.in_reach:
-            link.call()
+        if link.is_reachable:
+            link.request_connection()
         return False
 
     def on_ok(self, peer: int) -> None:
@@ -83,7 +83,7 @@ class RemoteReplicaRead(ReplyHandler):
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
         self._on_member_done(peer, self._merge(peer, generation, record))
 
-    def on_behind(self, peer: int, generation: int, record: bytes) -> None:
+    def on_catching_up(self, peer: int, generation: int, record: bytes) -> None:
         self._merge(peer, generation, record)
         self._on_member_done(peer, False)
 
@@ -94,7 +94,7 @@ class RemoteReplicaRead(ReplyHandler):
         )
 
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
-        if status == ELSEWHERE and self._send_to(self.get.env.large_links[peer]):
+        if status == USE_LARGE_CONNECTION and self._send_to(self.get.env.large_links[peer]):
             return
         if status == STALE_GENERATION and self.get.remote_read is self:
             # The round restarts under the higher reap generation.

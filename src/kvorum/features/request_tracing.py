@@ -59,11 +59,11 @@ class TracingHandler(ReplyHandler):
         self.handler.on_record(peer, generation, record)
         self.trace.record_new_requests("asked")
 
-    def on_behind(self, peer: int, generation: int, record: bytes) -> None:
+    def on_catching_up(self, peer: int, generation: int, record: bytes) -> None:
         self.trace.on_link_event(
             peer, "behind", f"{len(record)} bytes, from a replica that is still catching up"
         )
-        self.handler.on_behind(peer, generation, record)
+        self.handler.on_catching_up(peer, generation, record)
         self.trace.record_new_requests("asked")
 
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
@@ -86,11 +86,11 @@ class TracingHandler(ReplyHandler):
         self.handler.on_slow(peer)
         self.trace.record_new_requests("hedged")
 
-    def on_silence(self, peer: int) -> None:
+    def on_overdue(self, peer: int) -> None:
         self.trace.on_link_event(
             peer, "silent", "no response within its adaptive timeout", settled=False
         )
-        self.handler.on_silence(peer)
+        self.handler.on_overdue(peer)
         self.trace.record_new_requests("hedged")
 
     def on_lost(self, peer: int) -> None:

@@ -13,7 +13,7 @@ import msgspec
 from kvorum.model.cluster.member_status import Belief, Members, State
 from kvorum.model.tables import TableSettings
 from kvorum.model.users import Register
-from kvorum.wire.messages.gossip import News
+from kvorum.wire.messages.gossip import GossipPayload
 
 # Each update is sent this many times log2(n), where n is the number of members.
 RETRANSMIT_FACTOR: Final = 4
@@ -67,13 +67,13 @@ class BroadcastQueue:
         self._queues[start][key] = _Broadcast(update)
         self._queue_of[key] = start
 
-    def piggyback(self, news: News, target: int) -> None:
+    def piggyback(self, news: GossipPayload, target: int) -> None:
         """Add as many updates to an outgoing message as fit, least often sent first."""
         if not self._queue_of:
             return
         bytes_left = self._bytes_max
         # Number of member states that the caller has already put into the message.
-        preexisting = len(news.beliefs)
+        preexisting = len(news.statuses)
         queues = self._queues
         last = len(queues) - 1
         taken: list[tuple[int, int | bytes, _Broadcast]] = []
@@ -85,8 +85,8 @@ class BroadcastQueue:
                 if type(update) is Belief:
                     if update.member == target and update.by == 0:
                         continue  # The target announced this state itself.
-                    if not preexisting or update not in news.beliefs[:preexisting]:
-                        news.beliefs.append(update)
+                    if not preexisting or update not in news.statuses[:preexisting]:
+                        news.statuses.append(update)
                 elif isinstance(update, Register):
                     news.users.append(update)
                 else:

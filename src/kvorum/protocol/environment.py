@@ -179,7 +179,7 @@ class Environment(ABC):
         """Keep links and connections to exactly these members.
 
         New links exist immediately, but connections are opened and closed after the current
-        iteration. The members in ``on_call`` get a link and connections only when they are needed.
+        iteration. The members in ``on_demand`` get a link and connections only when they are needed.
         """
         self.on_demand = on_call or {}
         wanted = {member.id: None for member in others}
@@ -190,8 +190,8 @@ class Environment(ABC):
                 if member not in links and member not in self.on_demand:
                     links[member] = self.new_link(member)
             for member, link in links.items():
-                link.on_call = member in self.on_demand
-        self.permanent_links = [link for link in self.links.values() if not link.on_call]
+                link.on_demand = member in self.on_demand
+        self.permanent_links = [link for link in self.links.values() if not link.on_demand]
         if self.peers is not None:
             self.peers.on_topology(others)
 
@@ -202,7 +202,7 @@ class Environment(ABC):
         if member not in self.links and member in self.on_demand:
             for links in (self.links, self.large_links):
                 links[member] = self.new_link(member)
-                links[member].on_call = True
+                links[member].on_demand = True
         return self.links.get(member)
 
     def new_link(self, member: int) -> Link:
@@ -219,13 +219,13 @@ class Environment(ABC):
         used = [*self.links_in_use(self.links), *self.links_in_use(self.large_links)]
         self.in_use.clear()
         for link in used:
-            if not link.rests:
+            if not link.is_idle:
                 self.in_use[link.peer] = None
 
     def reaches(self, member: int) -> bool:
         """Return whether a member is expected to respond, as far as this node knows."""
         link = self.links.get(member)
-        return member in self.on_demand if link is None else link.in_reach
+        return member in self.on_demand if link is None else link.is_reachable
 
     def drop_peer(self, target: int) -> None:
         """Close all connections to ``target`` after the current iteration, and reconnect."""

@@ -25,9 +25,9 @@ from kvorum.wire.client_frames import (
     CODE_OFFSET,
     FAILURE_HEAD_BYTES,
     GET_HEAD_BYTES,
+    LEADER_SCAN,
     PUT_HEAD_BYTES,
     REQUEST_NUMBER_OFFSET,
-    SLICE,
     TABLE_IN_GET,
     TABLE_IN_PUT,
     TOMBSTONE,
@@ -155,7 +155,7 @@ def _probes_log(payload: bytes) -> bool:
     """
     reads_log = payload[GET_HEAD_BYTES : GET_HEAD_BYTES + 1] == SPACE_LOG
     flags, _, r, _, _, _ = get_head(payload)
-    return flags & SLICE != 0 and reads_log and r != 0
+    return flags & LEADER_SCAN != 0 and reads_log and r != 0
 
 
 def _is_delete(payload: bytes) -> bool:

@@ -32,8 +32,8 @@ from kvorum.wire.messages.stale_copies import (
     AsideDiscard,
     AsideDiscarded,
     AsideQuery,
-    AsideQuestion,
     CopyAside,
+    StaleCopyRequest,
 )
 
 # Maximum size of one page of a listing. A page always has at least one record.
@@ -143,7 +143,7 @@ class StaleCopies(Task):
 
     # Client requests.
 
-    def on_request(self, client: ClientChannel, request: AsideQuestion) -> None:
+    def on_request(self, client: ClientChannel, request: StaleCopyRequest) -> None:
         """Handle a client's request to list or discard set-aside records."""
         if isinstance(request, AsideQuery):
             self._on_query(client, request)

@@ -57,7 +57,7 @@ from kvorum.rest.url_parsing import (
     Head,
     parse_options,
 )
-from kvorum.wire.client_frames import SIBLINGS_TOLD
+from kvorum.wire.client_frames import SIBLING_COUNT_MAX
 
 Make = Callable[[Head], Exchange]
 _ANYWHERE: Final = (
@@ -202,7 +202,7 @@ _WRITE_HEADERS: Final[Document] = {
     "X-Kvorum-W": {"required": True, "schema": {"type": "integer"}},
     "X-Kvorum-Sibling-Count": {
         "description": "how many other values stand beside this one; absent if none does",
-        "schema": {"type": "integer", "minimum": 1, "maximum": SIBLINGS_TOLD},
+        "schema": {"type": "integer", "minimum": 1, "maximum": SIBLING_COUNT_MAX},
     },
 }
 _FOUND: Final[Document] = {

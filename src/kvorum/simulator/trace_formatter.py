@@ -20,21 +20,21 @@ from kvorum.model.records.stored_record import record_of
 from kvorum.model.records.version_vector import make_dot
 from kvorum.protocol.replicas.reap_generations import number_of, raised_by
 from kvorum.wire.batch_client import (
-    ENTRY_BYTES,
-    EXTRA_BYTES,
     HEAD_BYTES,
     HINT_BYTES,
-    OP_CROSSING,
+    OP_APPEND_ENTRIES,
+    OP_CROSS_REGION_PUT,
+    OP_HEADER_BYTES,
     OP_HINT,
-    OP_LOG,
     OP_PUT,
     OP_RANGE,
     OP_RUN,
-    RECORD_BEHIND,
-    SLICE,
-    unpack_entry,
+    PAYLOAD_HEADER_BYTES,
+    RANGE_CHUNK,
+    RECORD_CATCHING_UP,
     unpack_head,
     unpack_hint,
+    unpack_op_header,
 )
 from kvorum.wire.batch_client import OK as ANSWERED_OK
 from kvorum.wire.batch_client import RECORD as ANSWERED_RECORD
@@ -49,63 +49,63 @@ from kvorum.wire.client_frames import (
 )
 from kvorum.wire.codec import decode_control
 from kvorum.wire.framing import (
-    ANSWERS,
     BATCH,
+    BATCH_RESPONSE,
     CONTROL,
     GET,
     GET_OK,
     HELLO,
     LENGTH_BYTES,
-    MARK,
     PUT,
     PUT_OK,
     REFUSED,
+    SYNC_ACK,
     UNKNOWN,
     WELCOME,
 )
 from kvorum.wire.messages.anti_entropy import (
-    BlocksAnswer,
+    AntiEntropyDigest,
     BlocksQuery,
-    EntriesAnswer,
-    EntriesQuery,
-    ExchangeDigest,
-    LeavesAnswer,
+    BlocksResponse,
     LeavesQuery,
-    StretchesAnswer,
-    StretchesQuery,
+    LeavesResponse,
+    RecordsQuery,
+    RecordsResponse,
+    SubrangesQuery,
+    SubrangesResponse,
 )
 from kvorum.wire.messages.gossip import (
     GossipMessage,
-    News,
+    GossipPayload,
     Probe,
     ProbeAck,
     ProbeNack,
     ProbeRelayed,
     ProbeRequest,
     PushPull,
-    PushPulled,
-    TopologyChanged,
-    TopologyTold,
-    TopologyWanted,
+    PushPullResponse,
+    TopologyDelta,
+    TopologyPull,
+    TopologyPush,
 )
 from kvorum.wire.messages.lag import LagProbe, LagReport, Step, TargetState
-from kvorum.wire.messages.raft import LogClaim, LogVote
+from kvorum.wire.messages.raft import RequestVote, RequestVoteResponse
 from kvorum.wire.messages.ranges import (
     RangeAnswer,
     RangeQuery,
-    decode_slice_answer,
-    decode_slice_query,
+    decode_chunk_query,
+    decode_chunk_response,
 )
 from kvorum.wire.messages.read_your_writes import AfterQuery
 from kvorum.wire.messages.reaping import (
     GenerationQuery,
     GenerationState,
-    KeyStatement,
+    KeyReport,
     ReapCommit,
     ReapCommitted,
     ReapDrop,
-    ReapRaise,
-    ReapStatement,
+    ReapPrepare,
+    ReapPrepareResponse,
 )
 from kvorum.wire.messages.union import Control
 from kvorum.wire.record_runs import unpack_run
@@ -189,9 +189,9 @@ class TraceFormatter:
         lines: list[str] = []
         if kind == BATCH:
             lines = self._batch(payload)
-        elif kind == ANSWERS:
+        elif kind == BATCH_RESPONSE:
             lines = self._answers(payload)
-        elif kind == MARK:
+        elif kind == SYNC_ACK:
             lines = ["Mark: all writes received from you are on disk"]
         elif kind in (PUT, GET):
             lines = [self._request(payload)]
@@ -278,18 +278,18 @@ class TraceFormatter:
         lines = []
         position = HEAD_BYTES
         for _ in range(count):
-            op, _, key_length, body_length, _, _ = unpack_entry(payload, position)
-            position += ENTRY_BYTES
+            op, _, key_length, body_length, _, _ = unpack_op_header(payload, position)
+            position += OP_HEADER_BYTES
             key = payload[position : position + key_length]
             body = payload[position + key_length : position + key_length + body_length]
             position += key_length + body_length
-            if op in (OP_PUT, OP_CROSSING):
+            if op in (OP_PUT, OP_CROSS_REGION_PUT):
                 lines.append(f"ReplicaPut {self.key(key)} = {self.record(record_of(body))}")
             elif op == OP_HINT:
                 record = self.record(record_of(body[HINT_BYTES:]))
                 owner = self.host(unpack_hint(body, 0)[0])
                 lines.append(f"ReplicaPut {self.key(key)} = {record}  (hint for {owner})")
-            elif op == OP_LOG:
+            elif op == OP_APPEND_ENTRIES:
                 _, _, before, _, _, _, taken = decode_append_entries(body)
                 lines.append(f"AppendEntries: {len(taken)}{'' if before else ', from the start'}")
             elif op == OP_RANGE:
@@ -310,14 +310,14 @@ class TraceFormatter:
                 lines.append("Response: ok")
                 continue
             length = int.from_bytes(payload[position : position + 4], "little")
-            position += EXTRA_BYTES
+            position += PAYLOAD_HEADER_BYTES
             body = payload[position : position + length]
             position += length
             if status == ANSWERED_RECORD:
                 lines.append(f"Response: {self.record(body)}")
-            elif status == SLICE:
+            elif status == RANGE_CHUNK:
                 lines.append(f"Response: {_slice_response(body, self.record)}")
-            elif status == RECORD_BEHIND:
+            elif status == RECORD_CATCHING_UP:
                 lines.append(f"Response: {self.record(body)}, catching up")
             else:
                 lines.append(f"Response: {STATUS_NAMES[status]}")
@@ -352,24 +352,24 @@ class TraceFormatter:
 def _anti_entropy(message: Control) -> str:
     """Return the line for an anti-entropy message, or an empty string for any other message."""
     match message:
-        case ExchangeDigest(known=known, asks=asks):
+        case AntiEntropyDigest(is_valid=known, wants_digest=asks):
             text = "my digest" if known else "no digest yet"
             text += ", send me yours" if asks else ""
         case BlocksQuery(blocks=blocks):
             text = f"which of {len(blocks)} blocks differ?"
-        case BlocksAnswer(differing=differing, unknown=unknown):
+        case BlocksResponse(differing=differing, unknown=unknown):
             text = f"{len(differing)} differ" + (f", {len(unknown)} unknown" if unknown else "")
         case LeavesQuery(leaves=leaves):
             text = f"which of {len(leaves)} leaves differ?"
-        case LeavesAnswer(differing=differing, unknown=unknown):
+        case LeavesResponse(differing=differing, unknown=unknown):
             text = f"{len(differing)} differ" + (f", {len(unknown)} unknown" if unknown else "")
-        case EntriesQuery(leaves=leaves, keys=keys):
+        case RecordsQuery(leaves=leaves, keys=keys):
             text = f"I hold {len(keys)} keys in {len(leaves)} leaves"
-        case EntriesAnswer(wanted=wanted, sent=sent, failed=failed):
+        case RecordsResponse(wanted=wanted, sent=sent, failed=failed):
             text = f"sent {sent}, wanted {len(wanted)}" + (f", failed {failed}" if failed else "")
-        case StretchesQuery(leaf=leaf, bounds=bounds):
+        case SubrangesQuery(leaf=leaf, bounds=bounds):
             text = f"which of {len(bounds) - 1} key ranges of leaf {leaf} differ?"
-        case StretchesAnswer(differing=differing):
+        case SubrangesResponse(differing=differing):
             text = f"{len(differing)} differ"
         case _:
             return ""
@@ -378,9 +378,9 @@ def _anti_entropy(message: Control) -> str:
 
 def _election(message: Control) -> str:
     """Return the line for a Raft election message, or an empty string for any other message."""
-    if isinstance(message, LogVote):
+    if isinstance(message, RequestVoteResponse):
         return f"RequestVoteResponse: {'yes' if message.granted else 'no'}"
-    return "RequestVote" if isinstance(message, LogClaim) else ""
+    return "RequestVote" if isinstance(message, RequestVote) else ""
 
 
 def _gossip(message: GossipMessage, target: Members | None, host: Host) -> str:
@@ -391,33 +391,35 @@ def _gossip(message: GossipMessage, target: Members | None, host: Host) -> str:
     """
     match message:
         case Probe():
-            is_shown = target is None or _brings_news(message.news, target)
-            return _news("Probe", message.news, host) if is_shown else ""
+            is_shown = target is None or _brings_news(message.gossip, target)
+            return _news("Probe", message.gossip, host) if is_shown else ""
         case ProbeAck():
-            is_shown = target is None or _brings_news(message.news, target)
-            return _news("ProbeAck", message.news, host) if is_shown else ""
+            is_shown = target is None or _brings_news(message.gossip, target)
+            return _news("ProbeAck", message.gossip, host) if is_shown else ""
         case ProbeRequest():
-            return _news(f"ProbeRequest of {host(message.target)}", message.news, host)
+            return _news(f"ProbeRequest of {host(message.target)}", message.gossip, host)
         case ProbeRelayed():
-            return _news("ProbeRelayed", message.news, host)
+            return _news("ProbeRelayed", message.gossip, host)
         case ProbeNack():
             return "ProbeNack"
         case PushPull():
-            return _news("PushPull", message.news, host)
-        case PushPulled():
-            return _news("PushPulled", message.news, host)
-        case TopologyTold():
+            return _news("PushPull", message.gossip, host)
+        case PushPullResponse():
+            return _news("PushPulled", message.gossip, host)
+        case TopologyPush():
             return "TopologyTold"
-        case TopologyChanged():
+        case TopologyDelta():
             return f"TopologyChanged since {message.since}"
-        case TopologyWanted():
+        case TopologyPull():
             return f"TopologyWanted since {message.epoch}"
     return ""
 
 
-def _brings_news(news: News, target: Members) -> bool:
-    current = target.of(news.own.member)
-    return bool(news.beliefs or news.tables) or (current is not None and is_news(current, news.own))
+def _brings_news(news: GossipPayload, target: Members) -> bool:
+    current = target.of(news.sender_status.member)
+    return bool(news.statuses or news.tables) or (
+        current is not None and is_news(current, news.sender_status)
+    )
 
 
 def _new_belief(event: str, detail: dict[str, Any], host: Host) -> str:
@@ -429,10 +431,10 @@ def _new_belief(event: str, detail: dict[str, Any], host: Host) -> str:
     return f"believes {host(detail['member'])} {state} (incarnation {detail['incarnation']}){by}"
 
 
-def _news(what: str, news: News, host: Host) -> str:
-    updates = [_belief(belief, host) for belief in news.beliefs]
+def _news(what: str, news: GossipPayload, host: Host) -> str:
+    updates = [_belief(belief, host) for belief in news.statuses]
     updates += [f"table {settings.name}" for settings in news.tables]
-    own = f"I am {news.own.state.name.lower()} (incarnation {news.own.incarnation})"
+    own = f"I am {news.sender_status.state.name.lower()} (incarnation {news.sender_status.incarnation})"
     return f"{what}: {'; '.join([own, *updates])}"
 
 
@@ -457,16 +459,16 @@ def _range(message: Control, shown: Callable[[Found], str]) -> str:
 
 def _slice_request(body: bytes) -> str:
     """Describe a coordinator's request for a slice of a range."""
-    return f"ReplicaRange: I hold {len(decode_slice_query(body).hashes) // 8}"
+    return f"ReplicaRange: I hold {len(decode_chunk_query(body).hashes) // 8}"
 
 
 def _slice_response(payload: bytes, record: Callable[[bytes], str]) -> str:
     """Describe a replica's response with a slice of a range."""
-    answer = decode_slice_answer(payload)
+    answer = decode_chunk_response(payload)
     parts = [f"{_text(sort_key)} = {record(encoded)}" for sort_key, encoded in answer.rows]
-    if answer.lacking:
-        parts.append(f"unknown: {len(answer.lacking)}")
-    return ", ".join(parts) + (", catching up" if answer.behind else "")
+    if answer.missing:
+        parts.append(f"unknown: {len(answer.missing)}")
+    return ", ".join(parts) + (", catching up" if answer.catching_up else "")
 
 
 def _text(key: bytes) -> str:
@@ -488,9 +490,9 @@ def _reaping(message: Control, key: Callable[[bytes], str], host: Host) -> str:
             text = "which generation are you in?"
         case GenerationState(generation=at, adopted=adopted):
             text = f"I am in {generation(at)}" if adopted else "I do not serve the partition yet"
-        case ReapRaise(generation=at, keys=keys):
+        case ReapPrepare(generation=at, keys=keys):
             text = f"enter {generation(at)} and report your versions of {', '.join(map(key, keys))}"
-        case ReapStatement(keys=stated):
+        case ReapPrepareResponse(keys=stated):
             text = "I have " + ", ".join(map(_stated, stated))
         case ReapCommit(generation=at):
             text = f"{generation(at)} will remove records; persist that"
@@ -506,12 +508,12 @@ def _reaping(message: Control, key: Callable[[bytes], str], host: Host) -> str:
     return f"Reap: {text}"
 
 
-def _stated(statement: KeyStatement) -> str:
-    if statement.stray:
+def _stated(statement: KeyReport) -> str:
+    if statement.has_hint:
         return "a stray record"
     if not statement.version:
         return "nothing"
-    return "a reapable version" if statement.goes else "a live version"
+    return "a reapable version" if statement.is_reapable else "a live version"
 
 
 def _target_state(target: TargetState) -> str:

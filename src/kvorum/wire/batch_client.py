@@ -51,18 +51,20 @@ OP_HINT: Final = 3  # Keep the record in the body as a hint for an unreachable o
 OP_RUN: Final = 4
 OP_RANGE: Final = 5  # Compare a range of records. The body is a ``RangeChunkQuery``.
 OP_BULK: Final = 6  # Like ``OP_RUN``, but responds with ``DIFFERS``. Only older releases send it.
-OP_LOG: Final = 7  # Raft's AppendEntries for the partition's log (``features/atomic/raft/``).
+OP_APPEND_ENTRIES: Final = (
+    7  # Raft's AppendEntries for the partition's log (``features/atomic/raft/``).
+)
 # A put from another region, which the receiver also replicates within its own region.
-OP_CROSSING: Final = 8
+OP_CROSS_REGION_PUT: Final = 8
 
-WANTS_MARK: Final = 1  # Flag of a batch: a request is waiting for the sync ack.
-NO_MARK: Final = 1  # Flag of a response: the requested sync ack will not be sent.
+WANTS_SYNC_ACK: Final = 1  # Flag of a batch: a request is waiting for the sync ack.
+NO_SYNC_ACK: Final = 1  # Flag of a response: the requested sync ack will not be sent.
 
 # The status codes in the response to a batch.
 OK: Final = 0  # A put was stored, or a get found no record.
 RECORD: Final = 1  # A get found a record, which is the payload.
 LATER: Final = 2  # The operation was postponed, and the sender should retry it.
-FAILED_HERE: Final = 3  # A get found that the receiver's record is damaged.
+RECORD_DAMAGED: Final = 3  # A get found that the receiver's record is damaged.
 OVERLOADED: Final = 4  # The receiver has reached a resource limit.
 UNWRITABLE: Final = 5  # The receiver's disk is full or has failed.
 # The sender's reap generation is out of date. The payload is the receiver's generation (u64) and
@@ -70,72 +72,72 @@ UNWRITABLE: Final = 5  # The receiver's disk is full or has failed.
 STALE_GENERATION: Final = 6
 # The receiver has a newer epoch of the partition, which is the payload (u32).
 OTHER_EPOCH: Final = 7
-NOT_TAKEN: Final = 8  # The partition is not assigned to the receiver, or the table was dropped.
+NOT_ASSIGNED: Final = 8  # The partition is not assigned to the receiver, or the table was dropped.
 # The record is large, so the get must be repeated on the connection for large records.
-ELSEWHERE: Final = 9
+USE_LARGE_CONNECTION: Final = 9
 MALFORMED: Final = 10
 NOT_READY: Final = 11  # The receiver does not serve the partition yet. Try another replica.
 # Like ``RECORD``, but the receiver is catching up and may lack acknowledged writes.
-RECORD_BEHIND: Final = 12
+RECORD_CATCHING_UP: Final = 12
 # A get found no record, but the receiver is catching up and may lack acknowledged writes.
-NOTHING_BEHIND: Final = 13
+NO_RECORD_CATCHING_UP: Final = 13
 # The compared range differs, and the payload is a ``RangeChunkResponse``. If there are no
 # differences, the status is ``OK``.
-SLICE: Final = 14
+RANGE_CHUNK: Final = 14
 # The records of an ``OP_BULK`` were stored, but may have been merged with other values.
 DIFFERS: Final = 15
 
 COUNT_MAX: Final = 65_535
 # No more records are added to a response frame once it has reached this size.
-ANSWER_BYTES_MAX: Final = 8 << 20
+RESPONSE_BYTES_MAX: Final = 8 << 20
 # A peer that has not responded for this long is treated as down by this node.
-UNRESPONSIVE_AFTER: Final = 500_000
+UNRESPONSIVE_AFTER_US: Final = 500_000
 # After this long without a response, the connection may be stuck in TCP retransmission after a
 # network partition.
-HANGS_AFTER: Final = 250_000
+STALLED_AFTER_US: Final = 250_000
 # How long a request waits for an unreachable peer if it cannot succeed without that peer. This is
 # enough for the next connection attempt to start and succeed if the network has recovered (see
 # ``BACKOFF_LIMIT_MIN_US``).
-AWAITED_FOR: Final = 150_000
-NUMBERS: Final = 0xFFFFFFFF
+PEER_WAIT_US: Final = 150_000
+BATCH_NUMBER_MASK: Final = 0xFFFFFFFF
 
 _head: Final = Struct("<BBHI")
 pack_head: Final = _head.pack
 unpack_head: Final[Unpack[tuple[int, int, int, int]]] = _head.unpack_from
 HEAD_BYTES: Final = _head.size
-_entry: Final = Struct("<BBHIIQ")
-pack_entry: Final = _entry.pack
-unpack_entry: Final[Unpack[tuple[int, int, int, int, int, int]]] = _entry.unpack_from
-ENTRY_BYTES: Final = _entry.size
+_op_header: Final = Struct("<BBHIIQ")
+pack_op_header: Final = _op_header.pack
+unpack_op_header: Final[Unpack[tuple[int, int, int, int, int, int]]] = _op_header.unpack_from
+OP_HEADER_BYTES: Final = _op_header.size
 _hint: Final = Struct("<HBB")
 _pack_hint: Final = _hint.pack
 unpack_hint: Final[Unpack[tuple[int, int, int]]] = _hint.unpack_from
 HINT_BYTES: Final = _hint.size
 # Size of the length and generation fields that precede each payload in a response.
-EXTRA_BYTES: Final = 12
+PAYLOAD_HEADER_BYTES: Final = 12
 
 
 def pack_put(key: bytes, copy: bytes, epoch: int, generation: int, op: int = OP_PUT) -> bytes:
     """Encode a put of a stored record as a batch operation, omitting this node's local actor."""
-    made = _begun(op, key, len(copy), epoch, generation)
-    write_i32_le(made, read_i32_le(copy, 0))
-    made.write(NO_OWN)
-    made.write(copy[COPY_HEAD_BYTES:])
-    return made.getvalue()
+    writer = _start_op(op, key, len(copy), epoch, generation)
+    write_i32_le(writer, read_i32_le(copy, 0))
+    writer.write(NO_OWN)
+    writer.write(copy[COPY_HEAD_BYTES:])
+    return writer.getvalue()
 
 
-def _begun(op: int, key: bytes, body_length: i64, epoch: int, generation: i64) -> BytesWriter:
+def _start_op(op: int, key: bytes, body_length: i64, epoch: int, generation: i64) -> BytesWriter:
     """Return a writer that contains the header and the key of an operation.
 
     The header is the same as that of ``pack_op_header``, but this is faster for puts and gets.
     """
     key_length: i64 = len(key)
-    made = BytesWriter()
-    write_i64_le(made, op | key_length << 16 | body_length << 32)
-    write_i32_le(made, epoch)
-    write_i64_le(made, generation)
-    made.write(key)
-    return made
+    writer = BytesWriter()
+    write_i64_le(writer, op | key_length << 16 | body_length << 32)
+    write_i32_le(writer, epoch)
+    write_i64_le(writer, generation)
+    writer.write(key)
+    return writer
 
 
 def pack_hint(
@@ -147,20 +149,20 @@ def pack_hint(
     to have the put on disk.
     """
     size = HINT_BYTES + len(copy)
-    head = pack_entry(OP_HINT, 0, len(key), size, epoch, generation)
+    head = pack_op_header(OP_HINT, 0, len(key), size, epoch, generation)
     return b"".join((head, key, _pack_hint(owner, w, disks), with_own(copy, NO_OWN)))
 
 
 def pack_range(key: bytes, query: bytes, epoch: int, generation: int) -> bytes:
     """Encode a query for the range that starts at ``key`` as a batch operation."""
-    return pack_entry(OP_RANGE, 0, len(key), len(query), epoch, generation) + key + query
+    return pack_op_header(OP_RANGE, 0, len(key), len(query), epoch, generation) + key + query
 
 
-def pack_log(key: bytes, body: bytes, epoch: int) -> bytes:
+def pack_append_entries(key: bytes, body: bytes, epoch: int) -> bytes:
     """Encode a Raft AppendEntries request as a batch operation. ``key`` identifies
     the partition.
     """
-    return _begun(OP_LOG, key, len(body), epoch, 0).getvalue() + body
+    return _start_op(OP_APPEND_ENTRIES, key, len(body), epoch, 0).getvalue() + body
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -190,12 +192,12 @@ class ReplyHandler(ABC):
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         """Called when the peer has refused the operation. ``status`` gives the reason."""
 
-    def on_behind(self, peer: int, generation: int, record: bytes) -> None:
+    def on_catching_up(self, peer: int, generation: int, record: bytes) -> None:
         """Called with the record of a peer that is catching up and may lack acknowledged writes.
 
         ``record`` is empty if the peer has no record.
         """
-        self.on_refusal(peer, RECORD_BEHIND, record)
+        self.on_refusal(peer, RECORD_CATCHING_UP, record)
 
     def on_later(self, peer: int) -> None:
         """Called when it is time to retry an operation that was postponed."""
@@ -207,7 +209,7 @@ class ReplyHandler(ABC):
     def on_slow(self, peer: int) -> None:
         """Called when the response is taking longer than the peer's 95th percentile latency."""
 
-    def on_silence(self, peer: int) -> None:
+    def on_overdue(self, peer: int) -> None:
         """Called when the peer's adaptive timeout has expired. The response may still arrive."""
 
     def on_unresponsive(self, peer: int) -> None:
@@ -220,15 +222,15 @@ class ReplyHandler(ABC):
 class Batch:
     """A batch that is waiting for its response or for its sync ack."""
 
-    __slots__ = ("abandoned", "handlers", "hedged", "number", "sent_at", "size", "wants_mark")
+    __slots__ = ("abandoned", "handlers", "hedged", "number", "sent_at", "size", "wants_sync_ack")
 
     def __init__(
-        self, number: int, handlers: list[ReplyHandler], size: int, wants_mark: bool
+        self, number: int, handlers: list[ReplyHandler], size: int, wants_sync_ack: bool
     ) -> None:
         self.number = number
         self.handlers = handlers
         self.size = size
-        self.wants_mark = wants_mark
+        self.wants_sync_ack = wants_sync_ack
         self.sent_at = 0
         self.hedged = False
         self.abandoned = False
@@ -247,10 +249,34 @@ class Link:
     """
 
     __slots__ = (
-        "_bytes", "_dirty", "_frames", "_handlers", "_in_use", "_late_until", "_number", "_parts",
-        "_room", "_unsent", "_wants_mark", "again", "ahead", "alive", "awaiting",
-        "batch_bytes_max", "connected", "heard_at", "hints_refused_until", "in_flight", "latency",
-        "on_call", "peer", "queue_bytes_max", "ranges", "silent", "turned_away", "unmarked",
+        "_bytes",
+        "_capacity",
+        "_dirty",
+        "_frames",
+        "_handlers",
+        "_in_use",
+        "_late_until",
+        "_number",
+        "_parts",
+        "_unsent",
+        "_wants_sync_ack",
+        "alive",
+        "awaiting_sync_ack",
+        "batch_bytes_max",
+        "connected",
+        "has_newer_topology",
+        "hints_refused_until",
+        "in_flight",
+        "last_response_at",
+        "latency",
+        "missed_puts",
+        "on_demand",
+        "peer",
+        "queue_bytes_max",
+        "ranges",
+        "silent",
+        "to_retry",
+        "waiters",
     )  # fmt: skip
 
     def __init__(
@@ -272,24 +298,26 @@ class Link:
         self.alive = False
         # The connection is opened only when it is needed, so its absence does not mean that the
         # peer is down.
-        self.on_call = False
-        self.heard_at = 0  # The time at which the last response arrived.
+        self.on_demand = False
+        self.last_response_at = 0  # The time at which the last response arrived.
         # For each owner, the time until which the peer is sent no hints for that owner, because it
         # had no space for them.
         self.hints_refused_until: dict[int, int] = {}
         # The maximum size of the current batch, which is the queue limit minus the size of all
         # batches without a response. It is -1 while there is no connection.
-        self._room = -1
+        self._capacity = -1
         self.in_flight: deque[Batch] = deque()
-        self.unmarked: deque[Batch] = deque()
+        self.awaiting_sync_ack: deque[Batch] = deque()
         # Handlers that received ``LATER``. They retry at the next sweep.
-        self.again: list[ReplyHandler] = []
+        self.to_retry: list[ReplyHandler] = []
         # Handlers that are waiting for the peer to come back, each with the time at which it called
         # ``wait``.
-        self.awaiting: deque[tuple[int, ReplyHandler]] = deque()
+        self.waiters: deque[tuple[int, ReplyHandler]] = deque()
         # The peer may have missed puts, because the queue was full or the peer was unresponsive.
-        self.turned_away = False
-        self.ahead = False  # The peer has refused an operation because it has a newer topology.
+        self.missed_puts = False
+        self.has_newer_topology = (
+            False  # The peer has refused an operation because it has a newer topology.
+        )
         self.ranges = False  # The peer supports ``OP_RANGE`` and ``OP_BULK``.
         # Batches that were sent before this time are left out of the latency statistics, because
         # they were delayed together with a batch that has already been counted.
@@ -302,73 +330,75 @@ class Link:
         self._parts: list[bytes] = []
         self._handlers: list[ReplyHandler] = []
         self._bytes = 0
-        self._wants_mark = False
+        self._wants_sync_ack = False
 
     @property
     def unanswered_bytes(self) -> int:
         """The total size of the operations that are queued or waiting for a response."""
-        return self.queue_bytes_max - self._room + self._bytes if self.connected else 0
+        return self.queue_bytes_max - self._capacity + self._bytes if self.connected else 0
 
     def open(self, now: int) -> None:
         """Reset the link's state for a newly opened connection."""
         assert not self.connected
-        self._room = self.queue_bytes_max
+        self._capacity = self.queue_bytes_max
         self.connected = True
         self.alive = True
         self.silent = False
-        self.heard_at = now
+        self.last_response_at = now
         self.hints_refused_until = {}
         self._number = 0
-        self.turned_away = False
+        self.missed_puts = False
 
     @property
-    def in_reach(self) -> bool:
+    def is_reachable(self) -> bool:
         """Whether the peer can be expected to respond, as far as this node knows."""
-        return self.alive or (self.on_call and not self.connected)
+        return self.alive or (self.on_demand and not self.connected)
 
     @property
     def is_only_probed(self) -> bool:
         """Whether no request is waiting for the peer. A ``probe`` may still be in flight."""
-        return not (self.again or self.awaiting or any(batch.handlers for batch in self.in_flight))
+        return not (
+            self.to_retry or self.waiters or any(batch.handlers for batch in self.in_flight)
+        )
 
     @property
-    def rests(self) -> bool:
+    def is_idle(self) -> bool:
         """Whether the link has no pending work, so that it needs no periodic check."""
         return not (
             self.in_flight
             or self._handlers
             or self._unsent
-            or self.again
-            or self.awaiting
-            or self.turned_away
-            or self.ahead
+            or self.to_retry
+            or self.waiters
+            or self.missed_puts
+            or self.has_newer_topology
         )
 
-    def hangs(self, now: int) -> bool:
+    def is_stalled(self, now: int) -> bool:
         """Return whether the peer has been overdue for so long that reconnecting may help."""
         if not self.silent or not self.in_flight:
             return False
-        return now - max(self.heard_at, self.in_flight[0].sent_at) >= HANGS_AFTER
+        return now - max(self.last_response_at, self.in_flight[0].sent_at) >= STALLED_AFTER_US
 
-    def has_room_again(self) -> bool:
+    def check_recovered(self) -> bool:
         """Return True once when a peer that may have missed puts can accept them again.
 
         That is the case when the peer is responding and at least half of the queue is free.
         """
         if (
-            not self.turned_away
+            not self.missed_puts
             or not self.alive
             or 2 * self.unanswered_bytes > self.queue_bytes_max
         ):
             return False
-        self.turned_away = False
+        self.missed_puts = False
         return True
 
     def on_hint_refused(self, owner: int, now: int, until: int) -> None:
         """Record that the peer has no space for hints for ``owner``, and send it none before
         ``until``.
         """
-        refused = {each: end for each, end in self.hints_refused_until.items() if end > now}
+        refused = {other: end for other, end in self.hints_refused_until.items() if end > now}
         refused[owner] = until
         self.hints_refused_until = refused
 
@@ -380,27 +410,27 @@ class Link:
         self, key: bytes, copy: bytes, epoch: int, generation: int, handler: ReplyHandler
     ) -> bool:
         """Queue a put of an unmodified stored record. Return False if disconnected or full."""
-        made = _begun(OP_PUT, key, len(copy), epoch, generation)
-        made.write(copy)
-        return self.put_entry(made.getvalue(), handler)
+        writer = _start_op(OP_PUT, key, len(copy), epoch, generation)
+        writer.write(copy)
+        return self.send_put_op(writer.getvalue(), handler)
 
-    def put_entry(self, entry: bytes, handler: ReplyHandler) -> bool:
+    def send_put_op(self, entry: bytes, handler: ReplyHandler) -> bool:
         """Queue an encoded write operation. Return False if disconnected or the queue is full."""
         size = self._bytes + len(entry)
-        if size > self._room:
-            self.turned_away = True
+        if size > self._capacity:
+            self.missed_puts = True
             self._in_use[self.peer] = None
             return False
         self._add(entry, handler, size)
         return True
 
-    def ask_entry(self, entry: bytes, handler: ReplyHandler) -> bool:
+    def send_op(self, entry: bytes, handler: ReplyHandler) -> bool:
         """Queue an encoded operation. Return False if disconnected or the queue is full.
 
         Unlike ``send_put_op``, a failure is not remembered as a missed put.
         """
         size = self._bytes + len(entry)
-        if size > self._room:
+        if size > self._capacity:
             return False
         self._add(entry, handler, size)
         return True
@@ -414,14 +444,14 @@ class Link:
         self._parts.append(entry)
         handlers.append(handler)
         if handler.wants_disk:
-            self._wants_mark = True
+            self._wants_sync_ack = True
         self._bytes = size
         if size >= self.batch_bytes_max or len(handlers) >= COUNT_MAX:
             self._close_batch()
 
     def get(self, key: bytes, epoch: int, generation: int, handler: ReplyHandler) -> bool:
         """Queue a get of the peer's record. Return False if disconnected or the queue is full."""
-        return self.ask_entry(_begun(OP_GET, key, 0, epoch, generation).getvalue(), handler)
+        return self.send_op(_start_op(OP_GET, key, 0, epoch, generation).getvalue(), handler)
 
     def wait(self, handler: ReplyHandler, now: int) -> None:
         """Wait briefly for an unreachable peer, while the driver tries to connect to it.
@@ -429,11 +459,11 @@ class Link:
         The handler receives ``on_later`` if the peer comes back in time, and otherwise ``on_lost``.
         All waiting handlers share the same connection attempt.
         """
-        self.awaiting.append((now, handler))
+        self.waiters.append((now, handler))
         self._dirty.append(self)
         self._in_use[self.peer] = None
 
-    def call(self) -> None:
+    def request_connection(self) -> None:
         """Ask the driver to connect to an on-demand peer before any operation is queued."""
         self._dirty.append(self)
 
@@ -442,13 +472,13 @@ class Link:
 
         Returns False if ``handler`` has no unsent operations.
         """
-        found = False
+        diverted = False
         for handlers in (self._handlers, *(batch.handlers for batch in self._unsent)):
-            for index, each in enumerate(handlers):
-                if each is handler:
+            for index, other in enumerate(handlers):
+                if other is handler:
                     handlers[index] = to
-                    found = True
-        return found
+                    diverted = True
+        return diverted
 
     def probe(self) -> None:
         """Send an empty batch over an idle link, to test the connection and measure its latency."""
@@ -460,17 +490,17 @@ class Link:
     def _close_batch(self) -> None:
         """Turn the operations that have been collected so far into a frame."""
         count = len(self._handlers)
-        self._number = (self._number + 1) & NUMBERS
-        flags = WANTS_MARK if self._wants_mark else 0
-        batch = Batch(self._number, self._handlers, self._bytes, self._wants_mark)
+        self._number = (self._number + 1) & BATCH_NUMBER_MASK
+        flags = WANTS_SYNC_ACK if self._wants_sync_ack else 0
+        batch = Batch(self._number, self._handlers, self._bytes, self._wants_sync_ack)
         head = pack_head(BATCH, flags, count, self._number)
         self._frames.append(b"".join([pack_length(HEAD_BYTES + self._bytes), head, *self._parts]))
         self._unsent.append(batch)
-        self._room -= self._bytes
+        self._capacity -= self._bytes
         self._parts = []
         self._handlers = []
         self._bytes = 0
-        self._wants_mark = False
+        self._wants_sync_ack = False
 
     def take_frames(self, now: int) -> list[bytes]:
         """Remove and return the queued frames, for the driver to write at the end
@@ -487,7 +517,7 @@ class Link:
             self._frames = []
         return frames
 
-    def on_answers(self, payload: bytes, now: int) -> None:
+    def on_responses(self, payload: bytes, now: int) -> None:
         """Pass the responses in a ``BATCH_RESPONSE`` frame to their handlers.
 
         Raises ``FrameInvalid`` if the frame does not match the oldest batch in flight.
@@ -504,23 +534,23 @@ class Link:
                 f"received a response to batch {number} ({count} operations), but expected batch "
                 f"{batch.number} ({len(handlers)} operations)"
             )
-        self._room += batch.size
+        self._capacity += batch.size
         self.alive = True
         self.silent = False
-        self.heard_at = now
+        self.last_response_at = now
         if batch.sent_at >= self._late_until and self.latency.observe(now - batch.sent_at, count):
             self._late_until = now  # Count only one of several batches that were delayed together.
-        batch.wants_mark = batch.wants_mark and not flags & NO_MARK
-        if batch.wants_mark:
-            self.unmarked.append(batch)
+        batch.wants_sync_ack = batch.wants_sync_ack and not flags & NO_SYNC_ACK
+        if batch.wants_sync_ack:
+            self.awaiting_sync_ack.append(batch)
         peer = self.peer
         if statuses.count(0) == count:
             for handler in handlers:
                 handler.on_ok(peer)
             return
-        self._on_mixed_answers(payload, batch, statuses)
+        self._on_mixed_responses(payload, batch, statuses)
 
-    def _on_mixed_answers(self, payload: bytes, batch: Batch, statuses: bytes) -> None:
+    def _on_mixed_responses(self, payload: bytes, batch: Batch, statuses: bytes) -> None:
         """Dispatch the responses of a batch in which some statuses are not ``OK``."""
         peer = self.peer
         handlers = batch.handlers
@@ -535,22 +565,22 @@ class Link:
                 acked.append(handler)
                 handler.on_ok(peer)
                 continue
-            end = position + EXTRA_BYTES
+            end = position + PAYLOAD_HEADER_BYTES
             if end <= size:
                 generation = u64(payload, position + 4)
                 end += u32(payload, position)
             if end > size:
                 self._put_back(batch, acked, index - 1)
                 raise FrameInvalid("a batch response is truncated")
-            position += EXTRA_BYTES
-            if status in (RECORD, SLICE):
+            position += PAYLOAD_HEADER_BYTES
+            if status in (RECORD, RANGE_CHUNK):
                 handler.on_record(peer, generation, payload[position:end])
             elif status == LATER:
-                self.again.append(handler)
-            elif status in (RECORD_BEHIND, NOTHING_BEHIND):
-                handler.on_behind(peer, generation, payload[position:end])
+                self.to_retry.append(handler)
+            elif status in (RECORD_CATCHING_UP, NO_RECORD_CATCHING_UP):
+                handler.on_catching_up(peer, generation, payload[position:end])
             else:
-                self.ahead = self.ahead or status == OTHER_EPOCH
+                self.has_newer_topology = self.has_newer_topology or status == OTHER_EPOCH
                 handler.on_refusal(peer, status, payload[position:end])
             position = end
         batch.handlers = acked
@@ -562,35 +592,35 @@ class Link:
 
         ``close`` then notifies the handlers that are still waiting for a response or a sync ack.
         """
-        if batch.wants_mark:
-            self.unmarked.pop()
+        if batch.wants_sync_ack:
+            self.awaiting_sync_ack.pop()
         batch.handlers = [handler for handler in acked if handler.wants_disk] + batch.handlers[
             first:
         ]
-        self._room -= batch.size
+        self._capacity -= batch.size
         self.in_flight.appendleft(batch)
 
-    def on_mark(self, payload: bytes) -> None:
+    def on_sync_ack(self, payload: bytes) -> None:
         """Handle a sync ack, which confirms that all batches up to its number are on the peer's
         disk.
         """
         if len(payload) != HEAD_BYTES:
             raise FrameInvalid("a sync ack has the wrong length")
         number = int(unpack_head(payload, 0)[3])
-        unmarked = self.unmarked
+        unmarked = self.awaiting_sync_ack
         peer = self.peer
-        while unmarked and ((number - unmarked[0].number) & NUMBERS) < 0x80000000:
+        while unmarked and ((number - unmarked[0].number) & BATCH_NUMBER_MASK) < 0x80000000:
             for handler in unmarked.popleft().handlers:
                 if handler.wants_disk:
                     handler.on_disk(peer)
 
     def sweep(self, now: int) -> None:
         """Notify the handlers of slow and overdue batches. This runs every few milliseconds."""
-        if self.awaiting:
-            self._look_after_waits(now)
-        if self.again:
-            put_off, self.again = self.again, []
-            for handler in put_off:
+        if self.waiters:
+            self._check_waiters(now)
+        if self.to_retry:
+            postponed, self.to_retry = self.to_retry, []
+            for handler in postponed:
                 handler.on_later(self.peer)
         if not self.in_flight:
             return
@@ -606,36 +636,36 @@ class Link:
                     handler.on_slow(self.peer)
             if (
                 self.alive
-                and elapsed >= UNRESPONSIVE_AFTER
-                and now - self.heard_at >= UNRESPONSIVE_AFTER
+                and elapsed >= UNRESPONSIVE_AFTER_US
+                and now - self.last_response_at >= UNRESPONSIVE_AFTER_US
             ):
-                self._note_unresponsive()
+                self._mark_unresponsive()
             if elapsed >= timeout and not batch.abandoned:
                 batch.abandoned = True
                 self.silent = True
                 for handler in batch.handlers:
-                    handler.on_silence(self.peer)
+                    handler.on_overdue(self.peer)
 
-    def _look_after_waits(self, now: int) -> None:
+    def _check_waiters(self, now: int) -> None:
         """Notify the waiting handlers if the peer is back or their wait has timed out."""
         if self.alive:
-            awaiting, self.awaiting = self.awaiting, deque()
+            awaiting, self.waiters = self.waiters, deque()
             for _, handler in awaiting:
                 handler.on_later(self.peer)
             return
-        self.end_waits(now - AWAITED_FOR)
-        if self.awaiting:
+        self.end_waits(now - PEER_WAIT_US)
+        if self.waiters:
             self._dirty.append(self)
 
     def end_waits(self, since: int) -> None:
         """Call ``on_lost`` for the handlers that began to wait at or before ``since``."""
-        awaiting = self.awaiting
+        awaiting = self.waiters
         while awaiting and awaiting[0][0] <= since:
             awaiting.popleft()[1].on_lost(self.peer)
 
-    def _note_unresponsive(self) -> None:
+    def _mark_unresponsive(self) -> None:
         self.alive = False
-        self.turned_away = True
+        self.missed_puts = True
         for batch in list(self.in_flight):
             for handler in batch.handlers:
                 handler.on_unresponsive(self.peer)
@@ -648,20 +678,20 @@ class Link:
             return
         self.connected = False
         self.alive = False
-        batches = [*self.unmarked, *self.in_flight, *self._unsent]
-        handlers = self.again + self._handlers
-        self.again = []
-        self.unmarked.clear()
+        batches = [*self.awaiting_sync_ack, *self.in_flight, *self._unsent]
+        handlers = self.to_retry + self._handlers
+        self.to_retry = []
+        self.awaiting_sync_ack.clear()
         self.in_flight.clear()
         self._unsent = []
         self._frames = []
         self._parts = []
         self._handlers = []
         self._bytes = 0
-        self._wants_mark = False
-        self._room = -1
+        self._wants_sync_ack = False
+        self._capacity = -1
         handlers = [handler for batch in batches for handler in batch.handlers] + handlers
-        waiting = {handler for _, handler in self.awaiting}
+        waiting = {handler for _, handler in self.waiters}
         for handler in handlers:
             if handler not in waiting:  # A waiting handler retries on the next connection instead.
                 handler.on_lost(self.peer)

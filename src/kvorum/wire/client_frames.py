@@ -55,14 +55,14 @@ CHANGE: Final = 64
 # Get flag for atomic tables: scan the table's records between two engine keys of one partition
 # (``features/atomic/leader_scan.py``). The two keys are sent in the partition key and sort key
 # fields, and ``r`` is 1 for a reverse scan.
-SLICE: Final = 4
+LEADER_SCAN: Final = 4
 # In a put, the next two flags are in a separate field, at ``RETRY_FLAGS_OFFSET``.
 AGAIN: Final = 1  # The put may have been sent before.
 RELAYED: Final = 64  # An owner of an atomic table has relayed this put or get to the Raft leader.
 DEFAULT: Final = 255  # The value of ``durability`` or ``sloppy`` that selects the table's setting.
 # Added to ``ttl`` to indicate that it is an absolute expiry time rather than a duration. Older
 # nodes refuse the result as too long a time to live.
-MOMENT: Final = 1 << 61
+ABSOLUTE_EXPIRY: Final = 1 << 61
 
 FOUND: Final = 1  # Get response flag: the key has a record, which may contain only tombstones.
 LWW: Final = 2  # Get response flag: the table uses last write wins.
@@ -86,7 +86,7 @@ _put: Final = Struct("<BBHIBBBBHHI8s8sQQQQ")
 _pack_put = Struct("<IBBHIBBBBHHI8s8sQQQQ").pack  # Includes the frame's length prefix.
 unpack_put: Final = _put.unpack_from
 PUT_HEAD_BYTES: Final = _put.size
-AGAIN_IN_PUT: Final = 14  # The offset of the flags ``AGAIN`` and ``RELAYED`` in a put.
+RETRY_FLAGS_OFFSET: Final = 14  # The offset of the flags ``AGAIN`` and ``RELAYED`` in a put.
 TABLE_IN_PUT: Final = 20  # The offset of the table id in a put.
 FIRST_SENT_OFFSET: Final = 44  # The offset of the time at which the put was first sent.
 
@@ -103,7 +103,7 @@ TABLE_IN_GET: Final = 12
 _put_ok: Final = Struct("<BBHIHHI")
 unpack_put_ok: Final = _put_ok.unpack_from
 PUT_OK_HEAD_BYTES: Final = _put_ok.size
-SIBLINGS_TOLD: Final = 255  # Larger sibling counts are reported as this value.
+SIBLING_COUNT_MAX: Final = 255  # Larger sibling counts are reported as this value.
 
 # One ack: member id, durability level, 1 if the member is a fallback.
 _ack: Final = Struct("<HBB")
@@ -226,7 +226,7 @@ class PutRequest:
         self.sloppy = payload[10]
         type_length = payload[11]
         self.sort_length: int = payload[12] | payload[13] << 8
-        self.again = payload[AGAIN_IN_PUT]
+        self.again = payload[RETRY_FLAGS_OFFSET]
         self.context_length: int = u32(payload, 16)
         self.client_id = payload[28:36]
         self.counter = u64(payload, 36)
@@ -301,9 +301,9 @@ def get_frame(
 
 def pack_ack(member: int, level: int, is_fallback: int) -> bytes:
     """Encode one ack for ``put_ok_frame``."""
-    made = BytesWriter()
-    write_u32(made, member | level << 16 | is_fallback << 24)
-    return made.getvalue()
+    writer = BytesWriter()
+    write_u32(writer, member | level << 16 | is_fallback << 24)
+    return writer.getvalue()
 
 
 def put_ok_frame(
@@ -315,31 +315,31 @@ def put_ok_frame(
     has in addition to the new one.
     """
     size = PUT_OK_HEAD_BYTES + len(acks) + len(context)
-    told = siblings if siblings < SIBLINGS_TOLD else SIBLINGS_TOLD
-    return _answer(
-        size, PUT_OK, told, len(acks) // ACK_BYTES, request, coordinator, w, acks, context
+    sibling_count = siblings if siblings < SIBLING_COUNT_MAX else SIBLING_COUNT_MAX
+    return _start_response(
+        size, PUT_OK, sibling_count, len(acks) // ACK_BYTES, request, coordinator, w, acks, context
     ).getvalue()
 
 
-def _answer(
+def _start_response(
     size: int,
     kind: int,
-    second: int,
+    siblings_or_flags: int,
     count: int,
     request: int,
     coordinator: int,
-    third: int,
+    w_or_replica_count: int,
     replicas: bytes,
     context: bytes,
 ) -> BytesWriter:
     """Encode the part that ``PUT_OK`` and ``GET_OK`` share. ``size`` is the full payload size."""
-    made = BytesWriter()
-    write_i32_le(made, size)
-    write_u64(made, kind | second << 8 | count << 16 | request << 32)
-    write_i64_le(made, coordinator | third << 16 | len(context) << 32)
-    made.write(replicas)
-    made.write(context)
-    return made
+    writer = BytesWriter()
+    write_i32_le(writer, size)
+    write_u64(writer, kind | siblings_or_flags << 8 | count << 16 | request << 32)
+    write_i64_le(writer, coordinator | w_or_replica_count << 16 | len(context) << 32)
+    writer.write(replicas)
+    writer.write(context)
+    return writer
 
 
 def get_ok_frame(
@@ -356,7 +356,7 @@ def get_ok_frame(
     ``replicas`` is a sequence of u16 member ids, and ``values`` are encoded as in a record.
     """
     size = GET_OK_HEAD_BYTES + len(replicas) + len(context) + len(values)
-    made = _answer(
+    writer = _start_response(
         size,
         GET_OK,
         flags,
@@ -367,8 +367,8 @@ def get_ok_frame(
         replicas,
         context,
     )
-    made.write(values)
-    return made.getvalue()
+    writer.write(values)
+    return writer.getvalue()
 
 
 def refused_frame(request: int, code: int, text: str, wait_ms: int = 0) -> bytes:
@@ -378,9 +378,9 @@ def refused_frame(request: int, code: int, text: str, wait_ms: int = 0) -> bytes
     return pack_length(FAILURE_HEAD_BYTES + len(body)) + head + body
 
 
-def refused_with(request: int, code: int, text: str, found: bytes) -> bytes:
+def refused_frame_with_value(request: int, code: int, text: str, get_response: bytes) -> bytes:
     """Return a refusal whose text is followed by a zero byte and the response to a get."""
-    body = text.encode() + b"\0" + found
+    body = text.encode() + b"\0" + get_response
     head = _pack_failure(REFUSED, code, 0, request)
     return pack_length(FAILURE_HEAD_BYTES + len(body)) + head + body
 
@@ -425,8 +425,8 @@ def put_id_of(payload: bytes) -> tuple[bytes, int]:
 
 def as_retry(payload: bytes) -> bytes:
     """Return the payload of a put with the flag ``AGAIN``, which marks it as a retry."""
-    flags = bytes((payload[AGAIN_IN_PUT] | AGAIN,))
-    return payload[:AGAIN_IN_PUT] + flags + payload[AGAIN_IN_PUT + 1 :]
+    flags = bytes((payload[RETRY_FLAGS_OFFSET] | AGAIN,))
+    return payload[:RETRY_FLAGS_OFFSET] + flags + payload[RETRY_FLAGS_OFFSET + 1 :]
 
 
 def with_first_sent_shifted(payload: bytes, offset_us: int) -> bytes:

@@ -9,7 +9,7 @@ from struct import Struct
 from typing import Final
 
 from kvorum.model.binary import Unpack
-from kvorum.wire.batch_client import OP_RUN, pack_entry
+from kvorum.wire.batch_client import OP_RUN, pack_op_header
 from kvorum.wire.framing import FrameInvalid
 
 _row: Final = Struct("<HI")
@@ -21,11 +21,11 @@ ROW_BYTES: Final = _row.size
 def pack_run(rows: list[tuple[bytes, bytes]], epoch: int, generation: int) -> bytes:
     """Encode a run as a batch operation, whose key is that of the first record."""
     parts: list[bytes] = []
-    for key, copy in rows:
-        parts += (_pack_row(len(key), len(copy)), key, copy)
+    for key, stored_record in rows:
+        parts += (_pack_row(len(key), len(stored_record)), key, stored_record)
     body = b"".join(parts)
     first = rows[0][0]
-    return pack_entry(OP_RUN, 0, len(first), len(body), epoch, generation) + first + body
+    return pack_op_header(OP_RUN, 0, len(first), len(body), epoch, generation) + first + body
 
 
 def unpack_run(body: bytes) -> list[tuple[bytes, bytes]]:
@@ -35,9 +35,9 @@ def unpack_run(body: bytes) -> list[tuple[bytes, bytes]]:
     while position + ROW_BYTES <= size:
         key_length, length = _unpack_row(body, position)
         key_at = position + ROW_BYTES
-        copy_at = key_at + key_length
-        position = copy_at + length
-        rows.append((body[key_at:copy_at], body[copy_at:position]))
+        record_at = key_at + key_length
+        position = record_at + length
+        rows.append((body[key_at:record_at], body[record_at:position]))
     if position != size:
         raise FrameInvalid("a run of records is truncated")
     return rows

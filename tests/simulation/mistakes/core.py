@@ -58,7 +58,7 @@ from kvorum.storage.write_buffer import Buffer
 from kvorum.wire import batch_client
 from kvorum.wire.batch_client import OK, Link, ReplyHandler
 from kvorum.wire.client_frames import refused_frame
-from kvorum.wire.messages.anti_entropy import EntriesAnswer
+from kvorum.wire.messages.anti_entropy import RecordsResponse
 from tests.support.plans import draw_afters, draw_ranges
 
 Patch = pytest.MonkeyPatch
@@ -139,12 +139,12 @@ def stores_a_run_over_what_is_there(patch: Patch) -> None:
 
 def pops_abandoned_entries_early(patch: Patch) -> None:
     """What has timed out is out of the queue, so its answer is taken for the next one's."""
-    honest_sweep, honest_answers = Link.sweep, Link.on_answers
+    honest_sweep, honest_answers = Link.sweep, Link.on_responses
 
     def sweep(self: Link, now: int) -> None:
         honest_sweep(self, now)
         while self.in_flight and self.in_flight[0].abandoned:
-            self._room += self.in_flight.popleft().size
+            self._capacity += self.in_flight.popleft().size
 
     def on_answers(self: Link, payload: bytes, now: int) -> None:
         kind, flags, count, number = batch_client.unpack_head(payload, 0)
@@ -154,7 +154,7 @@ def pops_abandoned_entries_early(patch: Patch) -> None:
         honest_answers(self, head + payload[len(head) :], now)
 
     patch.setattr(Link, "sweep", sweep)
-    patch.setattr(Link, "on_answers", on_answers)
+    patch.setattr(Link, "on_responses", on_answers)
 
 
 @convicted_of("backwards")
@@ -379,7 +379,7 @@ def never_exchanges(patch: Patch) -> None:
 def exchange_deletes(patch: Patch) -> None:
     """What the other one lacks must have been deleted there."""
 
-    def send(self: MerkleDiff, answer: EntriesAnswer) -> Work[None]:
+    def send(self: MerkleDiff, answer: RecordsResponse) -> Work[None]:
         for key in answer.wanted:
             self._reader.records.forget(key, self._reader.get(key))
         yield 1
@@ -535,17 +535,17 @@ def fills_the_overlay_without_end(patch: Patch) -> None:
 
 
 def queues_without_end(patch: Patch) -> None:
-    honest = Link.put_entry
+    honest = Link.send_put_op
 
     def put_entry(self: Link, entry: bytes, asker: ReplyHandler) -> bool:
         if not self.connected:
             return honest(self, entry, asker)
-        room, self._room = self._room, 1 << 40
+        room, self._capacity = self._capacity, 1 << 40
         taken = honest(self, entry, asker)
-        self._room -= (1 << 40) - room
+        self._capacity -= (1 << 40) - room
         return taken
 
-    patch.setattr(Link, "put_entry", put_entry)
+    patch.setattr(Link, "send_put_op", put_entry)
 
 
 @convicted_of("tombstones left", seed=4)

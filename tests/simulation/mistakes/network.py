@@ -23,7 +23,7 @@ def refuses_what_members_that_are_away_could_serve(patch: Patch) -> None:
 @convicted_of("not prompt", 6, draw_cuts)
 def keeps_connections_that_a_cut_has_left(patch: Patch) -> None:
     """The kernel repeats what they have lost, some time."""
-    patch.setattr(Link, "hangs", lambda link, now: False)
+    patch.setattr(Link, "is_stalled", lambda link, now: False)
 
 
 @convicted_of("exception", draw=draw_cuts)

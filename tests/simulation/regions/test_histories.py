@@ -84,7 +84,7 @@ def many_writes_cross(stage: Stage) -> None:
         if stage.world.all_machines[peer].region != process.machine.region
     }
     crossed: list[int] = []
-    honest = Link.put_entry
+    honest = Link.send_put_op
 
     def put_entry(link: Link, entry: Any, asker: Any) -> bool:
         if link in far:
@@ -92,7 +92,7 @@ def many_writes_cross(stage: Stage) -> None:
         return honest(link, entry, asker)
 
     with pytest.MonkeyPatch.context() as meanwhile:
-        meanwhile.setattr(Link, "put_entry", put_entry)
+        meanwhile.setattr(Link, "send_put_op", put_entry)
         stage.play(*[f"put {'abcdef'[each % 6]} k{each}={each}" for each in range(12)], "pass 30s")
     assert len(crossed) == 12, "each write crosses once"
 

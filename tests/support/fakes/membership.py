@@ -15,7 +15,7 @@ from kvorum.protocol.members.membership import Membership
 from kvorum.protocol.peer_features import PeerFeatures
 from kvorum.protocol.timers import Timers
 from kvorum.wire.messages import Message
-from kvorum.wire.messages.gossip import GossipMessage, News, Probe, TopologyTold
+from kvorum.wire.messages.gossip import GossipMessage, GossipPayload, Probe, TopologyPush
 from tests.support.fakes.recording import RecordingEnvironment
 from tests.support.members import some_topology
 
@@ -38,8 +38,8 @@ class SomeDocuments:
 
     # The topology.
 
-    def topology_since(self, epoch: int, member: int) -> TopologyTold:
-        return TopologyTold(b"epoch %d" % self.newest.epoch)
+    def topology_since(self, epoch: int, member: int) -> TopologyPush:
+        return TopologyPush(b"epoch %d" % self.newest.epoch)
 
     def learn_topology(self, document: bytes) -> None:
         self.learned.append(document)
@@ -72,8 +72,8 @@ def word_of(member: int, incarnation: int = 1, state: State = State.ALIVE, by: i
     return Belief(member, state, incarnation, b"store %02d" % member, 1, b"nonce %02d" % member, by)
 
 
-def news_of(member: int, *beliefs: Belief, own: Belief | None = None) -> News:
-    return News(own or word_of(member), EPOCH, VERSION, list(beliefs))
+def news_of(member: int, *beliefs: Belief, own: Belief | None = None) -> GossipPayload:
+    return GossipPayload(own or word_of(member), EPOCH, VERSION, list(beliefs))
 
 
 class OneMember:

@@ -33,20 +33,28 @@ from kvorum.storage.engines.memory import DurableMemoryEngine, MemoryEngine
 from kvorum.storage.flush import drain, sync_now
 from kvorum.storage.store import Store, open_store
 from kvorum.wire.batch_client import (
-    ENTRY_BYTES,
     HEAD_BYTES,
     OK,
+    OP_HEADER_BYTES,
     RECORD,
     ReplyHandler,
     pack_head,
-    unpack_entry,
     unpack_head,
+    unpack_op_header,
 )
 from kvorum.wire.client_frames import DEFAULT, get_frame, put_frame, unpack_request_number
 from kvorum.wire.codec import decode_control, encode
-from kvorum.wire.framing import ANSWERS, CONTROL, GET_OK, LENGTH_BYTES, MARK, PUT_OK, REFUSED
+from kvorum.wire.framing import (
+    BATCH_RESPONSE,
+    CONTROL,
+    GET_OK,
+    LENGTH_BYTES,
+    PUT_OK,
+    REFUSED,
+    SYNC_ACK,
+)
 from kvorum.wire.messages import Message, TableCreate
-from kvorum.wire.messages.gossip import TopologyTold
+from kvorum.wire.messages.gossip import TopologyPush
 from kvorum.wire.messages.reaping import GenerationStates
 from tests.support.members import some_topology
 from tests.support.records import BOOK
@@ -251,7 +259,7 @@ class RecordingHandler(ReplyHandler):
     def on_slow(self, peer: int) -> None:
         self.told.append(("slow", peer))
 
-    def on_silence(self, peer: int) -> None:
+    def on_overdue(self, peer: int) -> None:
         self.told.append(("silence", peer))
 
     def on_lost(self, peer: int) -> None:
@@ -272,10 +280,10 @@ def entries_of(batch: bytes) -> list[Entry]:
     found: list[Entry] = []
     position = HEAD_BYTES
     for _ in range(count):
-        op, _, key_length, body_length, _, generation = unpack_entry(batch, position)
-        body = position + ENTRY_BYTES + key_length
+        op, _, key_length, body_length, _, generation = unpack_op_header(batch, position)
+        body = position + OP_HEADER_BYTES + key_length
         end = body + body_length
-        key = batch[position + ENTRY_BYTES : body]
+        key = batch[position + OP_HEADER_BYTES : body]
         found.append(Entry(op, key, batch[body:end], generation))
         position = end
     return found
@@ -294,11 +302,11 @@ def answers_payload(number: int, answers: list[Answer]) -> bytes:
         if each != OK:
             extra = b"" if isinstance(each, int) else each[1]
             extras += (len(extra).to_bytes(4, "little"), bytes(8), extra)
-    return b"".join([pack_head(ANSWERS, 0, len(statuses), number), statuses, *extras])
+    return b"".join([pack_head(BATCH_RESPONSE, 0, len(statuses), number), statuses, *extras])
 
 
 def mark_payload(number: int) -> bytes:
-    return bytes(pack_head(MARK, 0, 0, number))
+    return bytes(pack_head(SYNC_ACK, 0, 0, number))
 
 
 def a_record(record: bytes) -> Answer:
@@ -510,7 +518,7 @@ class OneNode:
     def learn(self, *topologies: Topology, teller: int = 2) -> None:
         """Have a member tell one topology after the other."""
         for topology in topologies:
-            self.node.on_control(teller, TopologyTold(encode_topology(topology)))
+            self.node.on_control(teller, TopologyPush(encode_topology(topology)))
 
     def owners_of(self, partition_key: bytes) -> tuple[int, ...]:
         return self.ring.owners_of_engine_key(self.key(partition_key))
@@ -568,9 +576,9 @@ class OneNode:
             number = number_of(batch)
             if entries_of(batch):
                 break
-            links[member].on_answers(answers_payload(number, []), self.env.now)
+            links[member].on_responses(answers_payload(number, []), self.env.now)
         self.last_answered[(member, large)] = number
-        links[member].on_answers(answers_payload(number, list(answers)), self.env.now)
+        links[member].on_responses(answers_payload(number, list(answers)), self.env.now)
         self._dial()
 
     def accepts(self, member: int, large: bool = False) -> None:
@@ -582,4 +590,4 @@ class OneNode:
     def marks(self, member: int, large: bool = False) -> None:
         """All that the member has answered is on its disk."""
         links = self.env.large_links if large else self.env.links
-        links[member].on_mark(mark_payload(self.last_answered[(member, large)]))
+        links[member].on_sync_ack(mark_payload(self.last_answered[(member, large)]))

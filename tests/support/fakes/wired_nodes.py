@@ -140,10 +140,10 @@ class Cluster:
             while batches:
                 answers = server.on_batch(batches.popleft())
                 self.nodes[there].end_turn()
-                link.on_answers(answers[LENGTH_BYTES:], one.env.now)
-                mark = server.mark(self.nodes[there].store.durable_position)
+                link.on_responses(answers[LENGTH_BYTES:], one.env.now)
+                mark = server.take_sync_ack(self.nodes[there].store.durable_position)
                 if mark:
-                    link.on_mark(mark[LENGTH_BYTES:])
+                    link.on_sync_ack(mark[LENGTH_BYTES:])
                 moved = True
         return moved
 
@@ -199,9 +199,9 @@ class Cluster:
                     and there not in self._cut
                     and there in self.nodes[here].env.links
                 ):
-                    frame = server.mark(one.store.durable_position)
+                    frame = server.take_sync_ack(one.store.durable_position)
                     if frame:
-                        self._link(here, there, large).on_mark(frame[LENGTH_BYTES:])
+                        self._link(here, there, large).on_sync_ack(frame[LENGTH_BYTES:])
         self.settle()
 
     def advance(self, microseconds: int) -> None:

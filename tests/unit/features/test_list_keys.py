@@ -11,7 +11,7 @@ from kvorum.protocol.replicas.scanner import ROWS_MAX
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.client_frames import TOMBSTONE
 from kvorum.wire.messages import ControlRefused
-from kvorum.wire.messages.listing import KeysAnswer, KeysQuery, LocalKeys, LocalKeysAnswer
+from kvorum.wire.messages.listing import KeysAnswer, KeysQuery, LocalKeysQuery, LocalKeysResponse
 from tests.support.fakes import recording
 from tests.support.fakes.recording import OneNode
 from tests.support.fakes.wired_nodes import Cluster
@@ -145,8 +145,8 @@ def test_where_nobody_answers_the_page_says_so() -> None:
     assert one.ring.partition_of_engine_key(answer.start.ljust(3, b"\0")) == first_other
 
 
-def asked_of_others(one: OneNode) -> LocalKeys:
-    return next(each for _, each in reversed(one.env.sent) if isinstance(each, LocalKeys))
+def asked_of_others(one: OneNode) -> LocalKeysQuery:
+    return next(each for _, each in reversed(one.env.sent) if isinstance(each, LocalKeysQuery))
 
 
 def test_an_answer_to_the_start_before_is_not_taken_for_one_to_this_start(
@@ -162,9 +162,9 @@ def test_an_answer_to_the_start_before_is_not_taken_for_one_to_this_start(
     one.advance(1_000_000)
     asked = asked_of_others(one)
     assert asked.end == owed.end
-    one.node.on_control(2, LocalKeysAnswer(owed.request, [(b"old", b"")], owed.end, ""))
+    one.node.on_control(2, LocalKeysResponse(owed.request, [(b"old", b"")], owed.end, ""))
     assert one.client.payloads == []
-    one.node.on_control(2, LocalKeysAnswer(asked.request, [(b"new", b"")], asked.start, "full"))
+    one.node.on_control(2, LocalKeysResponse(asked.request, [(b"new", b"")], asked.start, "full"))
     answer = one.client.message(KeysAnswer)
     assert answer.keys == []
 
@@ -172,10 +172,10 @@ def test_an_answer_to_the_start_before_is_not_taken_for_one_to_this_start(
 def test_a_member_is_told_what_is_here() -> None:
     one = filled(10, OneNode(durable=False).connect())
     one.env.sent.clear()
-    one.node.on_control(2, LocalKeys(9, DEFAULT_TABLE_ID, b"", b"", b"\xff", 4))
-    one.node.on_control(2, LocalKeys(10, DEFAULT_TABLE_ID, b"", b"", b"\xff", 0))
+    one.node.on_control(2, LocalKeysQuery(9, DEFAULT_TABLE_ID, b"", b"", b"\xff", 4))
+    one.node.on_control(2, LocalKeysQuery(10, DEFAULT_TABLE_ID, b"", b"", b"\xff", 0))
     one.advance(100_000)
-    answers = [each for _, each in one.env.sent if isinstance(each, LocalKeysAnswer)]
+    answers = [each for _, each in one.env.sent if isinstance(each, LocalKeysResponse)]
     refused, answer = answers
     assert (refused.request, bool(refused.text)) == (10, True)
     assert (answer.request, len(answer.keys), answer.text) == (9, 4, "")
@@ -186,7 +186,9 @@ def test_a_member_whose_engine_fails_in_a_range_tells_of_none_of_it() -> None:
     """Else the keys that it has read before would be missing from the page."""
     one = filled(2 * ROWS_MAX, OneNode(durable=False).connect())
     one.env.sent.clear()
-    one.node.on_control(2, LocalKeys(9, DEFAULT_TABLE_ID, b"", SPACE_RECORDS, SPACE_HINTS, 1000))
+    one.node.on_control(
+        2, LocalKeysQuery(9, DEFAULT_TABLE_ID, b"", SPACE_RECORDS, SPACE_HINTS, 1000)
+    )
     assert one.node.feature(KeyListing).work_for(ROWS_MAX * RECORD_READ)
 
     def fail(*_: object) -> list[tuple[bytes, bytes]]:
@@ -194,7 +196,7 @@ def test_a_member_whose_engine_fails_in_a_range_tells_of_none_of_it() -> None:
 
     one.store.scan_runs = fail
     one.node.feature(KeyListing).work_for(ROWS_MAX * RECORD_READ)
-    assert one.env.sent == [(2, LocalKeysAnswer(9, [], SPACE_RECORDS, "a bad disk"))]
+    assert one.env.sent == [(2, LocalKeysResponse(9, [], SPACE_RECORDS, "a bad disk"))]
 
 
 def test_a_member_that_catches_up_tells_of_all_that_it_serves_at_once() -> None:
@@ -202,7 +204,7 @@ def test_a_member_that_catches_up_tells_of_all_that_it_serves_at_once() -> None:
     one = filled(10, OneNode(durable=False).connect())
     for partition in range(0, one.ring.partitions, 2):
         one.node.catch_up.on_record_lost(partition)
-    one.node.on_control(2, LocalKeys(9, DEFAULT_TABLE_ID, b"", b"", SPACE_HINTS, 100))
+    one.node.on_control(2, LocalKeysQuery(9, DEFAULT_TABLE_ID, b"", b"", SPACE_HINTS, 100))
     one.advance(100_000)
-    (answer,) = (each for _, each in one.env.sent if isinstance(each, LocalKeysAnswer))
+    (answer,) = (each for _, each in one.env.sent if isinstance(each, LocalKeysResponse))
     assert (len(answer.keys), answer.start) == (10, SPACE_HINTS)

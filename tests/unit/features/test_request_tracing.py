@@ -8,7 +8,7 @@ from kvorum.features.request_tracing import LATE_REPLICA_TIMEOUT_US, TRACES_MAX,
 from kvorum.model.records.stored_record import record_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.node import SWEEP_INTERVAL_US
-from kvorum.wire.batch_client import LATER, NOT_TAKEN, OK, RECORD_BEHIND
+from kvorum.wire.batch_client import LATER, NOT_ASSIGNED, OK, RECORD_CATCHING_UP
 from kvorum.wire.client_frames import (
     DEFAULT,
     FOUND,
@@ -82,7 +82,7 @@ def test_a_put_that_owners_put_off_or_refuse_is_followed_too() -> None:
     put(one)
     one.env.now += 1_000
     one.answers(2, LATER)
-    one.answers(3, NOT_TAKEN)
+    one.answers(3, NOT_ASSIGNED)
     one.advance(SWEEP_INTERVAL_US)
     one.answers(2, OK)
     one.sync()
@@ -262,7 +262,7 @@ def test_a_traced_get_counts_an_owner_that_is_behind_as_any_get_does() -> None:
     record = record_of(other.store.get(other.key()) or b"")
     one = OneNode().connect(2)
     get(one)
-    one.answers(2, (RECORD_BEHIND, record))
+    one.answers(2, (RECORD_CATCHING_UP, record))
     answer = told(one)
     assert answer.answer[0] == GET_OK
     assert answer.answer[1] & (FOUND | MAY_MISS) == FOUND | MAY_MISS

@@ -8,7 +8,7 @@ from kvorum.model.cluster.topology import decode_topology
 from kvorum.model.keyspace import KEY_LEASE
 from kvorum.protocol.node import SWEEP_INTERVAL_US
 from kvorum.protocol.tables.table_service import CONFIRM_TIMEOUT_US
-from kvorum.wire.batch_client import OK, UNRESPONSIVE_AFTER
+from kvorum.wire.batch_client import OK, UNRESPONSIVE_AFTER_US
 from kvorum.wire.framing import FrameInvalid
 from kvorum.wire.messages import (
     NOT_COMPARED,
@@ -18,7 +18,7 @@ from kvorum.wire.messages import (
     TopologyAnswer,
     TopologyQuery,
 )
-from kvorum.wire.messages.anti_entropy import ExchangeDigest
+from kvorum.wire.messages.anti_entropy import AntiEntropyDigest
 from tests.support.fakes import recording
 from tests.support.fakes.recording import WALL, OneNode, RecordingHandler, Refusal
 from tests.support.members import next_epoch, some_topology
@@ -62,10 +62,10 @@ def test_a_peer_that_is_mute_for_too_long_is_dropped() -> None:
     one = OneNode().connect()
     one.put(durability=0)
     one.answers(3, OK)
-    one.advance(UNRESPONSIVE_AFTER + SWEEP_INTERVAL_US)
+    one.advance(UNRESPONSIVE_AFTER_US + SWEEP_INTERVAL_US)
     assert not one.env.links[2].alive
     assert one.env.dropped == []
-    one.advance(PEER_DEAD - UNRESPONSIVE_AFTER + PROBE_INTERVAL)
+    one.advance(PEER_DEAD - UNRESPONSIVE_AFTER_US + PROBE_INTERVAL)
     assert 2 in one.env.dropped
     assert "peer_mute" in one.env.events
 
@@ -80,7 +80,7 @@ def test_whoever_hears_of_a_slow_member_may_turn_to_one_on_call() -> None:
     one.env.on_demand = {3: None}
     one.env.links[2].get(one.key(), 1, 0, Turning())
     one.node.schedule_sweep()
-    one.end_turn().advance(UNRESPONSIVE_AFTER)
+    one.end_turn().advance(UNRESPONSIVE_AFTER_US)
     assert 3 in one.env.links
 
 
@@ -183,10 +183,10 @@ def test_status_tells_unequal_from_not_compared() -> None:
 
     assert equal_for() == NOT_COMPARED
     digest = exchange._digest(exchange.sessions[2])
-    one.node.on_control(2, ExchangeDigest(1, digest, True))
+    one.node.on_control(2, AntiEntropyDigest(1, digest, True))
     one.env.now += 5
     assert equal_for() == 5
-    one.node.on_control(2, ExchangeDigest(1, digest ^ 1, True))
+    one.node.on_control(2, AntiEntropyDigest(1, digest ^ 1, True))
     assert equal_for() == UNEQUAL
     exchange.on_lost(2)
     assert equal_for() == NOT_COMPARED

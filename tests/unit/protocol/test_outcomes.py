@@ -28,7 +28,7 @@ from kvorum.wire.client_frames import (
     TOMBSTONE,
     put_ok_frame,
     refused_frame,
-    refused_with,
+    refused_frame_with_value,
     unknown_frame,
 )
 from tests.support.fakes.recording import OneNode, Unknown
@@ -71,7 +71,8 @@ def test_failure_after_a_possible_write_is_a_plain_unknown_outcome(frame: bytes)
 
 
 @pytest.mark.parametrize(
-    "frame", [put_ok_frame(7, 1, 1, b"", b""), refused_with(7, CONFLICT, "taken", b"found")]
+    "frame",
+    [put_ok_frame(7, 1, 1, b"", b""), refused_frame_with_value(7, CONFLICT, "taken", b"found")],
 )
 def test_success_and_conflict_stay_after_a_possible_write(frame: bytes) -> None:
     assert allowing_for_write(frame) == frame

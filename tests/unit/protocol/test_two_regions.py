@@ -12,9 +12,9 @@ from kvorum.model.cluster.topology import Word
 from kvorum.protocol.node import SWEEP_INTERVAL_US
 from kvorum.protocol.replicas.partition_state import ANY_COMPLETE_REPLICA
 from kvorum.protocol.replicas.reap_generations import ADOPTION_TIMEOUT_US
-from kvorum.wire.batch_client import NOTHING_BEHIND, OP_GET
+from kvorum.wire.batch_client import NO_RECORD_CATCHING_UP, OP_GET
 from kvorum.wire.client_frames import FORWARDED, TOMBSTONE
-from kvorum.wire.messages.membership_changes import RecoverQuery, WordTold
+from kvorum.wire.messages.membership_changes import MoveProgressReport, RecoverQuery
 from kvorum.wire.messages.reaping import GenerationStates
 from tests.support.fakes.recording import OneNode, a_record
 from tests.support.members import some_members, some_topology
@@ -107,7 +107,7 @@ def are_behind(one: OneNode) -> None:
     """The others here have new copies, too."""
     for member in HERE:
         if one.asked(member):
-            one.answers(member, NOTHING_BEHIND)
+            one.answers(member, NO_RECORD_CATCHING_UP)
 
 
 def test_a_get_asks_the_other_region_where_no_copy_here_is_complete() -> None:
@@ -140,7 +140,7 @@ def test_who_stands_in_for_their_owners_refuses_it_too() -> None:
     one.get(key=key, r=1, flags=FORWARDED)
     for member in (3, 5, 7):
         if one.asked(member):
-            one.answers(member, NOTHING_BEHIND)
+            one.answers(member, NO_RECORD_CATCHING_UP)
     assert "no complete replica of the key yet" in one.client.refused().text
 
 
@@ -204,7 +204,7 @@ def test_nodes_with_new_disks_go_on_without_a_lost_region() -> None:
     one.client.take()
     one.question(RecoverQuery(1, [], ["us"]))
     for member in HERE:
-        one.node.on_control(member, WordTold(Word(2, [], [], "02")))
+        one.node.on_control(member, MoveProgressReport(Word(2, [], [], "02")))
     one.sync()  # It is decided,
     one.advance(1)
     one.sync()  # and in force.

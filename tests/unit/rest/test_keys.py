@@ -10,7 +10,7 @@ from kvorum.config import NodeConfig
 from kvorum.model.quorum import Durability, Resolution
 from kvorum.model.tables import TableSettings
 from kvorum.rest.headers import PutId
-from kvorum.wire.batch_client import AWAITED_FOR, OK
+from kvorum.wire.batch_client import OK, PEER_WAIT_US
 from tests.support.fakes.http_node import Client, HttpNode, problem, request
 from tests.support.fakes.recording import OneNode
 from tests.support.processes.http import Answer
@@ -403,7 +403,7 @@ def test_too_few_replicas_are_told_with_when_to_come_again() -> None:
     one = OneNode(durable=False)
     client = HttpNode(one).client()
     client.send(request("PUT", KEY + NONE, b"v"))
-    one.advance(AWAITED_FOR)
+    one.advance(PEER_WAIT_US)
     (reply,) = client.take_now()
     assert (reply.status, reply.headers["retry-after"]) == (503, "1")
     assert problem(reply)["code"] == "quorum_not_met"
@@ -419,7 +419,7 @@ def test_possible_retry_is_not_refused_while_there_is_no_quorum() -> None:
     client = HttpNode(one).client()
     put_id = f"{one.node.handshakes.steady // 1000}-{'ab' * 16}"
     client.send(request("PUT", KEY + NONE, b"v", X_Kvorum_Put_Id=put_id))
-    one.advance(AWAITED_FOR)
+    one.advance(PEER_WAIT_US)
     (reply,) = client.take_now()
     assert (reply.status, problem(reply)["code"]) == (504, "outcome_unknown")
     assert b"nothing was written" not in reply.body.lower()

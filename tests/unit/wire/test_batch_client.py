@@ -6,27 +6,27 @@ import pytest
 
 from kvorum.wire import batch_client as module
 from kvorum.wire.batch_client import (
-    ANSWER_BYTES_MAX,
-    AWAITED_FOR,
     DIFFERS,
-    ENTRY_BYTES,
-    FAILED_HERE,
-    HANGS_AFTER,
     HEAD_BYTES,
     LATER,
-    NOT_TAKEN,
+    NOT_ASSIGNED,
     OK,
     OP_BULK,
     OP_GET,
+    OP_HEADER_BYTES,
     OP_PUT,
+    PEER_WAIT_US,
     RECORD,
-    UNRESPONSIVE_AFTER,
+    RECORD_DAMAGED,
+    RESPONSE_BYTES_MAX,
+    STALLED_AFTER_US,
+    UNRESPONSIVE_AFTER_US,
     UNWRITABLE,
     Link,
-    pack_entry,
     pack_head,
+    pack_op_header,
 )
-from kvorum.wire.batch_server import Answers, BatchServer
+from kvorum.wire.batch_server import BatchHandler, BatchServer
 from kvorum.wire.framing import LENGTH_BYTES, FrameInvalid
 from tests.support.fakes.recording import (
     RecordingHandler,
@@ -69,11 +69,11 @@ def test_numbers_wrap() -> None:
         asking.put(handler)
         (batch,) = asking.take()
         numbers.append(number_of(batch))
-        asking.link.on_answers(answers_payload(numbers[-1], [OK]), 10)
+        asking.link.on_responses(answers_payload(numbers[-1], [OK]), 10)
     assert numbers == [0xFFFFFFFF, 0]
-    asking.link.on_mark(mark_payload(0xFFFFFFFF))
+    asking.link.on_sync_ack(mark_payload(0xFFFFFFFF))
     assert [handler.told[-1][0] for handler in handlers] == ["disk", "ok"]
-    asking.link.on_mark(mark_payload(0))
+    asking.link.on_sync_ack(mark_payload(0))
     assert handlers[1].told[-1] == ("disk", PEER)
 
 
@@ -90,14 +90,14 @@ def test_a_batch_is_closed_at_as_many_entries_as_it_can_count(
 
 @pytest.mark.parametrize("ask", [Asking.put, Asking.get])
 def test_what_is_owed_is_bounded(ask: Callable[..., bool]) -> None:
-    asking = Asking(queue_bytes_max=2 * (ENTRY_BYTES + len(KEY) + 7))
+    asking = Asking(queue_bytes_max=2 * (OP_HEADER_BYTES + len(KEY) + 7))
     assert ask(asking, RecordingHandler())
     assert ask(asking, RecordingHandler())
     refused = RecordingHandler()
     assert not asking.put(refused)
     asking.take()
     assert not asking.put(refused), "sent is owed until it is answered"
-    asking.link.on_answers(answers_payload(1, [OK, OK]), 10)
+    asking.link.on_responses(answers_payload(1, [OK, OK]), 10)
     assert asking.put(refused)
     assert refused.told == []
 
@@ -133,15 +133,15 @@ def test_slowness_silence_and_muteness_come_one_after_the_other_and_once() -> No
     assert handler.told == [("slow", PEER), ("silence", PEER)]
     assert link.silent
     assert link.alive
-    link.sweep(1_000 + UNRESPONSIVE_AFTER)
+    link.sweep(1_000 + UNRESPONSIVE_AFTER_US)
     assert not link.alive
     assert other.told == [("slow", PEER), ("silence", PEER)]
-    link.on_answers(answers_payload(1, [OK]), UNRESPONSIVE_AFTER)
+    link.on_responses(answers_payload(1, [OK]), UNRESPONSIVE_AFTER_US)
     assert not link.silent
     assert link.alive
     assert handler.told[-1] == ("ok", PEER), "a late answer is an answer"
-    link.on_answers(answers_payload(2, [OK]), UNRESPONSIVE_AFTER)
-    link.sweep(10 * UNRESPONSIVE_AFTER)
+    link.on_responses(answers_payload(2, [OK]), UNRESPONSIVE_AFTER_US)
+    link.sweep(10 * UNRESPONSIVE_AFTER_US)
 
 
 def test_a_connection_hangs_if_nothing_comes_for_longer_than_the_peer_usually_takes() -> None:
@@ -149,12 +149,12 @@ def test_a_connection_hangs_if_nothing_comes_for_longer_than_the_peer_usually_ta
     link = asking.link
     asking.get(RecordingHandler())
     asking.take(0)
-    assert not link.hangs(HANGS_AFTER), "nobody has noticed a silence"
-    link.sweep(HANGS_AFTER - 1)
-    assert not link.hangs(HANGS_AFTER - 1)
-    assert link.hangs(HANGS_AFTER)
-    link.on_answers(answers_payload(1, [OK]), HANGS_AFTER)
-    assert not link.hangs(2 * HANGS_AFTER)
+    assert not link.is_stalled(STALLED_AFTER_US), "nobody has noticed a silence"
+    link.sweep(STALLED_AFTER_US - 1)
+    assert not link.is_stalled(STALLED_AFTER_US - 1)
+    assert link.is_stalled(STALLED_AFTER_US)
+    link.on_responses(answers_payload(1, [OK]), STALLED_AFTER_US)
+    assert not link.is_stalled(2 * STALLED_AFTER_US)
 
 
 def test_who_waits_for_a_peer_is_told_once_when_it_is_back_or_the_time_is_up() -> None:
@@ -166,36 +166,36 @@ def test_who_waits_for_a_peer_is_told_once_when_it_is_back_or_the_time_is_up() -
     link.wait(late, 10)
     assert link in asking.dirty, "the driver tries to connect"
     assert asking.take() == []
-    link.sweep(AWAITED_FOR - 1)
+    link.sweep(PEER_WAIT_US - 1)
     assert early.told == []
     assert link in asking.dirty, "and goes on"
-    link.sweep(AWAITED_FOR)
+    link.sweep(PEER_WAIT_US)
     assert (early.told, late.told) == ([("lost", PEER)], [])
-    link.open(AWAITED_FOR)
-    link.sweep(AWAITED_FOR)
-    link.sweep(2 * AWAITED_FOR)
+    link.open(PEER_WAIT_US)
+    link.sweep(PEER_WAIT_US)
+    link.sweep(2 * PEER_WAIT_US)
     assert (early.told, late.told) == ([("lost", PEER)], [("refusal", PEER, LATER, b"")])
 
 
 def test_a_link_rests_when_nobody_waits_for_anything() -> None:
-    asking = Asking(queue_bytes_max=2 * ENTRY_BYTES + 2 * len(KEY))
+    asking = Asking(queue_bytes_max=2 * OP_HEADER_BYTES + 2 * len(KEY))
     link = asking.link
     asking.get(RecordingHandler())
     assert asking.in_use == {PEER: None}
-    assert not link.rests, "it is yet to be sent"
+    assert not link.is_idle, "it is yet to be sent"
     asking.take()
-    assert not link.rests, "it has no answer"
+    assert not link.is_idle, "it has no answer"
     assert not asking.put(RecordingHandler(), b"too long")
-    link.on_answers(answers_payload(1, [LATER]), 10)
-    assert not link.rests, "it is to be asked again"
+    link.on_responses(answers_payload(1, [LATER]), 10)
+    assert not link.is_idle, "it is to be asked again"
     link.sweep(10)
-    assert not link.rests, "the put may be sent now"
-    assert link.has_room_again()
-    assert link.rests
+    assert not link.is_idle, "the put may be sent now"
+    assert link.check_recovered()
+    assert link.is_idle
     asking.in_use.clear()
     link.wait(RecordingHandler(), 10)
     assert asking.in_use == {PEER: None}
-    assert not link.rests
+    assert not link.is_idle
 
 
 INVALID = {
@@ -214,14 +214,14 @@ def test_answers_to_something_else_end_the_connection_and_answer_nobody(payload:
         asking.get(handler)
     asking.take()
     with pytest.raises(FrameInvalid):
-        asking.link.on_answers(payload, 10)
+        asking.link.on_responses(payload, 10)
     asking.link.close()
     assert [handler.told for handler in handlers] == [[("lost", PEER)]] * 2
 
 
 CUT = {
-    "its length": answers_payload(1, [OK, OK, (FAILED_HERE, b"why"), OK])[:-14],
-    "its text": answers_payload(1, [OK, OK, (FAILED_HERE, b"why"), OK])[:-1],
+    "its length": answers_payload(1, [OK, OK, (RECORD_DAMAGED, b"why"), OK])[:-14],
+    "its text": answers_payload(1, [OK, OK, (RECORD_DAMAGED, b"why"), OK])[:-1],
     "the record": answers_payload(1, [OK, OK, (RECORD, b"record"), OK])[:-1],
 }
 
@@ -242,7 +242,7 @@ def test_answers_that_are_cut_short_are_lost_from_there_on(
         asking.put(handler)
     asking.take()
     with pytest.raises(FrameInvalid, match="cut short"):
-        asking.link.on_answers(payload, 10)
+        asking.link.on_responses(payload, 10)
     asking.link.close()
     acked = [("ok", PEER)]
     lost = [("lost", PEER)]
@@ -256,10 +256,10 @@ def test_answers_that_are_cut_short_are_lost_from_there_on(
 
 def test_a_mark_of_another_length_ends_the_connection() -> None:
     with pytest.raises(FrameInvalid, match="wrong length"):
-        Asking().link.on_mark(mark_payload(1) + b"x")
+        Asking().link.on_sync_ack(mark_payload(1) + b"x")
 
 
-class Scripted(Answers):
+class Scripted(BatchHandler):
     """Answers as it was told to; remembers what it was asked."""
 
     def __init__(self, *statuses: int) -> None:
@@ -311,14 +311,14 @@ def test_records_that_do_not_fit_into_one_frame_are_asked_for_again() -> None:
         (batch,) = asking.take()
         frame = server.on_batch(batch)
         frames.append(len(frame))
-        asking.link.on_answers(frame[LENGTH_BYTES:], 10)
+        asking.link.on_responses(frame[LENGTH_BYTES:], 10)
         asking.link.sweep(20)
         for handler in waiting:
             if handler.told == [("refusal", PEER, LATER, b"")]:
                 handler.told.clear()
                 asking.get(handler)
     assert len(frames) == 3
-    assert max(frames) < ANSWER_BYTES_MAX + (3 << 20) + 1000
+    assert max(frames) < RESPONSE_BYTES_MAX + (3 << 20) + 1000
     assert len(answers.asked) == 8, "what is put off is not read before its time"
     assert {handler.told[0][0] for handler in handlers} == {"record"}
 
@@ -345,9 +345,9 @@ def test_what_never_comes_to_a_disk_is_kept_at_neither_end(status: int, durable:
     for _ in range(100):
         asking.put(RecordingHandler(wants_disk=True))
         (batch,) = asking.take()
-        asking.link.on_answers(server.on_batch(batch)[LENGTH_BYTES:], 0)
+        asking.link.on_responses(server.on_batch(batch)[LENGTH_BYTES:], 0)
     assert not server._waiting
-    assert not asking.link.unmarked
+    assert not asking.link.awaiting_sync_ack
 
 
 def batch_payload(*entries: bytes, count: int = -1, number: int = 1) -> bytes:
@@ -356,7 +356,7 @@ def batch_payload(*entries: bytes, count: int = -1, number: int = 1) -> bytes:
 
 
 def entry(op: int = OP_GET, key: bytes = KEY, length: int = 0) -> bytes:
-    return pack_entry(op, 0, len(key), length, 0, 0) + key
+    return pack_op_header(op, 0, len(key), length, 0, 0) + key
 
 
 def test_an_older_node_hears_that_records_of_its_bulk_put_may_differ(
@@ -364,10 +364,10 @@ def test_an_older_node_hears_that_records_of_its_bulk_put_may_differ(
 ) -> None:
     """So it counts this one as an owner that was not read, and leaves the rows to its client."""
     answers = Scripted()
-    statuses = [OK, NOT_TAKEN]
+    statuses = [OK, NOT_ASSIGNED]
     monkeypatch.setattr(answers, "on_run", lambda *run: statuses.pop(0))
     frame = BatchServer(answers, large=False).on_batch(batch_payload(*[entry(OP_BULK)] * 2))
-    assert list(frame[LENGTH_BYTES + HEAD_BYTES :][:2]) == [DIFFERS, NOT_TAKEN]
+    assert list(frame[LENGTH_BYTES + HEAD_BYTES :][:2]) == [DIFFERS, NOT_ASSIGNED]
 
 
 BAD_BATCHES = {
@@ -409,8 +409,8 @@ def test_a_probe_is_an_empty_batch_and_only_sent_when_nothing_else_is() -> None:
     assert entries_of(batch) == []
     asking.link.probe()
     assert asking.take() == []
-    asking.link.on_answers(answers_payload(1, []), 300)
-    assert asking.link.heard_at == 300
+    asking.link.on_responses(answers_payload(1, []), 300)
+    assert asking.link.last_response_at == 300
     asking.put(RecordingHandler())
     asking.link.probe()
     assert len(asking.take()) == 1

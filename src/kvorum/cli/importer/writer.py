@@ -29,7 +29,7 @@ from kvorum.errors import (
     TooManySiblings,
     UnknownTable,
 )
-from kvorum.wire.client_frames import MOMENT, READ_FIRST
+from kvorum.wire.client_frames import ABSOLUTE_EXPIRY, READ_FIRST
 
 STALL_TIMEOUT_SECONDS: Final = 600.0
 # The shorter timeout that applies until the first record has been written.
@@ -294,7 +294,7 @@ class RowWriter:
         ttl = 0
         if value.expiry:
             ttl = (
-                MOMENT + value.expiry
+                ABSOLUTE_EXPIRY + value.expiry
                 if self._supports_absolute_expiry
                 else max(1, value.expiry - now)
             )

@@ -9,7 +9,7 @@ from kvorum.dynamodb.store.table_scan import PARTITIONS_AT_ONCE
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.leader_scan import LeaderScanResult, decode_scan_result
 from kvorum.features.atomic.raft.entry import log_key, parse_log_key
-from kvorum.wire.client_frames import DEFAULT, SLICE, get_frame
+from kvorum.wire.client_frames import DEFAULT, LEADER_SCAN, get_frame
 
 # Maximum number of logs that are read in parallel while the responses are small.
 LOGS_AT_ONCE: Final = 128
@@ -101,7 +101,7 @@ def log_request(table: bytes, partition: int, first: int, end: int, owner: int =
     responding node among the partition's owners.
     """
     low, high = log_key(partition, first), log_key(partition, end)
-    return lambda number: get_frame(number, SLICE, table, low, high, owner, DEFAULT)
+    return lambda number: get_frame(number, LEADER_SCAN, table, low, high, owner, DEFAULT)
 
 
 def log_ends(call: ApiCall, partitions: Sequence[int] = ()) -> Steps[list[int]]:

@@ -43,7 +43,7 @@ from kvorum.wire.client_frames import (
     FOUND,
     GET_HEAD_BYTES,
     GET_OK_HEAD_BYTES,
-    SLICE,
+    LEADER_SCAN,
     get_frame,
     get_ok_frame,
     refused_frame,
@@ -255,7 +255,7 @@ class ChangeFeeds:
         """Ask the leader for the entry after the position. A shorter log reports where it ends."""
         index = min(waiter.position[waiter.verifying_partition], UNREACHABLE_INDEX)
         low, high = (log_key(waiter.verifying_partition, bound) for bound in (index + 1, index + 2))
-        frame = get_frame(0, SLICE, waiter.query.table_id, low, high, 0, DEFAULT)
+        frame = get_frame(0, LEADER_SCAN, waiter.query.table_id, low, high, 0, DEFAULT)
         self._core.kinds[Resolution.ATOMIC].on_request(
             _PositionCheck(self, number, index), frame[LENGTH_BYTES:]
         )

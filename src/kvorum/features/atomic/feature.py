@@ -22,10 +22,10 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import BatchHandler, Feature, MessageHandler, TableKind
 from kvorum.protocol.request_handlers import RequestHandler, readers
-from kvorum.wire.batch_client import LATER, OP_LOG, OTHER_EPOCH
+from kvorum.wire.batch_client import LATER, OP_APPEND_ENTRIES, OTHER_EPOCH
 from kvorum.wire.messages import ControlRefused, Message, StatusAnswer
 from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery
-from kvorum.wire.messages.raft import LogClaim, LogTerms, LogVote, LogWake
+from kvorum.wire.messages.raft import RaftTerms, RaftWakeUp, RequestVote, RequestVoteResponse
 
 
 class AtomicTables(Feature):
@@ -51,17 +51,17 @@ class AtomicTables(Feature):
     def message_handlers(self) -> Mapping[type[Message], MessageHandler]:
         handler = self.groups.on_message
         return {
-            LogClaim: handler,
-            LogVote: handler,
-            LogWake: handler,
-            LogTerms: handler,
+            RequestVote: handler,
+            RequestVoteResponse: handler,
+            RaftWakeUp: handler,
+            RaftTerms: handler,
             ChangesQuery: self._on_member_query,
             ChangesAnswer: self._on_changes_response,
             ControlRefused: self.relay.on_refused,
         }
 
     def batch_handlers(self) -> Mapping[int, BatchHandler]:
-        return {OP_LOG: self._on_append_entries}
+        return {OP_APPEND_ENTRIES: self._on_append_entries}
 
     def kinds(self) -> Mapping[int, TableKind]:
         return {Resolution.ATOMIC: self.requests}

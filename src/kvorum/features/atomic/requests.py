@@ -72,7 +72,7 @@ from kvorum.protocol.requests.validation import (
     bad_put,
 )
 from kvorum.storage.engine import EngineFailed
-from kvorum.wire.batch_client import AWAITED_FOR
+from kvorum.wire.batch_client import PEER_WAIT_US
 from kvorum.wire.client_frames import (
     AGAIN,
     CHANGE,
@@ -80,9 +80,9 @@ from kvorum.wire.client_frames import (
     FORWARDED,
     FOUND,
     GET_HEAD_BYTES,
+    LEADER_SCAN,
     LEVEL_DISK,
     RESOLUTION_SHIFT,
-    SLICE,
     WHOLE_RECORD,
     PutRequest,
     frame_flags,
@@ -90,7 +90,7 @@ from kvorum.wire.client_frames import (
     get_ok_frame,
     put_ok_frame,
     refused_frame,
-    refused_with,
+    refused_frame_with_value,
     unknown_frame,
     unpack_get,
 )
@@ -213,7 +213,7 @@ class AtomicRequests(TableKind):
     def _parse_get(self, client: ClientChannel, payload: bytes) -> AtomicRequest | None:
         _, flags, key_length, number, r, _, sort_length, table_id = unpack_get(payload, 0)
         key_end = GET_HEAD_BYTES + key_length
-        if flags & SLICE:
+        if flags & LEADER_SCAN:
             start = payload[GET_HEAD_BYTES:key_end]
             key = scan_routing_key(self.groups.ring, start, payload[key_end:])
             if not key:
@@ -348,7 +348,7 @@ class AtomicRequests(TableKind):
         put = request.put
         request.refusal = ""
         try:
-            if request.payload[0] == GET and frame_flags(request.payload) & SLICE:
+            if request.payload[0] == GET and frame_flags(request.payload) & LEADER_SCAN:
                 try:
                     request.record = scan_on_leader(self._core, leader, request.payload)
                 except EngineFailed as error:
@@ -574,7 +574,9 @@ class AtomicRequests(TableKind):
         counters = self.env.counters
         if request.refusal:
             get_response = self._get_response(request, leader, holders)[LENGTH_BYTES:]
-            self.finish(request, refused_with(number, CONFLICT, request.refusal, get_response))
+            self.finish(
+                request, refused_frame_with_value(number, CONFLICT, request.refusal, get_response)
+            )
             return
         record_latency(self.env, self.env.now - request.started_at)
         if put is None:
@@ -629,7 +631,7 @@ class AtomicRequests(TableKind):
     def sweep(self) -> bool:
         """Fail overdue requests and retry the others. Return whether any work remains."""
         limit = self.env.now - self.config.request_timeout_ms * 1000
-        unreachable_limit = self.env.now - AWAITED_FOR
+        unreachable_limit = self.env.now - PEER_WAIT_US
         for leader in list(self.groups.active_leaders.values()):
             pending = leader.pending
             while pending:
@@ -668,7 +670,7 @@ class AtomicRequests(TableKind):
                 self.route(request)
             return
         missing = self.groups.primary_region.missing_majority(partition)
-        cutoff = self.env.now - AWAITED_FOR if missing else limit
+        cutoff = self.env.now - PEER_WAIT_US if missing else limit
         while waiting and waiting[0].started_at <= cutoff:
             request = waiting.pop(0)
             text = (
@@ -689,7 +691,7 @@ class AtomicRequests(TableKind):
         self, partition: int, waiting: list[AtomicRequest], primary_region: PrimaryRegion
     ) -> None:
         """Forward waiting requests if the primary region is reachable, or fail overdue ones."""
-        cutoff = self.env.now - AWAITED_FOR
+        cutoff = self.env.now - PEER_WAIT_US
         while waiting and (primary_region.route(partition) or waiting[0].started_at <= cutoff):
             request = waiting.pop(0)
             if primary_region.route(partition):

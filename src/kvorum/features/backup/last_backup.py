@@ -76,7 +76,7 @@ class LastBackup:
         """Send the report to a member, in a message that earlier releases accept as well."""
         if self.ended or self._report.incomplete_ended:
             # Without ``counts``, the response could be mistaken for a failed count of records.
-            self._core.env.send(member, TablesUpdate(0, [], counts=True, backup=self._report))
+            self._core.env.send(member, TablesUpdate(0, [], wants_sizes=True, backup=self._report))
 
     def on_report(self, member: int, update: TablesUpdate) -> None:
         """Adopt the parts of another member's report that are newer, and pass them on."""

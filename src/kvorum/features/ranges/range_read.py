@@ -47,13 +47,13 @@ from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.ranges import (
     RangeAnswer,
+    RangeChunkInvalid,
+    RangeChunkQuery,
+    RangeChunkResponse,
     RangeQuery,
     RangeRow,
-    SliceAnswer,
-    SliceInvalid,
-    SliceQuery,
-    decode_slice_answer,
-    encode_slice,
+    decode_chunk_response,
+    encode_chunk_message,
 )
 
 PAGE_ROWS_MAX: Final = 1000
@@ -208,8 +208,10 @@ class RangeChunkCoordinator(RestartableRead):
         # The records that have already been written to the local replica by read repair.
         self._repaired: dict[bytes, bytes] = {}
         # Responses of the peers that have not been repaired yet. None means "same records".
-        self._unrepaired_responses: list[tuple[int, SliceAnswer | None]] = []
-        self._encoded_query = encode_slice(SliceQuery(chunk.end, query.reverse, chunk.hashes()))
+        self._unrepaired_responses: list[tuple[int, RangeChunkResponse | None]] = []
+        self._encoded_query = encode_chunk_message(
+            RangeChunkQuery(chunk.end, query.reverse, chunk.hashes())
+        )
 
     def send_read(self, link: Link) -> bool:
         replicas = self.replicas
@@ -219,27 +221,27 @@ class RangeChunkCoordinator(RestartableRead):
                 self.refused |= replicas.bits[link.peer]
             return False
         entry = pack_range(self._first, self._encoded_query, replicas.epoch, self.generation)
-        return link.ask_entry(entry, self)
+        return link.send_op(entry, self)
 
     def send_remote_read(self, link: Link, epoch: int, handler: ReplyHandler) -> bool:
-        if link.on_call and not link.connected:
+        if link.on_demand and not link.connected:
             # Connect first, because only the handshake shows whether the peer supports range reads.
             link.wait(handler, self.env.now)
             return True
         if not link.ranges:
             return False
-        return link.ask_entry(
+        return link.send_op(
             pack_range(self._first, self._encoded_query, epoch, self.generation), handler
         )
 
     def merge_remote(self, generation: int, record: bytes) -> bool:
         """Merge the chunk of an owner in another region. Return False if it may be incomplete."""
         try:
-            answer = decode_slice_answer(record)
+            answer = decode_chunk_response(record)
             self._merge_rows(answer)
-        except (SliceInvalid, RecordInvalid):
+        except (RangeChunkInvalid, RecordInvalid):
             return False
-        return not answer.behind
+        return not answer.catching_up
 
     # Responses of peers.
 
@@ -250,29 +252,29 @@ class RangeChunkCoordinator(RestartableRead):
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
         """Merge the records in which a peer differs from this node, and count its response."""
         try:
-            answer = decode_slice_answer(record)
+            answer = decode_chunk_response(record)
             self._merge_rows(answer)
-        except (SliceInvalid, RecordInvalid):
+        except (RangeChunkInvalid, RecordInvalid):
             self.on_refusal(peer, MALFORMED, b"")
             return
         self._count(peer, answer)
 
-    def on_behind(self, peer: int, generation: int, record: bytes) -> None:
+    def on_catching_up(self, peer: int, generation: int, record: bytes) -> None:
         """Treat the response as malformed, because this status is valid only for a single key."""
         self.on_refusal(peer, MALFORMED, b"")
 
-    def _merge_rows(self, answer: SliceAnswer) -> None:
-        """Merge a peer's records. Raises ``SliceInvalid`` if they are outside this chunk."""
+    def _merge_rows(self, answer: RangeChunkResponse) -> None:
+        """Merge a peer's records. Raises ``RangeChunkInvalid`` if they are outside this chunk."""
         reverse = self.page.query.reverse
         overlaps = answer.start < self._last if reverse else answer.end > self._first
         if not overlaps or (answer.end < self._last if reverse else answer.start > self._first):
-            raise SliceInvalid("the response does not cover the start of the chunk")
+            raise RangeChunkInvalid("the response does not cover the start of the chunk")
         rows: list[tuple[bytes, bytes]] = []
         for sort_key, record in answer.rows:
             key = self.page.prefix + sort_key
             check_layout(record, 0)
             if not self._first <= key < self._last:
-                raise SliceInvalid("the response contains a record outside the chunk")
+                raise RangeChunkInvalid("the response contains a record outside the chunk")
             rows.append((key, record))
         for key, record in rows:
             current = self.merged_record(key)
@@ -284,12 +286,12 @@ class RangeChunkCoordinator(RestartableRead):
             self.low = max(self.low, answer.start)
             self.high = min(self.high, answer.end)
 
-    def _count(self, peer: int, answer: SliceAnswer | None) -> None:
+    def _count(self, peer: int, answer: RangeChunkResponse | None) -> None:
         """Count a peer's response, and finish the read if it completes the quorum."""
         self._unrepaired_responses.append((peer, answer))
         if self.answered:
             self.repair_replicas()
-        if answer is not None and answer.behind:
+        if answer is not None and answer.catching_up:
             self.count_catching_up(self.replicas.bits[peer])
         else:
             self.count_response(self.replicas.bits[peer])
@@ -350,7 +352,7 @@ class RangeChunkCoordinator(RestartableRead):
             self._repair_rows_of(peer, answer)
         self._unrepaired_responses = []
 
-    def _repair_rows_of(self, peer: int, answer: SliceAnswer | None) -> None:
+    def _repair_rows_of(self, peer: int, answer: RangeChunkResponse | None) -> None:
         peer_records: dict[bytes, bytes] = {}
         lacking: dict[bytes, None] = {}
         start, end = self._first, self._last
@@ -358,7 +360,7 @@ class RangeChunkCoordinator(RestartableRead):
             start, end = answer.start, answer.end
             peer_records = {self.page.prefix + sort_key: record for sort_key, record in answer.rows}
             keys = list(self.base)
-            lacking = {keys[index]: None for index in answer.lacking if 0 <= index < len(keys)}
+            lacking = {keys[index]: None for index in answer.missing if 0 <= index < len(keys)}
         for key in self.changed | lacking:
             if start <= key < end:
                 record = self.merged_record(key)
@@ -503,7 +505,7 @@ class RangeReads(Feature):
         """Open any missing connections to the owners. Return whether the page must wait."""
         page.has_connected = True
         links = [owner.link for owner in replicas.other_owners]
-        links = [link for link in links if link.on_call and not link.connected]
+        links = [link for link in links if link.on_demand and not link.connected]
         connections = OwnerConnections(page, len(links))
         for link in links:
             link.wait(connections, self._core.env.now)

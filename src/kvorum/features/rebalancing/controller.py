@@ -40,9 +40,9 @@ from kvorum.protocol.tables.table_service import CONFIRM_TIMEOUT_US
 from kvorum.wire.messages.membership_changes import (
     JoinQuery,
     MemberChange,
+    MoveProgressQuery,
+    MoveProgressReport,
     RecoverQuery,
-    WordQuery,
-    WordTold,
 )
 
 # Interval between a member's progress reports, and between the planner's steps.
@@ -262,11 +262,11 @@ class RebalanceController:
             self.reports[member] = word
         elif core.peer_features.formats.get(member, TOPOLOGY_FORMAT) >= TOPOLOGY_FORMAT:
             # Older releases do not understand progress reports.
-            core.env.send(member, WordTold(word))
+            core.env.send(member, MoveProgressReport(word))
 
-    def on_report(self, member: int, message: WordTold) -> None:
+    def on_report(self, member: int, message: MoveProgressReport) -> None:
         """Handle a member's progress report."""
-        self.reports[member] = message.word
+        self.reports[member] = message.progress
         self._try_recoveries()
         self.wake()
 
@@ -361,7 +361,7 @@ class RebalanceController:
     def _is_unreachable(self, name: str) -> bool:
         member = self._core.ring.topology.named(name)
         link = self._core.env.link_to(member.id) if member is not None else None
-        return link is not None and not (link.connected or link.on_call)
+        return link is not None and not (link.connected or link.on_demand)
 
     def _finish_edits(self) -> None:
         """Complete all requested changes that the current topology contains.
@@ -511,7 +511,7 @@ class RebalanceController:
             if voter == core.me:
                 self.reports[voter] = self.liveness_report()
             else:
-                core.env.send(voter, WordQuery())
+                core.env.send(voter, MoveProgressQuery())
         self._try_recoveries()
         self.wake()
 
@@ -626,7 +626,7 @@ class RebalanceController:
             )
             return
         for voter in voters:
-            core.env.send(voter, WordQuery())
+            core.env.send(voter, MoveProgressQuery())
         self.wake()
 
     @property

@@ -22,9 +22,9 @@ from kvorum.wire.messages import Message, StatusAnswer
 from kvorum.wire.messages.membership_changes import (
     JoinQuery,
     MemberChange,
+    MoveProgressQuery,
+    MoveProgressReport,
     RecoverQuery,
-    WordQuery,
-    WordTold,
 )
 from kvorum.wire.messages.paxos import Accept, Accepted, Prepare, Promise
 
@@ -50,8 +50,10 @@ class Rebalancing(Feature):
         controller = self.controller
         return {
             **dict.fromkeys((Prepare, Promise, Accept, Accepted), self.paxos.on_message),
-            WordTold: controller.on_report,
-            WordQuery: lambda member, query: WordTold(controller.liveness_report()),
+            MoveProgressReport: controller.on_report,
+            MoveProgressQuery: lambda member, query: MoveProgressReport(
+                controller.liveness_report()
+            ),
         }
 
     def on_topology(self, changed: list[int]) -> None:

@@ -30,8 +30,8 @@ from kvorum.model.keyspace import KEY_VOTE
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.partition_state import is_agreed
 from kvorum.protocol.topology.diff import apply_change, make_change
-from kvorum.wire.messages.gossip import TopologyChanged
-from kvorum.wire.messages.paxos import Accept, Accepted, Ballot, Deciding, Prepare, Promise
+from kvorum.wire.messages.gossip import TopologyDelta
+from kvorum.wire.messages.paxos import Accept, Accepted, Ballot, PaxosMessage, Prepare, Promise
 
 BALLOT_TIMEOUT_US: Final = 1_000_000  # How long a proposer waits for one ballot to succeed.
 # After a crash or on a new disk, how long a voter waits for all other members to confirm that they
@@ -137,7 +137,7 @@ class TopologyPaxos:
         for voter in self.voters:
             self.send(voter, Prepare(core.ring.epoch, self._hash, ballot))
 
-    def _as_change(self, topology: Topology) -> TopologyChanged:
+    def _as_change(self, topology: Topology) -> TopologyDelta:
         """Encode a proposed topology as a difference from the current one."""
         present = self._core.ring.topology
         return make_change(present.epoch, present.members, topology)
@@ -152,7 +152,7 @@ class TopologyPaxos:
             raise TopologyInvalid("a voter's message refers to a topology but does not contain it")
         return apply_change(self._core.ring.topology, message.change)
 
-    def send(self, member: int, message: Deciding) -> None:
+    def send(self, member: int, message: PaxosMessage) -> None:
         """Send a message to a member. A message to this node itself is handled immediately."""
         core = self._core
         if member != core.me:
@@ -166,7 +166,7 @@ class TopologyPaxos:
 
     # Messages.
 
-    def on_message(self, member: int, message: Deciding) -> None:
+    def on_message(self, member: int, message: PaxosMessage) -> None:
         """Handle a Paxos message from a proposer or a voter."""
         if message.epoch != self._core.ring.epoch:
             return

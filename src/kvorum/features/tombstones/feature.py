@@ -24,8 +24,8 @@ from kvorum.wire.messages.reaping import (
     ReapCommit,
     ReapCommitted,
     ReapDrop,
-    ReapRaise,
-    ReapStatement,
+    ReapPrepare,
+    ReapPrepareResponse,
 )
 
 
@@ -44,8 +44,8 @@ class TombstoneReaper(Feature):
         return {
             GenerationStates: reaping.on_reconnected,
             GenerationState: reaping.on_state,
-            ReapRaise: reaping.on_prepare,
-            ReapStatement: reaping.on_statement,
+            ReapPrepare: reaping.on_prepare,
+            ReapPrepareResponse: reaping.on_statement,
             ReapCommit: reaping.on_commit,
             ReapCommitted: reaping.on_committed,
             ReapDrop: reaping.on_drop,

@@ -46,13 +46,13 @@ from kvorum.wire.messages.reaping import (
     GenerationQuery,
     GenerationState,
     GenerationStates,
-    KeyStatement,
+    KeyReport,
     ReapCommit,
     ReapCommitted,
     ReapDrop,
-    Reaped,
-    ReapRaise,
-    ReapStatement,
+    ReapedKey,
+    ReapPrepare,
+    ReapPrepareResponse,
 )
 
 # Maximum number of keys in one round. It is small because they are all read in one step.
@@ -113,8 +113,8 @@ class ReapRound:
         # The participants that have not responded in the current phase.
         self.awaited = dict.fromkeys(others)
         # Each participant's report on the keys, in the order of ``keys``.
-        self.statements: dict[int, list[KeyStatement]] = {}
-        self.reaped: list[Reaped] = []  # The versions and actors that the round removes.
+        self.statements: dict[int, list[KeyReport]] = {}
+        self.reaped: list[ReapedKey] = []  # The versions and actors that the round removes.
 
     def record_response(self, member: int) -> bool:
         """Record a member's response, and return whether all responses of this
@@ -139,25 +139,25 @@ class ReapRound:
             if not version or not record:
                 continue
             statements = [self.statements[owner][index] for owner in self.owners]
-            if all(statement.goes for statement in statements):
-                self.reaped.append(Reaped(key, version))
+            if all(statement.is_reapable for statement in statements):
+                self.reaped.append(ReapedKey(key, version))
                 continue
             if record_digest(record) != version:
                 # The record has changed, and the retired actors can only be determined from the
                 # reported version.
                 continue
             active_actors = {
-                statement.own_actor: None for statement in statements if statement.own_actor
+                statement.local_actor: None for statement in statements if statement.local_actor
             }
             retired = dead_actors(record, active_actors)
             if retired:
-                self.reaped.append(Reaped(key, version, retired))
+                self.reaped.append(ReapedKey(key, version, retired))
 
     def _agreed_version(self, index: int) -> bytes:
         """Return the version that all owners reported, or empty bytes if they differ or a hint
         exists.
         """
-        if any(statements[index].stray for statements in self.statements.values()):
+        if any(statements[index].has_hint for statements in self.statements.values()):
             return b""
         versions = [self.statements[owner][index].version for owner in self.owners]
         return versions[0] if all(version == versions[0] for version in versions) else b""
@@ -381,7 +381,7 @@ class ReapRounds(Task):
             return
         round_.next_phase(PREPARING, [*round_.others, self.me])
         dropped = core.generations.dropped(partition)
-        prepare = ReapRaise(partition, generation, dropped, round_.epoch, round_.keys)
+        prepare = ReapPrepare(partition, generation, dropped, round_.epoch, round_.keys)
         for member in round_.others:
             core.env.send(member, prepare)
         self._prepare(self.me, prepare)
@@ -402,7 +402,7 @@ class ReapRounds(Task):
             del self._backoffs[partition]
 
     # The prepare phase, both for this node's rounds and for those of other owners.
-    def on_prepare(self, member: int, prepare: ReapRaise) -> Message | None:
+    def on_prepare(self, member: int, prepare: ReapPrepare) -> Message | None:
         """Enter a round's generation, and report what this node holds for its keys.
 
         If the round's generation is not higher than this node's, this returns the local generation
@@ -444,7 +444,7 @@ class ReapRounds(Task):
         if partition in self._noticed_at and member in before_us:
             self._noticed_at[partition] = self._core.env.now
 
-    def _prepare(self, raiser: int, prepare: ReapRaise) -> None:
+    def _prepare(self, raiser: int, prepare: ReapPrepare) -> None:
         """Enter the generation, and in the same step read the records to report."""
         core = self._core
         core.generations.enter(prepare.partition, prepare.generation, prepare.dropped)
@@ -452,26 +452,26 @@ class ReapRounds(Task):
         expired_by = core.clocks.expired_by
         is_owner = core.partitions.owned[prepare.partition] >= 0
         keys = [self._statement_of(key, is_owner, expired_by) for key in prepare.keys]
-        statement = ReapStatement(prepare.partition, prepare.generation, prepare.epoch, keys)
+        statement = ReapPrepareResponse(prepare.partition, prepare.generation, prepare.epoch, keys)
         self._respond(raiser, statement)
 
-    def _statement_of(self, key: bytes, is_owner: bool, expired_by: int) -> KeyStatement:
+    def _statement_of(self, key: bytes, is_owner: bool, expired_by: int) -> KeyReport:
         """Return this node's report on one key."""
         core = self._core
         stray = core.hints.holds(key)
         stored = core.records.get(key) if is_owner else None
         core.background.charge(RECORD_READ + (len(stored or b"") >> BYTES_SHIFT))
         if not stored:
-            return KeyStatement(b"", stray=stray)
+            return KeyReport(b"", has_hint=stray)
         record = stored[record_offset(stored) :]
         own = own_dot(stored)
         own_actor = own[:ACTOR_BYTES] if own[:8] == core.store.store_id else b""
         is_reapable = core.records.is_reapable(
             key, record, expired_by
         ) and self._kind_allows_reaping(key, record)
-        return KeyStatement(record_digest(record), is_reapable, own_actor, stray)
+        return KeyReport(record_digest(record), is_reapable, own_actor, stray)
 
-    def on_statement(self, member: int, statement: ReapStatement) -> None:
+    def on_statement(self, member: int, statement: ReapPrepareResponse) -> None:
         """Handle a participant's report. After the last one, commit whatever can be removed."""
         round_ = self._rounds.get(statement.partition)
         if (
@@ -552,7 +552,7 @@ class ReapRounds(Task):
             if core.ring.partition_of_engine_key(reaped.key) == partition:
                 self._apply(reaped)
 
-    def _apply(self, reaped: Reaped) -> None:
+    def _apply(self, reaped: ReapedKey) -> None:
         """Remove a record, or its retired actors, if it is still the version that was reported."""
         core = self._core
         key = reaped.key
@@ -577,12 +577,12 @@ class ReapRounds(Task):
             counters.reaped_records += 1
         core.generations.remember_reaped(key, reaped.version)
 
-    def _respond(self, raiser: int, message: ReapStatement | ReapCommitted) -> None:
+    def _respond(self, raiser: int, message: ReapPrepareResponse | ReapCommitted) -> None:
         """Respond to the round's coordinator, which may be this node, once the log is on disk."""
         core = self._core
         if raiser != self.me:
             core.when_durable.then(partial(core.env.send, raiser, message))
-        elif isinstance(message, ReapStatement):
+        elif isinstance(message, ReapPrepareResponse):
             core.when_durable.then(partial(self.on_statement, raiser, message))
         else:
             core.when_durable.then(partial(self.on_committed, raiser, message))

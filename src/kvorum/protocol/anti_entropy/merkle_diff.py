@@ -19,7 +19,7 @@ network or on overloaded machines, because each query waits for the previous res
 another region always have the maximum size.
 
 **Large leaves.** A leaf can hold very many records, especially if they share a partition key. Such
-a leaf is split into *subranges* of keys (``StretchesQuery``). Each subrange is compared by a single
+a leaf is split into *subranges* of keys (``SubrangesQuery``). Each subrange is compared by a single
 hash, and keys are listed only for the subranges that differ.
 
 **Thorough diffs.** A diff that is needed for catching up, or for verifying the replication lag,
@@ -53,14 +53,14 @@ from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.anti_entropy import (
-    BlocksAnswer,
     BlocksQuery,
-    EntriesAnswer,
-    EntriesQuery,
-    LeavesAnswer,
+    BlocksResponse,
     LeavesQuery,
-    StretchesAnswer,
-    StretchesQuery,
+    LeavesResponse,
+    RecordsQuery,
+    RecordsResponse,
+    SubrangesQuery,
+    SubrangesResponse,
 )
 
 BLOCK_SHIFT: Final = 6  # A block has 64 leaves, or all leaves of a partition if that has fewer.
@@ -94,8 +94,8 @@ QUERY_COST: Final = 30
 READ_ALLOWANCE_MIN: Final = 100
 
 Row = tuple[bytes, bytes]
-DiffResponse: TypeAlias = BlocksAnswer | LeavesAnswer | EntriesAnswer | StretchesAnswer
-A = TypeVar("A", BlocksAnswer, LeavesAnswer, EntriesAnswer, StretchesAnswer)
+DiffResponse: TypeAlias = BlocksResponse | LeavesResponse | RecordsResponse | SubrangesResponse
+A = TypeVar("A", BlocksResponse, LeavesResponse, RecordsResponse, SubrangesResponse)
 R = TypeVar("R")
 # Work that is done in steps. The generator yields the cost of each step.
 Work: TypeAlias = Generator[int, None, R]
@@ -358,11 +358,11 @@ class MerkleDiff:
         self.waiting = False
         self._response = response
         self.progress_at = self._reader.env.now
-        if isinstance(response, BlocksAnswer | LeavesAnswer):
+        if isinstance(response, BlocksResponse | LeavesResponse):
             self._round_trip_us = self.progress_at - self._queried_at
-        elif isinstance(response, EntriesAnswer) and self._supports_bulk:
+        elif isinstance(response, RecordsResponse) and self._supports_bulk:
             self._reader.charge_received(response.sent, self._bulk_records_max, RUN_RECEIVED)
-        elif isinstance(response, EntriesAnswer):
+        elif isinstance(response, RecordsResponse):
             self._reader.charge_received(response.sent)
 
     def _mark_uncertain(self, leaf: int) -> None:
@@ -414,13 +414,16 @@ class MerkleDiff:
             if not queried:
                 continue
             query = BlocksQuery(self.number, queried, pack_hashes(hashes))
-            response = yield from self._query(query, BlocksAnswer, QUERY_COST + BLOCKS_MAX // 2)
+            response = yield from self._query(query, BlocksResponse, QUERY_COST + BLOCKS_MAX // 2)
             wanted_factor = (
                 SIZE_FACTOR_MAX if self._is_remote else self._round_trip_us // BASE_ROUND_TRIP_US
             )
-            factor = min(wanted_factor, response.longer, SIZE_FACTOR_MAX)
+            factor = min(wanted_factor, response.size_factor, SIZE_FACTOR_MAX)
             self._size_factor = max(factor, 1)
-            self._supports_bulk, self._supports_subranges = response.fills, response.sums
+            self._supports_bulk, self._supports_subranges = (
+                response.supports_bulk,
+                response.supports_subranges,
+            )
             for block in response.unknown:
                 if 0 <= block << shift < LEAVES:
                     self._mark_uncertain(block << shift)
@@ -473,7 +476,7 @@ class MerkleDiff:
                 else:
                     self._mark_uncertain(leaf)
             query = LeavesQuery(self.number, [*mine], pack_hashes([*mine.values()]))
-            response = yield from self._query(query, LeavesAnswer, QUERY_COST + len(mine) // 4)
+            response = yield from self._query(query, LeavesResponse, QUERY_COST + len(mine) // 4)
             for leaf in response.unknown:
                 if leaf in mine:
                     self._mark_uncertain(leaf)
@@ -538,10 +541,10 @@ class MerkleDiff:
             self._bulk_records_max = (
                 max(budget // RUN_RECEIVED, KEYS_MAX) if self._supports_bulk else 0
             )
-            query = EntriesQuery(
+            query = RecordsQuery(
                 self.number, queried, start, end, keys, pack_hashes(hashes), self._bulk_records_max
             )
-            response = yield from self._query(query, EntriesAnswer, QUERY_COST + cost)
+            response = yield from self._query(query, RecordsResponse, QUERY_COST + cost)
             self.repaired += response.sent
             reader.env.counters.exchange_received += response.sent
             if response.failed:
@@ -570,8 +573,8 @@ class MerkleDiff:
             hashes.append(xor_of_hashes(rows))
             spent += cost
             yield cost
-        query = StretchesQuery(self.number, leaf, bounds, pack_hashes(hashes))
-        response = yield from self._query(query, StretchesAnswer, QUERY_COST)
+        query = SubrangesQuery(self.number, leaf, bounds, pack_hashes(hashes))
+        response = yield from self._query(query, SubrangesResponse, QUERY_COST)
         differing = sorted(
             (index for index in response.differing if 0 <= index < len(hashes)), reverse=True
         )
@@ -580,7 +583,7 @@ class MerkleDiff:
             *[(bounds[index], bounds[index + 1]) for index in differing],
         ]
 
-    def _send(self, response: EntriesAnswer) -> Work[None]:
+    def _send(self, response: RecordsResponse) -> Work[None]:
         """Send the records that the peer asked for, and wait for all acknowledgments.
 
         The peer's records have already been merged by now. A record that is now identical to the

@@ -79,7 +79,7 @@ class RepairBatch:
             epoch = self.shared.ring.epoch_for(self.peer, self._run_partition)
             link = self.shared.env.links[self.peer]
             handler = _RunDelivery(self, rows[0][0], len(rows))
-            if not link.put_entry(pack_run(rows, epoch, generation), handler):
+            if not link.send_put_op(pack_run(rows, epoch, generation), handler):
                 self.finish(False, len(rows))
 
     def seal(self, done: Callable[[], None]) -> None:

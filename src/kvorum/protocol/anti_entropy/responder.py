@@ -30,17 +30,17 @@ from kvorum.protocol.anti_entropy.repair_batch import RepairBatch
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.anti_entropy import (
-    BlocksAnswer,
     BlocksQuery,
-    EntriesAnswer,
-    EntriesQuery,
-    LeavesAnswer,
+    BlocksResponse,
     LeavesQuery,
-    StretchesAnswer,
-    StretchesQuery,
+    LeavesResponse,
+    RecordsQuery,
+    RecordsResponse,
+    SubrangesQuery,
+    SubrangesResponse,
 )
 
-DiffQuery = BlocksQuery | LeavesQuery | EntriesQuery | StretchesQuery
+DiffQuery = BlocksQuery | LeavesQuery | RecordsQuery | SubrangesQuery
 # One part in this many of a step's budget is spent on reading, and the rest on sending.
 READ_SHARE: Final = 3
 # After this time, the responder stops and responds with what it has compared so far.
@@ -115,10 +115,10 @@ class AntiEntropyResponder:
             yield self._compare_blocks(query)
         elif isinstance(query, LeavesQuery):
             yield self._compare_leaves(query)
-        elif isinstance(query, StretchesQuery):
+        elif isinstance(query, SubrangesQuery):
             yield QUERY_COST
             differing = yield from self._compare_subranges(query)
-            self._send(StretchesAnswer(query.number, differing))
+            self._send(SubrangesResponse(query.number, differing))
             yield QUERY_COST
         else:
             yield QUERY_COST
@@ -143,7 +143,7 @@ class AntiEntropyResponder:
                 unknown.append(block)
             elif reader.trees.hash_of(first, end) != peer_hash:
                 differing.append(block)
-        self._send(BlocksAnswer(query.number, differing, unknown, True, True, SIZE_FACTOR_MAX))
+        self._send(BlocksResponse(query.number, differing, unknown, True, True, SIZE_FACTOR_MAX))
         return QUERY_COST + len(blocks) // 2
 
     def _compare_leaves(self, query: LeavesQuery) -> int:
@@ -159,10 +159,10 @@ class AntiEntropyResponder:
             elif reader.trees.leaves[leaf] != peer_value:
                 differing[leaf] = reader.trees.leaves[leaf]
         values = pack_hashes([*differing.values()])
-        self._send(LeavesAnswer(query.number, [*differing], values, unknown))
+        self._send(LeavesResponse(query.number, [*differing], values, unknown))
         return QUERY_COST + len(leaves) // 4
 
-    def _compare_subranges(self, query: StretchesQuery) -> Work[list[int]]:
+    def _compare_subranges(self, query: SubrangesQuery) -> Work[list[int]]:
         """Return the indexes of the subranges whose hashes differ on this node."""
         reader, bounds = self.reader, query.bounds
         hashes = unpack_hashes(query.hashes)[: max(0, min(SUBRANGES_MAX, len(bounds) - 1))]
@@ -188,23 +188,25 @@ class AntiEntropyResponder:
                 differing.append(index)
         return differing
 
-    def _compare_keys(self, member: int, query: EntriesQuery) -> Work[None]:
+    def _compare_keys(self, member: int, query: RecordsQuery) -> Work[None]:
         """Compare the records in some leaves, send those that the peer lacks, and then respond."""
         reader = self.reader
         began = reader.env.now
-        queried = query.leaves[: BULK_LEAVES_ACCEPTED_MAX if query.most else KEYS_MAX]
+        queried = query.leaves[: BULK_LEAVES_ACCEPTED_MAX if query.bulk_records_max else KEYS_MAX]
         leaves = {leaf for leaf in queried if 0 <= leaf < LEAVES}
         spans = spans_of(sorted(leaves), 0)
         theirs = dict(
             zip(query.keys[: KEYS_MAX * SIZE_FACTOR_MAX], unpack_hashes(query.hashes), strict=False)
         )
         # Number of records that may still be compared.
-        remaining = min(max(query.most, KEYS_MAX), BULK_RECORDS_MAX)
+        remaining = min(max(query.bulk_records_max, KEYS_MAX), BULK_RECORDS_MAX)
         # Keys of the records that this node lacks or has in a different version.
         wanted: list[bytes] = []
         # Hashes of this node's versions, for the keys in ``wanted`` that it has.
         hashes: list[int] = []
-        batch = RepairBatch(reader.shared, reader.generations, member, in_runs=query.most > 0)
+        batch = RepairBatch(
+            reader.shared, reader.generations, member, in_runs=query.bulk_records_max > 0
+        )
         end = query.start  # The key up to which both replicas have been compared.
         cost = 0
         while True:
@@ -229,7 +231,7 @@ class AntiEntropyResponder:
         if not reader.can_compare(spans):
             # The replica cannot be compared now, for example because it was set aside.
             batch.failed += 1
-        response = EntriesAnswer(query.number, end, wanted, 0, 0, pack_hashes(hashes))
+        response = RecordsResponse(query.number, end, wanted, 0, 0, pack_hashes(hashes))
         batch.seal(partial(self._finish, member, query, response, batch))
         yield cost or 1
 
@@ -238,7 +240,7 @@ class AntiEntropyResponder:
         return is_record_key(key) and leaf_of(key) in leaves and not self.reader.is_dropped(key)
 
     def _finish(
-        self, member: int, query: EntriesQuery, response: EntriesAnswer, batch: RepairBatch
+        self, member: int, query: RecordsQuery, response: RecordsResponse, batch: RepairBatch
     ) -> None:
         """Respond to a key query once every record sent for it has been
         acknowledged or has failed.

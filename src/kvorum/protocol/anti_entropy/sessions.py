@@ -40,13 +40,13 @@ from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages import NOT_COMPARED, UNEQUAL
 from kvorum.wire.messages.anti_entropy import (
+    AntiEntropyDigest,
+    AnyAntiEntropyMessage,
     BlocksQuery,
-    EntriesQuery,
-    ExchangeDigest,
-    Exchanging,
+    CompleteReplicas,
     LeavesQuery,
-    StretchesQuery,
-    WholeCopies,
+    RecordsQuery,
+    SubrangesQuery,
 )
 
 EARLY_ROUND_DELAY_US: Final = (
@@ -64,7 +64,7 @@ NORMAL_REPAIRS_MAX: Final = 100
 # After this many diffs by either side, two regions compare all partitions, however many records
 # still differ.
 FIRST_OWNED_DIFFS_MAX: Final = 4
-NO_COMPLETENESS_REPORT: Final = WholeCopies(b"", b"")
+NO_COMPLETENESS_REPORT: Final = CompleteReplicas(b"", b"")
 
 
 class AntiEntropySession:
@@ -386,7 +386,7 @@ class AntiEntropy(Task):
         is_catching_up = self._catch_up.waits_for(member)
         is_requested = bool(self._requested(session))
         asks = is_catching_up or is_requested
-        message = ExchangeDigest(self._shared.ring.epoch, digest or 0, digest is not None, asks)
+        message = AntiEntropyDigest(self._shared.ring.epoch, digest or 0, digest is not None, asks)
         if env.send(member, message):
             env.counters.exchange_rounds += 1
         # Normally the peer starts the next round after one interval, so this node waits for two.
@@ -419,17 +419,17 @@ class AntiEntropy(Task):
             return None
         return trees.digest(session.spans)
 
-    def on_message(self, member: int, message: Exchanging) -> None:
+    def on_message(self, member: int, message: AnyAntiEntropyMessage) -> None:
         """Handle an anti-entropy message from a member."""
         session = self.sessions.get(member)
         if session is None:
             return
         match message:
-            case ExchangeDigest():
+            case AntiEntropyDigest():
                 self._on_digest(session, message)
-            case WholeCopies():
+            case CompleteReplicas():
                 session.peer_completeness = message
-            case BlocksQuery() | LeavesQuery() | EntriesQuery() | StretchesQuery():
+            case BlocksQuery() | LeavesQuery() | RecordsQuery() | SubrangesQuery():
                 if message.number != session.peer_diff_number:
                     session.peer_diff_number = message.number
                     session.count_diff()
@@ -452,18 +452,18 @@ class AntiEntropy(Task):
         if diff is not None and not (diff.repaired or is_catching_up or session.comparisons):
             session.diff = None
 
-    def _on_digest(self, session: AntiEntropySession, theirs: ExchangeDigest) -> None:
+    def _on_digest(self, session: AntiEntropySession, theirs: AntiEntropyDigest) -> None:
         env, epoch = self.env, self._shared.ring.epoch
         if theirs.epoch != epoch:
             # The nodes may disagree on which partitions they share. Gossip will spread the newer
             # topology.
             return
         digest = self._digest(session)
-        if theirs.asks:
+        if theirs.wants_digest:
             if self._shared.ring.far:
                 env.send(session.member, self._completeness_report(session))
-            env.send(session.member, ExchangeDigest(epoch, digest or 0, digest is not None))
-        if theirs.known and theirs.digest == digest:
+            env.send(session.member, AntiEntropyDigest(epoch, digest or 0, digest is not None))
+        if theirs.is_valid and theirs.digest == digest:
             # A running diff is no longer needed. It may be waiting for a response that was lost
             # with the peer's connection.
             session.diff = None
@@ -480,18 +480,20 @@ class AntiEntropy(Task):
             return
         if session.diff is not None:
             return
-        if theirs.known and digest is not None:
+        if theirs.is_valid and digest is not None:
             session.equal_since = UNEQUAL
-        if not theirs.asks:  # A peer that asks for this node's digest starts the diff itself.
+        if (
+            not theirs.wants_digest
+        ):  # A peer that asks for this node's digest starts the diff itself.
             self._begin_diff(session)
 
-    def _completeness_report(self, session: AntiEntropySession) -> WholeCopies:
+    def _completeness_report(self, session: AntiEntropySession) -> CompleteReplicas:
         """Return a report of which of this node's replicas are complete."""
         partitions = self._partitions
         writable = [
             partition for partition in session.partitions if partitions.writable[partition] >= 0
         ]
-        return WholeCopies(
+        return CompleteReplicas(
             partitions.bitmap(
                 partition for partition in writable if not partitions.behind[partition]
             ),
@@ -640,11 +642,11 @@ class AntiEntropy(Task):
         return {
             partition: None
             for partition in partitions
-            if is_set(report.whole, partition)
+            if is_set(report.complete, partition)
             or (
                 is_only_other_region
                 and local.waits_only_for_remote(partition)
-                and is_set(report.all_met, partition)
+                and is_set(report.locally_complete, partition)
             )
         }
 

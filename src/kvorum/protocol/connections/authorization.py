@@ -23,8 +23,8 @@ from kvorum.protocol.request_handlers import NO_RIGHT, RequiredRight, owners, ri
 from kvorum.protocol.tables.rate_limiter import table_in
 from kvorum.protocol.tables.users import Accounts
 from kvorum.wire.client_frames import (
+    LEADER_SCAN,
     REQUEST_NUMBER_OFFSET,
-    SLICE,
     WHOLE_RECORD,
     frame_flags,
     refused_frame,
@@ -238,7 +238,7 @@ class Access:
             self._allowed_cache.clear()
         settings = self._tables.live(table)
         name = "" if settings is None else settings.name
-        if settings is None and kind == GET and frame_flags(payload) & SLICE:
+        if settings is None and kind == GET and frame_flags(payload) & LEADER_SCAN:
             name = EVERYTHING  # The Raft logs still contain the changes of dropped tables.
         request = (caller, kind, name)
         if request in self._allowed_cache:

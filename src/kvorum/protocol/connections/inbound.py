@@ -292,12 +292,12 @@ class InboundSession(ConnectionSession):
         """Send the member a sync ack if one is due, and remember whether more are outstanding."""
         batches = self._batches
         assert batches is not None
-        if not batches.owes_marks():
+        if not batches.has_pending_sync_acks():
             return
-        frame = batches.mark(durable_position)
+        frame = batches.take_sync_ack(durable_position)
         if frame:
             self.connection.send(frame)
-        if batches.owes_marks():
+        if batches.has_pending_sync_acks():
             self._sessions.awaiting_sync_ack[self] = None
         else:
             self._sessions.awaiting_sync_ack.pop(self, None)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvorum.protocol.connections.session import ConnectionSession, SessionConnection
 from kvorum.wire.codec import decode_control, decode_reply, encode
-from kvorum.wire.framing import ANSWERS, MARK, REJECT, FrameInvalid
+from kvorum.wire.framing import BATCH_RESPONSE, REJECT, SYNC_ACK, FrameInvalid
 from kvorum.wire.messages import (
     GIVEN_UP,
     ROLE_CONTROL,
@@ -38,7 +38,7 @@ class OutboundSession(ConnectionSession):
         self.target = connector.member.id
         self.role = connector.role
         self.is_welcomed = False  # Whether the handshake has succeeded.
-        # The handshake response can be a ``Succeeded``, which contains a complete topology.
+        # The handshake response can be a ``TopologySuperseded``, which contains a complete topology.
         if self.role == ROLE_CONTROL:
             self.reader.payload_bytes_max = self.node.config.frame_bytes_max
 
@@ -122,10 +122,10 @@ class LinkSession(OutboundSession):
         now = self.node.env.now
         for payload in payloads:
             kind = payload[0]
-            if kind == ANSWERS:
-                link.on_answers(payload, now)
-            elif kind == MARK:
-                link.on_mark(payload)
+            if kind == BATCH_RESPONSE:
+                link.on_responses(payload, now)
+            elif kind == SYNC_ACK:
+                link.on_sync_ack(payload)
             else:
                 raise FrameInvalid(f"unexpected frame of kind {kind} on a data connection")
 

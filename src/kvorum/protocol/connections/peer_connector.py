@@ -228,7 +228,7 @@ class Connector:
             is_overdue = self.peers.node.forwarder.is_stalled(self.member.id)
         else:
             link = self._link
-            is_overdue = link is not None and link.hangs(self.peers.env.now)
+            is_overdue = link is not None and link.is_stalled(self.peers.env.now)
         if is_overdue and self.connection.is_retransmitting:
             self.was_held_up = True
         return is_overdue and self.was_held_up
@@ -444,7 +444,7 @@ class PeerConnections(PeerNetwork):
         if self._counted_at != self.env.now:
             self._counted_at = self.env.now
             links = self.env.links.values()
-            self._absent = sum([not (link.connected or link.on_call) for link in links])
+            self._absent = sum([not (link.connected or link.on_demand) for link in links])
         return max(BACKOFF_LIMIT_MIN_US, BACKOFF_PER_UNREACHABLE_US * self._absent)
 
     def _connectors_of(self, target: int) -> list[Connector]:

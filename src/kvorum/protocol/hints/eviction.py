@@ -19,7 +19,7 @@ from kvorum.protocol.hints.hint_store import Hints
 from kvorum.protocol.replicas.partition_state import Partitions
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.shared_state import SharedState
-from kvorum.wire.messages.handoff import CoverAnswer, CoverQuery
+from kvorum.wire.messages.handoff import CoverageQuery, CoverageResponse
 
 HINTS_PER_QUERY_MAX: Final = 64  # Maximum number of hints in one query.
 # Maximum size of the hints that are read for one query. The last hint may exceed it.
@@ -171,13 +171,13 @@ class Eviction:
         self._number += 1
         self._queried_owner = owner
         for member, (keys, versions) in queries.items():
-            if shared.env.send(member, CoverQuery(self._number, keys, versions)):
+            if shared.env.send(member, CoverageQuery(self._number, keys, versions)):
                 self._waiting[member] = keys
         self.queried_at = shared.env.now
         if not self._waiting:
             self._queried.clear()
 
-    def on_response(self, member: int, response: CoverAnswer) -> None:
+    def on_response(self, member: int, response: CoverageResponse) -> None:
         """Record an owner's response. After the last response, evict the covered hints."""
         keys = self._waiting.get(member)
         if response.number != self._number or keys is None or len(keys) != len(response.states):
@@ -213,21 +213,21 @@ class Eviction:
 
     # Responding to queries.
 
-    def on_query(self, member: int, query: CoverQuery) -> CoverAnswer | None:
+    def on_query(self, member: int, query: CoverageQuery) -> CoverageResponse | None:
         """Report which of the queried versions this node's records cover, once those are on disk.
 
         Returns None if the response will be sent later, or if this node cannot respond.
         """
         shared = self._shared
         store = shared.store
-        if len(query.keys) != len(query.claims) or not store.writable:
+        if len(query.keys) != len(query.metadata) or not store.writable:
             return None
         state = IN_MEMORY if store.volatile else ON_DISK
         states = bytes(
             state if self._covers(key, metadata) else MISSING
-            for key, metadata in zip(query.keys, query.claims, strict=True)
+            for key, metadata in zip(query.keys, query.metadata, strict=True)
         )
-        response = CoverAnswer(query.number, states)
+        response = CoverageResponse(query.number, states)
         if not any(states) or shared.when_durable.all_on_disk:
             return response
         shared.when_durable.then(partial(shared.env.send, member, response))

@@ -36,7 +36,14 @@ from kvorum.protocol.replicas.partition_state import Partitions
 from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.replicas.record_sender import LOST, RecordSender
 from kvorum.protocol.shared_state import SharedState
-from kvorum.wire.batch_client import LATER, MALFORMED, NOT_TAKEN, OK, OTHER_EPOCH, STALE_GENERATION
+from kvorum.wire.batch_client import (
+    LATER,
+    MALFORMED,
+    NOT_ASSIGNED,
+    OK,
+    OTHER_EPOCH,
+    STALE_GENERATION,
+)
 from kvorum.wire.messages.handoff import HandoffCredit, HandoffOffer
 
 OFFER_INTERVAL_US: Final = 1_000_000
@@ -50,7 +57,7 @@ INITIAL_CREDIT_BYTES: Final = 64 << 10
 BACKOFF_MIN_US: Final = 100_000  # Backoff after the first refusal.
 BACKOFF_MAX_US: Final = 10_000_000  # Maximum backoff.
 PARKED_MAX: Final = 1_000  # Maximum number of keys per owner that can have an individual backoff.
-KEY_REFUSALS: Final = (MALFORMED, NOT_TAKEN)  # Refusals that concern only one key.
+KEY_REFUSALS: Final = (MALFORMED, NOT_ASSIGNED)  # Refusals that concern only one key.
 # Refusals which mean that the record was outdated, and must be read and sent again.
 READ_AGAIN: Final = (LATER, STALE_GENERATION, OTHER_EPOCH)
 
@@ -243,8 +250,8 @@ class Handoff(Task):
         env = self.env
         now = env.now
         link = env.link_to(owner)
-        if link is not None and link.on_call and not link.connected:
-            link.call()
+        if link is not None and link.on_demand and not link.connected:
+            link.request_connection()
         if (
             link is None
             or not link.connected

@@ -34,7 +34,7 @@ from kvorum.protocol.replicas.scanner import Scanner
 from kvorum.protocol.replicas.version_writer import CreatedVersion, NotWritten, VersionWriter
 from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.engine import EngineFailed
-from kvorum.wire.batch_client import MALFORMED, NOT_TAKEN, OK, OVERLOADED, UNWRITABLE
+from kvorum.wire.batch_client import MALFORMED, NOT_ASSIGNED, OK, OVERLOADED, UNWRITABLE
 from kvorum.wire.client_frames import PutRequest
 
 # Hints are grouped by creation time into intervals of 2**24 microseconds, or about 17 seconds.
@@ -216,10 +216,10 @@ class Hints:
         partition = shared.ring.partition_of_engine_key(key)
         if owner not in shared.ring.takers(partition):
             self.refusal = f"member {owner} does not own the key's partition"
-            return NOT_TAKEN
+            return NOT_ASSIGNED
         if shared.me not in shared.ring.fallbacks(partition):
             self.refusal = "this node is not a fallback node for the key's partition"
-            return NOT_TAKEN
+            return NOT_ASSIGNED
         try:
             checked_record_offset(copy)
         except RecordInvalid as error:
@@ -240,7 +240,7 @@ class Hints:
             except OtherKey:
                 shared.env.report("key_mismatch", engine_key=key.hex())
                 self.refusal = "this key cannot be stored, because another key has the same hash"
-                return NOT_TAKEN
+                return NOT_ASSIGNED
         elif stored is not None:
             self.refusal = shared.store.buffer.away
             if self.refusal:

@@ -264,7 +264,7 @@ class FailureDetector:
         """
         target = round_.target
         link = self._core.env.links.get(target)
-        if round_.answered or (link is not None and link.heard_at > round_.began):
+        if round_.answered or (link is not None and link.last_response_at > round_.began):
             self.health = max(0, self.health - 1)
             return
         if round_.helpers:

@@ -21,7 +21,13 @@ from kvorum.model.cluster.member_status import INCARNATION_MAX, Belief, State, i
 from kvorum.model.cluster.topology import TOPOLOGY_FORMAT
 from kvorum.protocol.core import Core
 from kvorum.wire.messages import Message
-from kvorum.wire.messages.gossip import News, PushPull, PushPulled, TopologyTold, TopologyWanted
+from kvorum.wire.messages.gossip import (
+    GossipPayload,
+    PushPull,
+    PushPullResponse,
+    TopologyPull,
+    TopologyPush,
+)
 
 START_PULLS: Final = 3  # Number of push-pulls after a start.
 # The push-pull interval grows by its configured length for every this many members.
@@ -88,12 +94,12 @@ class Gossip:
         ):
             self._core.broadcasts.enqueue(belief.by << MEMBER_BITS | belief.member, belief)
 
-    def merge_news(self, member: int, news: News) -> None:
+    def merge_news(self, member: int, news: GossipPayload) -> None:
         """Merge the gossip in a message from ``member``, and reconcile any versions that differ."""
-        if news.own.member == member:
-            self.learn(news.own)
-            self._correct(member, news.own)
-        for belief in news.beliefs:
+        if news.sender_status.member == member:
+            self.learn(news.sender_status)
+            self._correct(member, news.sender_status)
+        for belief in news.statuses:
             self.learn(belief)
             if belief.state != State.ALIVE:
                 self._correct(member, belief)
@@ -103,7 +109,7 @@ class Gossip:
         elif news.topology_epoch > self._core.topology_sync.newest.epoch:
             self._compare(member, news, self._ask_for_topology)
 
-    def _learn_versions(self, member: int, news: News) -> None:
+    def _learn_versions(self, member: int, news: GossipPayload) -> None:
         """Merge tables and users, and record the member's topology epoch."""
         self._core.tables.learn(news.tables, news.users)
         self._core.topology_sync.epochs[member] = news.topology_epoch
@@ -123,23 +129,25 @@ class Gossip:
 
     # Sending.
 
-    def _news(self, beliefs: list[Belief]) -> News:
+    def _news(self, beliefs: list[Belief]) -> GossipPayload:
         """Return a gossip payload with these beliefs and this node's topology and
         table versions.
         """
         core = self._core
-        return News(self.own, core.topology_sync.newest.epoch, core.tables.version, beliefs, [])
+        return GossipPayload(
+            self.own, core.topology_sync.newest.epoch, core.tables.version, beliefs, []
+        )
 
-    def news_for(self, member: int) -> News:
+    def news_for(self, member: int) -> GossipPayload:
         """Return the gossip to piggyback on the next message to a member."""
         news = self._news([])
         current = self._members.of(member)
         corrections = self._corrections.pop(member, None)
         if corrections is not None:
-            news.beliefs.extend(corrections.values())
-        if current is not None and current.state != State.ALIVE and current not in news.beliefs:
+            news.statuses.extend(corrections.values())
+        if current is not None and current.state != State.ALIVE and current not in news.statuses:
             # A member must learn that it is suspected or declared dead, so that it can refute that.
-            news.beliefs.append(current)
+            news.statuses.append(current)
         self._core.broadcasts.piggyback(news, member)
         return news
 
@@ -168,7 +176,7 @@ class Gossip:
         pause = interval * (1 + len(self._members) // MEMBERS_PER_PULL_INTERVAL)
         return pause + self._core.env.random.randrange(pause // 8)
 
-    def _compare(self, member: int, news: News, ask: Callable[[int], bool]) -> None:
+    def _compare(self, member: int, news: GossipPayload, ask: Callable[[int], bool]) -> None:
         """Call ``ask`` for a member whose versions differ, at most once per interval for the same
         versions.
 
@@ -196,7 +204,7 @@ class Gossip:
         core = self._core
         if core.peer_features.formats.get(member, 0) < TOPOLOGY_FORMAT:
             return self.pull(member)  # The member's release does not support topology diffs.
-        return core.env.send(member, TopologyWanted(core.topology_sync.newest.epoch))
+        return core.env.send(member, TopologyPull(core.topology_sync.newest.epoch))
 
     def fetch_topology(self, member: int) -> bool:
         """Ask for the topology of a member that requests have shown to have a newer one.
@@ -219,44 +227,44 @@ class Gossip:
             self._core.env.counters.push_pulls += 1
         return sent
 
-    def on_pull(self, member: int, request: PushPull) -> PushPulled:
+    def on_pull(self, member: int, request: PushPull) -> PushPullResponse:
         """Merge a member's full state, and return this node's full state."""
-        self._learn_all(member, request.news)
+        self._learn_all(member, request.gossip)
         everything = self._news(self._members.beliefs())
-        if request.news.tables_version != everything.tables_version:
+        if request.gossip.tables_version != everything.tables_version:
             everything.tables, everything.users = self._core.tables.everything()
-        response = PushPulled(request.number, everything)
-        if request.news.topology_epoch < everything.topology_epoch:
-            newer = self._core.topology_sync.topology_since(request.news.topology_epoch, member)
-            if isinstance(newer, TopologyTold):
+        response = PushPullResponse(request.number, everything)
+        if request.gossip.topology_epoch < everything.topology_epoch:
+            newer = self._core.topology_sync.topology_since(request.gossip.topology_epoch, member)
+            if isinstance(newer, TopologyPush):
                 response.document = newer.document
             else:
                 response.change = newer
         return response
 
-    def on_pulled(self, member: int, response: PushPulled) -> Message | None:
+    def on_pulled(self, member: int, response: PushPullResponse) -> Message | None:
         """Merge the response to a push-pull, and send the member the updates that it lacks.
 
         Returns a follow-up request to send on the same connection, or None.
         """
         core = self._core
         topology_sync = core.topology_sync
-        self._learn_all(member, response.news)
+        self._learn_all(member, response.gossip)
         core.tables.on_synced_with(member)
         if response.document:
             topology_sync.learn_topology(response.document)
-        if response.news.topology_epoch < topology_sync.newest.epoch:
+        if response.gossip.topology_epoch < topology_sync.newest.epoch:
             core.env.send(
-                member, topology_sync.topology_since(response.news.topology_epoch, member)
+                member, topology_sync.topology_since(response.gossip.topology_epoch, member)
             )
-        if response.news.tables_version != core.tables.version:
+        if response.gossip.tables_version != core.tables.version:
             core.tables.send_all(member)
         return topology_sync.learn_change(response.change) if response.change else None
 
-    def _learn_all(self, member: int, news: News) -> None:
-        if news.own.member == member:
-            self.learn(news.own)
-        for belief in news.beliefs:
+    def _learn_all(self, member: int, news: GossipPayload) -> None:
+        if news.sender_status.member == member:
+            self.learn(news.sender_status)
+        for belief in news.statuses:
             self._learn(belief, old=True)
         self._learn_versions(member, news)
 

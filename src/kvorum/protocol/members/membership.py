@@ -16,7 +16,7 @@ from kvorum.model.cluster.member_status import Belief, State
 from kvorum.protocol.core import Core
 from kvorum.protocol.members.failure_detector import FailureDetector
 from kvorum.protocol.members.gossip import Gossip
-from kvorum.wire.batch_client import UNRESPONSIVE_AFTER
+from kvorum.wire.batch_client import UNRESPONSIVE_AFTER_US
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.gossip import (
     GossipMessage,
@@ -26,10 +26,10 @@ from kvorum.wire.messages.gossip import (
     ProbeRelayed,
     ProbeRequest,
     PushPull,
-    PushPulled,
-    TopologyChanged,
-    TopologyTold,
-    TopologyWanted,
+    PushPullResponse,
+    TopologyDelta,
+    TopologyPull,
+    TopologyPush,
 )
 
 if TYPE_CHECKING:
@@ -59,8 +59,8 @@ class Membership:
         """Handle a gossip message, and return the response for the same connection, if any."""
         detector = self.detector
         if isinstance(message, Probe | ProbeAck | ProbeRequest | ProbeRelayed):
-            detector.on_message(member, message.news.own.nonce)
-            self.gossip.merge_news(member, message.news)
+            detector.on_message(member, message.gossip.sender_status.nonce)
+            self.gossip.merge_news(member, message.gossip)
         match message:
             case Probe():
                 return detector.on_probe(member, message)
@@ -73,17 +73,17 @@ class Membership:
             case ProbeNack():
                 detector.on_nack(message)
             case PushPull():
-                detector.on_message(member, message.news.own.nonce)
+                detector.on_message(member, message.gossip.sender_status.nonce)
                 return self.gossip.on_pull(member, message)
-            case PushPulled():
-                detector.on_message(member, message.news.own.nonce)
+            case PushPullResponse():
+                detector.on_message(member, message.gossip.sender_status.nonce)
                 return self.gossip.on_pulled(member, message)
-            case TopologyChanged():
+            case TopologyDelta():
                 return self._core.topology_sync.learn_change(message)
-            case TopologyWanted():
+            case TopologyPull():
                 return self._core.topology_sync.topology_since(message.epoch, member)
             case _:
-                assert isinstance(message, TopologyTold)
+                assert isinstance(message, TopologyPush)
                 self._core.topology_sync.learn_topology(message.document)
         return None
 
@@ -134,7 +134,7 @@ class Membership:
         if belief.member in self._core.env.on_demand:
             link = self._core.env.links.get(belief.member)
             if link is not None:
-                link.on_call = belief.state < State.DEAD
+                link.on_demand = belief.state < State.DEAD
 
     def _close(self, member: int, certain: bool) -> None:
         """Close the connections to a member that is believed down, unless it has just responded.
@@ -145,7 +145,9 @@ class Membership:
         env = self._core.env
         link = env.links.get(member)
         is_responsive = (
-            link is not None and link.connected and env.now - link.heard_at < UNRESPONSIVE_AFTER
+            link is not None
+            and link.connected
+            and env.now - link.last_response_at < UNRESPONSIVE_AFTER_US
         )
         if is_responsive and not certain:
             # Tell the member that it was declared dead, so that it can refute that.

@@ -9,7 +9,7 @@ the client that it may miss acknowledged writes.
 from typing import TYPE_CHECKING
 
 from kvorum.protocol.requests.replica_set import RemoteReplica
-from kvorum.wire.batch_client import ELSEWHERE, STALE_GENERATION, ReplyHandler
+from kvorum.wire.batch_client import STALE_GENERATION, USE_LARGE_CONNECTION, ReplyHandler
 
 if TYPE_CHECKING:
     from kvorum.protocol.requests.quorum_read import QuorumRead
@@ -66,7 +66,7 @@ class RemoteRegionRead(ReplyHandler):
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         owner = self._owner
         if (
-            status == ELSEWHERE
+            status == USE_LARGE_CONNECTION
             and owner is not None
             and owner.member == peer
             and self.get.send_remote_read(owner.large_link, self._epoch, self)

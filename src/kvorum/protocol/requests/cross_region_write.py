@@ -14,7 +14,7 @@ from mypy_extensions import mypyc_attr
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.record_sender import LOST, RecordSender
 from kvorum.protocol.requests.replica_set import RemoteReplica
-from kvorum.wire.batch_client import OK, OP_CROSSING, STALE_GENERATION, pack_put
+from kvorum.wire.batch_client import OK, OP_CROSS_REGION_PUT, STALE_GENERATION, pack_put
 
 OWNERS_TRIED_MAX: Final = 3  # Maximum number of owners that are tried for one write.
 # Maximum number of retries of one write after an owner has responded with ``LATER``.
@@ -77,8 +77,8 @@ class CrossRegionWrite(RecordSender):
         if link is None:
             return False  # The owner has left the cluster.
         self.wants_disk = not self._shared.peer_features.volatile.get(self.peer, False)
-        entry = pack_put(self.key, copy, self._epoch, generation, OP_CROSSING)
-        if not link.put_entry(entry, self):
+        entry = pack_put(self.key, copy, self._epoch, generation, OP_CROSS_REGION_PUT)
+        if not link.send_put_op(entry, self):
             return False
         self._was_sent = True
         return True

@@ -192,7 +192,7 @@ class PutReplication(ReplyHandler):
         """
         has_fallback = self._send_to_fallback(owner.member)
         link = owner.large_link if large else owner.link
-        if (has_fallback and not owner.link.alive) or not link.put_entry(entry, self):
+        if (has_fallback and not owner.link.alive) or not link.send_put_op(entry, self):
             self.lost |= owner.bit
 
     def _send_to(self, owner: RemoteReplica) -> bool:
@@ -224,7 +224,7 @@ class PutReplication(ReplyHandler):
             )
         else:
             entry = pack_put(self.key, copy, epoch, self.generation)
-        was_sent = link.put_entry(entry, self)
+        was_sent = link.send_put_op(entry, self)
         if not was_sent:
             self.lost |= owner.bit
         return was_sent
@@ -392,7 +392,7 @@ class PutReplication(ReplyHandler):
         if owner is not None and not self._send_to(owner):
             self._send_to_fallback(peer)
 
-    def on_silence(self, peer: int) -> None:
+    def on_overdue(self, peer: int) -> None:
         if not self.acked & self.replicas.bits[peer]:
             self._send_to_fallback(peer)
             if self.replicas.sets and not self.answered:

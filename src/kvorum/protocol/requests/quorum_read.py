@@ -39,10 +39,10 @@ from kvorum.protocol.replicas.record_sender import RecordSender
 from kvorum.protocol.requests.cross_region_read import RemoteRegionRead
 from kvorum.protocol.requests.replica_set import RemoteReplica, ReplicaSet
 from kvorum.wire.batch_client import (
-    ELSEWHERE,
-    FAILED_HERE,
     OTHER_EPOCH,
+    RECORD_DAMAGED,
     STALE_GENERATION,
+    USE_LARGE_CONNECTION,
     Link,
     ReplyHandler,
 )
@@ -91,7 +91,7 @@ class QuorumRead(ReplyHandler):
     """The quorum logic of one read, until every queried replica has responded or disconnected.
 
     A subclass implements the abstract methods, and the response callbacks of ``ReplyHandler`` that
-    carry data (``on_ok``, ``on_record`` and ``on_behind``). After it has merged a response, it
+    carry data (``on_ok``, ``on_record`` and ``on_catching_up``). After it has merged a response, it
     calls ``count_response`` or ``count_catching_up``. The read ends with one call of ``deliver`` or
     ``refuse``. Responses can still arrive afterwards, and are then used only for read repair.
 
@@ -325,7 +325,9 @@ class QuorumRead(ReplyHandler):
             self.check_quorum()
 
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
-        if status == ELSEWHERE and self.send_read(self.replicas.by_member[peer].large_link):
+        if status == USE_LARGE_CONNECTION and self.send_read(
+            self.replicas.by_member[peer].large_link
+        ):
             return
         if status == STALE_GENERATION:
             if not self.answered:
@@ -333,7 +335,7 @@ class QuorumRead(ReplyHandler):
             return
         if status == OTHER_EPOCH and int.from_bytes(payload, "little") > self.replicas.epoch:
             return  # The node will fetch the newer topology, and then restart this read.
-        if status == FAILED_HERE:
+        if status == RECORD_DAMAGED:
             self.on_damaged(peer)
         self.refused |= self.replicas.bits[peer]
         self._fail(peer)
@@ -363,7 +365,7 @@ class QuorumRead(ReplyHandler):
         if not self.answered and self._query_next_owner():
             self.env.counters.hedged_gets += 1
 
-    def on_silence(self, peer: int) -> None:
+    def on_overdue(self, peer: int) -> None:
         if not self.answered and not self._query_next_owner() and not self._query_substitute():
             self.check_quorum()
 

@@ -27,7 +27,7 @@ from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
 from kvorum.protocol.replicas.table_scanner import TableScanner
 from kvorum.protocol.replicas.table_stats import TableStatsIndex
 from kvorum.storage.store import Store
-from kvorum.wire.messages.ranges import SliceAnswer, SliceQuery
+from kvorum.wire.messages.ranges import RangeChunkQuery, RangeChunkResponse
 
 # Maximum number of chunks that are compared for peers in one event loop iteration.
 CHUNKS_PER_ITERATION_MAX: Final = 4
@@ -107,7 +107,9 @@ class ChunkReader:
         self._served += 1
         return self._served <= CHUNKS_PER_ITERATION_MAX
 
-    def compare(self, start: bytes, query: SliceQuery, behind: bool, hinted: bool) -> SliceAnswer:
+    def compare(
+        self, start: bytes, query: RangeChunkQuery, behind: bool, hinted: bool
+    ) -> RangeChunkResponse:
         """Compare the local chunk with the hashes in a query. Raises ``EngineFailed``."""
         chunk = self.read(start, query.end, query.reverse, hinted)
         hashes = query.hashes
@@ -120,15 +122,15 @@ class ChunkReader:
             if unknown.pop(entry_hash(key, copy), None) is None:
                 rows.append((key[SORT_KEY_OFFSET:], record_of(copy)))
         lacking = sorted(unknown.values())
-        return SliceAnswer(chunk.start, chunk.end, behind or chunk.damaged, lacking, rows)
+        return RangeChunkResponse(chunk.start, chunk.end, behind or chunk.damaged, lacking, rows)
 
 
-def is_equal(answer: SliceAnswer, start: bytes, end: bytes) -> bool:
+def is_equal(answer: RangeChunkResponse, start: bytes, end: bytes) -> bool:
     """Return whether a response says that both nodes have the same, complete chunk."""
     return (
         not answer.rows
-        and not answer.lacking
-        and not answer.behind
+        and not answer.missing
+        and not answer.catching_up
         and answer.start <= start
         and answer.end >= end
     )

@@ -1,7 +1,7 @@
 """The replica's side of puts and gets: handles the batches that coordinators send.
 
 A received record is merged into the stored record (``protocol/replicas/merge_remote.py``). A
-damaged record is reported as ``FAILED_HERE`` rather than as absent, and the next intact record
+damaged record is reported as ``RECORD_DAMAGED`` rather than as absent, and the next intact record
 replaces it.
 """
 
@@ -35,32 +35,32 @@ from kvorum.protocol.requests.range_chunks import ChunkReader, is_equal
 from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.batch_client import (
-    ELSEWHERE,
-    FAILED_HERE,
     HINT_BYTES,
     LATER,
     MALFORMED,
-    NOT_TAKEN,
-    NOTHING_BEHIND,
+    NO_RECORD_CATCHING_UP,
+    NOT_ASSIGNED,
     OK,
-    OP_LOG,
+    OP_APPEND_ENTRIES,
     OTHER_EPOCH,
+    RANGE_CHUNK,
     RECORD,
-    RECORD_BEHIND,
-    SLICE,
+    RECORD_CATCHING_UP,
+    RECORD_DAMAGED,
     STALE_GENERATION,
     UNWRITABLE,
+    USE_LARGE_CONNECTION,
     unpack_hint,
 )
 from kvorum.wire.batch_client import NOT_READY as PEER_NOT_READY
-from kvorum.wire.batch_server import Answers
-from kvorum.wire.messages.ranges import SliceInvalid, decode_slice_query, encode_slice
+from kvorum.wire.batch_server import BatchHandler
+from kvorum.wire.messages.ranges import RangeChunkInvalid, decode_chunk_query, encode_chunk_message
 from kvorum.wire.record_runs import unpack_run
 
 RETRY_LATER: Final = "ask again"  # A transient refusal that applies only to the current batch.
 
 
-class ReplicaHandler(Answers):
+class ReplicaHandler(BatchHandler):
     """Serves this node's replicas to other coordinators, and to this node's own gets."""
 
     __slots__ = (
@@ -169,7 +169,7 @@ class ReplicaHandler(Answers):
         self._merger.merge_in(key, stored, copy, offset)
         return OK
 
-    def on_crossing(self, key: bytes, copy: bytes, epoch: int, generation: int) -> int:
+    def on_cross_region_put(self, key: bytes, copy: bytes, epoch: int, generation: int) -> int:
         """Merge a record from another region, and send the result to this region's other owners."""
         before = self._records.get(key)
         status = self.on_put(key, copy, epoch, generation)
@@ -274,7 +274,7 @@ class ReplicaHandler(Answers):
             self.payload = self._hints.refusal.encode()
         return status
 
-    def on_log(self, key: bytes, body: bytes, epoch: int) -> int:
+    def on_append_entries(self, key: bytes, body: bytes, epoch: int) -> int:
         """Pass Raft log entries to the partition's Raft group, and return the response status."""
         partition = self._ring.partition_of_engine_key(key)
         self.payload = b""
@@ -283,7 +283,7 @@ class ReplicaHandler(Answers):
         if self._refusal:
             self.payload = self._refusal.encode()
             return UNWRITABLE
-        handler = self._shared.batch_handlers.get(OP_LOG)
+        handler = self._shared.batch_handlers.get(OP_APPEND_ENTRIES)
         if handler is None:
             return MALFORMED
         status, self.payload = handler(partition, epoch, body)
@@ -300,7 +300,7 @@ class ReplicaHandler(Answers):
             return UNWRITABLE
         if not is_in_record_space(key):
             self.payload = b"the key is not that of a record"
-            return NOT_TAKEN
+            return NOT_ASSIGNED
         partition = self._ring.partition_of_engine_key(key)
         if self._epochs[partition] > epoch:
             self.payload = self._epochs[partition].to_bytes(4, "little")
@@ -308,7 +308,7 @@ class ReplicaHandler(Answers):
         local_generation = self._current[partition] if as_fallback else self._taken[partition]
         if local_generation == generation:
             self.payload = b"the table has been dropped"
-            return NOT_TAKEN
+            return NOT_ASSIGNED
         if local_generation >= 0:
             return self._on_generation_mismatch(partition, local_generation, generation)
         if not as_fallback and self._generations.is_verifying(partition):
@@ -327,7 +327,7 @@ class ReplicaHandler(Answers):
             self.payload = b"this node does not know the partition's reap generation yet"
             return PEER_NOT_READY
         self.payload = b"this node does not own the key's partition"
-        return NOT_TAKEN
+        return NOT_ASSIGNED
 
     def _on_generation_mismatch(
         self, partition: int, local_generation: int, generation: int
@@ -394,18 +394,18 @@ class ReplicaHandler(Answers):
                 return OK
             self.payload = b""
             self.generation = generation
-            return NOTHING_BEHIND
+            return NO_RECORD_CATCHING_UP
         if is_damaged(stored):
             self.payload = b"the copy here is damaged"
             self._env.counters.replica_refusals += 1
-            return FAILED_HERE
+            return RECORD_DAMAGED
         record = record_of(stored)
         if len(record) > self._large_bytes and not large:
             self.payload = b""
-            return ELSEWHERE
+            return USE_LARGE_CONNECTION
         self.payload = record
         self.generation = generation
-        return RECORD_BEHIND if behind else RECORD
+        return RECORD_CATCHING_UP if behind else RECORD
 
     def on_range(self, key: bytes, body: bytes, epoch: int, generation: int, large: bool) -> int:
         """Compare a range chunk with the coordinator's, and return the response status.
@@ -425,23 +425,23 @@ class ReplicaHandler(Answers):
         if not self.chunks.admit_peer_chunk():
             return LATER
         try:
-            query = decode_slice_query(body)
+            query = decode_chunk_query(body)
             answer = self.chunks.compare(key, query, self.behind[partition] != 0, hinted)
-        except SliceInvalid as error:
+        except RangeChunkInvalid as error:
             self.payload = str(error).encode()
             return MALFORMED
         except EngineFailed as error:
             self.payload = str(error).encode()
-            return FAILED_HERE
+            return RECORD_DAMAGED
         self._env.counters.replica_gets += 1
         if is_equal(answer, key, query.end):
             return OK
-        payload = encode_slice(answer)
+        payload = encode_chunk_message(answer)
         if len(payload) > self._large_bytes and not large:
-            return ELSEWHERE
+            return USE_LARGE_CONNECTION
         self.payload = payload
         self.generation = generation
-        return SLICE
+        return RANGE_CHUNK
 
     def _refuse_get(self, key: bytes, generation: int, epoch: int) -> int:
         # Ignore the reason why writes are refused, because it does not apply to reads.

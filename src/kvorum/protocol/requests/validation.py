@@ -14,7 +14,14 @@ from kvorum.model.records.crdt_set_map import decode_change
 from kvorum.model.records.record import LWW, RecordInvalid, check_record, head_of
 from kvorum.model.tables import LONGEST_TTL_SECONDS, TableSettings
 from kvorum.protocol.replicas.version_writer import VERSION_VECTOR_SIZE_MAX, NotWritten
-from kvorum.wire.client_frames import CHANGE, DEFAULT, MOMENT, REPEATABLE, WHOLE_RECORD, PutRequest
+from kvorum.wire.client_frames import (
+    ABSOLUTE_EXPIRY,
+    CHANGE,
+    DEFAULT,
+    REPEATABLE,
+    WHOLE_RECORD,
+    PutRequest,
+)
 
 DURABILITY_MAX: Final = 3
 TTL_MAX_US: Final = LONGEST_TTL_SECONDS * 1_000_000
@@ -60,7 +67,7 @@ def time_left(ttl: int, wall: int) -> int:
 
     The result for an absolute time is never 0, because 0 means that the value does not expire.
     """
-    return ttl if ttl < MOMENT else ttl - MOMENT - wall or -1
+    return ttl if ttl < ABSOLUTE_EXPIRY else ttl - ABSOLUTE_EXPIRY - wall or -1
 
 
 def is_late(put: PutRequest) -> bool:
@@ -142,7 +149,9 @@ def _check_change(config: NodeConfig, n: int, put: PutRequest, table: TableSetti
     does not revive expired elements.
     """
     sizes = (put.key_length, put.sort_length, put.context_length, put.value_bytes)
-    is_out_of_range = DURABILITY_MAX < put.durability != DEFAULT or TTL_MAX_US < put.ttl < MOMENT
+    is_out_of_range = (
+        DURABILITY_MAX < put.durability != DEFAULT or TTL_MAX_US < put.ttl < ABSOLUTE_EXPIRY
+    )
     if not put.key_length or put.w > n or is_out_of_range or size_error(config, *sizes):
         raise NotWritten(*bad_put(config, n, put))
     if table.resolution < Resolution.SET:
@@ -219,7 +228,7 @@ def put_error(n: int, key_length: int, w: int, durability: int, ttl: int) -> str
         return (
             f"durability {durability} is unknown: use 0 to 3, or {DEFAULT} for the table's default"
         )
-    if ttl >= MOMENT:
+    if ttl >= ABSOLUTE_EXPIRY:
         return f"the expiry time must be at most {LONGEST_TTL_SECONDS} seconds in the future"
     if ttl > TTL_MAX_US:
         return f"a time to live of {ttl} microseconds exceeds the limit of {TTL_MAX_US}"

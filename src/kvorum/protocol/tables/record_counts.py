@@ -73,7 +73,7 @@ class RecordCounter:
         self._round += 1
         self._reports = {}
         self._counted_at = shared.env.now
-        query = TablesUpdate(0, [], counts=True)
+        query = TablesUpdate(0, [], wants_sizes=True)
         local_members = [member for member in shared.peer_ids if not shared.ring.is_far(member)]
         self._awaited = {member: None for member in local_members if shared.env.send(member, query)}
         table_stats = self._records.table_stats
@@ -93,8 +93,8 @@ class RecordCounter:
         """
         if member in self._awaited:
             del self._awaited[member]
-            self._has_estimates = self._has_estimates or response.about
-            self._store_report(member, response.held)
+            self._has_estimates = self._has_estimates or response.is_estimate
+            self._store_report(member, response.sizes)
             if not self._awaited:
                 self._finish()
 

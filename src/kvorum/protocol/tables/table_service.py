@@ -239,7 +239,7 @@ class Tables:
     def on_update(self, update: TablesUpdate) -> TablesUpdated:
         """Merge a member's update, and return the confirmation."""
         self.learn(update.tables, update.users)
-        if not update.counts:
+        if not update.wants_sizes:
             return TablesUpdated(update.number)
         table_stats = self._records.table_stats
         return TablesUpdated(update.number, table_stats.sizes(), table_stats.is_estimate)

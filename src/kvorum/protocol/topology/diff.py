@@ -29,13 +29,13 @@ from kvorum.model.cluster.topology import (
 )
 from kvorum.model.cluster.topology_history import NOTES_MAX
 from kvorum.model.placement.legacy_fallbacks import written_down
-from kvorum.wire.messages.gossip import EntryChanged, HomeChanged, TopologyChanged
+from kvorum.wire.messages.gossip import AssignmentDelta, PromotionDelta, TopologyDelta
 
 # Cache of the latest results. Nodes that share a process apply the same diff to the same topology.
 _APPLIED: Final[deque[tuple[Topology, bytes, Topology]]] = deque(maxlen=2)
 
 
-def make_change(since: int, members: Sequence[Member], after: Topology) -> TopologyChanged:
+def make_change(since: int, members: Sequence[Member], after: Topology) -> TopologyDelta:
     """Return the diff to ``after`` from the topology of epoch ``since``, which had ``members``.
 
     ``after`` must be a topology that the cluster has agreed on, which implies the newest format.
@@ -47,7 +47,7 @@ def make_change(since: int, members: Sequence[Member], after: Topology) -> Topol
     for number, entry in enumerate(after.partitions):
         if entry.epoch > since:
             changed.setdefault(entry, []).append(number)
-    diff = TopologyChanged(
+    diff = TopologyDelta(
         since,
         after.epoch,
         topology_hash(after),
@@ -63,12 +63,12 @@ def make_change(since: int, members: Sequence[Member], after: Topology) -> Topol
     if after.home_change is None:
         return diff
     fields = (*msgspec.structs.astuple(diff), after.home_change)
-    return HomeChanged(*fields)
+    return PromotionDelta(*fields)
 
 
-def _row(entry: PartitionEntry, numbers: list[int]) -> EntryChanged:
+def _row(entry: PartitionEntry, numbers: list[int]) -> AssignmentDelta:
     steps = [number - last for last, number in zip([0, *numbers], numbers, strict=False)]
-    return EntryChanged(
+    return AssignmentDelta(
         steps,
         entry.epoch,
         entry.owners,
@@ -80,7 +80,7 @@ def _row(entry: PartitionEntry, numbers: list[int]) -> EntryChanged:
     )
 
 
-def apply_change(before: Topology, change: TopologyChanged) -> Topology:
+def apply_change(before: Topology, change: TopologyDelta) -> Topology:
     """Apply a diff. Raises ``TopologyInvalid`` if it does not apply to ``before``."""
     for known, known_hash, result in _APPLIED:
         if known is before and known_hash == change.hash:
@@ -93,8 +93,10 @@ def apply_change(before: Topology, change: TopologyChanged) -> Topology:
     return after
 
 
-def _changed(before: Topology, change: TopologyChanged) -> Topology:
-    members = {member.id: member for member in before.members if member.id not in change.gone}
+def _changed(before: Topology, change: TopologyDelta) -> Topology:
+    members = {
+        member.id: member for member in before.members if member.id not in change.removed_members
+    }
     members.update((member.id, member) for member in change.members)
     new_members = tuple(members.values())
     entries = list(arranged(written_down(before), before.members, new_members))
@@ -109,7 +111,7 @@ def _changed(before: Topology, change: TopologyChanged) -> Topology:
             row.passed,
         )
         number = 0
-        for step in row.steps:
+        for step in row.partition_gaps:
             number += step
             if not 0 <= number < len(entries):
                 raise TopologyInvalid(f"there is no partition {number}")
@@ -118,7 +120,7 @@ def _changed(before: Topology, change: TopologyChanged) -> Topology:
     # result.
     removals = removals_after(before, new_members)
     notes = change.history
-    home_change = change.home_change if isinstance(change, HomeChanged) else None
+    home_change = change.home_change if isinstance(change, PromotionDelta) else None
     older = [note for note in before.history if not notes or note.epoch < notes[0].epoch]
     return Topology(
         before.cluster_id,

@@ -29,7 +29,7 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.partition_state import is_agreed
 from kvorum.protocol.topology.diff import apply_change, make_change
 from kvorum.storage.store import Store
-from kvorum.wire.messages.gossip import TopologyChanged, TopologyTold, TopologyWanted
+from kvorum.wire.messages.gossip import TopologyDelta, TopologyPull, TopologyPush
 
 DIFF_BASES_MAX: Final = 16  # Number of recent topologies from which a diff can be computed.
 # Number of neighbors to which a node in a large cluster immediately pushes a new topology.
@@ -71,14 +71,14 @@ class TopologySync:
         self.is_new = False  # Whether ``Reconfiguration`` has yet to process ``newest``.
         self._members: dict[int, tuple[Member, ...]] = {}  # The members of each recent epoch.
         # Cache of the diffs to ``newest``, keyed by base epoch.
-        self._changes: dict[int, TopologyChanged] = {}
+        self._changes: dict[int, TopologyDelta] = {}
         self._random = core.env.random_of("topology")
 
-    def topology_since(self, epoch: int, member: int) -> TopologyTold | TopologyChanged:
+    def topology_since(self, epoch: int, member: int) -> TopologyPush | TopologyDelta:
         """Return a message that updates a member from ``epoch`` to the newest topology."""
         formats = (self.newest.format, self._core.peer_features.formats.get(member, 0))
         if epoch not in self._members or min(formats) < TOPOLOGY_FORMAT:
-            return TopologyTold(encode_topology(self.newest))
+            return TopologyPush(encode_topology(self.newest))
         change = self._changes.get(epoch)
         if change is None:
             change = self._changes[epoch] = make_change(epoch, self._members[epoch], self.newest)
@@ -95,7 +95,7 @@ class TopologySync:
             self._adopt(topology)
             self._push_to_neighbors()
 
-    def learn_change(self, change: TopologyChanged) -> TopologyWanted | None:
+    def learn_change(self, change: TopologyDelta) -> TopologyPull | None:
         """Apply a diff and adopt the result.
 
         If the diff does not apply, return a follow-up request.
@@ -108,7 +108,7 @@ class TopologySync:
             # If earlier diffs are missing, ask for the changes since this node's epoch. Otherwise
             # this node has a different topology for the base epoch, and needs the complete
             # document.
-            return TopologyWanted(self.newest.epoch if change.since > self.newest.epoch else 0)
+            return TopologyPull(self.newest.epoch if change.since > self.newest.epoch else 0)
         self._push_to_neighbors()
         return None
 

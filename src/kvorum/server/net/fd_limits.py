@@ -39,7 +39,7 @@ class OpenFiles:
     def __init__(self, limit: int, members: int, on_call: int = 0) -> None:
         """``limit`` files in all; ``members`` is how many other nodes there are.
 
-        To ``on_call`` of them connections are opened when they are needed.
+        To ``on_demand`` of them connections are opened when they are needed.
 
         Raises ``SettingsInvalid`` if that leaves next to nothing for clients.
         """

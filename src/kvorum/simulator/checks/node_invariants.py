@@ -93,11 +93,11 @@ def check_not_stuck(process: "Process") -> None:
 
 def _awaits_response(link: Link, request: ReplyHandler) -> bool:
     """Return whether a request, or its read from a remote region, awaits a response on a link."""
-    batches = chain(link.in_flight, link.unmarked, link._unsent)
+    batches = chain(link.in_flight, link.awaiting_sync_ack, link._unsent)
     waiting = chain(
-        [handler for _, handler in link.awaiting],
+        [handler for _, handler in link.waiters],
         link._handlers,
-        link.again,
+        link.to_retry,
         *[batch.handlers for batch in batches],
     )
     return any(

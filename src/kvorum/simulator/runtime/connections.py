@@ -13,7 +13,7 @@ from kvorum.protocol.connections.peer_connector import Connector, PeerConnection
 from kvorum.protocol.connections.session import LARGE_FRAME, ConnectionSession, SessionConnection
 from kvorum.simulator.runtime.network import Attempt, End, Receiver
 from kvorum.wire.codec import MessageInvalid
-from kvorum.wire.framing import ANSWERS, BATCH, PUT, FrameInvalid
+from kvorum.wire.framing import BATCH, BATCH_RESPONSE, PUT, FrameInvalid
 
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.process import Process
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 def messages_in(payload: bytes) -> int:
     """Return the number of messages in a frame, counting each request or response of a batch."""
-    if payload[0] in (BATCH, ANSWERS):
+    if payload[0] in (BATCH, BATCH_RESPONSE):
         # The header of both frame types contains the number of entries.
         return int.from_bytes(payload[2:4], "little")
     return 1

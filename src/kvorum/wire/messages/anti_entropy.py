@@ -13,11 +13,11 @@ little-endian bytes per hash, in the order of the accompanying list.
 from kvorum.wire.messages import Message
 
 
-class ExchangeMessage(Message):
+class AntiEntropyMessage(Message):
     """Base class of the anti-entropy messages."""
 
 
-class ExchangeDigest(ExchangeMessage, tag=50):
+class AntiEntropyDigest(AntiEntropyMessage, tag=50):
     """Begins a round with a hash of the partitions that the sender shares with the receiver.
 
     If the two nodes have the same data, this is the only message of the round. Otherwise the
@@ -28,24 +28,24 @@ class ExchangeDigest(ExchangeMessage, tag=50):
     epoch: int
     digest: int  # One hash over the leaves of the shared partitions.
     # False if the sender is still recomputing leaves, in which case ``digest`` is meaningless.
-    known: bool = True
+    is_valid: bool = True
     # The sender is catching up, and wants the receiver to respond with its own digest.
-    asks: bool = False
+    wants_digest: bool = False
 
 
-class WholeCopies(ExchangeMessage, tag=59):
+class CompleteReplicas(AntiEntropyMessage, tag=59):
     """Reports which of the sender's replicas are complete.
 
     In a cluster with several regions, this message precedes a requested digest. A replica that has
     never been complete must run anti-entropy with a complete one.
     """
 
-    whole: bytes  # Bitmap of the partitions for which the sender has all data.
+    complete: bytes  # Bitmap of the partitions for which the sender has all data.
     # Bitmap of the partitions for which the sender lacks at most data that only other regions have.
-    all_met: bytes
+    locally_complete: bytes
 
 
-class BlocksQuery(ExchangeMessage, tag=51):
+class BlocksQuery(AntiEntropyMessage, tag=51):
     """Asks which of some blocks of leaves differ. The response is ``BlocksResponse``."""
 
     number: int
@@ -53,19 +53,19 @@ class BlocksQuery(ExchangeMessage, tag=51):
     hashes: bytes  # The sender's hash of each block.
 
 
-class BlocksAnswer(ExchangeMessage, tag=52):
+class BlocksResponse(AntiEntropyMessage, tag=52):
     """The response to ``BlocksQuery``. Blocks that are in neither list are equal."""
 
     number: int
     differing: list[int]  # Blocks whose hashes differ.
     unknown: list[int]  # Blocks that the responder cannot compare at the moment.
-    fills: bool = False  # The responder supports ``RecordsQuery.bulk_records_max``.
-    sums: bool = False  # The responder supports ``SubrangesQuery``.
+    supports_bulk: bool = False  # The responder supports ``RecordsQuery.bulk_records_max``.
+    supports_subranges: bool = False  # The responder supports ``SubrangesQuery``.
     # The responder accepts queries about leaves and keys of this many times the normal size.
-    longer: int = 1
+    size_factor: int = 1
 
 
-class LeavesQuery(ExchangeMessage, tag=53):
+class LeavesQuery(AntiEntropyMessage, tag=53):
     """Asks which of some leaves differ. The response is ``LeavesResponse``."""
 
     number: int
@@ -73,7 +73,7 @@ class LeavesQuery(ExchangeMessage, tag=53):
     values: bytes  # The sender's hash of each leaf.
 
 
-class LeavesAnswer(ExchangeMessage, tag=54):
+class LeavesResponse(AntiEntropyMessage, tag=54):
     """The response to ``LeavesQuery``. Leaves that are in neither list are equal."""
 
     number: int
@@ -82,7 +82,7 @@ class LeavesAnswer(ExchangeMessage, tag=54):
     unknown: list[int]  # Leaves that the responder cannot compare at the moment.
 
 
-class EntriesQuery(ExchangeMessage, tag=55):
+class RecordsQuery(AntiEntropyMessage, tag=55):
     """Lists the sender's records in some leaves, within a range of keys.
 
     The receiver first sends a put for each of its records that is not listed or has a different
@@ -97,10 +97,10 @@ class EntriesQuery(ExchangeMessage, tag=55):
     hashes: bytes  # The hash of each record.
     # The number of records that the receiver may send back in bulk, as runs. If it is 0, the
     # receiver sends only a few records, one at a time.
-    most: int = 0
+    bulk_records_max: int = 0
 
 
-class EntriesAnswer(ExchangeMessage, tag=56):
+class RecordsResponse(AntiEntropyMessage, tag=56):
     """The response to ``RecordsQuery``, sent after the records that the requester lacked."""
 
     number: int
@@ -113,7 +113,7 @@ class EntriesAnswer(ExchangeMessage, tag=56):
     hashes: bytes = b""
 
 
-class StretchesQuery(ExchangeMessage, tag=57):
+class SubrangesQuery(AntiEntropyMessage, tag=57):
     """Asks which subranges of a large leaf differ. The response is ``SubrangesResponse``."""
 
     number: int
@@ -123,22 +123,22 @@ class StretchesQuery(ExchangeMessage, tag=57):
     hashes: bytes  # For each subrange, the XOR of the hashes of the sender's records.
 
 
-class StretchesAnswer(ExchangeMessage, tag=58):
+class SubrangesResponse(AntiEntropyMessage, tag=58):
     """The response to ``SubrangesQuery``. Subranges that are not listed are equal."""
 
     number: int
     differing: list[int]  # Indexes of the subranges that differ.
 
 
-Exchanging = (
-    ExchangeDigest
-    | WholeCopies
+AnyAntiEntropyMessage = (
+    AntiEntropyDigest
+    | CompleteReplicas
     | BlocksQuery
-    | BlocksAnswer
+    | BlocksResponse
     | LeavesQuery
-    | LeavesAnswer
-    | EntriesQuery
-    | EntriesAnswer
-    | StretchesQuery
-    | StretchesAnswer
+    | LeavesResponse
+    | RecordsQuery
+    | RecordsResponse
+    | SubrangesQuery
+    | SubrangesResponse
 )

@@ -22,13 +22,13 @@ class GossipMessage(Message):
     """Base class of the probe and gossip messages."""
 
 
-class News(msgspec.Struct, array_like=True, gc=False):
+class GossipPayload(msgspec.Struct, array_like=True, gc=False):
     """The gossip that is piggybacked on a message: the sender's state and some recent updates."""
 
-    own: Belief  # The sender's own membership status.
+    sender_status: Belief  # The sender's own membership status.
     topology_epoch: int  # The epoch of the newest topology that the sender knows.
     tables_version: int  # A hash of all table settings, users, access rights and rate limits.
-    beliefs: list[Belief] = []  # Updates to the status of members.
+    statuses: list[Belief] = []  # Updates to the status of members.
     tables: list[TableSettings] = []  # Updates to table settings.
     users: list[Register] = []  # Updates to users, access rights and rate limits.
 
@@ -42,7 +42,7 @@ class Probe(GossipMessage, tag=40):
     number: int
     # The sender's monotonic clock. The ack returns it, so that the round trip can be measured.
     sent_at: int
-    news: News
+    gossip: GossipPayload
 
 
 class ProbeAck(GossipMessage, tag=41):
@@ -51,7 +51,7 @@ class ProbeAck(GossipMessage, tag=41):
     number: int
     echo: int  # The probe's ``sent_at``.
     wall: int  # The sender's wall clock in microseconds, which is used to detect clock skew.
-    news: News
+    gossip: GossipPayload
 
 
 class ProbeRequest(GossipMessage, tag=42):
@@ -63,14 +63,14 @@ class ProbeRequest(GossipMessage, tag=42):
 
     number: int
     target: int  # The id of the member to probe.
-    news: News
+    gossip: GossipPayload
 
 
 class ProbeRelayed(GossipMessage, tag=43):
     """A response to ``ProbeRequest``: the target responded to the helper, so it is alive."""
 
     number: int
-    news: News
+    gossip: GossipPayload
 
 
 class ProbeNack(GossipMessage, tag=44):
@@ -91,14 +91,14 @@ class PushPull(GossipMessage, tag=45):
     """
 
     number: int
-    news: News  # Contains the status of every member.
+    gossip: GossipPayload  # Contains the status of every member.
 
 
-class EntryChanged(msgspec.Struct, array_like=True, gc=False):
+class AssignmentDelta(msgspec.Struct, array_like=True, gc=False):
     """The new assignment of some partitions. The fields mirror the topology's partition entries."""
 
     # The first partition number, followed by the difference from each partition to the next.
-    steps: list[int]
+    partition_gaps: list[int]
     epoch: int
     owners: tuple[int, ...]
     fallbacks: tuple[int, ...] = ()
@@ -108,7 +108,7 @@ class EntryChanged(msgspec.Struct, array_like=True, gc=False):
     passed: int = 0
 
 
-class TopologyChanged(GossipMessage, tag=48):
+class TopologyDelta(GossipMessage, tag=48):
     """Sends a newer topology as a delta, to members that announced support in their handshake.
 
     If the receiver has no topology to which the delta applies, it responds with ``TopologyPull``.
@@ -122,35 +122,35 @@ class TopologyChanged(GossipMessage, tag=48):
     voters: tuple[int, ...]
     next_member: int
     members: list[Member]  # Members that were added or changed.
-    gone: list[int]  # The ids of members that were removed.
-    entries: list[EntryChanged]
+    removed_members: list[int]  # The ids of members that were removed.
+    entries: list[AssignmentDelta]
     history: list[EpochNote]
 
 
-class HomeChanged(TopologyChanged, tag=39):
+class PromotionDelta(TopologyDelta, tag=39):
     """Replaces ``TopologyDelta`` once a cluster has begun to change its primary region."""
 
     home_change: HomeChange
 
 
-class PushPulled(GossipMessage, tag=46):
+class PushPullResponse(GossipMessage, tag=46):
     """The response to ``PushPull``, including any state that is newer than the requester's."""
 
     number: int
     # Contains the status of every member, and all tables if the two nodes' versions differ.
-    news: News
+    gossip: GossipPayload
     document: bytes = b""  # The newest topology, if the requester has an older one.
     # The newest topology as a delta, if that is sufficient.
-    change: TopologyChanged | HomeChanged | None = None
+    change: TopologyDelta | PromotionDelta | None = None
 
 
-class TopologyTold(GossipMessage, tag=47):
+class TopologyPush(GossipMessage, tag=47):
     """Sends a complete topology to a member whose gossip showed an older epoch."""
 
     document: bytes
 
 
-class TopologyWanted(GossipMessage, tag=49):
+class TopologyPull(GossipMessage, tag=49):
     """Requests a newer topology, because the sender could not apply a delta.
 
     The response is ``TopologyPush`` or ``TopologyDelta``.
@@ -159,16 +159,16 @@ class TopologyWanted(GossipMessage, tag=49):
     epoch: int  # The epoch of the sender's newest topology, or 0 if it needs the complete document.
 
 
-Gossiping = (
+AnyGossipMessage = (
     Probe
     | ProbeAck
     | ProbeRequest
     | ProbeRelayed
     | ProbeNack
     | PushPull
-    | PushPulled
-    | TopologyTold
-    | TopologyChanged
-    | HomeChanged
-    | TopologyWanted
+    | PushPullResponse
+    | TopologyPush
+    | TopologyDelta
+    | PromotionDelta
+    | TopologyPull
 )

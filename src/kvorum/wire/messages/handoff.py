@@ -26,7 +26,7 @@ class HandoffCredit(Message, tag=61):
     bytes: int  # The maximum total size of the records.
 
 
-class CoverQuery(Message, tag=62):
+class CoverageQuery(Message, tag=62):
     """Asks an owner whether it already has the versions in some hints, or newer ones.
 
     A node sends this when it is running out of space for hints, because it may evict hints that
@@ -36,10 +36,10 @@ class CoverQuery(Message, tag=62):
 
     number: int  # Chosen by the sender and repeated in the response.
     keys: list[bytes]  # The engine keys of the hinted records.
-    claims: list[bytes]  # For each key, the hinted record without its values.
+    metadata: list[bytes]  # For each key, the hinted record without its values.
 
 
-class CoverAnswer(Message, tag=63):
+class CoverageResponse(Message, tag=63):
     """The response to ``CoverageQuery``, sent once the records concerned are on the
     owner's disk.
     """
@@ -50,4 +50,4 @@ class CoverAnswer(Message, tag=63):
     states: bytes
 
 
-Handoff = HandoffOffer | HandoffCredit | CoverQuery | CoverAnswer
+HandoffMessage = HandoffOffer | HandoffCredit | CoverageQuery | CoverageResponse

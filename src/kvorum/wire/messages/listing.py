@@ -40,7 +40,7 @@ class KeysAnswer(Message, tag=85):
     text: str = ""  # If the listing cannot continue at the moment, this is the reason.
 
 
-class LocalKeys(Message, tag=86):
+class LocalKeysQuery(Message, tag=86):
     """Member to member: requests the keys that the receiver stores in a range.
 
     The node that serves a ``KeysQuery`` sends this. The receiver handles it as background work, and
@@ -57,7 +57,7 @@ class LocalKeys(Message, tag=86):
     caught_up_only: bool = False
 
 
-class LocalKeysAnswer(Message, tag=87):
+class LocalKeysResponse(Message, tag=87):
     """The response to ``LocalKeysQuery``, with the first keys of the range."""
 
     request: int

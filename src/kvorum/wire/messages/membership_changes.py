@@ -8,16 +8,16 @@ from kvorum.model.cluster.topology import Word
 from kvorum.wire.messages import Message
 
 
-class WordTold(Message, tag=102):
+class MoveProgressReport(Message, tag=102):
     """Member to planner: reports the sender's progress, once a second while partitions are moving.
 
     This is also the response to ``MoveProgressQuery``.
     """
 
-    word: Word
+    progress: Word
 
 
-class WordQuery(Message, tag=103):
+class MoveProgressQuery(Message, tag=103):
     """Asks a voter for its progress report. A member that has left sends this before it stops."""
 
 
@@ -86,6 +86,12 @@ class MemberChanged(Message, tag=107):
     epoch: int  # The epoch of the topology that contains the change.
 
 
-Membership = (
-    WordTold | WordQuery | JoinQuery | JoinAnswer | MemberChange | MemberChanged | RecoverQuery
+MembershipMessage = (
+    MoveProgressReport
+    | MoveProgressQuery
+    | JoinQuery
+    | JoinAnswer
+    | MemberChange
+    | MemberChanged
+    | RecoverQuery
 )

@@ -8,7 +8,7 @@ have the same base, and a proposed topology can be sent as a delta.
 import msgspec
 
 from kvorum.wire.messages import Message
-from kvorum.wire.messages.gossip import HomeChanged, TopologyChanged
+from kvorum.wire.messages.gossip import PromotionDelta, TopologyDelta
 
 
 class Ballot(msgspec.Struct, array_like=True, frozen=True, order=True, gc=False):
@@ -41,7 +41,7 @@ class Promise(Message, tag=111):
     accepted: Ballot
     document: bytes  # Unused and always empty.
     # The accepted topology as a delta, if there is one.
-    change: TopologyChanged | HomeChanged | None = None
+    change: TopologyDelta | PromotionDelta | None = None
 
 
 class Accept(Message, tag=112):
@@ -54,7 +54,7 @@ class Accept(Message, tag=112):
     hash: bytes
     ballot: Ballot
     document: bytes  # Unused and always empty.
-    change: TopologyChanged | HomeChanged | None = None  # The proposed topology as a delta.
+    change: TopologyDelta | PromotionDelta | None = None  # The proposed topology as a delta.
 
 
 class Accepted(Message, tag=113):
@@ -65,4 +65,4 @@ class Accepted(Message, tag=113):
     ballot: Ballot
 
 
-Deciding = Prepare | Promise | Accept | Accepted
+PaxosMessage = Prepare | Promise | Accept | Accepted

@@ -6,7 +6,7 @@ Log entries travel in batches instead (``features/atomic/raft/append_entries.py`
 from kvorum.wire.messages import Message
 
 
-class LogClaim(Message, tag=140):
+class RequestVote(Message, tag=140):
     """Asks an owner to vote for the sender in a new term.
 
     The response is ``RequestVoteResponse``.
@@ -16,26 +16,26 @@ class LogClaim(Message, tag=140):
     epoch: int  # The partition's topology epoch.
     term: int
     last_term: int  # The term of the candidate's last log entry.
-    last: int  # The index of the candidate's last log entry.
+    last_index: int  # The index of the candidate's last log entry.
     # The leader that transferred its leadership to the candidate, or 0 for a normal election.
-    given_by: int = 0
+    transferred_by: int = 0
 
 
-class LogVote(Message, tag=141):
+class RequestVoteResponse(Message, tag=141):
     """Grants or denies the vote that a ``RequestVote`` asked for."""
 
     partition: int
     epoch: int
     term: int  # The term of the request.
     granted: bool
-    entered: int  # The voter's current term.
+    current_term: int  # The voter's current term.
     # The active leader because of which the voter rejects candidates, or 0 if there is none.
     leader: int = 0
     # False if the voter has lost data, so that its vote does not count toward a majority.
-    counts: bool = True
+    is_voting: bool = True
 
 
-class LogWake(Message, tag=142):
+class RaftWakeUp(Message, tag=142):
     """Asks a leader for a heartbeat, or transfers leadership.
 
     When a follower sends this to its leader, the leader sends its latest entries to all owners,
@@ -46,10 +46,10 @@ class LogWake(Message, tag=142):
     partition: int
 
 
-class LogTerms(Message, tag=143):
+class RaftTerms(Message, tag=143):
     """Tells a member which Raft logs the sender knows of, early on a new control connection."""
 
     terms: list[tuple[int, int]]  # Pairs of a partition and the sender's current term for it.
 
 
-Logging = LogClaim | LogVote | LogWake | LogTerms
+RaftMessage = RequestVote | RequestVoteResponse | RaftWakeUp | RaftTerms

@@ -43,7 +43,7 @@ class RangeAnswer(Message, tag=121):
     flags: int = 0  # The get response flags, such as ``MAY_MISS``, of all rows combined.
 
 
-class SliceQuery(msgspec.Struct, array_like=True, gc=False):
+class RangeChunkQuery(msgspec.Struct, array_like=True, gc=False):
     """The coordinator's hashes of a chunk. The chunk starts at the key of the batch operation."""
 
     end: bytes  # The exclusive end of the chunk.
@@ -51,44 +51,44 @@ class SliceQuery(msgspec.Struct, array_like=True, gc=False):
     hashes: bytes  # The hash of each of the coordinator's records, as eight little-endian bytes.
 
 
-class SliceAnswer(msgspec.Struct, array_like=True, gc=False):
+class RangeChunkResponse(msgspec.Struct, array_like=True, gc=False):
     """The replica's records that differ from the coordinator's."""
 
     start: bytes  # The start of the range that was compared.
     end: bytes  # The exclusive end of the range that was compared.
-    behind: bool  # The replica is catching up and may lack acknowledged writes.
+    catching_up: bool  # The replica is catching up and may lack acknowledged writes.
     # Indexes of the query's hashes that match none of the records that the replica compared. This
     # includes the hashes of records outside the compared range.
-    lacking: list[int]
+    missing: list[int]
     # The sort key and record of each local record whose hash is not in the query.
     rows: list[tuple[bytes, bytes]]
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode_query = msgspec.msgpack.Decoder(SliceQuery).decode
-_decode_answer = msgspec.msgpack.Decoder(SliceAnswer).decode
+_decode_query = msgspec.msgpack.Decoder(RangeChunkQuery).decode
+_decode_response = msgspec.msgpack.Decoder(RangeChunkResponse).decode
 
 
-class SliceInvalid(ValueError):
+class RangeChunkInvalid(ValueError):
     """The bytes are not a valid ``RangeChunkQuery`` or ``RangeChunkResponse``."""
 
 
-def encode_slice(message: SliceQuery | SliceAnswer) -> bytes:
+def encode_chunk_message(message: RangeChunkQuery | RangeChunkResponse) -> bytes:
     """Encode a query or a response for use in a batch."""
     return _encode(message)
 
 
-def decode_slice_query(body: bytes) -> SliceQuery:
+def decode_chunk_query(body: bytes) -> RangeChunkQuery:
     """Decode the body of an ``OP_RANGE`` operation. Raises ``RangeChunkInvalid``."""
     try:
         return _decode_query(body)
     except msgspec.DecodeError as error:
-        raise SliceInvalid(f"a range chunk query is malformed: {error}") from error
+        raise RangeChunkInvalid(f"a range chunk query is malformed: {error}") from error
 
 
-def decode_slice_answer(payload: bytes) -> SliceAnswer:
+def decode_chunk_response(payload: bytes) -> RangeChunkResponse:
     """Decode the payload of a response to ``OP_RANGE``. Raises ``RangeChunkInvalid``."""
     try:
-        return _decode_answer(payload)
+        return _decode_response(payload)
     except msgspec.DecodeError as error:
-        raise SliceInvalid(f"a range chunk response is malformed: {error}") from error
+        raise RangeChunkInvalid(f"a range chunk response is malformed: {error}") from error

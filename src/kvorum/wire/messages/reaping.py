@@ -23,7 +23,9 @@ import msgspec
 
 from kvorum.wire.messages import Message
 
-Whole = Annotated[int, msgspec.Meta(ge=0)]  # The decoder rejects a negative number as malformed.
+NonNegative = Annotated[
+    int, msgspec.Meta(ge=0)
+]  # The decoder rejects a negative number as malformed.
 
 
 class GenerationStates(Message, tag=70):
@@ -37,10 +39,10 @@ class GenerationStates(Message, tag=70):
 
     # Triples of partition, generation, and the last generation that removed data. Partitions that
     # are not listed are in the first generation.
-    entered: list[tuple[Whole, Whole, Whole]]
+    entered: list[tuple[NonNegative, NonNegative, NonNegative]]
     unadopted: bytes = b""  # Bitmap of the partitions for which the sender has no generation yet.
     # The sender needs the generations of other nodes before it can serve some partition.
-    asks: bool = False
+    wants_response: bool = False
     # The epoch of the sender's topology, if the cluster itself agreed on that topology.
     epoch: int = 0
 
@@ -52,7 +54,7 @@ class GenerationQuery(Message, tag=71):
     that it does not know.
     """
 
-    partition: Whole
+    partition: NonNegative
 
 
 class GenerationState(Message, tag=72):
@@ -62,13 +64,13 @@ class GenerationState(Message, tag=72):
     higher than the sender's.
     """
 
-    partition: Whole
-    generation: Whole  # The sender's current generation.
-    dropped: Whole  # The last generation whose round removed data, or 0 if none is known.
+    partition: NonNegative
+    generation: NonNegative  # The sender's current generation.
+    dropped: NonNegative  # The last generation whose round removed data, or 0 if none is known.
     adopted: bool = True  # False if the sender does not serve the partition yet.
 
 
-class ReapRaise(Message, tag=73):
+class ReapPrepare(Message, tag=73):
     """Asks a node to enter a new generation and to report its versions of some keys.
 
     The response is ``ReapPrepareResponse`` once the new generation is on disk, or
@@ -76,29 +78,31 @@ class ReapRaise(Message, tag=73):
     respond, which blocks the round.
     """
 
-    partition: Whole
-    generation: Whole  # The new generation.
-    dropped: Whole  # The last generation whose round removed data.
-    epoch: Whole  # The partition's topology epoch. Nodes with a different epoch do not participate.
+    partition: NonNegative
+    generation: NonNegative  # The new generation.
+    dropped: NonNegative  # The last generation whose round removed data.
+    epoch: NonNegative  # The partition's topology epoch. Nodes with a different epoch do not participate.
     keys: list[bytes]  # The engine keys of the records to remove.
 
 
-class KeyStatement(msgspec.Struct, array_like=True, gc=False):
+class KeyReport(msgspec.Struct, array_like=True, gc=False):
     """The version of one key that a node had when it entered the generation."""
 
     version: bytes  # The record's digest. Empty if the node has no record or is not an owner.
-    goes: bool = False  # The record contains only tombstones and values that expired long ago.
-    own_actor: bytes = b""  # The actor under which this node would write the key again.
-    stray: bool = False  # The node has a hint for the key, so the key cannot be reaped.
+    is_reapable: bool = (
+        False  # The record contains only tombstones and values that expired long ago.
+    )
+    local_actor: bytes = b""  # The actor under which this node would write the key again.
+    has_hint: bool = False  # The node has a hint for the key, so the key cannot be reaped.
 
 
-class ReapStatement(Message, tag=74):
+class ReapPrepareResponse(Message, tag=74):
     """The response to ``ReapPrepare``, with one report per key, in the same order."""
 
-    partition: Whole
-    generation: Whole
-    epoch: Whole  # The partition's topology epoch on the sender.
-    keys: list[KeyStatement]
+    partition: NonNegative
+    generation: NonNegative
+    epoch: NonNegative  # The partition's topology epoch on the sender.
+    keys: list[KeyReport]
 
 
 class ReapCommit(Message, tag=75):
@@ -108,18 +112,18 @@ class ReapCommit(Message, tag=75):
     responded.
     """
 
-    partition: Whole
-    generation: Whole
+    partition: NonNegative
+    generation: NonNegative
 
 
 class ReapCommitted(Message, tag=76):
     """Confirms that the sender has recorded a ``ReapCommit`` on disk."""
 
-    partition: Whole
-    generation: Whole
+    partition: NonNegative
+    generation: NonNegative
 
 
-class Reaped(msgspec.Struct, array_like=True, gc=False):
+class ReapedKey(msgspec.Struct, array_like=True, gc=False):
     """A key whose record, or some of whose retired actors, a round removes."""
 
     key: bytes
@@ -134,19 +138,19 @@ class ReapDrop(Message, tag=77):
     There is no response.
     """
 
-    partition: Whole
-    generation: Whole
+    partition: NonNegative
+    generation: NonNegative
     # The partition's topology epoch. Owners with a different epoch ignore the message.
-    epoch: Whole
-    reaped: list[Reaped]
+    epoch: NonNegative
+    reaped: list[ReapedKey]
 
 
-Reaping = (
+ReapMessage = (
     GenerationStates
     | GenerationQuery
     | GenerationState
-    | ReapRaise
-    | ReapStatement
+    | ReapPrepare
+    | ReapPrepareResponse
     | ReapCommit
     | ReapCommitted
     | ReapDrop

@@ -55,5 +55,5 @@ class AsideDiscarded(Message, tag=93):
     count: int  # The number of stale copies that were deleted.
 
 
-AsideQuestion = AsideQuery | AsideDiscard
-StaleCopyMessage = AsideQuestion | AsideAnswer | AsideDiscarded
+StaleCopyRequest = AsideQuery | AsideDiscard
+StaleCopyMessage = StaleCopyRequest | AsideAnswer | AsideDiscarded

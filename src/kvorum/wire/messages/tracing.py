@@ -39,4 +39,4 @@ class TraceAnswer(Message, tag=81):
     events: list[TraceEvent]  # In chronological order.
 
 
-Tracing = TraceQuery | TraceAnswer
+TraceMessage = TraceQuery | TraceAnswer

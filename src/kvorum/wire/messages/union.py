@@ -28,22 +28,22 @@ from kvorum.wire.messages import (
     TopologyNews,
     TopologyQuery,
 )
-from kvorum.wire.messages.anti_entropy import Exchanging
+from kvorum.wire.messages.anti_entropy import AnyAntiEntropyMessage
 from kvorum.wire.messages.backup import BackupMessage
 from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery, WaitAnswer, WaitQuery
 from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
-from kvorum.wire.messages.gossip import Gossiping
-from kvorum.wire.messages.handoff import Handoff
+from kvorum.wire.messages.gossip import AnyGossipMessage
+from kvorum.wire.messages.handoff import HandoffMessage
 from kvorum.wire.messages.lag import LagProbe, LagReport
-from kvorum.wire.messages.listing import KeysAnswer, KeysQuery, LocalKeys, LocalKeysAnswer
-from kvorum.wire.messages.membership_changes import Membership
-from kvorum.wire.messages.paxos import Deciding
-from kvorum.wire.messages.raft import Logging
+from kvorum.wire.messages.listing import KeysAnswer, KeysQuery, LocalKeysQuery, LocalKeysResponse
+from kvorum.wire.messages.membership_changes import MembershipMessage
+from kvorum.wire.messages.paxos import PaxosMessage
+from kvorum.wire.messages.raft import RaftMessage
 from kvorum.wire.messages.ranges import RangeAnswer, RangeQuery
 from kvorum.wire.messages.read_your_writes import AfterQuery
-from kvorum.wire.messages.reaping import Reaping
+from kvorum.wire.messages.reaping import ReapMessage
 from kvorum.wire.messages.stale_copies import StaleCopyMessage
-from kvorum.wire.messages.tracing import Tracing
+from kvorum.wire.messages.tracing import TraceMessage
 from kvorum.wire.messages.users import UserMessage
 
 Control = (
@@ -67,19 +67,19 @@ Control = (
     | LocalQuery
     | LocalAnswer
     | TopologyNews
-    | Reaping
-    | Membership
-    | Deciding
-    | Gossiping
-    | Tracing
-    | Handoff
-    | Exchanging
+    | ReapMessage
+    | MembershipMessage
+    | PaxosMessage
+    | AnyGossipMessage
+    | TraceMessage
+    | HandoffMessage
+    | AnyAntiEntropyMessage
     | LagProbe
     | LagReport
     | KeysQuery
     | KeysAnswer
-    | LocalKeys
-    | LocalKeysAnswer
+    | LocalKeysQuery
+    | LocalKeysResponse
     | StaleCopyMessage
     | BackupMessage
     | RangeQuery
@@ -88,7 +88,7 @@ Control = (
     | BulkTaken
     | WaitQuery
     | WaitAnswer
-    | Logging
+    | RaftMessage
     | UserMessage
     | ChangesQuery
     | ChangesAnswer

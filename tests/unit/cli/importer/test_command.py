@@ -26,7 +26,7 @@ from kvorum.errors import (
     TooLarge,
     UnknownTable,
 )
-from kvorum.wire.client_frames import MOMENT
+from kvorum.wire.client_frames import ABSOLUTE_EXPIRY
 
 
 class Refusing:
@@ -151,8 +151,8 @@ def test_a_value_expires_at_the_moment_that_the_file_names() -> None:
     row = Row(7, b"a", b"", [RowValue(b"v", "", moment)])
     client = Refusing()
     assert loading(client).write(iter([row]))
-    assert client.lifetimes == [MOMENT + moment]
-    older = BadRequest(f"a time to live of {MOMENT + moment} us; at most 1")
+    assert client.lifetimes == [ABSOLUTE_EXPIRY + moment]
+    older = BadRequest(f"a time to live of {ABSOLUTE_EXPIRY + moment} us; at most 1")
     client = Refusing(older, older)
     assert loading(client).write(iter([row, Row(8, b"b", b"", row.values)]))
     assert len(client.lifetimes) == 2

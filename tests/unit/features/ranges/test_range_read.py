@@ -15,23 +15,23 @@ from kvorum.protocol.replicas.reap_generations import make_generation
 from kvorum.protocol.replicas.scanner import ROWS_MAX
 from kvorum.protocol.requests.range_chunks import CHUNKS_PER_ITERATION_MAX, end_of_key
 from kvorum.wire.batch_client import (
-    ELSEWHERE,
     LATER,
     MALFORMED,
     OK,
-    RECORD_BEHIND,
-    SLICE,
+    RANGE_CHUNK,
+    RECORD_CATCHING_UP,
     STALE_GENERATION,
+    USE_LARGE_CONNECTION,
 )
 from kvorum.wire.client_frames import FALLBACK_READ
 from kvorum.wire.messages import ControlRefused, TableDrop
 from kvorum.wire.messages.ranges import (
     RangeAnswer,
+    RangeChunkQuery,
+    RangeChunkResponse,
     RangeQuery,
-    SliceAnswer,
-    SliceQuery,
-    decode_slice_answer,
-    encode_slice,
+    decode_chunk_response,
+    encode_chunk_message,
 )
 from tests.support.fakes.recording import OneNode, RecordingPort
 from tests.support.fakes.wired_nodes import Cluster
@@ -158,16 +158,16 @@ def test_a_replica_says_only_what_differs() -> None:
 
     def ask(hashes: bytes) -> int:
         one.env.now += 1
-        body = encode_slice(SliceQuery(end, False, hashes))
+        body = encode_chunk_message(RangeChunkQuery(end, False, hashes))
         return replica.on_range(start, body, 1, 0, False)
 
     assert ask(same.hashes()) == OK
-    assert ask(same.hashes()[8:] + b"unknown.") == SLICE
-    answer = decode_slice_answer(replica.payload)
+    assert ask(same.hashes()[8:] + b"unknown.") == RANGE_CHUNK
+    answer = decode_chunk_response(replica.payload)
     assert [sort_key for sort_key, _ in answer.rows] == [b"00000"]
-    assert (answer.lacking, answer.start, answer.end) == ([9], start, end)
+    assert (answer.missing, answer.start, answer.end) == ([9], start, end)
     one.put(KEY, bytes(one.config.large_bytes), durability=0, sort_key=b"large")
-    assert ask(same.hashes()) == ELSEWHERE
+    assert ask(same.hashes()) == USE_LARGE_CONNECTION
     statuses = [
         replica.on_range(start, b"", 1, 0, False) for _ in range(CHUNKS_PER_ITERATION_MAX + 1)
     ]
@@ -317,12 +317,14 @@ class Asking:
         start: bytes = b"c",
         end: bytes = b"",
         behind: bool = False,
-        status: int = SLICE,
+        status: int = RANGE_CHUNK,
         lacking: tuple[int, ...] = (),
     ) -> None:
         low = self.one.key(KEY)
-        answer = SliceAnswer(low + start, end or end_of_key(low), behind, [*lacking], rows or [])
-        self.one.answers(member, (status, encode_slice(answer)))
+        answer = RangeChunkResponse(
+            low + start, end or end_of_key(low), behind, [*lacking], rows or []
+        )
+        self.one.answers(member, (status, encode_chunk_message(answer)))
 
     def page(self) -> RangeAnswer:
         answer = self.one.client.message(RangeAnswer)
@@ -334,7 +336,7 @@ def test_a_peer_that_answers_nonsense_does_not_count(wrong: str) -> None:
     story = Asking()
     match wrong:
         case "garbage":
-            story.one.answers(story.peer, (SLICE, b"garbage"))
+            story.one.answers(story.peer, (RANGE_CHUNK, b"garbage"))
         case "late start":
             story.says(story.peer, start=b"x")
         case "another slice":
@@ -342,7 +344,7 @@ def test_a_peer_that_answers_nonsense_does_not_count(wrong: str) -> None:
         case "no record":
             story.says(story.peer, [(b"d", b"garbage")])
         case _:
-            story.says(story.peer, status=RECORD_BEHIND)
+            story.says(story.peer, status=RECORD_CATCHING_UP)
     assert story.one.client.take() == []
     story.says(story.other(), [(b"d", ROW)])
     assert sort_keys(story.page()) == [b"d", b"m"]
@@ -366,7 +368,7 @@ def test_a_slice_under_way_is_read_again_when_its_owners_change() -> None:
     one.learn(topology)
     one.advance(1_000)
     assert len(one.asked(story.peer)) == 2
-    one.answers(story.peer, (SLICE, b""))
+    one.answers(story.peer, (RANGE_CHUNK, b""))
     one.answers(story.peer, OK)
     assert sort_keys(story.page()) == [b"m"]
 

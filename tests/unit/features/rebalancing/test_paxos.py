@@ -20,7 +20,7 @@ from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology, Word, decode_topology, encode_topology
 from kvorum.model.keyspace import KEY_TOPOLOGY
 from kvorum.protocol.timers import Timers
-from kvorum.wire.messages.paxos import Accept, Ballot, Deciding, Prepare, Promise
+from kvorum.wire.messages.paxos import Accept, Ballot, PaxosMessage, Prepare, Promise
 from tests.support.members import some_topology, with_entry
 
 
@@ -79,7 +79,7 @@ class Decider:
         self.ring = Ring(decode_topology(kept) if kept else world.founding)
         self.decree = TopologyPaxos(self)
 
-    def _send(self, member: int, message: Deciding) -> None:
+    def _send(self, member: int, message: PaxosMessage) -> None:
         self.world.messages.append((self.me, member, message))
 
     def _report(self, event: str, **detail: Any) -> None:
@@ -114,7 +114,7 @@ class World:
         self.founding = founding
         self.first = encode_topology(founding)
         self.now = 0
-        self.messages: list[tuple[int, int, Deciding]] = []
+        self.messages: list[tuple[int, int, PaxosMessage]] = []
         self.decided: dict[int, bytes] = {}
         self.refused: list[str] = []
         self.disks = 0
@@ -254,7 +254,7 @@ def test_no_epoch_has_two_topologies_and_a_forgotten_vote_is_convicted(members: 
     assert any(forks(range(seed, seed + 1), members, forget_vote) for seed in range(100))
 
 
-def sent(world: World, kind: type[Deciding], sender: int = 0) -> list[int]:
+def sent(world: World, kind: type[PaxosMessage], sender: int = 0) -> list[int]:
     """Return the places of such messages, the last one first."""
     found = [
         at
@@ -264,7 +264,7 @@ def sent(world: World, kind: type[Deciding], sender: int = 0) -> list[int]:
     return found[::-1]
 
 
-def deliver(world: World, kind: type[Deciding], sender: int = 0) -> None:
+def deliver(world: World, kind: type[PaxosMessage], sender: int = 0) -> None:
     """Deliver such messages, and put what is written then on the disks."""
     for at in sent(world, kind, sender):
         world.deliver(at)

@@ -23,12 +23,12 @@ from kvorum.wire.messages import Message
 from kvorum.wire.messages.reaping import (
     GenerationState,
     GenerationStates,
-    KeyStatement,
+    KeyReport,
     ReapCommit,
     ReapCommitted,
     ReapDrop,
-    Reaped,
-    ReapRaise,
+    ReapedKey,
+    ReapPrepare,
 )
 from tests.support.fakes.recording import OneNode
 from tests.support.fakes.wired_nodes import Cluster
@@ -107,7 +107,7 @@ def with_a_delete() -> tuple[OneNode, int]:
 
 def asked(one: OneNode, generation: int, dropped: int = 0, epoch: int = 1) -> Message | None:
     partition = one.partition_of()
-    return one.node.on_control(2, ReapRaise(partition, generation, dropped, epoch, [one.key()]))
+    return one.node.on_control(2, ReapPrepare(partition, generation, dropped, epoch, [one.key()]))
 
 
 FIRST_OF_2 = make_generation(1, 2)
@@ -119,7 +119,7 @@ def test_only_the_raiser_may_commit_or_drop_and_only_in_the_generation_entered()
     asked(one, FIRST_OF_2)
     one.sync()
     one.env.sent.clear()
-    reaped = [Reaped(one.key(), record_digest(record))]
+    reaped = [ReapedKey(one.key(), record_digest(record))]
     drop = ReapDrop(partition, FIRST_OF_2, 1, reaped)
     one.node.on_control(2, drop)  # Nobody has written down that this round drops.
     one.node.on_control(3, ReapCommit(partition, FIRST_OF_2))
@@ -145,7 +145,7 @@ def test_a_version_that_has_changed_since_is_not_dropped() -> None:
     one.sync()
     one.node.on_control(2, ReapCommit(partition, FIRST_OF_2))
     one.sync()
-    reaped = [Reaped(one.key(), record_digest(record))]
+    reaped = [ReapedKey(one.key(), record_digest(record))]
     one.node.on_control(2, ReapDrop(partition, FIRST_OF_2, 1, reaped))
     (value,) = split_values(record_of(one.store.get(one.key()) or b""))
     assert Value(value).data == b"later"
@@ -242,11 +242,13 @@ def test_a_drop_touches_nothing_of_another_partition_and_nothing_that_is_not_hel
     here = [each for each in names if one.partition_of(each) == partition]
     elsewhere = next(each for each in names if each not in here)
     one.put(elsewhere, w=1, durability=0, flags=TOMBSTONE, value=b"")
-    one.node.on_control(2, ReapRaise(partition, FIRST_OF_2, 0, 1, [one.key()]))
+    one.node.on_control(2, ReapPrepare(partition, FIRST_OF_2, 0, 1, [one.key()]))
     one.node.on_control(2, ReapCommit(partition, FIRST_OF_2))
     tombstone = one.store.get(one.key()) or b""
     reaped = [
-        Reaped(one.key(name), record_digest(record_of(one.store.get(one.key(name)) or tombstone)))
+        ReapedKey(
+            one.key(name), record_digest(record_of(one.store.get(one.key(name)) or tombstone))
+        )
         for name in (elsewhere, here[0], b"alice")
     ]
     one.node.on_control(2, ReapDrop(partition, FIRST_OF_2, 1, reaped))
@@ -273,9 +275,9 @@ def test_a_retired_actor_of_an_earlier_store_id_is_continued_no_more() -> None:
     retired, alive = dot(1, 5), dot(2, 1)
     record = record_of_dots([retired, alive], [alive])
     one.store.put(one.key(), pack_copy(retired, b"alice", record))
-    one.node.on_control(2, ReapRaise(partition, FIRST_OF_2, 0, 1, [one.key()]))
+    one.node.on_control(2, ReapPrepare(partition, FIRST_OF_2, 0, 1, [one.key()]))
     one.node.on_control(2, ReapCommit(partition, FIRST_OF_2))
-    reaped = [Reaped(one.key(), record_digest(record), [retired[:12]])]
+    reaped = [ReapedKey(one.key(), record_digest(record), [retired[:12]])]
     one.node.on_control(2, ReapDrop(partition, FIRST_OF_2, 1, reaped))
     assert one.store.get(one.key()) == pack_copy(NO_OWN, b"alice", record_of_dots([alive], [alive]))
 
@@ -291,7 +293,7 @@ def test_rounds_of_an_owner_that_stands_before_this_one_put_off_its_own() -> Non
     for number in range(1, 4):
         one.advance(waits * 3 // 4)
         one.node.on_control(
-            first, ReapRaise(partition, make_generation(number, first), 0, 1, [one.key()])
+            first, ReapPrepare(partition, make_generation(number, first), 0, 1, [one.key()])
         )
     assert one.env.counters.reap_rounds == 0
     one.advance(waits * 3 // 2)
@@ -308,6 +310,6 @@ def test_nothing_is_retired_by_a_record_that_has_gone_on_since_it_was_stated() -
     for record, retired in ((stated, [[dot(1, 1)[:12]]]), (later, [])):
         round_ = ReapRound(0, 1, [b"key"], (1, 2), [2], 0)
         for owner in (1, 2):
-            round_.statements[owner] = [KeyStatement(record_digest(stated), False, b"", False)]
+            round_.statements[owner] = [KeyReport(record_digest(stated), False, b"", False)]
         round_.decide([record])
         assert [each.retired for each in round_.reaped] == retired

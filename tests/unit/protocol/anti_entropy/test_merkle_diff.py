@@ -19,17 +19,17 @@ from kvorum.protocol.anti_entropy.merkle_diff import (
     ReplicaReader,
     pack_hashes,
 )
-from kvorum.wire.batch_client import NOT_TAKEN, OK, OP_PUT
+from kvorum.wire.batch_client import NOT_ASSIGNED, OK, OP_PUT
 from kvorum.wire.messages.anti_entropy import (
-    BlocksAnswer,
+    AntiEntropyMessage,
     BlocksQuery,
-    EntriesAnswer,
-    EntriesQuery,
-    ExchangeMessage,
-    LeavesAnswer,
+    BlocksResponse,
     LeavesQuery,
-    StretchesAnswer,
-    StretchesQuery,
+    LeavesResponse,
+    RecordsQuery,
+    RecordsResponse,
+    SubrangesQuery,
+    SubrangesResponse,
 )
 from tests.support.fakes.recording import OneNode
 from tests.support.records import BOOK
@@ -88,7 +88,7 @@ class Story:
             self.one.node.records.write(key, self.one.store.get(key), HELD)
         return self
 
-    def question(self) -> ExchangeMessage | None:
+    def question(self) -> AntiEntropyMessage | None:
         """Step until it has asked something; None if it is over first."""
         descent = self.descent
         self.one.env.sent.clear()
@@ -101,7 +101,7 @@ class Story:
             if descent.waiting:
                 ((member, message),) = self.one.env.sent
                 assert member == 2
-                assert isinstance(message, ExchangeMessage)
+                assert isinstance(message, AntiEntropyMessage)
                 return message
         raise AssertionError("it neither asks nor ends")
 
@@ -115,27 +115,27 @@ class Story:
         assert isinstance(question, LeavesQuery)
         return question
 
-    def asks_keys(self) -> EntriesQuery:
+    def asks_keys(self) -> RecordsQuery:
         question = self.question()
-        assert isinstance(question, EntriesQuery)
+        assert isinstance(question, RecordsQuery)
         return question
 
     def blocks(self, differing: list[int], unknown: list[int] | None = None) -> "Story":
-        self.descent.on_response(BlocksAnswer(7, differing, unknown or []))
+        self.descent.on_response(BlocksResponse(7, differing, unknown or []))
         return self
 
     def leaves(self, differing: dict[int, int], unknown: list[int] | None = None) -> "Story":
-        answer = LeavesAnswer(7, [*differing], pack_hashes([*differing.values()]), unknown or [])
+        answer = LeavesResponse(7, [*differing], pack_hashes([*differing.values()]), unknown or [])
         self.descent.on_response(answer)
         return self
 
     def entries(
         self, end: bytes, wanted: list[bytes] | None = None, sent: int = 0, failed: int = 0
     ) -> "Story":
-        self.descent.on_response(EntriesAnswer(7, end, wanted or [], sent, failed))
+        self.descent.on_response(RecordsResponse(7, end, wanted or [], sent, failed))
         return self
 
-    def to_keys(self, *leaves: int) -> EntriesQuery:
+    def to_keys(self, *leaves: int) -> RecordsQuery:
         """The peer has something else in these leaves of the second block, or in ``LEAF``."""
         differing = dict.fromkeys(leaves or (LEAF,), 1)
         self.asks_blocks()
@@ -164,7 +164,7 @@ def test_what_the_peer_wants_is_sent_and_waited_for() -> None:
     assert counters.exchange_bytes == 2 * (len(keys[0]) + len(HELD))
     assert story.descent.work_for(PLENTY) == 1, "nothing more before they have been answered"
     story.one.env.now += 5
-    story.one.answers(2, OK, NOT_TAKEN)
+    story.one.answers(2, OK, NOT_ASSIGNED)
     assert story.went_on == 1
     assert story.descent.progress_at == story.one.env.now
     assert story.question() is None
@@ -212,13 +212,13 @@ def test_the_longer_answers_take_the_more_the_next_queries_ask_for(
     )
     story.asks_blocks()
     story.one.env.now += took
-    story.descent.on_response(BlocksAnswer(7, [*range(BLOCKS_MAX)], [], longer=takes))
+    story.descent.on_response(BlocksResponse(7, [*range(BLOCKS_MAX)], [], size_factor=takes))
     assert len(story.asks_leaves().leaves) == times * LEAVES_MAX
     for _ in range(2 * BLOCKS_MAX * SIZE // LEAVES_MAX):
         question = story.leaves({LEAF: 1}).question()
-        if isinstance(question, EntriesQuery):
+        if isinstance(question, RecordsQuery):
             break
-    assert isinstance(question, EntriesQuery)
+    assert isinstance(question, RecordsQuery)
     assert len(question.keys) == times * KEYS_MAX
 
 
@@ -320,14 +320,14 @@ def test_leaves_without_their_values_are_passed_over() -> None:
     story = Story(thorough=True)
     story.asks_blocks()
     story.blocks([1]).asks_leaves()
-    story.descent.on_response(LeavesAnswer(7, [LEAF, LEAF + 1], pack_hashes([1]) + b"\0" * 7, []))
+    story.descent.on_response(LeavesResponse(7, [LEAF, LEAF + 1], pack_hashes([1]) + b"\0" * 7, []))
     assert story.asks_keys().leaves == [LEAF]
 
 
 def test_an_answer_about_stretches_that_nobody_has_asked_for_ends_it() -> None:
     story = Story().hold(key_in(LEAF))
     story.to_keys()
-    story.descent.on_response(StretchesAnswer(7, [0]))
+    story.descent.on_response(SubrangesResponse(7, [0]))
     assert story.question() is None
     assert story.descent.failed
 
@@ -335,15 +335,15 @@ def test_an_answer_about_stretches_that_nobody_has_asked_for_ends_it() -> None:
 def test_stretches_that_were_not_asked_about_are_passed_over() -> None:
     story = Story().hold(*[key_in(LEAF, number) for number in range(5 * KEYS_MAX)])
     story.asks_blocks()
-    story.descent.on_response(BlocksAnswer(7, [1], [], sums=True))
+    story.descent.on_response(BlocksResponse(7, [1], [], supports_subranges=True))
     for _ in range(2):
         story.asks_leaves()
         story.leaves({LEAF: 1})
     question = story.question()
-    while isinstance(question, EntriesQuery):
+    while isinstance(question, RecordsQuery):
         story.entries(question.end)
         question = story.question()
-    assert isinstance(question, StretchesQuery)
-    story.descent.on_response(StretchesAnswer(7, [-1, 0, 10_000]))
+    assert isinstance(question, SubrangesQuery)
+    story.descent.on_response(SubrangesResponse(7, [-1, 0, 10_000]))
     asked = story.asks_keys()
     assert question.bounds[0] == asked.start < asked.end <= question.bounds[1]

@@ -9,7 +9,7 @@ from kvorum.model.records.stored_record import pack_copy
 from kvorum.protocol.anti_entropy.repair_batch import RepairBatch
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
 from kvorum.protocol.replicas.reap_generations import make_generation
-from kvorum.wire.batch_client import NOT_TAKEN, RECORD, STALE_GENERATION
+from kvorum.wire.batch_client import NOT_ASSIGNED, RECORD, STALE_GENERATION
 from tests.support.fakes.recording import Answer, OneNode, generation_of
 from tests.support.records import dot, value
 
@@ -75,7 +75,7 @@ class Runs(Story):
         self.shipment.in_runs = True
 
 
-@pytest.mark.parametrize("answer", [NOT_TAKEN, STALE, (RECORD, b"no answer to a put"), None])
+@pytest.mark.parametrize("answer", [NOT_ASSIGNED, STALE, (RECORD, b"no answer to a put"), None])
 def test_a_run_that_is_not_taken_is_left_for_another_round(answer: Answer | None) -> None:
     story = Runs().add().sealed()
     assert len(story.one.asked(2)) == 1

@@ -9,16 +9,16 @@ from kvorum.protocol.anti_entropy.sessions import AntiEntropy
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.batch_client import OP_PUT
 from kvorum.wire.messages.anti_entropy import (
-    BlocksAnswer,
+    AntiEntropyMessage,
+    AnyAntiEntropyMessage,
     BlocksQuery,
-    EntriesAnswer,
-    EntriesQuery,
-    ExchangeMessage,
-    Exchanging,
-    LeavesAnswer,
+    BlocksResponse,
     LeavesQuery,
-    StretchesAnswer,
-    StretchesQuery,
+    LeavesResponse,
+    RecordsQuery,
+    RecordsResponse,
+    SubrangesQuery,
+    SubrangesResponse,
 )
 from tests.support.fakes.recording import OneNode
 
@@ -47,28 +47,28 @@ class Story:
     def exchange(self) -> AntiEntropy:
         return self.one.node.anti_entropy
 
-    def ask(self, *questions: Exchanging, member: int = 2) -> None:
+    def ask(self, *questions: AnyAntiEntropyMessage, member: int = 2) -> None:
         for question in questions:
             self.one.env.sent.clear()
             assert self.one.node.on_control(member, question) is None
 
-    def answers(self, member: int = 2) -> list[ExchangeMessage]:
+    def answers(self, member: int = 2) -> list[AntiEntropyMessage]:
         """Given in the background, soon."""
         self.one.advance(MOMENT)
-        kinds = (BlocksAnswer, LeavesAnswer, EntriesAnswer, StretchesAnswer)
+        kinds = (BlocksResponse, LeavesResponse, RecordsResponse, SubrangesResponse)
         return [m for to, m in self.one.env.sent if to == member and isinstance(m, kinds)]
 
     def blocks(self, blocks: list[int], hashes: list[int]) -> tuple[list[int], list[int]]:
         self.ask(BlocksQuery(7, blocks, pack_hashes(hashes)))
         (answer,) = self.answers()
-        assert isinstance(answer, BlocksAnswer)
+        assert isinstance(answer, BlocksResponse)
         assert answer.number == 7
         return answer.differing, answer.unknown
 
-    def leaves(self, leaves: list[int], values: list[int]) -> LeavesAnswer:
+    def leaves(self, leaves: list[int], values: list[int]) -> LeavesResponse:
         self.ask(LeavesQuery(7, leaves, pack_hashes(values)))
         (answer,) = self.answers()
-        assert isinstance(answer, LeavesAnswer)
+        assert isinstance(answer, LeavesResponse)
         assert answer.number == 7
         return answer
 
@@ -79,12 +79,12 @@ class Story:
         start: bytes = b"",
         end: bytes = LAST,
         leaves: list[int] | None = None,
-    ) -> EntriesQuery:
+    ) -> RecordsQuery:
         """About the leaves of all that is held here, or about these."""
         shown = shown or {}
         if leaves is None:
             leaves = sorted({leaf_of(key) for key in self.keys})
-        return EntriesQuery(number, leaves, start, end, [*shown], pack_hashes([*shown.values()]))
+        return RecordsQuery(number, leaves, start, end, [*shown], pack_hashes([*shown.values()]))
 
     def hash(self, key: bytes) -> int:
         return entry_hash(key, self.one.store.get(key) or b"")
@@ -93,9 +93,9 @@ class Story:
         return [entry.key for entry in self.one.asked(member) if entry.op == OP_PUT]
 
 
-def the(answers: list[ExchangeMessage]) -> EntriesAnswer:
+def the(answers: list[AntiEntropyMessage]) -> RecordsResponse:
     (answer,) = answers
-    assert isinstance(answer, EntriesAnswer)
+    assert isinstance(answer, RecordsResponse)
     return answer
 
 
@@ -104,11 +104,11 @@ def the(answers: list[ExchangeMessage]) -> EntriesAnswer:
     [
         BlocksQuery(7, [0], pack_hashes([1])),
         LeavesQuery(7, [0], pack_hashes([1])),
-        StretchesQuery(7, 0, [leaf_start(0), leaf_start(1)], pack_hashes([1])),
-        EntriesQuery(7, [0], b"", LAST, [], b""),
+        SubrangesQuery(7, 0, [leaf_start(0), leaf_start(1)], pack_hashes([1])),
+        RecordsQuery(7, [0], b"", LAST, [], b""),
     ],
 )
-def test_a_question_is_forgotten_once_it_is_answered(question: Exchanging) -> None:
+def test_a_question_is_forgotten_once_it_is_answered(question: AnyAntiEntropyMessage) -> None:
     story = Story()
     story.ask(question)
     assert story.exchange._responder._open == {2: question}
@@ -124,7 +124,7 @@ def test_a_block_with_a_leaf_that_is_being_counted_is_unknown() -> None:
     story.ask(BlocksQuery(7, [0, 1], pack_hashes([1, 1])))
     story.trees.mark_stale(63)
     (answer,) = story.answers()
-    assert answer == BlocksAnswer(7, [1], [0], True, True, SIZE_FACTOR_MAX)
+    assert answer == BlocksResponse(7, [1], [0], True, True, SIZE_FACTOR_MAX)
 
 
 @pytest.mark.parametrize("block", [-1, 1024, 1 << 62, -(1 << 62)])
@@ -137,7 +137,7 @@ def test_blocks_that_do_not_exist_are_passed_over(block: int) -> None:
 
 @pytest.mark.parametrize("leaf", [-1, LEAVES, 1 << 62])
 def test_leaves_that_do_not_exist_are_passed_over(leaf: int) -> None:
-    assert Story().leaves([leaf, 5], [1, 1]) == LeavesAnswer(7, [5], pack_hashes([0]), [])
+    assert Story().leaves([leaf, 5], [1, 1]) == LeavesResponse(7, [5], pack_hashes([0]), [])
 
 
 def test_a_question_about_leaves_is_answered_as_far_as_it_may_go() -> None:
@@ -189,7 +189,7 @@ def test_a_new_question_ends_the_sending_for_the_last_one(again: bool) -> None:
     shown = {key: story.hash(key) for key in story.keys}
     story.ask(story.query(shown, number=8) if again else LeavesQuery(8, [], b""))
     (answer,) = story.answers()
-    assert isinstance(answer, EntriesAnswer if again else LeavesAnswer)
+    assert isinstance(answer, RecordsResponse if again else LeavesResponse)
     assert answer.number == 8
     while story.sent():
         story.one.accepts(2)
@@ -219,7 +219,7 @@ def test_an_engine_that_fails_leaves_the_question_without_an_answer(
 def test_answers_cost_the_background_something_and_longer_ones_more() -> None:
     story = Story(records=0)
 
-    def cost(question: ExchangeMessage) -> int:
+    def cost(question: AntiEntropyMessage) -> int:
         before = story.one.node.background.spent
         story.ask(question)
         story.answers()

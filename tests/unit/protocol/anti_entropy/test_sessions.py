@@ -13,15 +13,15 @@ from kvorum.protocol.anti_entropy.sessions import (
 from kvorum.protocol.background_scheduler import RECORD_RECEIVED, RUN_RECEIVED
 from kvorum.wire.messages import NOT_COMPARED, UNEQUAL
 from kvorum.wire.messages.anti_entropy import (
-    BlocksAnswer,
+    AntiEntropyDigest,
+    AntiEntropyMessage,
+    AnyAntiEntropyMessage,
     BlocksQuery,
-    EntriesAnswer,
-    EntriesQuery,
-    ExchangeDigest,
-    ExchangeMessage,
-    Exchanging,
-    LeavesAnswer,
+    BlocksResponse,
     LeavesQuery,
+    LeavesResponse,
+    RecordsQuery,
+    RecordsResponse,
 )
 from tests.support.fakes.recording import OneNode
 
@@ -57,29 +57,29 @@ class Story:
     def digest(self) -> int:
         return self.one.node.records.trees.digest(self.session.spans)
 
-    def sent(self, member: int = 2) -> list[ExchangeMessage]:
+    def sent(self, member: int = 2) -> list[AntiEntropyMessage]:
         """What has been said since the last look."""
         sent = [m for to, m in self.one.env.sent if to == member]
         self.one.env.sent.clear()
-        return [message for message in sent if isinstance(message, ExchangeMessage)]
+        return [message for message in sent if isinstance(message, AntiEntropyMessage)]
 
-    def says(self, message: Exchanging, member: int = 2) -> list[ExchangeMessage]:
+    def says(self, message: AnyAntiEntropyMessage, member: int = 2) -> list[AntiEntropyMessage]:
         """The member says this; what it is told at once."""
         self.one.env.sent.clear()
         assert self.one.node.on_control(member, message) is None
         self.one.advance(MOMENT)
         return self.sent(member)
 
-    def equal(self, asks: bool = False) -> list[ExchangeMessage]:
-        return self.says(ExchangeDigest(1, self.digest, True, asks))
+    def equal(self, asks: bool = False) -> list[AntiEntropyMessage]:
+        return self.says(AntiEntropyDigest(1, self.digest, True, asks))
 
-    def other(self, asks: bool = False) -> list[ExchangeMessage]:
-        return self.says(ExchangeDigest(1, self.digest ^ 1, True, asks))
+    def other(self, asks: bool = False) -> list[AntiEntropyMessage]:
+        return self.says(AntiEntropyDigest(1, self.digest ^ 1, True, asks))
 
     def quiet_for(self) -> int:
         """How long it takes until something is said again."""
         began = self.one.env.now
-        while not any(isinstance(m, ExchangeMessage) for _, m in self.one.env.sent):
+        while not any(isinstance(m, AntiEntropyMessage) for _, m in self.one.env.sent):
             self.one.advance(MOMENT)
             assert self.one.env.now - began < 60 * SECOND
         return self.one.env.now - began
@@ -104,10 +104,10 @@ def test_a_digest_is_of_all_partitions_that_both_own_and_of_no_others() -> None:
     names = [b"k%d" % number for number in range(200)]
     by_partition = {story.ring.partition_of_engine_key(story.one.key(name)): name for name in names}
     story.one.hold(by_partition[alone])
-    assert story.equal(asks=True) == [ExchangeDigest(1, before)]
+    assert story.equal(asks=True) == [AntiEntropyDigest(1, before)]
     story.one.hold(by_partition[shared[0]])
     (answer,) = story.equal(asks=True)
-    assert isinstance(answer, ExchangeDigest)
+    assert isinstance(answer, AntiEntropyDigest)
     assert answer.digest != before
 
 
@@ -140,7 +140,7 @@ def test_how_long_a_pair_has_been_equal_is_known_and_ends_with_a_difference() ->
 def test_whoever_is_asked_for_its_digest_says_it_and_leaves_the_rest_to_the_asker() -> None:
     story = Story().begin()
     story.one.hold()
-    assert story.other(asks=True) == [ExchangeDigest(1, story.digest)]
+    assert story.other(asks=True) == [AntiEntropyDigest(1, story.digest)]
     assert story.open_descents == 0
     assert story.one.env.counters.exchange_narrowed == 0
 
@@ -150,14 +150,14 @@ def test_a_node_that_has_to_catch_up_asks_for_the_others_digests() -> None:
     story.one.node.catch_up.await_all()
     story.one.connect(2)
     story.one.advance(2 * EARLY_ROUND_DELAY_US)
-    assert story.sent() == [ExchangeDigest(1, story.digest, True, True)]
+    assert story.sent() == [AntiEntropyDigest(1, story.digest, True, True)]
     story.equal()
     assert story.one.node.catch_up.count == 8, "member 3 has yet to be met"
     assert not story.one.node.catch_up.waits_for(2)
     story.one.connect(3)
     story.one.advance(2 * EARLY_ROUND_DELAY_US)
-    assert story.sent(3) == [ExchangeDigest(1, story.digest, True, True)]
-    story.says(ExchangeDigest(1, story.digest), member=3)
+    assert story.sent(3) == [AntiEntropyDigest(1, story.digest, True, True)]
+    story.says(AntiEntropyDigest(1, story.digest), member=3)
     assert story.one.node.catch_up.count == 0
     assert "caught_up" in story.one.env.events
 
@@ -171,7 +171,7 @@ def end_of(story: Story) -> None:
     while question:
         (asked,) = question
         assert isinstance(asked, BlocksQuery)
-        question = story.says(BlocksAnswer(asked.number, [], []))
+        question = story.says(BlocksResponse(asked.number, [], []))
     assert story.open_descents == 0
 
 
@@ -196,8 +196,8 @@ def test_a_query_that_went_into_an_earlier_connection_is_not_waited_for() -> Non
     (second,) = story.other()
     assert isinstance(first, BlocksQuery)
     assert isinstance(second, BlocksQuery)
-    assert story.says(BlocksAnswer(first.number, [0], [])) == [], "a late answer is not taken"
-    assert story.says(BlocksAnswer(second.number, [0], []))
+    assert story.says(BlocksResponse(first.number, [0], [])) == [], "a late answer is not taken"
+    assert story.says(BlocksResponse(second.number, [0], []))
 
 
 def test_a_peer_that_cannot_be_asked_is_tried_less_and_less_often() -> None:
@@ -232,22 +232,22 @@ def test_what_a_peer_says_it_has_sent_is_charged_but_neither_stops_nor_hastens_o
     story = Story().begin()
     leaf = leaf_of(story.one.hold())
     asked = story.other()
-    while not (asked and isinstance(asked[0], EntriesQuery)):
+    while not (asked and isinstance(asked[0], RecordsQuery)):
         match asked:
             case [BlocksQuery() as query]:
                 block = leaf >> BLOCK_SHIFT
                 differing = [block] if block in query.blocks else []
-                asked = story.says(BlocksAnswer(query.number, differing, [], fills))
+                asked = story.says(BlocksResponse(query.number, differing, [], fills))
             case [LeavesQuery() as query]:
                 differing = [leaf] if leaf in query.leaves else []
                 values = pack_hashes([1] * len(differing))
-                asked = story.says(LeavesAnswer(query.number, differing, values, []))
+                asked = story.says(LeavesResponse(query.number, differing, values, []))
             case _:
                 story.one.advance(MOMENT)
                 asked = story.sent()
     question = asked[0]
-    assert isinstance(question, EntriesQuery)
+    assert isinstance(question, RecordsQuery)
     background = story.one.node.background
     before = background._charged
-    story.one.node.on_control(2, EntriesAnswer(question.number, question.end, [], sent, 0))
+    story.one.node.on_control(2, RecordsResponse(question.number, question.end, [], sent, 0))
     assert background._charged - before == units

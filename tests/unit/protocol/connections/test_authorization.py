@@ -18,7 +18,7 @@ from kvorum.rest.routes import ROUTES
 from kvorum.rest.routes import need_of as rest_need_of
 from kvorum.wire import messages as wire
 from kvorum.wire.client_frames import (
-    SLICE,
+    LEADER_SCAN,
     TOMBSTONE,
     WHOLE_RECORD,
     get_frame,
@@ -94,7 +94,7 @@ GET = get_frame(1, 0, ID, b"k", NONE, 0, 255)
 FRAMES: list[tuple[bytes, tuple[str, ...]]] = [
     *((encode(question), wanted) for question, wanted in QUESTIONS),
     (GET, READ),
-    (get_frame(1, SLICE, b"dropped\0", b"k", NONE, 0, 255), OWN),
+    (get_frame(1, LEADER_SCAN, b"dropped\0", b"k", NONE, 0, 255), OWN),
     (put_frame(1, 0, ID, *PUT), WRITE),
     (put_frame(1, TOMBSTONE | WHOLE_RECORD, ID, *PUT), ADMIN),
 ]

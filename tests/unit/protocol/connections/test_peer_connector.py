@@ -9,10 +9,10 @@ from kvorum.protocol.connections.peer_connector import (
     Connector,
 )
 from kvorum.protocol.connections.session import SessionConnection
-from kvorum.wire.batch_client import HANGS_AFTER, OK
+from kvorum.wire.batch_client import OK, STALLED_AFTER_US
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import ROLE_CONTROL, ROLE_DATA
-from kvorum.wire.messages.membership_changes import WordQuery
+from kvorum.wire.messages.membership_changes import MoveProgressQuery
 from tests.support.fakes.connectors import FakePeers
 from tests.support.fakes.recording import OneNode, RecordingHandler, answers_payload
 
@@ -125,7 +125,7 @@ def test_a_second_connection_takes_the_place_of_one_that_a_cut_has_left() -> Non
         link.put(node.one.key(), COPY, 1, 0, RecordingHandler())
         link.take_frames(node.one.env.now)
         link.silent = True
-        node.peers.wait(HANGS_AFTER)
+        node.peers.wait(STALLED_AFTER_US)
         node.connector.want()
         node.peers.wait(SECOND)
         assert node.count == 1, "a member that is merely busy has confirmed what it was sent"
@@ -136,7 +136,7 @@ def test_a_second_connection_takes_the_place_of_one_that_a_cut_has_left() -> Non
         assert second is not first
         first.held_up = held_up
         if answered:
-            link.on_answers(answers_payload(1, [OK]), node.one.env.now)
+            link.on_responses(answers_payload(1, [OK]), node.one.env.now)
         node.connector.on_welcomed(second)
         assert node.connector.connection is (first if answered else second)
         assert (first.closed, second.closed) == (not answered, answered)
@@ -152,7 +152,7 @@ def test_an_old_connection_that_goes_on_while_it_is_replaced_is_closed_all_the_s
     link.put(node.one.key(), COPY, 1, 0, RecordingHandler())
     link.take_frames(node.one.env.now)
     link.silent = first.held_up = True
-    node.peers.wait(HANGS_AFTER)
+    node.peers.wait(STALLED_AFTER_US)
     node.connector.want()
     node.peers.wait(0)
     first.looks = 1
@@ -208,7 +208,7 @@ def on_call() -> FakePeers:
 
 def test_a_message_for_a_member_on_call_waits_until_it_greets() -> None:
     peers = on_call()
-    message = WordQuery()
+    message = MoveProgressQuery()
     assert not peers.send(2, message), "the connection to a neighbour is being opened, or lost"
     assert peers.send(3, message)
     (way,) = peers.dialled
@@ -221,11 +221,11 @@ def test_a_message_for_a_member_on_call_waits_until_it_greets() -> None:
 
 def test_a_connection_to_a_member_on_call_ends_a_minute_after_the_last_message() -> None:
     peers = on_call()
-    peers.send(3, WordQuery())
+    peers.send(3, MoveProgressQuery())
     (way,) = peers.dialled
     way.connector.on_welcomed(way)
     peers.wait(IDLE_TIMEOUT_US // 2)
-    peers.send(3, WordQuery())
+    peers.send(3, MoveProgressQuery())
     peers.wait(IDLE_TIMEOUT_US - 1)
     assert not way.closed
     peers.wait(IDLE_TIMEOUT_US)
@@ -237,7 +237,7 @@ def test_requests_for_a_member_on_call_have_its_connection_opened() -> None:
     peers = on_call()
     link = peers.env.link_to(3)
     assert link is not None
-    assert link.in_reach
+    assert link.is_reachable
     link.wait(RecordingHandler(), peers.env.now)
     peers.write(link, link.take_frames(peers.env.now))
     assert [each.connector.role for each in peers.dialled if isinstance(each, Way)] == [ROLE_DATA]

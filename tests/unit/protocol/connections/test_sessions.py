@@ -35,7 +35,7 @@ from kvorum.wire.client_frames import (
 )
 from kvorum.wire.codec import decode_control, decode_reply, encode
 from kvorum.wire.framing import (
-    ANSWERS,
+    BATCH_RESPONSE,
     GET,
     LENGTH_BYTES,
     REFUSED,
@@ -59,7 +59,7 @@ from kvorum.wire.messages import (
     TopologyQuery,
     Welcome,
 )
-from kvorum.wire.messages.anti_entropy import ExchangeDigest
+from kvorum.wire.messages.anti_entropy import AntiEntropyDigest
 from kvorum.wire.messages.reaping import GenerationQuery, GenerationState
 from tests.support.fakes.connectors import FakePeers
 from tests.support.fakes.recording import OneNode, RecordingHandler, RecordingPort
@@ -204,7 +204,7 @@ def test_nobody_waits_for_an_answer_that_had_no_connection_to_come_on(
 ) -> None:
     """A node that was paused wakes to an old digest, and asks before the other has dialled it."""
     there = Accepting()
-    there.one.connect(1).node.on_control(1, ExchangeDigest(TOPOLOGY.epoch, 7))
+    there.one.connect(1).node.on_control(1, AntiEntropyDigest(TOPOLOGY.epoch, 7))
     there.one.advance(20_000)
     session = there.one.node.anti_entropy.sessions[1]
     assert session.diff is not None
@@ -334,11 +334,11 @@ def test_batches_wait_while_their_answers_have_no_room() -> None:
     accepted.session.handle_frames(batches)
     assert not accepted.reading
     accepted.session.handle_frames([])
-    assert [each[0] for each in accepted.take()].count(ANSWERS) == 1
+    assert [each[0] for each in accepted.take()].count(BATCH_RESPONSE) == 1
     accepted.output_bytes_max = bound
     there.one.node.replica.saw_newer_topology = True
     accepted.session.handle_frames([])
-    assert [each[0] for each in accepted.take()].count(ANSWERS) == 2
+    assert [each[0] for each in accepted.take()].count(BATCH_RESPONSE) == 2
     assert there.one.env.sent[-1][0] == 1, "which has the newer topology"
 
 

@@ -7,7 +7,7 @@ from kvorum.model.records.merge import seen_of, update
 from kvorum.model.records.record import first_record, lww_record
 from kvorum.protocol.hints.eviction import SKIP_OWNER_US, is_covered, version_metadata
 from kvorum.wire.batch_client import OK, OVERLOADED
-from kvorum.wire.messages.handoff import CoverAnswer, CoverQuery
+from kvorum.wire.messages.handoff import CoverageQuery, CoverageResponse
 from tests.support.fakes import recording
 from tests.support.fakes.hints import Keeper
 from tests.support.fakes.recording import OneNode
@@ -39,12 +39,12 @@ class Story(Keeper):
         name = self.owned_keys(len(self.hinted) + 2, owned=False)[-1]
         assert self.keep(name, record_of_bytes(600), w=2, disks=1) == OVERLOADED
 
-    def questions(self) -> dict[int, CoverQuery]:
-        asked = {to: m for to, m in self.env.sent if isinstance(m, CoverQuery)}
-        self.env.sent = [each for each in self.env.sent if not isinstance(each[1], CoverQuery)]
+    def questions(self) -> dict[int, CoverageQuery]:
+        asked = {to: m for to, m in self.env.sent if isinstance(m, CoverageQuery)}
+        self.env.sent = [each for each in self.env.sent if not isinstance(each[1], CoverageQuery)]
         return asked
 
-    def ask(self) -> dict[int, CoverQuery]:
+    def ask(self) -> dict[int, CoverageQuery]:
         """What is asked, at once or before long."""
         asked = self.questions()
         if not asked:
@@ -52,8 +52,8 @@ class Story(Keeper):
             asked = self.questions()
         return asked
 
-    def answer(self, member: int, query: CoverQuery, *states: int) -> None:
-        assert self.node.on_control(member, CoverAnswer(query.number, bytes(states))) is None
+    def answer(self, member: int, query: CoverageQuery, *states: int) -> None:
+        assert self.node.on_control(member, CoverageResponse(query.number, bytes(states))) is None
 
 
 @pytest.mark.parametrize(
@@ -151,8 +151,8 @@ def test_where_no_owner_can_be_asked_nothing_is_shed_and_it_is_tried_again() -> 
 @pytest.mark.parametrize("durable", [True, False])
 def test_an_owner_answers_once_what_it_holds_is_on_its_disk_if_it_has_one(durable: bool) -> None:
     owner = OneNode(durable=durable).connect()
-    query = CoverQuery(7, [owner.hold()], [version_metadata(BOOK)])
-    answer = CoverAnswer(7, bytes((ON_DISK if durable else HELD,)))
+    query = CoverageQuery(7, [owner.hold()], [version_metadata(BOOK)])
+    answer = CoverageResponse(7, bytes((ON_DISK if durable else HELD,)))
     if durable:
         assert owner.node.on_control(2, query) is None
         assert (2, answer) not in owner.env.sent

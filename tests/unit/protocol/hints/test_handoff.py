@@ -9,7 +9,7 @@ import pytest
 from kvorum.model.records.stored_record import NO_OWN, pack_copy, record_of
 from kvorum.protocol.background_scheduler import RECORD_RECEIVED
 from kvorum.protocol.hints import handoff
-from kvorum.wire.batch_client import NOT_TAKEN, OK, UNRESPONSIVE_AFTER, UNWRITABLE
+from kvorum.wire.batch_client import NOT_ASSIGNED, OK, UNRESPONSIVE_AFTER_US, UNWRITABLE
 from kvorum.wire.messages.handoff import HandoffCredit, HandoffOffer
 from tests.support.fakes.hints import Keeper
 from tests.support.fakes.recording import OneNode, answers_payload, entries_of, number_of
@@ -50,7 +50,7 @@ class Story(Keeper):
         batches = self.unanswered.get((2, False), deque())
         while batches and not entries_of(batches[0]):
             answer = answers_payload(number_of(batches.popleft()), [])
-            self.env.links[2].on_answers(answer, self.env.now)
+            self.env.links[2].on_responses(answer, self.env.now)
 
     def deliver(self) -> None:
         """Member 2 takes what it was sent, and has it on its disk."""
@@ -91,7 +91,7 @@ def test_hints_go_home_as_soon_as_their_owner_speaks_again_on_the_old_connection
     story.deliver()
     link = story.env.links[2]
     link.probe()
-    story.advance(2 * UNRESPONSIVE_AFTER + STEP)
+    story.advance(2 * UNRESPONSIVE_AFTER_US + STEP)
     assert not link.alive
     assert story.keep(story.hinted[0]) == OK
     story.credit(100)
@@ -127,7 +127,7 @@ def test_an_owner_that_cannot_write_is_asked_after_pauses_that_double() -> None:
 
 def test_a_key_that_the_owner_will_not_have_holds_nobody_up() -> None:
     story = Story(hints=2).back(entries=1)
-    story.answers(2, (NOT_TAKEN, b"the table has been dropped"))
+    story.answers(2, (NOT_ASSIGNED, b"the table has been dropped"))
     story.pass_time(1_000_000)
     story.credit(1)
     assert story.sent() == story.keys[1:]

@@ -12,12 +12,12 @@ from kvorum.protocol.hints.hint_store import AGE_SHIFT, HINTS_PER_LOAD_STEP
 from kvorum.storage.engine import EngineFailed, EngineFull
 from kvorum.storage.flush import drain
 from kvorum.wire.batch_client import (
-    ENTRY_BYTES,
-    FAILED_HERE,
     LATER,
+    NOT_ASSIGNED,
     NOT_READY,
-    NOT_TAKEN,
     OK,
+    OP_HEADER_BYTES,
+    RECORD_DAMAGED,
     STALE_GENERATION,
     UNWRITABLE,
     pack_hint,
@@ -31,9 +31,9 @@ GONE = "the server is gone"
 
 def test_who_is_no_owner_is_owed_nothing_and_who_is_no_fallback_keeps_nothing() -> None:
     keeper = Keeper(hints=0)
-    assert keeper.keep(keeper.owned_key(False), owner=1) == NOT_TAKEN
+    assert keeper.keep(keeper.owned_key(False), owner=1) == NOT_ASSIGNED
     assert "member 1 does not own" in keeper.hints.refusal
-    assert keeper.keep(keeper.owned_key(), owner=2) == NOT_TAKEN
+    assert keeper.keep(keeper.owned_key(), owner=2) == NOT_ASSIGNED
     assert "not a fallback node" in keeper.hints.refusal
     assert keeper.hints.count == 0
 
@@ -46,7 +46,7 @@ def test_a_hint_read_under_another_generation_is_judged_as_any_record() -> None:
     def sent(generation: int) -> int:
         entry = pack_hint(key, 2, 2, 1, pack_copy(NO_OWN, name, BOOK), 0, generation)
         keeper.node.replica.begin()
-        return keeper.node.replica.on_hint(key, entry[ENTRY_BYTES + len(key) :], 0, generation)
+        return keeper.node.replica.on_hint(key, entry[OP_HEADER_BYTES + len(key) :], 0, generation)
 
     assert sent(5 << 16) == LATER
     keeper.node.generations.enter(partition, 1 << 16 | 2, 0)
@@ -93,7 +93,7 @@ def test_a_damaged_hint_answers_no_get_and_is_written_anew_for_all_it_was_owed_t
     keeper.sync()
     keeper.restart()
     key = damage(keeper)
-    assert keeper.node.replica.on_get(key, 0, 0, False) == FAILED_HERE
+    assert keeper.node.replica.on_get(key, 0, 0, False) == RECORD_DAMAGED
     assert keeper.hints.read(key, keeper.hinted[0]) == b""
     assert keeper.keep(keeper.hinted[0], PEN, owner=3) == OK
     hint = keeper.hints.hint(key)

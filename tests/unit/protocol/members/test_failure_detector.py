@@ -17,7 +17,7 @@ def ack(one: OneMember, member: int, probe: Probe) -> None:
 def test_a_sign_of_life_on_the_data_link_is_as_good_as_an_ack() -> None:
     one = OneMember()
     target, _ = one.next_probe()
-    one.env.links[target].heard_at = one.env.now + 1
+    one.env.links[target].last_response_at = one.env.now + 1
     one.advance(one.round)
     assert one.state(target) == State.ALIVE
 

@@ -3,14 +3,14 @@
 from kvorum.model.cluster.member_status import INCARNATION_MAX, Belief, State
 from kvorum.model.tables import TableSettings
 from kvorum.protocol.broadcast_queue import RETRANSMIT_FACTOR, UPDATES_PER_MESSAGE_MAX
-from kvorum.wire.messages.gossip import Probe, ProbeAck, PushPull, PushPulled, TopologyTold
+from kvorum.wire.messages.gossip import Probe, ProbeAck, PushPull, PushPullResponse, TopologyPush
 from tests.support.fakes.membership import EPOCH, VERSION, OneMember, news_of, word_of
 
 MINUTE = 60_000_000
 
 
 def told_to(one: OneMember, member: int) -> list[Belief]:
-    return one.gossip.news_for(member).beliefs
+    return one.gossip.news_for(member).statuses
 
 
 def test_a_later_word_is_passed_on_by_those_too_who_had_not_heard_of_the_member() -> None:
@@ -23,10 +23,10 @@ def test_a_later_word_is_passed_on_by_those_too_who_had_not_heard_of_the_member(
 def test_what_a_new_node_is_told_in_a_push_pull_it_does_not_pass_on() -> None:
     one = OneMember()
     dead = word_of(4, incarnation=3, state=State.DEAD)
-    one.hear(2, PushPulled(5, news_of(2, word_of(3, incarnation=6), dead)))
+    one.hear(2, PushPullResponse(5, news_of(2, word_of(3, incarnation=6), dead)))
     assert one.state(4) == State.DEAD
     assert told_to(one, 5) == []
-    one.hear(2, PushPulled(6, news_of(2, word_of(3, incarnation=7))))
+    one.hear(2, PushPullResponse(6, news_of(2, word_of(3, incarnation=7))))
     assert told_to(one, 5) == [word_of(3, incarnation=7)], "but what was different it does"
 
 
@@ -72,11 +72,11 @@ def test_whoever_is_doubted_hears_it_with_every_message() -> None:
 
 def test_a_teller_that_has_missed_something_hears_it_in_the_answer() -> None:
     one = OneMember()
-    one.hear(2, PushPulled(1, news_of(2, word_of(3, incarnation=4))))
+    one.hear(2, PushPullResponse(1, news_of(2, word_of(3, incarnation=4))))
     stale = word_of(3, incarnation=3, state=State.DEAD)
     answer = one.hear(2, Probe(1, 0, news_of(2, stale)))
     assert isinstance(answer, ProbeAck)
-    assert word_of(3, incarnation=4) in answer.news.beliefs
+    assert word_of(3, incarnation=4) in answer.gossip.statuses
     assert told_to(one, 2) == [], "once"
 
 
@@ -109,7 +109,7 @@ def test_one_is_made_at_long_intervals_longer_in_a_large_cluster() -> None:
         one = OneMember(members)
         one.hang(longest * 9 // 8)
         ((_, asked),) = one.sent(PushPull)
-        assert len(asked.news.beliefs) == members - 1
+        assert len(asked.gossip.statuses) == members - 1
         assert one.env.counters.push_pulls == 1
 
 
@@ -120,8 +120,8 @@ def test_whoever_has_older_documents_is_told_the_newer_ones() -> None:
     news.tables_version = VERSION + 1
     news.topology_epoch = EPOCH - 1
     told = one.hear(2, PushPull(5, news))
-    assert isinstance(told, PushPulled)
-    assert told.news.tables == one.documents.known
+    assert isinstance(told, PushPullResponse)
+    assert told.gossip.tables == one.documents.known
     assert told.document == b"epoch 3"
 
 
@@ -131,11 +131,11 @@ def test_the_asker_learns_and_tells_what_the_other_lacks() -> None:
     news = news_of(2)
     news.tables.append(carts)
     news.tables_version = VERSION + 1
-    one.hear(2, PushPulled(5, news, b"epoch 4"))
+    one.hear(2, PushPullResponse(5, news, b"epoch 4"))
     assert one.documents.learned == [carts, b"epoch 4"]
     assert one.documents.told == [2]
     news.topology_epoch = EPOCH - 1
-    one.hear(2, PushPulled(6, news))
-    assert one.sent(TopologyTold) == [(2, TopologyTold(b"epoch 3"))]
-    one.hear(2, TopologyTold(b"epoch 5"))
+    one.hear(2, PushPullResponse(6, news))
+    assert one.sent(TopologyPush) == [(2, TopologyPush(b"epoch 3"))]
+    one.hear(2, TopologyPush(b"epoch 5"))
     assert one.documents.learned[-1] == b"epoch 5"

@@ -5,8 +5,8 @@ import msgspec
 from kvorum.model.cluster.member_status import State
 from kvorum.model.cluster.topology import encode_topology
 from kvorum.protocol.members.membership import SHUTDOWN_NOTICES_MAX
-from kvorum.wire.batch_client import UNRESPONSIVE_AFTER
-from kvorum.wire.messages.gossip import Probe, TopologyTold
+from kvorum.wire.batch_client import UNRESPONSIVE_AFTER_US
+from kvorum.wire.messages.gossip import Probe, TopologyPush
 from tests.support.fakes.membership import OneMember, word_of
 from tests.support.fakes.recording import OneNode
 
@@ -23,11 +23,11 @@ def test_whoever_answers_us_keeps_its_connections_and_is_told_of_the_rumour() ->
     one = OneMember()
     link = one.env.links[3]
     link.open(one.env.now)
-    one.env.now += UNRESPONSIVE_AFTER - 1
+    one.env.now += UNRESPONSIVE_AFTER_US - 1
     one.learn(word_of(3, state=State.DEAD, by=2))
     assert one.env.dropped == []
     (told,) = [probe for to, probe in one.sent(Probe) if to == 3]
-    assert word_of(3, state=State.DEAD, by=2) in told.news.beliefs
+    assert word_of(3, state=State.DEAD, by=2) in told.gossip.statuses
 
 
 def test_a_member_that_comes_back_hears_at_once_what_is_believed_of_it() -> None:
@@ -37,7 +37,7 @@ def test_a_member_that_comes_back_hears_at_once_what_is_believed_of_it() -> None
     one.env.sent.clear()
     one.membership.on_control_open(3)
     (probe,) = [probe for to, probe in one.sent(Probe) if to == 3]
-    assert dead in probe.news.beliefs
+    assert dead in probe.gossip.statuses
 
 
 def test_a_node_that_stops_says_so_to_some_others_once() -> None:
@@ -45,7 +45,7 @@ def test_a_node_that_stops_says_so_to_some_others_once() -> None:
     one.membership.leave()
     told = one.sent(Probe)
     assert len(told) == SHUTDOWN_NOTICES_MAX
-    assert {probe.news.own.state for _, probe in told} == {State.LEFT}
+    assert {probe.gossip.sender_status.state for _, probe in told} == {State.LEFT}
     one.membership.leave()
     assert one.sent(Probe) == []
 
@@ -64,6 +64,6 @@ def test_a_topology_that_is_older_foreign_or_none_is_not_taken() -> None:
     same = encode_topology(one.topology)
     foreign = msgspec.structs.replace(one.topology, epoch=9, cluster_id=b"another!")
     for document in (same, encode_topology(foreign), b"nonsense"):
-        one.node.on_control(2, TopologyTold(document))
+        one.node.on_control(2, TopologyPush(document))
     assert one.node.topology_sync.newest == one.topology
     assert one.env.events == ["topology_refused"]

@@ -8,7 +8,7 @@ from kvorum.client.results import Stored
 from kvorum.model.records.stored_record import NO_OWN, pack_copy
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
 from kvorum.protocol.replicas.reap_generations import ADOPTION_TIMEOUT_US, make_generation
-from kvorum.wire.batch_client import LATER, NOT_TAKEN, OK, OVERLOADED
+from kvorum.wire.batch_client import LATER, NOT_ASSIGNED, OK, OVERLOADED
 from kvorum.wire.messages.reaping import GenerationQuery, GenerationState, GenerationStates
 from kvorum.wire.messages.stale_copies import AsideAnswer, AsideQuery, CopyAside
 from tests.support.fakes.recording import OneNode, generation_of
@@ -75,7 +75,7 @@ def test_whoever_is_listed_only_as_a_fallback_takes_no_record_as_an_owner() -> N
         key = one.key(b"%d" % number)
         if not one.ring.is_owner(1, one.ring.partition_of_engine_key(key)):
             one.node.replica.begin()
-            assert one.node.replica.on_put(key, COPY, 1, FIRST_GENERATION) == NOT_TAKEN
+            assert one.node.replica.on_put(key, COPY, 1, FIRST_GENERATION) == NOT_ASSIGNED
             return
     raise AssertionError("every partition has all four members as owners")
 

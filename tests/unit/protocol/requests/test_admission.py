@@ -11,8 +11,8 @@ from kvorum.model.records.stored_record import record_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.requests.validation import TTL_MAX_US
 from kvorum.wire.client_frames import (
+    ABSOLUTE_EXPIRY,
     GET_HEAD_BYTES,
-    MOMENT,
     PUT_HEAD_BYTES,
     REPEATABLE,
     TOMBSTONE,
@@ -67,7 +67,7 @@ def test_a_request_that_cannot_be_is_refused(
         (BAD_REQUEST, "durability 4 is unknown", {"durability": 4}),
         (BAD_REQUEST, "a delete must not have a value", {"flags": TOMBSTONE}),
         (BAD_REQUEST, "a time to live of", {"ttl": TTL_MAX_US + 1}),
-        (BAD_REQUEST, "the expiry time must be at most", {"ttl": MOMENT + (1 << 60)}),
+        (BAD_REQUEST, "the expiry time must be at most", {"ttl": ABSOLUTE_EXPIRY + (1 << 60)}),
     ],
     ids=["value", "context", "w", "durability", "delete", "ttl", "moment"],
 )
@@ -190,6 +190,6 @@ def test_a_store_id_that_cannot_be_made_durable_refuses_the_put() -> None:
 def test_a_put_may_name_the_moment_when_its_value_expires(left: int) -> None:
     one = OneNode().connect()
     moment = one.env.wall + left
-    one.put(ttl=MOMENT + moment)
+    one.put(ttl=ABSOLUTE_EXPIRY + moment)
     [value] = split_values(record_of(one.store.get(one.key()) or b""))
     assert Value(value).expiry == moment

@@ -4,7 +4,7 @@ from kvorum.client.results import Found
 from kvorum.model.records.merge import encode
 from kvorum.model.records.record import lww_record
 from kvorum.model.records.stored_record import record_of
-from kvorum.wire.batch_client import ELSEWHERE, LATER, OK, OP_GET
+from kvorum.wire.batch_client import LATER, OK, OP_GET, USE_LARGE_CONNECTION
 from tests.support.fakes.recording import OneNode, a_record
 from tests.support.fault_points import HitsAt
 from tests.support.records import dot, seen_of_dots, value
@@ -74,7 +74,7 @@ def test_a_large_record_that_was_put_off_is_asked_for_on_the_large_connection_ag
     record = copy(one, bytes(one.config.large_bytes + 1))
     one.get(r=2)
     (first,) = [member for member in one.others if one.asked(member)]
-    one.answers(first, ELSEWHERE)
+    one.answers(first, USE_LARGE_CONNECTION)
     one.answers(first, LATER, large=True)
     one.advance(10_000)
     assert [entry.op for entry in one.asked(first, large=True)] == [OP_GET]

@@ -19,7 +19,7 @@ def answer_all(one: OneNode, member: int) -> None:
     while batches:
         batch = batches.popleft()
         statuses = [OK] * len(entries_of(batch))
-        one.env.links[member].on_answers(answers_payload(number_of(batch), statuses), one.env.now)
+        one.env.links[member].on_responses(answers_payload(number_of(batch), statuses), one.env.now)
         one.end_turn()
 
 
@@ -37,7 +37,7 @@ def test_a_delete_whose_read_ends_at_its_deadline_takes_nobody_else_out_of_the_q
     for _ in range(110):
         one.advance(SECOND // 20)
         answer_all(one, alive)
-        one.env.links[slow].heard_at = one.env.now  # It answers others.
+        one.env.links[slow].last_response_at = one.env.now  # It answers others.
     refusal = deleter.refused()
     assert "nothing was written" in refusal.text
     other.unknown()

@@ -12,16 +12,16 @@ from kvorum.protocol.replicas.version_writer import NotWritten
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.flush import drain
 from kvorum.wire.batch_client import (
-    ELSEWHERE,
-    ENTRY_BYTES,
-    FAILED_HERE,
     MALFORMED,
-    NOT_TAKEN,
-    NOTHING_BEHIND,
+    NO_RECORD_CATCHING_UP,
+    NOT_ASSIGNED,
     OK,
+    OP_HEADER_BYTES,
     RECORD,
-    RECORD_BEHIND,
+    RECORD_CATCHING_UP,
+    RECORD_DAMAGED,
     UNWRITABLE,
+    USE_LARGE_CONNECTION,
 )
 from kvorum.wire.framing import FrameInvalid
 from kvorum.wire.messages import TableDrop
@@ -91,11 +91,11 @@ def test_what_does_not_belong_here_is_not_taken() -> None:
         for key in (one.key(b"%d" % number) for number in range(1000))
         if 1 not in one.ring.owners_of_engine_key(key)
     )
-    assert given(one, sent(OLD), key) == NOT_TAKEN
+    assert given(one, sent(OLD), key) == NOT_ASSIGNED
     assert b"does not own" in one.node.replica.payload
-    assert given(one, sent(OLD), b"\0" + key[1:]) == NOT_TAKEN
+    assert given(one, sent(OLD), b"\0" + key[1:]) == NOT_ASSIGNED
     assert b"not that of a record" in one.node.replica.payload
-    assert one.node.replica.on_get(b"\0" + key[1:], 1, 0, False) == NOT_TAKEN
+    assert one.node.replica.on_get(b"\0" + key[1:], 1, 0, False) == NOT_ASSIGNED
 
 
 def names_of_one_partition(one: OneNode, count: int) -> list[bytes]:
@@ -109,7 +109,7 @@ def names_of_one_partition(one: OneNode, count: int) -> list[bytes]:
 def run_of(one: OneNode, names: list[bytes], record: bytes) -> bytes:
     """The body of a run, as a peer sends it."""
     rows = [(one.key(name), sent(record, name)) for name in names]
-    return pack_run(rows, 1, 0)[ENTRY_BYTES + len(rows[0][0]) :]
+    return pack_run(rows, 1, 0)[OP_HEADER_BYTES + len(rows[0][0]) :]
 
 
 def test_a_run_that_is_none_is_refused_as_a_whole() -> None:
@@ -138,7 +138,7 @@ def test_an_owner_that_may_lack_something_says_so_where_it_holds_nothing() -> No
     one = OneNode()
     partition = one.ring.partition_of_engine_key(one.key())
     one.node.catch_up.on_record_lost(partition)
-    assert read(one) == NOTHING_BEHIND
+    assert read(one) == NO_RECORD_CATCHING_UP
     assert (one.node.replica.payload, one.node.replica.generation) == (b"", 0)
     for owner in (2, 3):
         one.node.catch_up.on_synced(owner, [partition])
@@ -151,7 +151,7 @@ def test_a_large_record_is_answered_on_the_large_connection_only() -> None:
         seen_of_dots([dot(1, 1)]), {dot(1, 1): value(dot(1, 1), b"x" * one.config.large_bytes)}
     )
     given(one, sent(record))
-    assert read(one) == ELSEWHERE
+    assert read(one) == USE_LARGE_CONNECTION
     assert one.node.replica.payload == b""
     assert read(one, large=True) == RECORD
 
@@ -171,7 +171,7 @@ def test_a_damaged_copy_that_is_written_over_does_not_count_for_reads(way: str) 
         one.node.merger.merge_received(one.key(), sent(NEW))
     partition = one.ring.partition_of_engine_key(one.key())
     assert one.node.partitions.behind[partition]
-    assert read(one) == RECORD_BEHIND
+    assert read(one) == RECORD_CATCHING_UP
     for owner in (2, 3):
         one.node.catch_up.on_synced(owner, [partition])
     assert read(one) == RECORD
@@ -215,7 +215,7 @@ def test_nothing_is_written_over_a_copy_that_an_absent_engine_has(
             patch.setattr(one.store.buffer, "_engine_get", go_away)
             assert write()
             assert one.store.refusal == "the server is gone"
-            assert read(one) == FAILED_HERE
+            assert read(one) == RECORD_DAMAGED
         one.engine.away = ""
         assert one.store.writable
         assert held(one) == OLD
@@ -239,6 +239,7 @@ def test_a_run_is_stored_only_as_far_as_its_tables_are_there() -> None:
     one.node.replica.begin()
     rows = [(one.key(table=table), sent(OLD))]
     assert (
-        one.node.replica.on_run(pack_run(rows, 1, 0)[ENTRY_BYTES + len(rows[0][0]) :], 1, 0) == OK
+        one.node.replica.on_run(pack_run(rows, 1, 0)[OP_HEADER_BYTES + len(rows[0][0]) :], 1, 0)
+        == OK
     )
     assert one.store.get(rows[0][0]) is None

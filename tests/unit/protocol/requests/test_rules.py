@@ -16,17 +16,17 @@ from kvorum.model.records.stored_record import NO_OWN, pack_copy, record_of
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
 from kvorum.protocol.replicas.reap_generations import make_generation
 from kvorum.wire.batch_client import (
-    FAILED_HERE,
     HINT_BYTES,
     LATER,
+    NO_RECORD_CATCHING_UP,
+    NOT_ASSIGNED,
     NOT_READY,
-    NOT_TAKEN,
-    NOTHING_BEHIND,
     OK,
     OP_HINT,
     OP_PUT,
     OVERLOADED,
-    RECORD_BEHIND,
+    RECORD_CATCHING_UP,
+    RECORD_DAMAGED,
     STALE_GENERATION,
     UNWRITABLE,
     unpack_hint,
@@ -43,12 +43,12 @@ RECORDS = {
 RECORDS["beside+new"] = merge(RECORDS["beside"], RECORDS["new"])
 ANSWERS: dict[str, Answer] = {
     "ok": OK, "none": OK, "later": LATER, "full": (UNWRITABLE, b"full"),
-    "dropped": (NOT_TAKEN, b"the table has been dropped"), "starting": (NOT_READY, b""),
-    "crowded": (OVERLOADED, b"no more hints fit here"), "damaged": (FAILED_HERE, b"damaged"),
+    "dropped": (NOT_ASSIGNED, b"the table has been dropped"), "starting": (NOT_READY, b""),
+    "crowded": (OVERLOADED, b"no more hints fit here"), "damaged": (RECORD_DAMAGED, b"damaged"),
     "stale": (STALE_GENERATION, pack("<QQ", make_generation(2, 2), FIRST_GENERATION)),
-    "garbage": a_record(RECORDS["new"][:-1]), "behind-none": NOTHING_BEHIND,
+    "garbage": a_record(RECORDS["new"][:-1]), "behind-none": NO_RECORD_CATCHING_UP,
     **{name: a_record(record) for name, record in RECORDS.items()},
-    **{f"behind-{name}": (RECORD_BEHIND, record) for name, record in RECORDS.items()},
+    **{f"behind-{name}": (RECORD_CATCHING_UP, record) for name, record in RECORDS.items()},
 }  # fmt: skip
 DURABILITY = {"none": 0, "one": 1, "quorum": 2, "all": 3}
 

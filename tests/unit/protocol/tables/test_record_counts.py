@@ -55,7 +55,7 @@ def test_a_member_that_is_older_or_has_yet_to_count_is_stood_in_for() -> None:
     one.env.sent.clear()
     one.client.take()
     one.question(TableList(1))
-    assert one.env.sent == [(2, TablesUpdate(0, [], counts=True))]
+    assert one.env.sent == [(2, TablesUpdate(0, [], wants_sizes=True))]
     one.node.on_control(2, TablesUpdated(0))
     answer = one.client.message(TableAnswer)
     assert [records for _, records, _ in answer.sizes] == [1]
@@ -89,4 +89,4 @@ def test_a_region_counts_by_itself() -> None:
     one = OneNode(topology=some_topology(4, regions=("eu", "us"))).connect()
     one.env.sent.clear()
     one.question(TableList(1))
-    assert one.env.sent == [(3, TablesUpdate(0, [], counts=True))]
+    assert one.env.sent == [(3, TablesUpdate(0, [], wants_sizes=True))]

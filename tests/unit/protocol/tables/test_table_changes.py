@@ -25,7 +25,7 @@ from kvorum.wire.messages import (
     TablesUpdate,
     TablesUpdated,
 )
-from kvorum.wire.messages.gossip import PushPull, PushPulled
+from kvorum.wire.messages.gossip import PushPull, PushPullResponse
 from tests.support.fakes.recording import OneNode
 from tests.support.fakes.wired_nodes import Cluster
 from tests.support.members import next_epoch, some_topology
@@ -72,7 +72,7 @@ def test_a_node_that_has_started_hears_of_all_tables_before_it_creates_one() -> 
     one.node.on_control_open(2)
     (pull,) = (message for _, message in one.env.sent if isinstance(message, PushPull))
     told = other.node.on_control(1, pull)
-    assert isinstance(told, PushPulled)
+    assert isinstance(told, PushPullResponse)
     one.node.on_control(2, told)
     assert answer_of(one).tables == [settings]
     assert one.client.in_flight == 0

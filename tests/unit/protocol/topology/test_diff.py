@@ -20,10 +20,10 @@ from kvorum.protocol.topology.sync import DIFF_BASES_MAX
 from kvorum.wire.messages.gossip import (
     Probe,
     PushPull,
-    PushPulled,
-    TopologyChanged,
-    TopologyTold,
-    TopologyWanted,
+    PushPullResponse,
+    TopologyDelta,
+    TopologyPull,
+    TopologyPush,
 )
 from tests.support.fakes.membership import news_of
 from tests.support.fakes.recording import OneNode
@@ -62,7 +62,7 @@ def test_a_change_of_another_topology_is_not_applied() -> None:
     for before in (founding, other):
         with pytest.raises(TopologyInvalid, match="based on a different topology"):
             apply_change(before, change)
-    change.entries[0].steps[0] = 1 << 20
+    change.entries[0].partition_gaps[0] = 1 << 20
     with pytest.raises(TopologyInvalid, match="there is no partition"):
         apply_change(joined, change)
 
@@ -85,14 +85,14 @@ def test_a_member_gets_the_document_only_if_it_takes_no_changes_or_is_far_behind
     for one in (new, old):
         one.learn(*epochs[1:])
     late, latest = epochs[1].epoch, epochs[-1].epoch
-    assert isinstance(new.node.topology_sync.topology_since(late, 2), TopologyChanged)
+    assert isinstance(new.node.topology_sync.topology_since(late, 2), TopologyDelta)
     for one, epoch in ((new, late - 1), (new, 0), (old, late)):
-        assert one.node.topology_sync.topology_since(epoch, 2) == TopologyTold(
+        assert one.node.topology_sync.topology_since(epoch, 2) == TopologyPush(
             encode_topology(epochs[-1])
         )
     asked = PushPull(1, msgspec.structs.replace(news_of(2), topology_epoch=latest - 1))
     answers = [one.node.on_control(2, asked) for one in (new, old)]
-    assert all(isinstance(answer, PushPulled) for answer in answers)
+    assert all(isinstance(answer, PushPullResponse) for answer in answers)
     assert [bool(answer.change) for answer in answers] == [True, False]
     assert [bool(answer.document) for answer in answers] == [False, True]
 
@@ -105,16 +105,16 @@ def test_a_node_without_the_base_of_a_change_asks_for_what_it_lacks() -> None:
     forked.learn(with_entry(joined, 7, owners=(4, 1, 2), fallbacks=()))
     change = teller.node.topology_sync.topology_since(settled.epoch, 2)
     wanted = behind.node.on_control(2, change)
-    assert wanted == TopologyWanted(joined.epoch)
+    assert wanted == TopologyPull(joined.epoch)
     answer = teller.node.on_control(2, wanted)
-    assert isinstance(answer, TopologyChanged)
+    assert isinstance(answer, TopologyDelta)
     assert behind.node.on_control(2, answer) is None
 
     since = teller.node.topology_sync.topology_since(filled.epoch, 2)
-    wanted = forked.node.on_control(2, PushPulled(1, news_of(2), b"", since))
-    assert wanted == TopologyWanted(0), "it has another topology of that epoch"
+    wanted = forked.node.on_control(2, PushPullResponse(1, news_of(2), b"", since))
+    assert wanted == TopologyPull(0), "it has another topology of that epoch"
     answer = teller.node.on_control(2, wanted)
-    assert isinstance(answer, TopologyTold)
+    assert isinstance(answer, TopologyPush)
     assert forked.node.on_control(2, answer) is None
     for one in (behind, forked):
         assert one.node.ring.topology == last
@@ -123,7 +123,7 @@ def test_a_node_without_the_base_of_a_change_asks_for_what_it_lacks() -> None:
 
 def test_who_hears_of_a_newer_topology_asks_for_its_change_or_makes_a_push_pull() -> None:
     _, joined, filled, *_ = some_epochs()
-    for takes_changes, question in ((True, TopologyWanted), (False, PushPull)):
+    for takes_changes, question in ((True, TopologyPull), (False, PushPull)):
         one = node_at(joined, takes_changes)
         one.env.sent.clear()
         news = msgspec.structs.replace(

@@ -6,7 +6,7 @@ import pytest
 from kvorum.model.cluster.topology import Topology, encode_topology
 from kvorum.model.keyspace import KEY_TOPOLOGY
 from kvorum.protocol.topology.sync import PUSH_FANOUT, newest_topology
-from kvorum.wire.messages.gossip import TopologyTold
+from kvorum.wire.messages.gossip import TopologyPush
 from tests.support.fakes.recording import OneNode
 from tests.support.fakes.wired_nodes import Cluster
 from tests.support.members import next_epoch, some_topology, with_entry
@@ -156,6 +156,6 @@ def test_a_new_topology_is_passed_on_where_nobody_tells_all_members() -> None:
         following.epochs.update(dict.fromkeys(range(2, 9), 1))
         following.epochs[8] = 2
         following.learn_topology(encode_topology(next_epoch(one.topology)))
-        told = [member for member, sent in one.env.sent if isinstance(sent, TopologyTold)]
+        told = [member for member, sent in one.env.sent if isinstance(sent, TopologyPush)]
         assert len({*told}) == (PUSH_FANOUT if on_call else 0)
         assert not {8, 9} & {*told}, "they know it, or hear of it from their neighbours"

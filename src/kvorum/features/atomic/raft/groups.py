@@ -72,7 +72,13 @@ from kvorum.protocol.requests.replica_set import ReplicaSets
 from kvorum.protocol.timers import Timers
 from kvorum.storage.store import Store
 from kvorum.wire.batch_client import LATER, MALFORMED, NOT_READY, OK, RECORD
-from kvorum.wire.messages.raft import LogClaim, Logging, LogTerms, LogVote, LogWake
+from kvorum.wire.messages.raft import (
+    RaftMessage,
+    RaftTerms,
+    RaftWakeUp,
+    RequestVote,
+    RequestVoteResponse,
+)
 
 # A leader that was heard from within this time is assumed to be alive.
 LEADER_CONTACT_US: Final = 300_000
@@ -471,7 +477,7 @@ class RaftGroups:
 
     def _request_heartbeat(self, log: RaftLog, leader_id: int) -> None:
         if leader_id != self.me:
-            self.env.send(leader_id, LogWake(log.partition))
+            self.env.send(leader_id, RaftWakeUp(log.partition))
         elif log.leadership is not None:
             log.leadership.send_heartbeats(log.leadership.followers)
 
@@ -498,9 +504,9 @@ class RaftGroups:
             if self.ring.is_owner(self.me, partition)
         )
 
-    def on_message(self, member: int, message: Logging) -> None:
+    def on_message(self, member: int, message: RaftMessage) -> None:
         """Handle a Raft control message."""
-        if isinstance(message, LogTerms):
+        if isinstance(message, RaftTerms):
             self._on_terms(member, message.terms)
             return
         partition = message.partition
@@ -509,9 +515,9 @@ class RaftGroups:
         ):
             return
         match message:
-            case LogClaim():
+            case RequestVote():
                 self._on_request_vote(member, message)
-            case LogVote():
+            case RequestVoteResponse():
                 self._on_vote(member, message)
             case _:
                 # The message asks a leader for heartbeats. If the leader itself has sent it, it
@@ -523,7 +529,7 @@ class RaftGroups:
                     self._next_election_at.pop(partition, None)
                     self.campaign(log, member)
 
-    def _on_request_vote(self, member: int, request: LogClaim) -> None:
+    def _on_request_vote(self, member: int, request: RequestVote) -> None:
         """Handle a RequestVote request (figure 2)."""
         partition = request.partition
         if (
@@ -537,21 +543,21 @@ class RaftGroups:
         if not log.is_readable:
             # Without reading the log, this node cannot tell whether the candidate is up to date.
             return
-        if not request.last and not log.is_voting and self._partitions.behind[partition]:
+        if not request.last_index and not log.is_voting and self._partitions.behind[partition]:
             # This is the log's first election. The replica may have caught up by the next attempt.
             return
         leader_id = self._active_leader(log)
-        if leader_id not in (NO_LEADER_ID, member, request.given_by):
-            vote = LogVote(
+        if leader_id not in (NO_LEADER_ID, member, request.transferred_by):
+            vote = RequestVoteResponse(
                 partition, request.epoch, request.term, False, log.term, leader_id, log.is_voting
             )
             self.env.send(member, vote)
             return
         if request.term > log.term:
             self.enter_term(log, request.term)
-        is_candidate_behind = log.is_more_up_to_date(request.last_term, request.last)
+        is_candidate_behind = log.is_more_up_to_date(request.last_term, request.last_index)
         granted = request.term == log.term and not is_candidate_behind
-        vote = LogVote(
+        vote = RequestVoteResponse(
             partition, request.epoch, request.term, granted, log.term, NO_LEADER_ID, log.is_voting
         )
         self.when_durable.then(lambda: self.env.send(member, vote))
@@ -563,13 +569,13 @@ class RaftGroups:
             self._next_election_at.pop(partition, None)
             self.campaign(log)
 
-    def _on_vote(self, member: int, vote: LogVote) -> None:
+    def _on_vote(self, member: int, vote: RequestVoteResponse) -> None:
         """Handle the response to a RequestVote request."""
         log = self.find(vote.partition)
         if log is None or vote.epoch != self.epoch_of(log.partition):
             return
-        if vote.entered > log.term:
-            self.enter_term(log, vote.entered)
+        if vote.current_term > log.term:
+            self.enter_term(log, vote.current_term)
         elif log.leadership is not None and vote.leader:
             self._on_leader_known_to(log, member)
         elif log.leadership is not None:
@@ -587,7 +593,7 @@ class RaftGroups:
             for partition, term in sorted(self._known_terms.items())
         ]
         if terms:
-            self.env.send(member, LogTerms(terms))
+            self.env.send(member, RaftTerms(terms))
 
     def _on_terms(self, member: int, terms: list[tuple[int, int]]) -> None:
         """Record the logs and terms that another member has reported.
@@ -656,7 +662,7 @@ class RaftGroups:
                 self._reset_election_timeout(partition)
         terms.pop(self.me, None)
         for member, member_terms in terms.items():
-            self.env.send(member, LogTerms(member_terms))
+            self.env.send(member, RaftTerms(member_terms))
 
     def drop(self, partition: int) -> None:
         """Delete the log of a partition that has moved away from this node."""
@@ -734,11 +740,11 @@ class RaftGroups:
             elif not log.is_voting:
                 # The leader may believe that this replica is in sync, and would then send nothing
                 # more.
-                self.env.send(leader_id, LogWake(partition))
+                self.env.send(leader_id, RaftWakeUp(partition))
                 if self.primary_region.is_moving_here:
                     self.primary_region.sync_learner(partition)
             elif self._is_stalled(log):
-                self.env.send(leader_id, LogWake(partition))
+                self.env.send(leader_id, RaftWakeUp(partition))
         oldest_put_time = self._put_id_time() - put_id_lifetime_us
         is_busy = log.compact(oldest_put_time, LOG_BYTES_MAX) or self._needs_leader(log)
         is_busy |= self._retention.enforce(log, self.env.wall, len(self._logs))
@@ -764,7 +770,7 @@ class RaftGroups:
             if first_owner != self.me and leader.can_transfer_to(first_owner):
                 self.step_down(leader.log)
                 self._next_election_at[partition] = self.env.now + 2 * ELECTION_TIMEOUT_US
-                self.env.send(first_owner, LogWake(partition))
+                self.env.send(first_owner, RaftWakeUp(partition))
                 return
 
     def _needs_leader(self, log: RaftLog) -> bool:

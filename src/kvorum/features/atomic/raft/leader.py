@@ -41,8 +41,8 @@ from kvorum.model.binary import count_bits
 from kvorum.model.records.record import NO_PUT_ID
 from kvorum.protocol.durability_queue import AwaitsDisk
 from kvorum.protocol.requests.replica_set import RemoteReplica, ReplicaSet
-from kvorum.wire.batch_client import ReplyHandler, pack_log
-from kvorum.wire.messages.raft import LogClaim, LogVote
+from kvorum.wire.batch_client import ReplyHandler, pack_append_entries
+from kvorum.wire.messages.raft import RequestVote, RequestVoteResponse
 
 if TYPE_CHECKING:
     from kvorum.features.atomic.raft.groups import RaftGroups
@@ -323,7 +323,7 @@ class RaftLeader:
         if self.role is not Role.CANDIDATE:
             return
         epoch = self.groups.epoch_of(log.partition)
-        request = LogClaim(
+        request = RequestVote(
             log.partition, epoch, self.term, log.last_term, log.last_index, self._transferred_by
         )
         for owner in self._owners:
@@ -331,10 +331,10 @@ class RaftLeader:
                 self.groups.env.send(owner, request)
         self.record_vote(self._me, log.is_voting)
 
-    def on_vote(self, member: int, vote: LogVote) -> None:
+    def on_vote(self, member: int, vote: RequestVoteResponse) -> None:
         """Handle an owner's response to RequestVote."""
         if vote.term == self.term and self.role is Role.CANDIDATE and vote.granted:
-            self.record_vote(member, vote.counts)
+            self.record_vote(member, vote.is_voting)
 
     def record_vote(self, member: int, is_voting: bool) -> None:
         """Record a granted vote, and become the leader if there are enough votes."""
@@ -428,7 +428,7 @@ class RaftLeader:
                     groups.step_down(log)
                     return
             link = follower.link
-            if link.connected and link.ask_entry(
+            if link.connected and link.send_op(
                 operation, _AppendResponseHandler(self, follower, last_index)
             ):
                 follower.next_index = last_index + 1
@@ -474,7 +474,9 @@ class RaftLeader:
             flags,
             entries,
         )
-        return pack_log(self._routing_key, body, self.groups.epoch_of(log.partition)), last_index
+        return pack_append_entries(
+            self._routing_key, body, self.groups.epoch_of(log.partition)
+        ), last_index
 
     def pause(self, follower: FollowerProgress) -> None:
         """Schedule a retry for a follower that cannot accept entries now."""

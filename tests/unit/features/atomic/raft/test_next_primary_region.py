@@ -20,8 +20,8 @@ from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import HomeChange, Topology
 from kvorum.model.records.record import NO_PUT_ID
 from kvorum.protocol.replicas.reap_generations import make_generation
-from kvorum.wire.batch_client import OK, OP_LOG
-from kvorum.wire.messages.raft import LogVote
+from kvorum.wire.batch_client import OK, OP_APPEND_ENTRIES
+from kvorum.wire.messages.raft import RequestVoteResponse
 from tests.support.fakes.recording import OneNode
 from tests.support.members import next_epoch, some_topology
 
@@ -96,7 +96,7 @@ def test_commit_requires_learner_majority_only_in_joint_phase() -> None:
         sent = [
             decode_append_entries(operation.body)
             for operation in harness.asked(2)
-            if operation.op == OP_LOG
+            if operation.op == OP_APPEND_ENTRIES
         ]
         assert len(sent) == 1, "a learner gets each row"
         harness.accepts(3)
@@ -143,6 +143,6 @@ def test_failover_starts_new_logs_above_all_earlier_indexes() -> None:
     assert log.last_index == 0
     groups.campaign(log)
     harness.sync()
-    vote = LogVote(PARTITION, groups.epoch_of(PARTITION), log.term, True, log.term)
+    vote = RequestVoteResponse(PARTITION, groups.epoch_of(PARTITION), log.term, True, log.term)
     harness.node.on_control(4, vote)
     assert log.last_index > 71

@@ -27,11 +27,11 @@ from kvorum.protocol.node import SWEEP_INTERVAL_US
 from kvorum.protocol.replicas.reap_generations import make_generation
 from kvorum.protocol.requests.forward import Forwarder
 from kvorum.storage.engine import EngineFull
-from kvorum.wire.batch_client import LATER, MALFORMED, OK, OP_LOG, RECORD
+from kvorum.wire.batch_client import LATER, MALFORMED, OK, OP_APPEND_ENTRIES, RECORD
 from kvorum.wire.client_frames import DEFAULT, TOMBSTONE, WHOLE_RECORD
 from kvorum.wire.framing import GET_OK, PUT_OK, UNKNOWN
 from kvorum.wire.messages.changes import NOW, OLDEST
-from kvorum.wire.messages.raft import LogClaim, LogTerms, LogVote
+from kvorum.wire.messages.raft import RaftTerms, RequestVote, RequestVoteResponse
 from tests.support.fakes.recording import WALL, OneNode, RecordingPort, a_record
 from tests.support.members import some_topology, with_entry
 
@@ -61,7 +61,9 @@ def win_election(harness: OneNode, log: RaftLog) -> None:
     """Make the node the leader with the vote of node 2."""
     harness.node.feature(AtomicTables).groups.campaign(log)
     harness.sync()
-    vote = LogVote(PARTITION, harness.ring.partition_epoch(PARTITION), log.term, True, log.term)
+    vote = RequestVoteResponse(
+        PARTITION, harness.ring.partition_epoch(PARTITION), log.term, True, log.term
+    )
     harness.node.on_control(2, vote)
     harness.sync()
 
@@ -123,7 +125,11 @@ def test_entries_of_earlier_terms_commit_only_with_entry_of_current_term(
     harness.disconnect(3)
     win_election(harness, log)
     harness.answers(2, a_record(encode_rejection(LOG_MISMATCH, log.term, 0)))
-    (sent,) = [decode_append_entries(each.body) for each in harness.asked(2) if each.op == OP_LOG]
+    (sent,) = [
+        decode_append_entries(each.body)
+        for each in harness.asked(2)
+        if each.op == OP_APPEND_ENTRIES
+    ]
     assert (sent[1], len(sent[-1])) == (0, 1), "the first row"
     harness.accepts(2)
     harness.marks(2)
@@ -145,7 +151,7 @@ def test_replica_that_lost_data_votes_only_after_catching_up_with_leader() -> No
 
 def test_uninitialized_replica_votes_in_first_election_only_after_anti_entropy() -> None:
     harness, log = follower()
-    claim = LogClaim(
+    claim = RequestVote(
         PARTITION, harness.ring.partition_epoch(PARTITION), make_generation(1, 2), 0, 0
     )
     harness.node.catch_up.clear_complete_flag(PARTITION)
@@ -164,7 +170,7 @@ def win_with_non_voting_owners(harness: OneNode, log: RaftLog) -> None:
     epoch = harness.ring.partition_epoch(PARTITION)
     for member in harness.others:
         harness.node.on_control(
-            member, LogVote(PARTITION, epoch, log.term, True, log.term, 0, False)
+            member, RequestVoteResponse(PARTITION, epoch, log.term, True, log.term, 0, False)
         )
 
 
@@ -324,7 +330,7 @@ def test_future_owner_is_not_ready_while_it_lacks_a_reported_log() -> None:
     )
     owner = harness.ring.owners(partition)[0]
     assert groups.is_ready(partition)
-    harness.node.on_control(owner, LogTerms([(partition, 7 << 16 | owner)]))
+    harness.node.on_control(owner, RaftTerms([(partition, 7 << 16 | owner)]))
     assert not groups.is_ready(partition)
     # The owner may have a new disk now, so its earlier report no longer counts.
     groups.on_connected(owner)
@@ -339,7 +345,7 @@ def test_owners_announce_their_logs_when_partition_moves() -> None:
     harness.env.sent.clear()
     harness.node.feature(AtomicTables).groups.on_topology([partition])
     announcements = {
-        to: message for to, message in harness.env.sent if isinstance(message, LogTerms)
+        to: message for to, message in harness.env.sent if isinstance(message, RaftTerms)
     }
     assert {to: message.terms[0][0] for to, message in announcements.items()} == {
         2: partition,
