@@ -25,6 +25,8 @@ from types import ModuleType
 from typing import Final, NamedTuple
 from zlib import crc32
 
+from kvorum.overrides import override
+
 DIRECTORY: Final = "_compiled"
 MANIFEST: Final = "manifest.json"
 SHARED_LIBRARY: Final = "kvorum__mypyc"  # It has all the code. The other libraries only call it.
@@ -101,6 +103,7 @@ def activate(package: str) -> Build:
     modules = manifest.modules
 
     class Finder(FileFinder):
+        @override
         def find_spec(self, name: str, target: ModuleType | None = None) -> ModuleSpec | None:
             if name in modules:
                 return _spec(name, os.path.join(directory, modules[name]))

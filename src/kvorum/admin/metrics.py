@@ -23,6 +23,7 @@ from prometheus_client.registry import Collector
 from kvorum.admin import dynamodb_metrics
 from kvorum.build_info import BUILD
 from kvorum.counters import DURATION_BOUNDS, MEANINGS
+from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import FULL_SHARE
 from kvorum.server.process import RunningNode
 from kvorum.storage.engine import EngineFailed, EngineStats
@@ -567,6 +568,7 @@ class NodeCollector(Collector):
         self._node = node
         self._metrics = describe()
 
+    @override
     def collect(self) -> Iterable[Metric]:
         engine: EngineStats | None = None
         with suppress(EngineFailed):

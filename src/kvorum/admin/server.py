@@ -34,6 +34,7 @@ from kvorum.http.headers import Headers, accepts_gzip, host_of, is_local_host
 from kvorum.http.request_parser import THROWN_AWAY_MAX
 from kvorum.http.server import HttpServer
 from kvorum.model.cluster.host_checks import is_loopback
+from kvorum.overrides import override
 from kvorum.server.process import RunningNode
 
 CONNECTIONS_MAX: Final = 200
@@ -62,6 +63,7 @@ class CoroutineExchange(Exchange):
         self._task: asyncio.Task[None] | None = None
         self.body_bytes_max = THROWN_AWAY_MAX
 
+    @override
     def begin(self) -> None:
         self._task = asyncio.get_running_loop().create_task(self._work())
 
@@ -98,20 +100,25 @@ class AdminPort(HttpServer):
         # an orchestrator may restart a node whose health check takes that long.
         self._health_start_lock = asyncio.Lock()
 
+    @override
     async def close(self) -> None:
         await super().close()
         await self._cluster.close()
 
+    @override
     def knows_host(self, host: bytes) -> bool:
         return is_local_host(host) or host_of(host) in self._names
 
+    @override
     def is_open(self, url: bytes) -> bool:
         # Proxies send health checks with host names of their own.
         return url.startswith(HEALTH.encode())
 
+    @override
     def answer_problem(self, problem: HttpProblem) -> Answer:
         return self._with_security_headers(answer_problem(problem))
 
+    @override
     def exchange(
         self, connection: HttpConnection, method: bytes, url: bytes, headers: Headers
     ) -> Exchange:

@@ -32,6 +32,7 @@ from kvorum.client.ops import requests
 from kvorum.client.ops.requests import Call
 from kvorum.client.results import refer_to_tables
 from kvorum.errors import NoNodeReachable, Refused
+from kvorum.overrides import override
 
 OTHER_LOOP = (
     "this client belongs to the event loop that connected it; connect a separate client in "
@@ -59,6 +60,7 @@ class _Call(Call):
         super().__init__()
         self.future: asyncio.Future[None] | None = None
 
+    @override
     def wake(self) -> None:
         if self.future is not None and not self.future.done():
             self.future.set_result(None)
@@ -267,14 +269,17 @@ class AsyncClient(AsyncStoreCalls):
 
     # Running requests.
 
+    @override
     def _draw_id(self) -> bytes:
         return os.urandom(8)
 
+    @override
     def _entered(self) -> ClientSession:
         if self._session is None:
             raise Refused("the client is not connected: use it within 'async with', or await it")
         return self._session
 
+    @override
     def _submit(self, batch: list[Any], call: _Call) -> None:
         session = self._entered()
         if self._pid != getpid():
@@ -290,6 +295,7 @@ class AsyncClient(AsyncStoreCalls):
             self._loop.call_soon(self._flush, session)
         self._set_timer(session)
 
+    @override
     async def _wait(self, call: _Call, batch: list[Any]) -> None:
         if call.open <= call.enough:
             return
@@ -302,6 +308,7 @@ class AsyncClient(AsyncStoreCalls):
                 session.abandon(request)
             raise
 
+    @override
     def _release(self, puts: Iterable[requests.Put[Any]]) -> None:
         if self._session is not None:
             for put in puts:

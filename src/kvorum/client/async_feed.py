@@ -33,6 +33,7 @@ from kvorum.errors import (
     UnknownTable,
 )
 from kvorum.model.tables import CONSUMERS, LEGACY_CONSUMERS, TableOptions
+from kvorum.overrides import override
 
 if TYPE_CHECKING:
     from kvorum.client.api.async_table_methods import AsyncCalls
@@ -309,10 +310,12 @@ class AsyncChangeFeed(AsyncLifecycle, AsyncGenerator[Change[V], None]):
         self._is_running = False
         self._begin(self._reader)
 
+    @override
     def __repr__(self) -> str:
         consumer = self._reader.consumer
         return f"{type(self).__name__}({consumer.key or consumer.table!r})"
 
+    @override
     async def __anext__(self) -> Change[V]:
         if self._is_running:
             raise RuntimeError("this feed is already waiting for a change; it allows one reader")
@@ -336,6 +339,7 @@ class AsyncChangeFeed(AsyncLifecycle, AsyncGenerator[Change[V], None]):
         reader.acknowledge()
         await reader.save(reader.client._timeout)
 
+    @override
     async def aclose(self) -> None:
         """End the feed, and save the position of the handled changes.
 
@@ -361,10 +365,12 @@ class AsyncChangeFeed(AsyncLifecycle, AsyncGenerator[Change[V], None]):
 
     # Earlier releases returned a generator, so its other methods remain.
 
+    @override
     async def asend(self, value: None) -> Change[V]:
         """Return the next change."""
         return await self.__anext__()
 
+    @override
     async def athrow(self, kind: Any, value: Any = None, trace: Any = None) -> Change[V]:
         """Close the feed and raise the given exception."""
         await self.aclose()

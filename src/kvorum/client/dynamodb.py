@@ -19,6 +19,7 @@ from kvorum.errors import (
     UnknownTable,
 )
 from kvorum.model.dynamodb_names import PREFIX
+from kvorum.overrides import override
 from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
 
 if TYPE_CHECKING:
@@ -48,6 +49,7 @@ class DynamoRequest(ControlRequest[DynamoAnswer]):
         self.hedge_delay_us = HEDGE_DELAY_US
         self.is_write = bool(call_id)
 
+    @override
     def frame(self, number: int, connection: NodeConnection, lowest_open: int) -> bytes:
         if not connection.supports_dynamodb:
             return b""

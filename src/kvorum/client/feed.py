@@ -25,6 +25,7 @@ from kvorum.errors import (
     UnknownTable,
 )
 from kvorum.model.tables import CONSUMERS, LEGACY_CONSUMERS, TableOptions
+from kvorum.overrides import override
 
 if TYPE_CHECKING:
     from kvorum.client.api.sync_table_methods import Calls
@@ -301,10 +302,12 @@ class ChangeFeed(Lifecycle, Generator[Change[V], None, None]):
         self._is_running = False
         self._begin(self._reader)
 
+    @override
     def __repr__(self) -> str:
         consumer = self._reader.consumer
         return f"{type(self).__name__}({consumer.key or consumer.table!r})"
 
+    @override
     def __next__(self) -> Change[V]:
         if self._is_running:
             raise RuntimeError("this feed is already waiting for a change; it allows one reader")
@@ -328,6 +331,7 @@ class ChangeFeed(Lifecycle, Generator[Change[V], None, None]):
         reader.acknowledge()
         reader.save(reader.client._timeout)
 
+    @override
     def close(self) -> None:
         """End the feed, and save the position of the handled changes.
 
@@ -353,10 +357,12 @@ class ChangeFeed(Lifecycle, Generator[Change[V], None, None]):
 
     # Earlier releases returned a generator, so its other methods remain.
 
+    @override
     def send(self, value: None) -> Change[V]:
         """Return the next change."""
         return self.__next__()
 
+    @override
     def throw(self, kind: Any, value: Any = None, trace: Any = None) -> Change[V]:
         """Close the feed and raise the given exception."""
         self.close()

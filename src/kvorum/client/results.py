@@ -24,6 +24,7 @@ from kvorum.model.quorum import DurabilityName as DurabilityName
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.crdt_set_map import unpack_field
 from kvorum.model.records.record import Value, data_of
+from kvorum.overrides import override
 from kvorum.text_encoding import to_base64url
 from kvorum.wire.client_frames import FALLBACK_READ, FOUND, MAY_MISS, RESOLUTION_SHIFT
 
@@ -307,14 +308,17 @@ class Found(Generic[V]):
     def _writes(self) -> tuple[object, ...]:
         return (self.known, self.data, *(version.dot for version in self._versions))
 
+    @override
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Found):
             return NotImplemented
         return self._codec == other._codec and self._writes() == other._writes()
 
+    @override
     def __hash__(self) -> int:
         return hash(self._writes())
 
+    @override
     def __repr__(self) -> str:
         try:
             return f"Found(values={self.values!r}, deleted={self.deleted})"
@@ -348,6 +352,7 @@ class AnyTable(Generic[V]):
         self.name = name
         self._values = values
 
+    @override
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.name!r})"
 
@@ -368,11 +373,13 @@ Table = AnyTable  # For annotations that accept a table of either client.
 class BaseClient:
     """The base class of the blocking client and the asyncio client."""
 
+    @override
     def __reduce__(self) -> NoReturn:
         raise TypeError(
             "a client cannot be sent to another process: connect there, with kvorum.connect()"
         )
 
+    @override
     def __dir__(self) -> list[str]:
         kind = vars(type(self))
         return [

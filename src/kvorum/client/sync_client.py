@@ -32,6 +32,7 @@ from kvorum.client.ops import requests
 from kvorum.client.ops.requests import Request
 from kvorum.client.results import refer_to_tables
 from kvorum.errors import NoNodeReachable, Refused
+from kvorum.overrides import override
 
 # Each level of nesting has its own connections, so a signal handler that keeps interrupting itself
 # must be stopped before it uses up the process's file descriptors.
@@ -228,9 +229,11 @@ class Client(StoreCalls):
         """
         return Table(self, arguments.table_name(name), arguments.codec_of(values))
 
+    @override
     def _draw_id(self) -> bytes:
         return os.urandom(8)
 
+    @override
     def _entered(self) -> ClientSession:
         if self._is_closed:
             return self._driver.session
@@ -266,6 +269,7 @@ class Client(StoreCalls):
     # ``threading.get_ident`` is looked up at each call, because gevent and eventlet replace it with
     # a function that identifies the greenlet.
 
+    @override
     def _run(self, request: Request[T]) -> T:
         caller = threading.get_ident()
         driver = self._driver
@@ -282,6 +286,7 @@ class Client(StoreCalls):
             driver.wait(call, [request], caller)
         return request.outcome()
 
+    @override
     def _submit(self, batch: list[Any], call: BlockingCall) -> None:
         caller = threading.get_ident()
         if call.driver is None:
@@ -291,6 +296,7 @@ class Client(StoreCalls):
                 call.driver = self._driver_of(batch[0])
         self._continued(call, batch, caller).submit(batch, call, caller)
 
+    @override
     def _wait(self, call: BlockingCall, batch: list[Any]) -> None:
         if batch:
             caller = threading.get_ident()
@@ -309,6 +315,7 @@ class Client(StoreCalls):
             raise interrupted(batch, SHARED_THREAD)
         return driver
 
+    @override
     def _release(self, puts: Iterable[requests.Put[Any]]) -> None:
         caller = threading.get_ident()
         for put in puts:

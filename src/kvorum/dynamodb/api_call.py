@@ -31,6 +31,7 @@ from kvorum.http.headers import Headers
 from kvorum.model.key_hashing import blake2b
 from kvorum.model.records.record import Value
 from kvorum.model.users import MONITOR, Level
+from kvorum.overrides import override
 from kvorum.protocol.connections.authorization import WRONG_LOGIN, Access, Caller
 from kvorum.protocol.request_handlers import RequiredRight
 from kvorum.wire.client_frames import (
@@ -149,6 +150,7 @@ class ApiCall(Exchange):
 
     # Running the operation.
 
+    @override
     def begin(self) -> None:
         env, waited = self.connection.turns.env, self.api.stalls.possible_wait()
         self._began = env.now
@@ -260,10 +262,12 @@ class ApiCall(Exchange):
         if self._work_bytes > LARGE_WORK_BYTES:
             yield from self.pause(0)
 
+    @override
     def on_answer(self, number: int, frame: bytes) -> None:
         self._work_bytes += len(frame)
         self._on_response(number, frame[LENGTH_BYTES:])
 
+    @override
     def on_message(self, message: Control) -> None:
         self._on_response(getattr(message, "request", 0), message)
 
@@ -361,6 +365,7 @@ class ApiCall(Exchange):
         # node.
         raise RuntimeError("a computation in a worker thread failed") from error
 
+    @override
     def cancel(self) -> None:
         super().cancel()
         if self.counts is not None:

@@ -2,6 +2,8 @@
 
 from typing import Any, Final
 
+from kvorum.overrides import override
+
 _CORAL: Final = "com.amazon.coral."
 _PREFIXES: Final = {
     "ValidationException": _CORAL + "validate#",
@@ -38,6 +40,7 @@ class Failure(Exception):
         self.message = message
         self.fields = fields
 
+    @override
     def __str__(self) -> str:
         return f"{self.name}: {self.message}"
 

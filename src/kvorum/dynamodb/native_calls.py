@@ -11,6 +11,7 @@ from kvorum.dynamodb.routes import OPERATIONS
 from kvorum.dynamodb.service import DynamoApi
 from kvorum.errors import BadRequest, Overloaded, QuorumNotMet, Refused
 from kvorum.http.connection import HttpConnection
+from kvorum.overrides import override
 from kvorum.protocol.connections.authorization import Caller
 from kvorum.protocol.connections.inbound import InboundSession
 from kvorum.protocol.environment import ClientChannel
@@ -33,10 +34,12 @@ class _SingleCall(HttpConnection):
         self._on_response = on_response
         self._written: list[bytes] = []
 
+    @override
     def flush(self) -> None:
         self._written += [self.first, *self.output]
         self.first, self.output, self.dirty, self.large_output = b"", [], False, 0
 
+    @override
     def advance(self) -> None:
         super().advance()
         if not self.queue and not self.closed:
@@ -45,6 +48,7 @@ class _SingleCall(HttpConnection):
             head, _, body = b"".join(self._written).partition(b"\r\n\r\n")
             self._on_response(int(head.split(b" ", 2)[1]), body)
 
+    @override
     def on_closed(self) -> None:
         super().on_closed()
         self._on_response(

@@ -17,6 +17,7 @@ from kvorum.errors import BadRequest, UnknownTable
 from kvorum.model.dynamodb_names import PREFIX, is_storage_name, parse_storage_name
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TableSettings
+from kvorum.overrides import override
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature
 from kvorum.protocol.request_handlers import RequestHandler, anybody
@@ -45,6 +46,7 @@ class NativePort(Feature):
         turns.node.features.append(feature)
         turns.node.request_handlers.update(feature.request_handlers())
 
+    @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
         core = self._core_handlers
         return {
@@ -57,6 +59,7 @@ class NativePort(Feature):
         }
 
     @property
+    @override
     def has_pending_requests(self) -> bool:
         return self._has_calls and self._calls.open_count > 0
 

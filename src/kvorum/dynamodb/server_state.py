@@ -15,6 +15,7 @@ from kvorum.dynamodb.tables.backfill_schedule import BackfillSchedule
 from kvorum.errors import FAILURES
 from kvorum.http.errors import HttpProblem
 from kvorum.http.server import HttpServer
+from kvorum.overrides import override
 from kvorum.server.node_driver import Turns
 
 # HTTP errors that are not the client's fault. They are reported so that SDKs retry.
@@ -47,6 +48,7 @@ class ApiServerState(HttpServer):
             self.cors_headers = CORS_HEADERS % config.dynamodb_cors_origin.encode()
 
     @property
+    @override
     def busy(self) -> bool:
         return self.uninterruptible_calls > 0 or super().busy
 

@@ -20,6 +20,7 @@ from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import Answer, Exchange, Fixed
 from kvorum.http.headers import Headers
 from kvorum.model.cluster.host_checks import is_loopback
+from kvorum.overrides import override
 from kvorum.server.node_driver import Turns
 from kvorum.server.process import RunningNode
 
@@ -50,6 +51,7 @@ class DynamoApi(ApiServerState):
         """Create the API server of a running node, which will listen on ``address``."""
         return cls(node.turns, node.config, is_loopback(address.host))
 
+    @override
     async def open(
         self, node: RunningNode, address: Address, listening: Sequence[socket.socket]
     ) -> None:
@@ -58,6 +60,7 @@ class DynamoApi(ApiServerState):
         self.stalls.start()
         self.maintenance.start()
 
+    @override
     def answer_problem(self, problem: HttpProblem) -> Answer:
         failure, status = self.failure_for(problem)
         self._counts_of(UNKNOWN_OPERATION).add(failure.outcome, failure.name)
@@ -70,6 +73,7 @@ class DynamoApi(ApiServerState):
             counts = by_operation[operation] = DynamoCounts()
         return counts
 
+    @override
     def exchange(
         self, connection: HttpConnection, method: bytes, url: bytes, headers: Headers
     ) -> Exchange:

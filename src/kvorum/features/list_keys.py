@@ -24,6 +24,7 @@ from kvorum.errors import BadRequest, Overloaded
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.records.record import holds_value
 from kvorum.model.records.stored_record import partition_key_of, record_offset
+from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import RECORD_READ, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, first_request_number
@@ -107,9 +108,11 @@ class KeyListing(Task, Feature):
         self._scans: deque[_Scan] = deque()
         self.open = 0  # Number of pages in progress for clients.
 
+    @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
         return {KeysQuery: RequestHandler(self.on_query, readers, is_counted=True)}
 
+    @override
     def message_handlers(self) -> Mapping[type[Message], MessageHandler]:
         return {LocalKeysQuery: self.on_local_keys, LocalKeysResponse: self.on_local_answer}
 
@@ -277,6 +280,7 @@ class KeyListing(Task, Feature):
         self._scans.append(_Scan(member, query, walk))
         self._core.background.wake(self)
 
+    @override
     def work_for(self, allowance: int) -> int:
         """Advance the next scan by one chunk, round-robin."""
         if not self._scans:

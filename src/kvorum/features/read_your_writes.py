@@ -25,6 +25,7 @@ from kvorum.errors import BadContext, Overloaded, QuorumNotMet, error_of
 from kvorum.model.binary import count_bits
 from kvorum.model.quorum import RequestSettings
 from kvorum.model.records.causal_context import ContextInvalid, check_context, has_seen
+from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, refused
 from kvorum.protocol.feature import Feature
@@ -77,12 +78,15 @@ class RemoteReplicaRead(ReplyHandler):
             link.request_connection()
         return False
 
+    @override
     def on_ok(self, peer: int) -> None:
         self._on_member_done(peer, True)
 
+    @override
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
         self._on_member_done(peer, self._merge(peer, generation, record))
 
+    @override
     def on_catching_up(self, peer: int, generation: int, record: bytes) -> None:
         self._merge(peer, generation, record)
         self._on_member_done(peer, False)
@@ -93,6 +97,7 @@ class RemoteReplicaRead(ReplyHandler):
             generation, record
         )
 
+    @override
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         if status == USE_LARGE_CONNECTION and self._send_to(self.get.env.large_links[peer]):
             return
@@ -102,9 +107,11 @@ class RemoteReplicaRead(ReplyHandler):
         else:
             self._on_member_done(peer, False)
 
+    @override
     def on_lost(self, peer: int) -> None:
         self._on_member_done(peer, False)
 
+    @override
     def on_unresponsive(self, peer: int) -> None:
         self._on_member_done(peer, False)
 
@@ -153,6 +160,7 @@ class ReadYourWritesGet(GetCoordinator):
         # Whether all nodes responded in the previous round, and none had seen the write.
         self.is_confirming_round = False
 
+    @override
     def create_successor(self, replicas: ReplicaSet) -> GetCoordinator:
         successor = ReadYourWritesGet(
             self.core,
@@ -169,6 +177,7 @@ class ReadYourWritesGet(GetCoordinator):
         successor.next_round_at = self.env.now + successor.round_interval_us
         return successor
 
+    @override
     def on_quorum(self) -> None:
         """Respond if the merged record covers the context, and otherwise query more nodes."""
         if self.answered:
@@ -186,6 +195,7 @@ class ReadYourWritesGet(GetCoordinator):
         self.started_at = self.began_at
         super().on_quorum()
 
+    @override
     def check_quorum(self) -> None:
         """Keep searching for the write if a node fails after the quorum was reached."""
         if count_bits(self.counted) >= self.r:
@@ -228,6 +238,7 @@ class ReadYourWritesGet(GetCoordinator):
         if not self.answered:
             self.on_quorum()
 
+    @override
     def on_stale_generation(self, stale: bytes) -> None:
         self.remote_read = None
         super().on_stale_generation(stale)
@@ -284,6 +295,7 @@ class ReadYourWritesGet(GetCoordinator):
         successor.started_at = self.env.now  # The queue of open requests is ordered by start time.
         self.core.requests.begin_get(successor)
 
+    @override
     def expire(self) -> None:
         """End the read because it has timed out."""
         if self.has_r_responses:
@@ -308,6 +320,7 @@ class ReadYourWritesGet(GetCoordinator):
         else:
             super().expire()
 
+    @override
     def repair_local(self, key: bytes, record: bytes) -> None:
         if self.replicas.my_bit:  # Otherwise this node has no replica to repair.
             super().repair_local(key, record)
@@ -321,9 +334,11 @@ class ReadYourWrites(Feature):
     def __init__(self, core: Core) -> None:
         self._core = core
 
+    @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
         return {AfterQuery: RequestHandler(self.on_query, readers, is_counted=True)}
 
+    @override
     def on_stop(self) -> None:
         for request in list(self._core.requests.open):
             if (

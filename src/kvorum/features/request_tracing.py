@@ -18,6 +18,7 @@ from typing import Final
 from kvorum.errors import BadRequest, Overloaded
 from kvorum.model.key_hashing import TABLE_ID_BYTES
 from kvorum.model.users import Level
+from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature
@@ -49,16 +50,19 @@ class TracingHandler(ReplyHandler):
         self.handler = handler
         self.wants_disk = handler.wants_disk
 
+    @override
     def on_ok(self, peer: int) -> None:
         self.trace.on_link_event(peer, "ok", settled=not self.wants_disk)
         self.handler.on_ok(peer)
         self.trace.record_new_requests("asked")
 
+    @override
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
         self.trace.on_link_event(peer, "record", f"{len(record)} bytes")
         self.handler.on_record(peer, generation, record)
         self.trace.record_new_requests("asked")
 
+    @override
     def on_catching_up(self, peer: int, generation: int, record: bytes) -> None:
         self.trace.on_link_event(
             peer, "behind", f"{len(record)} bytes, from a replica that is still catching up"
@@ -66,26 +70,31 @@ class TracingHandler(ReplyHandler):
         self.handler.on_catching_up(peer, generation, record)
         self.trace.record_new_requests("asked")
 
+    @override
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         self.trace.on_link_event(peer, "refused", f"status {status}")
         self.handler.on_refusal(peer, status, payload)
         self.trace.record_new_requests("asked again")
 
+    @override
     def on_later(self, peer: int) -> None:
         self.trace.on_link_event(peer, "later", "the replica was busy and deferred the request")
         self.handler.on_later(peer)
         self.trace.record_new_requests("asked again")
 
+    @override
     def on_disk(self, peer: int) -> None:
         self.trace.on_link_event(peer, "on disk")
         self.handler.on_disk(peer)
         self.trace.record_new_requests("asked")
 
+    @override
     def on_slow(self, peer: int) -> None:
         self.trace.on_link_event(peer, "slow", "slower than 95% of its responses", settled=False)
         self.handler.on_slow(peer)
         self.trace.record_new_requests("hedged")
 
+    @override
     def on_overdue(self, peer: int) -> None:
         self.trace.on_link_event(
             peer, "silent", "no response within its adaptive timeout", settled=False
@@ -93,6 +102,7 @@ class TracingHandler(ReplyHandler):
         self.handler.on_overdue(peer)
         self.trace.record_new_requests("hedged")
 
+    @override
     def on_lost(self, peer: int) -> None:
         self.trace.on_link_event(peer, "lost", "the connection was closed")
         self.handler.on_lost(peer)
@@ -237,6 +247,7 @@ class RequestTrace(ClientChannel):
         self._record(self._core.me, "on disk")
         self._try_to_finish()
 
+    @override
     def send(self, frame: bytes) -> None:
         """Keep the response, which is sent to the client together with the trace."""
         self._response = frame[LENGTH_BYTES:]
@@ -273,10 +284,12 @@ class Tracer(Feature):
         self._core = core
         self.open: dict[RequestTrace, None] = {}
 
+    @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
         return {TraceQuery: RequestHandler(self.on_query, _required_rights, is_counted=True)}
 
     @property
+    @override
     def has_pending_requests(self) -> bool:
         return bool(self.open)
 

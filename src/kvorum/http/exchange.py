@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from mypy_extensions import mypyc_attr
 
+from kvorum.overrides import override
 from kvorum.wire.messages.union import Control
 
 if TYPE_CHECKING:
@@ -181,5 +182,6 @@ class Fixed(Exchange):
         super().__init__(connection)
         self._answer = answer
 
+    @override
     def begin(self) -> None:
         self.finish(self._answer)

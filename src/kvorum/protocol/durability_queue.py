@@ -12,6 +12,7 @@ from collections.abc import Callable
 
 from mypy_extensions import trait
 
+from kvorum.overrides import override
 from kvorum.storage.store import Store
 
 
@@ -43,6 +44,7 @@ class _Callback(AwaitsDisk):
     def __init__(self, call: Callable[[], object]) -> None:
         self._call = call
 
+    @override
     def on_durable(self) -> None:
         self._call()
 

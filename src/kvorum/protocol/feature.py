@@ -17,6 +17,7 @@ from typing import Any, Final
 from mypy_extensions import mypyc_attr
 
 from kvorum.errors import BAD_REQUEST
+from kvorum.overrides import override
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.request_handlers import RequestHandler
 from kvorum.wire.client_frames import (
@@ -157,14 +158,17 @@ class TableKind(ABC):
 class UnsupportedKind(TableKind):
     """Stands in for a kind of table that this node lacks, for example one from a later release."""
 
+    @override
     def on_request(
         self, client: ClientChannel, payload: bytes, put: PutRequest | None = None
     ) -> None:
         number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
         client.send(refused_frame(number, BAD_REQUEST, UNSUPPORTED_KIND))
 
+    @override
     def repair(self, key: bytes) -> None:
         """Do nothing. The members that serve the table will repair the record."""
 
+    @override
     def may_reap(self, key: bytes, record: bytes) -> bool:
         return False

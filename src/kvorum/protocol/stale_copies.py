@@ -20,6 +20,7 @@ from kvorum.model.keyspace import KEY_ASIDE, SPACE_ASIDE
 from kvorum.model.records.hint import OtherKey, decode_hint, joined, joined_copy
 from kvorum.model.records.record import record_digest
 from kvorum.model.records.stored_record import partition_key_of, record_of
+from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_RECEIVED, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
@@ -80,6 +81,7 @@ class StaleCopies(Task):
         """Stop moving a partition's records, because it is no longer assigned to this node."""
         self._moving.pop(partition, None)
 
+    @override
     def work_for(self, allowance: int) -> int:
         if not self._moving or self._is_paused:
             return 0

@@ -22,6 +22,7 @@ from kvorum.http.server import HttpServer
 from kvorum.model.cluster.host_checks import is_loopback
 from kvorum.model.tables import TableSettings
 from kvorum.model.users import Level
+from kvorum.overrides import override
 from kvorum.protocol.request_handlers import NO_RIGHT
 from kvorum.rest.headers import SINGLE
 from kvorum.rest.put_ids import PutIds
@@ -75,11 +76,13 @@ class RestApi(HttpServer):
             raise HttpProblem("unknown_table", f"there is no table {shown!r}")
         return settings.id
 
+    @override
     def answer_problem(self, problem: HttpProblem) -> Answer:
         return answer_problem(
             problem.code, problem.detail, allow=problem.allow, wait_ms=problem.wait_ms
         )
 
+    @override
     def exchange(
         self, connection: HttpConnection, method: bytes, url: bytes, headers: Headers
     ) -> Exchange:

@@ -5,6 +5,7 @@ from typing import Any
 
 from kvorum.http.exchange import Exchange
 from kvorum.http.headers import accepts_gzip
+from kvorum.overrides import override
 from kvorum.rest.responses import answer_failure, answer_problem, problem_code
 from kvorum.rest.url_parsing import Head
 from kvorum.wire.codec import encode
@@ -26,6 +27,7 @@ class NodeRequest(Exchange):
         self._table: bytes  # its id, once it is the request's turn
         self._number = 0  # of the last question
 
+    @override
     def begin(self) -> None:
         self._table = self.api.table_id(self._head.table)
         self._ask()
@@ -40,10 +42,12 @@ class NodeRequest(Exchange):
         question.request = self._number = connection.number_request(self)
         connection.turns.node.on_client(connection, encode(question)[LENGTH_BYTES:])
 
+    @override
     def on_answer(self, number: int, frame: bytes) -> None:
         """Answer with a refusal: only one for a limit comes as if to a get."""
         self.finish(answer_failure(frame, "", ""))
 
+    @override
     def on_message(self, message: Control) -> None:
         """Answer with the reason why the node refuses."""
         if isinstance(message, ControlRefused):

@@ -19,6 +19,7 @@ from kvorum.http.headers import require_json
 from kvorum.http.openapi_schemas import Ack
 from kvorum.model.quorum import Resolution
 from kvorum.model.users import Level
+from kvorum.overrides import override
 from kvorum.protocol.request_handlers import RequiredRight
 from kvorum.rest.base_request import NodeRequest
 from kvorum.rest.headers import PutId, refuse_two_ways
@@ -74,6 +75,7 @@ class Batch(NodeRequest):
         self._bytes = 0
         self._window = GET_WINDOW
 
+    @override
     def _ask(self) -> None:
         self._operations = decode_batch(self.body)
         self._results = [Result(status=0) for _ in self._operations]
@@ -143,6 +145,7 @@ class Batch(NodeRequest):
         )
         connection.turns.node.on_client(connection, frame[LENGTH_BYTES:])
 
+    @override
     def on_answer(self, number: int, frame: bytes) -> None:
         result, sent = self._open.pop(number)
         payload = frame[LENGTH_BYTES:]
@@ -181,6 +184,7 @@ class Batch(NodeRequest):
         self._next = 0
         self.finish(Answer(200, fields, body, compressible=True))
 
+    @override
     def cancel(self) -> None:
         super().cancel()
         for _, sent in self._open.values():

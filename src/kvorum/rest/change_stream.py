@@ -22,6 +22,7 @@ from kvorum.http.query_string import parse_query, whole_number
 from kvorum.model.key_hashing import SORT_KEY_OFFSET
 from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import partition_key_of, record_of
+from kvorum.overrides import override
 from kvorum.rest.base_request import NodeRequest
 from kvorum.rest.responses import problem_code
 from kvorum.rest.url_parsing import WAIT_SECONDS_MAX, Head
@@ -103,6 +104,7 @@ class TableChanges(NodeRequest):
         self._last_id = known if known and b"text/event-stream" in accepted else b""
         self._is_anew = False  # The node has refused the position.
 
+    @override
     def begin(self) -> None:
         try:
             super().begin()
@@ -117,10 +119,12 @@ class TableChanges(NodeRequest):
         body = b"retry: 1000\n: %b\n\nid: %b\n\n" % (comment, self._last_id)
         self.finish(Answer(200, FIELDS, body))
 
+    @override
     def _ask(self) -> None:
         wait_ms = max(self._until - self.connection.turns.env.now, 0) // 1000
         self._send(ChangesQuery(0, self._table, self._position, wait_ms))
 
+    @override
     def on_message(self, message: Control) -> None:
         if isinstance(message, ControlRefused):
             self._on_refused(message)
@@ -150,6 +154,7 @@ class TableChanges(NodeRequest):
         else:
             super().on_message(refusal)
 
+    @override
     def on_eof(self) -> None:
         """Answer soon: the caller may have gone."""
         self._until = 0

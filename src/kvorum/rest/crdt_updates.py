@@ -10,6 +10,7 @@ from kvorum.errors import KvorumError
 from kvorum.http.errors import HttpProblem
 from kvorum.http.headers import require_json
 from kvorum.model.quorum import Resolution
+from kvorum.overrides import override
 from kvorum.rest.keys import KeyPut
 from kvorum.rest.request_schemas import decode_body
 from kvorum.rest.url_parsing import Head
@@ -40,6 +41,7 @@ class KeyChange(KeyPut):
         super().__init__(head)
         require_json(head.headers)
 
+    @override
     def begin(self) -> None:
         """Turn the document into what native clients send."""
         table = self.api.table_named(self._head.table.decode("latin-1"))

@@ -12,6 +12,7 @@ from kvorum.http.errors import HttpProblem
 from kvorum.http.headers import ENCODED, Headers, is_plain
 from kvorum.model.records.causal_context import ABSENT, CHECKSUM_BYTES, HEAD_BYTES
 from kvorum.model.records.record import CONTENT_TYPE_BYTES_MAX
+from kvorum.overrides import override
 from kvorum.text_encoding import from_base64url
 
 # No request has two of them.
@@ -34,6 +35,7 @@ class PutId(NamedTuple):
     counter: int
     first_sent: int  # microseconds on the node's steady clock, which is all but the wall clock
 
+    @override
     def __str__(self) -> str:
         counter = self.counter.to_bytes(8, "little").hex()
         return f"{self.first_sent // 1000}-{self.client.hex()}{counter}"

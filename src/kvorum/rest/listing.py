@@ -14,6 +14,7 @@ from kvorum.client.ops.requests import decode_failure
 from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import GZIP_LEVEL, STATUS_LINES
 from kvorum.http.query_string import parse_query, whole_number
+from kvorum.overrides import override
 from kvorum.rest.base_request import NodeRequest
 from kvorum.rest.listing_sources import PARAMETERS, rows_of
 from kvorum.rest.response_schemas import Ending, Problem, Row, problem_document
@@ -59,6 +60,7 @@ class KeyListing(NodeRequest):
         self._begun = False  # the head is written: what goes wrong now stands in the document
         self._waiting = False  # for the peer to read
 
+    @override
     def begin(self) -> None:
         self._table = table = self.api.table_id(self._head.table)
         if self._after and not self._rows.go_on(table, self._after):
@@ -69,15 +71,18 @@ class KeyListing(NodeRequest):
         else:
             self._ask()
 
+    @override
     def _ask(self) -> None:
         self._send(self._rows.query(self._table, self._limit - self._counted))
 
+    @override
     def on_answer(self, number: int, frame: bytes) -> None:
         if self._begun:
             self._end(problem_document("throttled", decode_failure(frame[LENGTH_BYTES:])[1]))
         else:
             super().on_answer(number, frame)
 
+    @override
     def on_message(self, message: Control) -> None:
         if self._begun and isinstance(message, ControlRefused):
             self._end(problem_document(problem_code(message.code), message.text))
@@ -96,6 +101,7 @@ class KeyListing(NodeRequest):
         else:
             self._ask()
 
+    @override
     def on_writable(self) -> None:
         if self._waiting:
             self._waiting = False

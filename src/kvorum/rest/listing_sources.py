@@ -17,6 +17,7 @@ from kvorum.http.openapi_schemas import bytes_document
 from kvorum.http.query_string import whole_number
 from kvorum.model.key_hashing import SPACE_RECORDS
 from kvorum.model.tables import QUORUM_MAX
+from kvorum.overrides import override
 from kvorum.rest.batch import show_found
 from kvorum.rest.response_schemas import Row
 from kvorum.rest.responses import Names
@@ -76,10 +77,12 @@ class TableKeys(Rows):
         super().__init__()
         self._prefix = prefix
 
+    @override
     def query(self, table: bytes, limit: int) -> Message:
         start = SPACE_RECORDS + self.position if self.position else b""
         return KeysQuery(0, table, self._prefix, start, min(limit, PAGE_KEYS_MAX))
 
+    @override
     def read_page(self, answer: Control) -> list[Row]:
         assert isinstance(answer, KeysAnswer)
         self.position = answer.start[len(SPACE_RECORDS) :]
@@ -102,6 +105,7 @@ class KeyRecords(Rows):
         self._r = whole_number("r", found, 1, QUORUM_MAX, 0)
         self._sloppy = flag("sloppy", found, DEFAULT)
 
+    @override
     def query(self, table: bytes, limit: int) -> Message:
         start, end = self._start, self._end
         if self.position:
@@ -119,6 +123,7 @@ class KeyRecords(Rows):
             self._sloppy,
         )
 
+    @override
     def read_page(self, answer: Control) -> list[Row]:
         assert isinstance(answer, RangeAnswer)
         self.position = answer.resume or b""
@@ -130,6 +135,7 @@ class KeyRecords(Rows):
             rows.append(row)
         return rows
 
+    @override
     def _subject(self) -> bytes:
         return b"key " + self._key
 

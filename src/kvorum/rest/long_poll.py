@@ -7,6 +7,7 @@ key, and again whenever its mark has changed (``features/ranges/watch.py``).
 from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import Answer
 from kvorum.http.headers import etag_matches
+from kvorum.overrides import override
 from kvorum.rest.keys import KeyGet
 from kvorum.rest.url_parsing import Head, Options
 from kvorum.wire.messages.changes import WaitAnswer, WaitQuery
@@ -27,6 +28,7 @@ class WaitingGet(KeyGet):
         self._until = self.connection.turns.env.now + options.wait * 1_000_000
         self._known: Answer | None = None  # the last one, which tells the caller nothing new
 
+    @override
     def _ask(self) -> None:
         if self._reads:
             super()._ask()
@@ -37,6 +39,7 @@ class WaitingGet(KeyGet):
             wait_ms = (self._until - self.connection.turns.env.now) // 1000
         self._send(WaitQuery(0, self._table, head.key, head.sort_key, self._mark, wait_ms))
 
+    @override
     def on_message(self, message: Control) -> None:
         if isinstance(message, WaitAnswer):
             self._mark = message.mark
@@ -47,6 +50,7 @@ class WaitingGet(KeyGet):
         else:
             super().on_message(message)
 
+    @override
     def on_answer(self, number: int, frame: bytes) -> None:
         answer = self._answer_of(frame)
         if self.connection.turns.env.now < self._until and self._tells_nothing_new(answer):
@@ -64,6 +68,7 @@ class WaitingGet(KeyGet):
             return etag_matches(self._condition, etag)
         return answer.status == 304
 
+    @override
     def on_eof(self) -> None:
         """Answer now: the caller may have gone."""
         self._until = 0

@@ -14,6 +14,7 @@ from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import Answer
 from kvorum.http.headers import require_json
 from kvorum.http.query_string import parse_query
+from kvorum.overrides import override
 from kvorum.rest.base_request import NodeRequest
 from kvorum.rest.headers import refuse_conditions
 from kvorum.rest.request_schemas import decode_table
@@ -50,9 +51,11 @@ class TableRequest(NodeRequest):
         super().__init__(head)
         self.name = head.table.decode("utf-8", "backslashreplace")
 
+    @override
     def begin(self) -> None:
         self._ask()  # The node says itself whether there is such a table.
 
+    @override
     def on_message(self, message: Control) -> None:
         if isinstance(message, TableAnswer):
             self.finish(self.answer(message))
@@ -75,6 +78,7 @@ class TableShow(TableRequest):
         super().__init__(head)
         parse_query(head.query, ())
 
+    @override
     def _ask(self) -> None:
         self._send(TableQuery(0, self.name))
 
@@ -84,9 +88,11 @@ class TablesShow(TableShow):
 
     __slots__ = ()
 
+    @override
     def _ask(self) -> None:
         self._send(TableList(0))
 
+    @override
     def answer(self, message: TableAnswer) -> Answer:
         return json_answer(200, Tables(self.documents(message)))
 
@@ -107,6 +113,7 @@ class TableChange(TableRequest):
         if b"transfer-encoding" in head.headers or int(length):
             require_json(head.headers)
 
+    @override
     def _ask(self) -> None:
         options, limits = decode_table(self.body)
         if self._creates:
@@ -117,12 +124,14 @@ class TableChange(TableRequest):
         else:
             self._send(TableSet.of(self.name, options, limits))
 
+    @override
     def on_message(self, message: Control) -> None:
         if self._existed and isinstance(message, ControlRefused) and message.code == BAD_REQUEST:
             self.finish(answer_problem("table_exists", message.text))
         else:
             super().on_message(message)
 
+    @override
     def answer(self, message: TableAnswer) -> Answer:
         created = self._creates and not self._existed
         return json_answer(201 if created else 200, self.documents(message)[0])
@@ -142,8 +151,10 @@ class TableEnd(TableRequest):
             raise HttpProblem("bad_query", "id: 16 hexadecimal digits, as GET /tables shows them")
         self._table_id = bytes.fromhex((digits or b"").decode())
 
+    @override
     def _ask(self) -> None:
         self._send(TableDrop(0, self.name, self._table_id))
 
+    @override
     def answer(self, message: TableAnswer) -> Answer:
         return Answer(204, b"")

@@ -17,6 +17,7 @@ from kvorum.config import NodeConfig
 from kvorum.model.cluster.peer_selection import members_on_call
 from kvorum.model.cluster.ring import Ring
 from kvorum.operating_system import free_disk_bytes, resident_memory_bytes
+from kvorum.overrides import override
 from kvorum.protocol.environment import Environment
 from kvorum.server.audit_log import AUDITED, CHANGE, AuditFile
 
@@ -71,12 +72,14 @@ class ServerEnvironment(Environment):
         self.now = time.monotonic_ns() // 1000
         self.wall = time.time_ns() // 1000
 
+    @override
     def entropy(self, size: int) -> bytes:
         if len(self._random_bytes) < size:  # Many at a time save system calls.
             self._random_bytes = os.urandom(size + RANDOM_BYTES)
         drawn, self._random_bytes = self._random_bytes[:size], self._random_bytes[size:]
         return drawn
 
+    @override
     def resources(self) -> tuple[int, int]:
         free = 0  # Status reports show 0 as unknown.
         if self._data_path:
@@ -84,6 +87,7 @@ class ServerEnvironment(Environment):
                 free = free_disk_bytes(self._data_path)
         return resident_memory_bytes(), free
 
+    @override
     def run_in_thread(self, job: Callable[[], Any], then: Callable[[Any], None]) -> None:
         """Run the job in a thread of its own; the interpreter switches to the turns in between."""
         call_turn = self.call_turn
@@ -98,6 +102,7 @@ class ServerEnvironment(Environment):
 
         Thread(target=run, name="kvorum-worker", daemon=True).start()
 
+    @override
     def report(self, event: str, **detail: Any) -> None:
         second = self.now // 1_000_000
         last, count = self._reported.get(event, (second, 0))
@@ -119,12 +124,14 @@ class ServerEnvironment(Environment):
         else:
             self._log.info(event, **detail)
 
+    @override
     def leave(self, reason: str) -> None:
         if not self.left_because:
             self.left_because = reason
             self.stop_wanted.set()
             self._log.info("node_leaving", reason=reason)
 
+    @override
     def stop(self, reason: str) -> None:
         if not self.stop_reason:
             self.stop_reason = reason

@@ -18,6 +18,7 @@ import structlog
 from structlog.typing import EventDict, Processor, WrappedLogger
 
 from kvorum.operating_system import path_of_descriptor
+from kvorum.overrides import override
 
 STANDARD_OUTPUT: Final = 1  # their numbers
 STANDARD_ERROR: Final = 2
@@ -170,6 +171,7 @@ def _on_uncaught(
 class _LibraryLines(logging.Handler):
     """Hands on what asyncio and other libraries log."""
 
+    @override
     def emit(self, record: logging.LogRecord) -> None:
         structlog.get_logger("kvorum").log(
             record.levelno,

@@ -15,6 +15,7 @@ import kvorum
 from kvorum.client.arguments import JSON, Codec, Lifetime, ttl_microseconds
 from kvorum.client.sync_client import Client
 from kvorum.errors import PASSING, KvorumError
+from kvorum.overrides import override
 from kvorum.sessions import Saved, SessionTable, is_valid_key
 
 _tagged: Final = TaggedJSONSerializer()  # for all that Flask's own sessions take
@@ -98,11 +99,13 @@ class Session(SecureCookieSession):
         self.token, self.before = "", None
         self.modified = True
 
+    @override
     def clear(self) -> None:
         """Remove all fields and renew the token, because logins commonly start with this call."""
         self.renew()
         super().clear()
 
+    @override
     def __contains__(self, name: object) -> bool:
         if name != REMEMBER:
             self.load()
@@ -175,6 +178,7 @@ class Sessions(SessionInterface):
             return saved_at + app.permanent_session_lifetime.total_seconds()
         return saved_at + self._ttl_seconds
 
+    @override
     def open_session(self, app: flask.Flask, request: flask.Request) -> Session:
         token = request.cookies.get(self.get_cookie_name(app), "")
         if not is_valid_key(token):
@@ -182,6 +186,7 @@ class Sessions(SessionInterface):
         end = partial(self._end, app)
         return Session(token=token, loader=lambda: self._open_table().load(token, end))
 
+    @override
     def save_session(
         self, app: flask.Flask, session: SessionMixin, response: flask.Response
     ) -> None:

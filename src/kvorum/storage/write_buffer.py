@@ -29,6 +29,7 @@ from struct import Struct
 from typing import Final
 from zlib import crc32
 
+from kvorum.overrides import override
 from kvorum.storage.engine import SCAN_BYTES, Engine, EngineFailed, EngineFull, Ranges, Rows
 from kvorum.storage.engines.memory import MemoryEngine
 from kvorum.storage.sorted_keys import KeyOrder
@@ -534,22 +535,27 @@ class VolatileBuffer(Buffer):
         self._memory = engine
         self._records = engine.records
 
+    @override
     def end_turn(self) -> bool:
         self._memory.keep_up()
         return True
 
+    @override
     def put(self, key: bytes, entry: bytes) -> None:
         self._records[key] = entry
         self.position += 1
 
+    @override
     def delete(self, key: bytes) -> None:
         self.engine.commit([], [key], [])
         self.position += 1
 
+    @override
     def drop_range(self, lo: bytes, hi: bytes) -> None:
         self.engine.commit([(lo, hi)], [], [])
         self.position += 1
 
+    @override
     def get(self, key: bytes) -> bytes | None:
         return self._records.get(key)
 

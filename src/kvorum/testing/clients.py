@@ -12,6 +12,7 @@ from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.ops.requests import Call, Request
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, Refused
+from kvorum.overrides import override
 from kvorum.simulator.plans.plan import FIRST_CLIENT
 from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
 from kvorum.wire.messages.changes import ChangesQuery, WaitQuery
@@ -52,6 +53,7 @@ class SimulatedClient(Client):
         self.cluster = cluster
         super().__init__(addresses, **options)
 
+    @override
     def _connect(self, addresses: list[Address], only_given: bool) -> None:
         self._shell = self.cluster.join(addresses, only_given, self._timeout, self._software)
         self._session = self._shell.session
@@ -61,27 +63,34 @@ class SimulatedClient(Client):
             self.close()
             raise
 
+    @override
     def close(self) -> None:
         if not self.cluster.is_over:
             self._save_positions()
             with self.cluster.turns:
                 self._shell.call_session(lambda session: session.close())
 
+    @override
     def _entered(self) -> ClientSession:
         return self._session
 
+    @override
     def _run(self, request: Request[T]) -> T:
         return Calls._run(self, request)
 
+    @override
     def _draw_id(self) -> bytes:
         return self.cluster.draw(8)
 
+    @override
     def _now(self) -> int:
         return self.cluster.now
 
+    @override
     def _sleep(self, duration: int) -> None:
         self._pause(duration, is_idle=False)
 
+    @override
     def _idle(self, duration: int) -> None:
         self._pause(duration, is_idle=True)
 
@@ -90,9 +99,11 @@ class SimulatedClient(Client):
         start_timer(self.cluster, self._shell, duration, call)
         self.cluster.turns.wait_until(lambda: not call.open, is_idle)
 
+    @override
     def _submit(self, made: list[Any], call: Call) -> None:
         submit(self.cluster, self._shell, made, call)
 
+    @override
     def _wait(self, call: Call, made: list[Any]) -> None:
         try:
             self.cluster.turns.wait_until(lambda: call.open <= call.enough, are_long_polls(made))
@@ -101,6 +112,7 @@ class SimulatedClient(Client):
             raise
         tell(self.cluster, self._shell, made)
 
+    @override
     def _release(self, puts: Iterable[requests.Put[Any]]) -> None:
         with self.cluster.turns:
             for put in puts:

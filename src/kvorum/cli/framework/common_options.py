@@ -15,6 +15,7 @@ from kvorum.errors import BadRequest, NoNodeReachable, SettingsInvalid
 from kvorum.model.quorum import DurabilityName
 from kvorum.model.rate_limits import RATE_MAX
 from kvorum.model.tables import DEFAULT_TABLE
+from kvorum.overrides import override
 from kvorum.text_encoding import bare
 
 if TYPE_CHECKING:
@@ -96,6 +97,7 @@ class RecordName(NamedTuple):
         except ValueError:
             raise SettingsInvalid("--hex-key: the key is not hexadecimal") from None
 
+    @override
     def __str__(self) -> str:
         """Describe the record for use in a message."""
         suffix = f" with sort key {quoted(self.sort_key)}" if self.sort_key else ""

@@ -22,6 +22,7 @@ from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.schema.key_encoding import KeyAttribute, KeySchema
 from kvorum.errors import CommandFailed, KvorumError, SettingsInvalid
 from kvorum.model.dynamodb_names import PREFIX
+from kvorum.overrides import override
 
 BATCH_ITEMS: Final = 100
 BATCH_BYTES: Final = 48 << 10  # Every node accepts requests of this size, whatever its settings.
@@ -190,6 +191,7 @@ class ItemWriter(RowWriter):
         super().__init__(client, PREFIX + request["TableName"], False, done, show, notify)
         self._request = request
 
+    @override
     def _write_once(self, rows: Iterator[Row]) -> list[RefusedRow]:
         refused: dict[tuple[bytes, bytes], RefusedRow] = {}
         while latest := {(row.key, row.sort_key): row for row in islice(rows, ROWS_PER_ROUND)}:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 import msgspec
 
 from kvorum.cli.importer.writer import ImportProgress
+from kvorum.overrides import override
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
@@ -42,9 +43,11 @@ class CountedFile(io.RawIOBase):
         self.read_bytes = 0
         self._size = os.fstat(file.fileno()).st_size  # The size is 0 for a pipe.
 
+    @override
     def readable(self) -> bool:
         return True
 
+    @override
     def readinto(self, buffer: "WriteableBuffer") -> int:
         data = self._file.read(memoryview(buffer).nbytes)
         memoryview(buffer)[: len(data)] = data
@@ -61,6 +64,7 @@ class CountedFile(io.RawIOBase):
     def digest(self) -> str:
         return self._digest.hexdigest()
 
+    @override
     def close(self) -> None:
         self._file.close()
         super().close()

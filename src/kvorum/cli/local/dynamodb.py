@@ -30,6 +30,7 @@ from kvorum.model.cluster.topology import (
     make_topology,
 )
 from kvorum.model.quorum import Durability
+from kvorum.overrides import override
 from kvorum.server.disk.datadir import has_data
 from kvorum.server.disk.engine_registry import VOLATILE
 from kvorum.server.process import NodeOptions, RunningNode, Service, run_node
@@ -154,6 +155,7 @@ class _Loader(Thread):
         self.error: Exception | None = None
         self.is_abandoned = False
 
+    @override
     def run(self) -> None:
         try:
             self._load()
@@ -169,6 +171,7 @@ class _LoadedApi(DynamoApi):
         super().__init__(node.turns, node.config, is_loopback(address.host))
         self._loader = loader
 
+    @override
     async def open(
         self, node: RunningNode, address: Address, listening: Sequence[socket.socket]
     ) -> None:

@@ -51,6 +51,7 @@ from kvorum.model.records.crdt_set_map import (
     unpack_field,
     written,
 )
+from kvorum.overrides import override
 
 if TYPE_CHECKING:
     from kvorum.client.api.async_table_methods import AsyncCalls
@@ -234,6 +235,7 @@ class AnyElements(Generic[V]):
     def _delete(self) -> requests.Put[Any]:
         return requests.make_delete(self._table, self._key, None, self._sort_key)
 
+    @override
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self._table!r}, {self._key!r})"
 
@@ -377,14 +379,17 @@ class Set(AnySet[V], MutableSet[V]):
         change = set_change(self._values, add, remove)
         return self._client._run(self._change(change, ttl_seconds)) if change else None
 
+    @override
     def add(self, *elements: V) -> None:
         """Add elements in one request. See ``change``."""
         self.change(elements)
 
+    @override
     def discard(self, *elements: V) -> None:
         """Remove elements in one request. Elements that are not in the set are ignored."""
         self.change(remove=elements)
 
+    @override
     def clear(self) -> None:
         """Remove all elements. Elements that other clients add concurrently are kept."""
         self._cached = None
@@ -394,22 +399,27 @@ class Set(AnySet[V], MutableSet[V]):
     def _elements(self) -> set[V]:
         return self.read() if self._cached is None else self._cached
 
+    @override
     def __contains__(self, element: object) -> bool:
         return element in self._elements
 
+    @override
     def __iter__(self) -> Iterator[V]:
         return iter(self._elements)
 
+    @override
     def __len__(self) -> int:
         return len(self._elements)
 
     # mypy requires ``|=`` to accept everything that ``|`` accepts. But ``|`` creates a new set,
     # which may have elements of other types. Python's built-in sets break this rule too.
+    @override
     def __ior__(self, others: Iterable[V]) -> Self:  # type: ignore[override, misc]
         self.add(*others)
         return self
 
     @classmethod
+    @override
     def _from_iterable(cls, elements: Iterable[Any]) -> Any:
         return set(elements)
 
@@ -453,11 +463,13 @@ class Map(AnyMap[V], MutableMapping[str, V]):
         change = map_change(self._values, write, remove)
         return self._client._run(self._change(change, ttl_seconds)) if change else None
 
+    @override
     def clear(self) -> None:
         """Remove all fields. Fields that other clients write concurrently are kept."""
         self._cached = None
         self._client._run(self._delete())
 
+    @override
     def update(self, *fields: Any, **named: V) -> None:
         """Write several fields in one request. The arguments are those of ``dict.update``."""
         self.change(dict(*fields, **named))
@@ -466,19 +478,24 @@ class Map(AnyMap[V], MutableMapping[str, V]):
     def _fields(self) -> dict[str, V]:
         return self.read() if self._cached is None else self._cached
 
+    @override
     def __getitem__(self, name: str) -> V:
         return self._fields[name]
 
+    @override
     def __setitem__(self, name: str, value: V) -> None:
         self.change({name: value})
 
+    @override
     def __delitem__(self, name: str) -> None:
         """Remove a field. Unlike with a dict, a missing field is not an error."""
         self.change(remove=[name])
 
+    @override
     def __iter__(self) -> Iterator[str]:
         return iter(self._fields)
 
+    @override
     def __len__(self) -> int:
         return len(self._fields)
 

@@ -11,6 +11,7 @@ from kvorum.client.core.node_connection import NodeConnection
 from kvorum.client.net.addresses import Address
 from kvorum.client.ops.requests import RETRY_ATTEMPT_TIMEOUT_US, Put, Request
 from kvorum.errors import KvorumError, OutcomeUnknown, Refused
+from kvorum.overrides import override
 
 # Latencies below this are not tracked, because the minimum attempt timeout is longer anyway.
 LATENCY_FLOOR_US: Final = RETRY_ATTEMPT_TIMEOUT_US // 5
@@ -50,6 +51,7 @@ class PendingRequests(ConnectionPool):
             connection.ready and not connection.probed_at for connection in self._channels.values()
         )
 
+    @override
     def next_deadline(self) -> int:
         due = self._timers[0][0] if self._timers else NEVER
         if self._wake_at < due:

@@ -54,6 +54,7 @@ from kvorum.errors import (
 )
 from kvorum.model.cluster.lost_regions import GIVEN_UP
 from kvorum.model.cluster.topology import TopologyInvalid
+from kvorum.overrides import override
 from kvorum.wire.client_frames import (
     FAILURE_HEAD_BYTES,
     REQUEST_NUMBER_OFFSET,
@@ -538,10 +539,12 @@ class ClientSession(PendingRequests):
 
     # Connection events.
 
+    @override
     def _on_ready(self, connection: NodeConnection, welcome: Welcome) -> None:
         self.updates.on_welcome(welcome.topology_epoch)
         self._resume_all()
 
+    @override
     def _on_replaced(self, connection: NodeConnection, orphaned: list[Request[Any]]) -> None:
         for request in orphaned:
             request.connection = None
@@ -551,6 +554,7 @@ class ClientSession(PendingRequests):
             else:
                 self._wait_for_reconnect(request, connection, "stopped responding")
 
+    @override
     def _on_lost(
         self, connection: NodeConnection, orphaned: list[Request[Any]], refused: bool
     ) -> None:

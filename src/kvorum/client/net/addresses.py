@@ -5,6 +5,7 @@ from typing import Any, Final, NamedTuple
 
 from kvorum.errors import BadRequest
 from kvorum.model.cluster.host_checks import is_group
+from kvorum.overrides import override
 from kvorum.text_encoding import bare
 
 DEFAULT_PORT: Final = 7401
@@ -19,6 +20,7 @@ class Address(NamedTuple):
     host: str
     port: int
 
+    @override
     def __str__(self) -> str:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvorum.client.net.addresses import COPY_ADVICE, Address, parse_addresses
 from kvorum.errors import BadRequest, SettingsInvalid
+from kvorum.overrides import override
 from kvorum.text_encoding import as_utf8, from_base64url, to_base64url
 
 if TYPE_CHECKING:
@@ -48,6 +49,7 @@ class ConnectionConfig(NamedTuple):
     user: str = ""  # The user's name and key number, such as ``shop.1``.
     key: str = ""
 
+    @override
     def __repr__(self) -> str:
         # Omit the key, so that it does not appear in tracebacks.
         return f"Login({self.addresses}, secure={self.secure})"

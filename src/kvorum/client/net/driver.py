@@ -31,6 +31,7 @@ from kvorum.client.net.forks import release_after_fork
 from kvorum.client.net.sockets import Sockets
 from kvorum.client.ops.requests import Call, Put, Request
 from kvorum.errors import KvorumError, OutcomeUnknown, Refused
+from kvorum.overrides import override
 
 # After contention between threads, this many requests are made without trying the shortcut.
 SHORTCUT_PAUSE_REQUESTS: Final = 100
@@ -48,6 +49,7 @@ class BlockingCall(Call):
         # A lock on which the thread sleeps until ``wake`` releases it.
         self.signal: threading.Lock | None = None
 
+    @override
     def wake(self) -> None:
         signal, self.signal = self.signal, None
         if signal is not None:

@@ -32,6 +32,7 @@ from kvorum.client.net.resolver import (
     text_of_code,
 )
 from kvorum.errors import NoNodeReachable
+from kvorum.overrides import override
 
 # Python allocates a buffer of this size for each read. Above 128 KiB the allocator uses mmap and
 # munmap, which takes as long as all other client work for a short response.
@@ -116,6 +117,7 @@ class Sockets(IoAdapter):
 
     # The ``IoAdapter`` methods, called by the session.
 
+    @override
     def open(self, channel: int, address: Address, rotation: int) -> None:
         connection = SocketConnection(channel, address)
         self._connections[channel] = connection
@@ -135,6 +137,7 @@ class Sockets(IoAdapter):
             except RuntimeError:  # No thread can be started, as during interpreter shutdown.
                 self._resolve_name(channel, address, rotation)
 
+    @override
     def try_next_address(self, channel: int) -> None:
         connection = self._connections.get(channel)
         if connection is None or connection.socket is not None:
@@ -145,6 +148,7 @@ class Sockets(IoAdapter):
         if connection.endpoints:  # The list is empty while the host name is being resolved.
             self._try_next(connection)
 
+    @override
     def send(self, channel: int, frame: bytes) -> None:
         connection = self._connections.get(channel)
         # If the connection has just failed, the session is notified next.
@@ -152,6 +156,7 @@ class Sockets(IoAdapter):
             connection.queue.append(frame)
             self.unflushed[channel] = connection
 
+    @override
     def close(self, channel: int) -> None:
         connection = self._connections.get(channel)
         if connection is not None:

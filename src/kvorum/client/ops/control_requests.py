@@ -30,6 +30,7 @@ from kvorum.errors import BadContext, TooLarge
 from kvorum.model.cluster.regions import region_from_text
 from kvorum.model.cluster.topology import REGIONS_FORMAT
 from kvorum.model.tables import TableChanges, TableOptions
+from kvorum.overrides import override
 from kvorum.wire.codec import ClientAnswer, MessageInvalid, encode
 from kvorum.wire.framing import GET_OK
 from kvorum.wire.messages import (
@@ -118,6 +119,7 @@ class ControlRequest(Request[Answer]):
         self.query = query
         self.response_type = answer_type
 
+    @override
     def frame(self, number: int, connection: NodeConnection, lowest_open: int) -> bytes:
         query = self.query
         query.request = number
@@ -135,6 +137,7 @@ class ControlRequest(Request[Answer]):
             return b""
         return encode(query)
 
+    @override
     def read(self, payload: bytes, message: ClientAnswer | None) -> Answer:
         if not isinstance(message, self.response_type):
             raise MessageInvalid(
@@ -153,6 +156,7 @@ class GetAfter(ControlRequest[Any]):
         self.hedge_delay_us = AFTER_HEDGE_DELAY_US
         self._codec = codec
 
+    @override
     def read(self, payload: bytes, message: ClientAnswer | None) -> Found[Any]:
         if payload[0] != GET_OK:
             raise MessageInvalid(f"unexpected response type {payload[0]:#x} for a get")

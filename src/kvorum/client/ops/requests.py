@@ -37,6 +37,7 @@ from kvorum.client.results import LEVEL_NAMES, Ack, Found, Stored
 from kvorum.errors import Conflict, KvorumError, OutcomeUnknown, Refused, TooLarge
 from kvorum.model.records.record import Value, value_end
 from kvorum.model.tables import DEFAULT_TABLE, DEFAULT_TABLE_ID
+from kvorum.overrides import override
 from kvorum.wire.client_frames import (
     ACK_BYTES,
     ANY_VALUE,
@@ -273,11 +274,13 @@ class Get(Request[Found[V]]):
         """Return a new request that reads the same record again."""
         return Get(self.table, self.partition_key, self.sort_key, self.r, self.sloppy, self.codec)
 
+    @override
     def frame(self, number: int, connection: NodeConnection, lowest_open: int) -> bytes:
         return get_frame(
             number, 0, self.table_id, self.partition_key, self.sort_key, self.r, self.sloppy
         )
 
+    @override
     def read(self, payload: bytes, message: ClientAnswer | None) -> Found[V]:
         if payload[0] != GET_OK:
             raise MessageInvalid(f"unexpected response type {payload[0]:#x} for a get")
@@ -323,10 +326,12 @@ class Put(Request[Stored[V]]):
         self.first_sent_to = b""  # The process id (``NodeConnection.start_id``) of that node.
 
     @property
+    @override
     def put_id(self) -> bytes:
         return self.client_id + self.counter.to_bytes(8, "little")
 
     @property
+    @override
     def size(self) -> int:
         return len(self.partition_key) + len(self.value)
 
@@ -336,15 +341,18 @@ class Put(Request[Stored[V]]):
         """
         return not window or now - self.first_sent_at < window
 
+    @override
     def may_resend(self, now: int, window: int) -> bool:
         # Only an owner is safe, because another node might forward the put to a different owner.
         return self.to_owner and self.is_in_retry_window(now, window)
 
+    @override
     def mark_unsent(self) -> None:
         if not self.in_doubt:
             self.first_sent_at = -1
             self.first_sent_to = b""
 
+    @override
     def frame(self, number: int, connection: NodeConnection, lowest_open: int) -> bytes:
         again = self.first_sent_at >= 0
         if self.first_sent_to != connection.start_id:
@@ -374,6 +382,7 @@ class Put(Request[Stored[V]]):
             again,
         )
 
+    @override
     def read(self, payload: bytes, message: ClientAnswer | None) -> Stored[V]:
         if payload[0] == GET_OK and self.flags & CHANGE:
             return decode_sum(payload, self.put_id, self.codec)

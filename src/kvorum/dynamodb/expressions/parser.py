@@ -18,6 +18,7 @@ from typing import Final, NamedTuple, TypeAlias, TypeVar
 
 from kvorum.dynamodb.expressions.reserved_words import RESERVED
 from kvorum.dynamodb.schema.attribute_values import Value
+from kvorum.overrides import override
 
 SIZE_MAX: Final = 4096
 OPERATORS_MAX: Final = 300
@@ -276,6 +277,7 @@ class _ConditionReader(_OperandReader):
         self.finish()
         return condition
 
+    @override
     def whole(self, binding: int = _OR) -> Operand:
         """Return the expression that begins here; its operators bind at least as tightly."""
         if self.tokens[self.at] == "NOT":
@@ -351,6 +353,7 @@ class _UpdateReader(_OperandReader):
         self.expect_token("=")
         return Action(clause, path, self.whole())
 
+    @override
     def whole(self) -> Operand:
         """Return the value that stands here: one operand, or the sum or difference of two."""
         left = self.value_of(self.operand())

@@ -34,6 +34,7 @@ from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.record import HEAD_BYTES, Value
 from kvorum.model.records.stored_record import record_offset
+from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, refused
 from kvorum.storage.engine import EngineFailed
@@ -137,6 +138,7 @@ class _PositionCheck(ClientChannel):
         self._request_number = waiter
         self._index = index
 
+    @override
     def send(self, frame: bytes) -> None:
         payload = frame[LENGTH_BYTES:]
         is_known = True  # The position counts as valid unless the leader reports a shorter log.

@@ -11,6 +11,7 @@ from typing import Final
 from kvorum.errors import Overloaded, QuorumNotMet
 from kvorum.features.atomic.change_feed import OWNER_TIMEOUT_US, WAIT_MAX_US, WAITING_REQUESTS_MAX
 from kvorum.features.atomic.raft.primary_region import PrimaryRegion
+from kvorum.overrides import override
 from kvorum.protocol.environment import ClientChannel, Environment, refused
 from kvorum.protocol.timers import Timers
 from kvorum.wire.codec import decode_answer, encode
@@ -32,6 +33,7 @@ class RemoteConsumer(ClientChannel):
         self._env = env
         self._member = member
 
+    @override
     def send(self, frame: bytes) -> None:
         self._env.send(self._member, decode_answer(frame[LENGTH_BYTES:]))
 

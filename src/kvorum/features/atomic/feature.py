@@ -18,6 +18,7 @@ from kvorum.features.atomic.change_feed_relay import ChangeFeedRelay, RemoteCons
 from kvorum.features.atomic.raft.log_drain import LogDrain
 from kvorum.features.atomic.requests import AtomicRequests
 from kvorum.model.quorum import Resolution
+from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import BatchHandler, Feature, MessageHandler, TableKind
@@ -45,9 +46,11 @@ class AtomicTables(Feature):
             # dropped its logs.
             self.groups.on_primary_region_changed()
 
+    @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
         return {ChangesQuery: RequestHandler(self._on_consumer_query, readers)}
 
+    @override
     def message_handlers(self) -> Mapping[type[Message], MessageHandler]:
         handler = self.groups.on_message
         return {
@@ -60,18 +63,23 @@ class AtomicTables(Feature):
             ControlRefused: self.relay.on_refused,
         }
 
+    @override
     def batch_handlers(self) -> Mapping[int, BatchHandler]:
         return {OP_APPEND_ENTRIES: self._on_append_entries}
 
+    @override
     def kinds(self) -> Mapping[int, TableKind]:
         return {Resolution.ATOMIC: self.requests}
 
+    @override
     def on_connected(self, member: int) -> None:
         self.groups.on_connected(member)
 
+    @override
     def on_disconnected(self, member: int) -> None:
         self.groups.on_disconnected(member)
 
+    @override
     def on_topology(self, changed: list[int]) -> None:
         if self.groups.primary_region.on_topology():
             self.groups.on_primary_region_changed()
@@ -81,32 +89,41 @@ class AtomicTables(Feature):
             self._ring.affected if self.groups.primary_region.is_moving else changed
         )
 
+    @override
     def on_partition_left(self, partition: int) -> None:
         self.groups.drop(partition)
 
+    @override
     def on_data_lost(self, partitions: list[int] | None) -> None:
         self.groups.on_data_lost(partitions)
 
+    @override
     def is_ready(self, partition: int) -> bool:
         return self.groups.is_ready(partition)
 
+    @override
     def drain_writes(self) -> Callable[[], bool]:
         return LogDrain(self.groups).is_done
 
+    @override
     def on_sweep(self) -> bool:
         return self.requests.sweep()
 
+    @override
     def on_probe_interval(self) -> None:
         self.groups.check_logs()
 
+    @override
     def on_stop(self) -> None:
         self.feeds.stop()
         self.relay.stop()
 
     @property
+    @override
     def has_pending_requests(self) -> bool:
         return self.requests.in_flight > 0
 
+    @override
     def describe(self, status: StatusAnswer) -> None:
         status.partitions_led = len(self.groups.leaders)
         status.logs_behind = self.groups.logs_behind

@@ -58,6 +58,7 @@ from kvorum.model.records.record import (
     record_flags,
 )
 from kvorum.model.records.stored_record import NO_OWN, pack_copy, partition_key_of, record_of
+from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, record_latency
 from kvorum.protocol.feature import TableKind
@@ -145,9 +146,11 @@ class AtomicRequest(PendingRequest):
         # removed here can survive on another owner, and be committed later.
         self.may_be_written = False
 
+    @override
     def on_committed(self, leader: RaftLeader) -> None:
         self.requests.respond(self, leader)
 
+    @override
     def on_leadership_lost(self) -> None:
         """Route the request to the next leader, which knows whether its entry was committed."""
         self.requests.route(self)
@@ -192,6 +195,7 @@ class AtomicRequests(TableKind):
 
     # Admission.
 
+    @override
     def on_request(
         self, client: ClientChannel, payload: bytes, put: PutRequest | None = None
     ) -> None:
@@ -398,6 +402,7 @@ class AtomicRequests(TableKind):
             )
         return record_of(stored)
 
+    @override
     def may_reap(self, key: bytes, record: bytes) -> bool:
         """Return whether a tombstone or an expired record may be removed from the store.
 
@@ -415,14 +420,17 @@ class AtomicRequests(TableKind):
             else log_index_of(record) <= log.compacted_index
         )
 
+    @override
     def is_deleted(self, record: bytes) -> bool:
         # The record's clock is a record index, so it cannot be compared with a time.
         return not is_alive(record)
 
+    @override
     def repair(self, key: bytes) -> None:
         """Restore a damaged record from the Raft log."""
         self.groups.repair(key)
 
+    @override
     def on_expired(self, key: bytes, stored: bytes) -> None:
         """Delete an expired value, if this node is the leader of its partition."""
         leader = self.groups.leaders.get(self._core.ring.partition_of_engine_key(key))

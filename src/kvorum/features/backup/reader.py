@@ -17,6 +17,7 @@ from kvorum.errors import BadRequest, Overloaded
 from kvorum.features.backup.last_backup import LastBackup
 from kvorum.model.merkle import LEAVES, NO_LEAF, leaf_start, spans_of
 from kvorum.model.records.stored_record import NO_OWN, with_own
+from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import RECORD_READ, RUN_SENT, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
@@ -51,18 +52,22 @@ class BackupReader(Task, Feature):
         self._allowance = 0  # The work units available to the current step.
         self._last = LastBackup(core)
 
+    @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
         return {
             HashesQuery: RequestHandler(self.on_query),
             CopyQuery: RequestHandler(self.on_query),
         }
 
+    @override
     def message_handlers(self) -> Mapping[type[Message], MessageHandler]:
         return {TablesUpdate: self._last.on_report}
 
+    @override
     def on_connected(self, member: int) -> None:
         self._last.send_report(member)
 
+    @override
     def describe(self, status: StatusAnswer) -> None:
         self._last.describe(status)
 
@@ -95,6 +100,7 @@ class BackupReader(Task, Feature):
         behind = [number for number in known if partitions.behind[number]]
         return HashesAnswer(query.request, known, hashes, behind, self._core.env.wall)
 
+    @override
     def work_for(self, allowance: int) -> int:
         """Advance the pages in progress by one chunk each, round-robin."""
         cost = 0

@@ -28,6 +28,7 @@ from kvorum.model.quorum import RequestSettings
 from kvorum.model.records.merge import merge
 from kvorum.model.records.record import RecordInvalid, check_layout, holds_value, supersedes
 from kvorum.model.records.stored_record import record_of
+from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, count_duration, record_latency, refused
 from kvorum.protocol.feature import Feature
@@ -149,17 +150,21 @@ class OwnerConnections(ReplyHandler):
         self._page = page
         self._pending = pending
 
+    @override
     def on_ok(self, peer: int) -> None:
         self._pending -= 1
         if not self._pending:
             self._page.ranges.advance(self._page)
 
+    @override
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
         self.on_ok(peer)
 
+    @override
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         self.on_ok(peer)
 
+    @override
     def on_lost(self, peer: int) -> None:
         self.on_ok(peer)
 
@@ -213,6 +218,7 @@ class RangeChunkCoordinator(RestartableRead):
             RangeChunkQuery(chunk.end, query.reverse, chunk.hashes())
         )
 
+    @override
     def send_read(self, link: Link) -> bool:
         replicas = self.replicas
         # The peer is unavailable, or runs an older version that would close the connection.
@@ -223,6 +229,7 @@ class RangeChunkCoordinator(RestartableRead):
         entry = pack_range(self._first, self._encoded_query, replicas.epoch, self.generation)
         return link.send_op(entry, self)
 
+    @override
     def send_remote_read(self, link: Link, epoch: int, handler: ReplyHandler) -> bool:
         if link.on_demand and not link.connected:
             # Connect first, because only the handshake shows whether the peer supports range reads.
@@ -234,6 +241,7 @@ class RangeChunkCoordinator(RestartableRead):
             pack_range(self._first, self._encoded_query, epoch, self.generation), handler
         )
 
+    @override
     def merge_remote(self, generation: int, record: bytes) -> bool:
         """Merge the chunk of an owner in another region. Return False if it may be incomplete."""
         try:
@@ -245,10 +253,12 @@ class RangeChunkCoordinator(RestartableRead):
 
     # Responses of peers.
 
+    @override
     def on_ok(self, peer: int) -> None:
         """Count the response of a peer that has the same records as this node."""
         self._count(peer, None)
 
+    @override
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
         """Merge the records in which a peer differs from this node, and count its response."""
         try:
@@ -259,6 +269,7 @@ class RangeChunkCoordinator(RestartableRead):
             return
         self._count(peer, answer)
 
+    @override
     def on_catching_up(self, peer: int, generation: int, record: bytes) -> None:
         """Treat the response as malformed, because this status is valid only for a single key."""
         self.on_refusal(peer, MALFORMED, b"")
@@ -312,11 +323,13 @@ class RangeChunkCoordinator(RestartableRead):
 
     # Finishing the read.
 
+    @override
     def deliver(self) -> None:
         record_latency(self.env, self.env.now - self.started_at)
         self.page.add_chunk(self, self.response_flags(), self.responder_ids())
         self.repair_replicas()
 
+    @override
     def refuse(self, why: str) -> None:
         self.answered = True
         text = self.refusal_text(why)
@@ -325,6 +338,7 @@ class RangeChunkCoordinator(RestartableRead):
         self.page.ranges.refuse(self.page, QuorumNotMet(text))
         self.repair_replicas()
 
+    @override
     def on_stale_generation(self, stale: bytes) -> None:
         """Read the chunk again under the higher reap generation that a peer has reported."""
         generations = self.core.generations
@@ -333,6 +347,7 @@ class RangeChunkCoordinator(RestartableRead):
             self.page.generation = generation
             self.restart()
 
+    @override
     def restart(self) -> None:
         """Abandon this read, and let the page read the same chunk again."""
         self.answered = True
@@ -385,13 +400,16 @@ class RangeReads(Feature):
         self._is_scheduled = False
         self.open = 0  # The number of pages that have not been sent yet.
 
+    @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
         return {RangeQuery: RequestHandler(self.on_query, readers, is_counted=True)}
 
     @property
+    @override
     def has_pending_requests(self) -> bool:
         return self.open > 0
 
+    @override
     def on_sweep(self) -> bool:
         return self.open > 0
 

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 
 from kvorum.errors import Overloaded, QuorumNotMet
 from kvorum.model.merkle import leaf_of
+from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature
@@ -57,6 +58,7 @@ class KeyWatches(Feature):
         self._open: list[KeyWatch] = []
         self._stopping = False
 
+    @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
         return {WaitQuery: RequestHandler(self.on_query, readers)}
 
@@ -103,6 +105,7 @@ class KeyWatches(Feature):
         if self._open:
             self._core.timers.at(now + POLL_INTERVAL_US, self._poll)
 
+    @override
     def on_stop(self) -> None:
         """Refuse all current and future watches, because the node is stopping."""
         self._stopping = True

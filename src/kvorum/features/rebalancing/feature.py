@@ -14,6 +14,7 @@ from typing import Any
 from kvorum.features.rebalancing.controller import RebalanceController
 from kvorum.features.rebalancing.paxos import TopologyPaxos
 from kvorum.features.rebalancing.topology_file_reload import EditedFile
+from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature, MessageHandler
@@ -40,12 +41,14 @@ class Rebalancing(Feature):
         self.edited_file = EditedFile(core, core.initial_topology)
         self.controller = RebalanceController(core, self.paxos, self.edited_file)
 
+    @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
         return {
             kind: RequestHandler(self._on_request, is_change=True)
             for kind in (JoinQuery, MemberChange, RecoverQuery)
         }
 
+    @override
     def message_handlers(self) -> Mapping[type[Message], MessageHandler]:
         controller = self.controller
         return {
@@ -56,21 +59,26 @@ class Rebalancing(Feature):
             ),
         }
 
+    @override
     def on_topology(self, changed: list[int]) -> None:
         self.paxos.on_topology()
         self.edited_file.on_topology()
         self.controller.on_topology(changed)
 
+    @override
     def on_message_handled(self) -> None:
         self.controller.respond_to_chosen()
 
+    @override
     def on_probe_interval(self) -> None:
         self.controller.schedule_dead_check()
 
     @property
+    @override
     def has_pending_requests(self) -> bool:
         return self.controller.busy
 
+    @override
     def describe(self, status: StatusAnswer) -> None:
         logs = self.controller.incoming_logs()
         status.partitions_coming = len(self.controller.incoming_partitions()) + len(logs)

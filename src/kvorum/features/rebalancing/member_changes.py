@@ -23,6 +23,7 @@ from kvorum.model.cluster.topology import (
     check_topology,
     encode_topology,
 )
+from kvorum.overrides import override
 from kvorum.protocol.environment import ClientChannel, refused
 from kvorum.wire.codec import encode
 from kvorum.wire.messages.membership_changes import (
@@ -126,6 +127,7 @@ class JoinChange(RequestedChange[JoinQuery]):
 
     __slots__ = ()
 
+    @override
     def is_applied(self, topology: Topology) -> bool:
         request, member = self.request, topology.named(self.request.name)
         return (
@@ -134,6 +136,7 @@ class JoinChange(RequestedChange[JoinQuery]):
             and not member.state
         )
 
+    @override
     def apply(self, topology: Topology, planner: int) -> Topology:
         request = self.request
         known = topology.named(request.name)
@@ -168,6 +171,7 @@ class JoinChange(RequestedChange[JoinQuery]):
             )
         )
 
+    @override
     def response(self, topology: Topology) -> bytes:
         member = topology.named(self.request.name)
         assert member is not None
@@ -190,6 +194,7 @@ class MemberUpdate(RequestedChange[MemberChange]):
         member = topology.named(self.request.name)
         return [] if member is None else [member]
 
+    @override
     def is_applied(self, topology: Topology) -> bool:
         affected = self._affected(topology)
         if not affected:
@@ -210,6 +215,7 @@ class MemberUpdate(RequestedChange[MemberChange]):
             state=state,
         )
 
+    @override
     def apply(self, topology: Topology, planner: int) -> Topology:
         request = self.request
         affected = self._affected(topology)
@@ -293,9 +299,11 @@ class RegionPromotion(RequestedChange[MemberChange]):
 
     __slots__ = ()
 
+    @override
     def is_applied(self, topology: Topology) -> bool:
         return region_from_text(self.request.name) == target_primary_region(topology)
 
+    @override
     def apply(self, topology: Topology, planner: int) -> Topology:
         region = region_from_text(self.request.name)
         if region not in topology.regions:
@@ -313,6 +321,7 @@ class Recovery(RequestedChange[RecoverQuery]):
 
     __slots__ = ()
 
+    @override
     def is_applied(self, topology: Topology) -> bool:
         """Return whether the regions have been declared lost, and no node has run in them since.
 
@@ -334,6 +343,7 @@ class Recovery(RequestedChange[RecoverQuery]):
         request = self.request
         return member.name in request.without or member.region in request.regions
 
+    @override
     def proposal(self, topology: Topology, planner: int) -> Topology:
         """Return the topology without the lost regions, to be proposed to the voters."""
         members = [
@@ -342,6 +352,7 @@ class Recovery(RequestedChange[RecoverQuery]):
         ]
         return _checked(successor_of(topology, planner, members=members))
 
+    @override
     def apply(self, topology: Topology, planner: int) -> Topology:
         for name in self.request.without:
             if topology.named(name) is None:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvorum.model.cluster.topology import Word
 from kvorum.model.records.stored_record import NO_OWN, with_own
+from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.partition_state import WRITABLE_STATES, Partition, ReplicaRole
 from kvorum.protocol.replicas.record_sender import RecordSender
@@ -58,6 +59,7 @@ class _Confirmation(RecordSender):
         )
         self._confirmations = confirmations
 
+    @override
     def on_end(self, status: int) -> None:
         if status == OK:
             self._confirmations.awaited.pop(self.peer, None)

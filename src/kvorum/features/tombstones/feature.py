@@ -14,6 +14,7 @@ from collections.abc import Mapping
 
 from kvorum.features.tombstones.reap_rounds import ReapRounds
 from kvorum.features.tombstones.reap_scan import ReapScan
+from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.feature import Feature, MessageHandler
 from kvorum.protocol.replicas.record_store import NOW
@@ -39,6 +40,7 @@ class TombstoneReaper(Feature):
         self.scan = ReapScan(core)
         self.reaping = ReapRounds(core, self.scan)
 
+    @override
     def message_handlers(self) -> Mapping[type[Message], MessageHandler]:
         reaping = self.reaping
         return {
@@ -51,10 +53,12 @@ class TombstoneReaper(Feature):
             ReapDrop: reaping.on_drop,
         }
 
+    @override
     def on_checkpoint(self) -> None:
         # Mark unfinished scans as due, so that they restart after the next start.
         self._core.records.due.update(dict.fromkeys(self.scan.scanners, NOW))
 
+    @override
     def describe(self, status: StatusAnswer) -> None:
         members = self._core.ring.topology.members
         blockers = self.reaping.blockers

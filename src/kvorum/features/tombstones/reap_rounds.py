@@ -38,6 +38,7 @@ from kvorum.model.records.reapable import dead_actors, without_actors
 from kvorum.model.records.record import record_digest
 from kvorum.model.records.stored_record import NO_OWN, own_dot, record_offset, with_own
 from kvorum.model.records.version_vector import ACTOR_BYTES
+from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_READ, RECORD_RECEIVED, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.reap_generations import make_generation, number_of, raised_by
@@ -216,6 +217,7 @@ class ReapRounds(Task):
         if self._to_examine:
             core.background.wake(self)
 
+    @override
     def work_for(self, allowance: int) -> int:
         """Examine one partition, and start a round for its candidates if one is due."""
         if not self._to_examine or len(self._rounds) >= ROUNDS_MAX or not self._core.store.writable:

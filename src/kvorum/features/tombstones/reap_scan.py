@@ -20,6 +20,7 @@ from typing import Final
 from kvorum.model.records.reapable import NEVER, gone_at
 from kvorum.model.records.record import EXPIRES
 from kvorum.model.records.stored_record import record_of
+from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import RECORD_RECEIVED, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.partition_state import ReplicaRole
@@ -112,6 +113,7 @@ class ReapScan(Task):
         ):
             self._core.background.wake(self)
 
+    @override
     def work_for(self, allowance: int) -> int:
         core = self._core
         partition = self._next()

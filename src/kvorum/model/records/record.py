@@ -39,6 +39,7 @@ from kvorum.model.records.version_vector import (
     find_entry,
     is_canonical,
 )
+from kvorum.overrides import override
 
 FORMAT: Final = 1
 LWW: Final = 1  # record flag: one winner by clock
@@ -429,6 +430,7 @@ class Value:
         self.content_type: bytes = encoded[VALUE_HEAD_BYTES:end]
         self.data: bytes = encoded[end : end + length]
 
+    @override
     def __reduce__(self) -> tuple[type["Value"], tuple[bytes]]:
         # Answers are pickled with their values, and compiled classes have no way of their own.
         encoded = pack_value(

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvorum.model.records.stored_record import NO_OWN, with_own
+from kvorum.overrides import override
 from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.replicas.record_sender import RecordSender
 from kvorum.protocol.shared_state import SharedState
@@ -111,6 +112,7 @@ class _RecordDelivery(RecordSender):
         super().__init__(shared, batch.generations, batch.peer, key, epoch)
         self._batch = batch
 
+    @override
     def on_end(self, status: int) -> None:
         self._batch.finish(status == OK)
 
@@ -126,17 +128,21 @@ class _RunDelivery(ReplyHandler):
         self._key = key
         self._count = count
 
+    @override
     def on_ok(self, peer: int) -> None:
         self._batch.finish(True, self._count)
 
+    @override
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
         self._batch.finish(False, self._count)
 
+    @override
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         if status == STALE_GENERATION:
             # Called only for its side effect: this node learns the peer's higher reap generation.
             self._batch.generations.read_again(self._key, payload, hinted=False)
         self._batch.finish(False, self._count)
 
+    @override
     def on_lost(self, peer: int) -> None:
         self._batch.finish(False, self._count)

@@ -26,6 +26,7 @@ from functools import partial
 from typing import Final
 
 from kvorum.model.merkle import spans_of
+from kvorum.overrides import override
 from kvorum.protocol.anti_entropy.comparison import Comparison
 from kvorum.protocol.anti_entropy.merkle_diff import MerkleDiff, ReplicaReader
 from kvorum.protocol.anti_entropy.region_lag import ReplicationLag
@@ -573,6 +574,7 @@ class AntiEntropy(Task):
             self._ready.append(diff)
         self._wake()
 
+    @override
     def work_for(self, allowance: int) -> int:
         cost = self._responder.work_for(allowance)
         if cost:

@@ -23,6 +23,7 @@ from mypy_extensions import mypyc_attr
 from kvorum.errors import NOT_OWNER, OVERLOADED
 from kvorum.model.quorum import Resolution
 from kvorum.model.users import OWNER
+from kvorum.overrides import override
 from kvorum.protocol.connections.authorization import NO_LOGIN, WRONG_LOGIN, Access, Caller
 from kvorum.protocol.connections.session import ConnectionSession, SessionConnection
 from kvorum.wire.batch_server import BatchServer
@@ -162,10 +163,12 @@ class InboundSession(ConnectionSession):
         self.held: list[bytes] = []
         self.active_at = 0  # When frames last arrived.
 
+    @override
     def begin(self) -> None:
         self.active_at = self.node.env.now
         self._sessions.open[self] = None
 
+    @override
     def handle_frames(self, payloads: list[bytes]) -> None:
         access = self._sessions.access
         if access is not None:
@@ -449,6 +452,7 @@ class InboundSession(ConnectionSession):
         self.connection.send(encode(Reject("malformed", reason)))
         self.connection.end()
 
+    @override
     def explain(self, text: str, data: bytes) -> None:
         connection = self.connection
         if self._hello is not None:
@@ -461,6 +465,7 @@ class InboundSession(ConnectionSession):
             text = f"{text}; this is a kvorum node's native port"
             connection.send(encode(Reject("malformed", text)))
 
+    @override
     def on_closed(self) -> None:
         sessions = self._sessions
         sessions.open.pop(self, None)

@@ -7,6 +7,7 @@ messages, and forwarded requests.
 from abc import abstractmethod
 from typing import TYPE_CHECKING, Final
 
+from kvorum.overrides import override
 from kvorum.protocol.connections.session import ConnectionSession, SessionConnection
 from kvorum.wire.codec import decode_control, decode_reply, encode
 from kvorum.wire.framing import BATCH_RESPONSE, REJECT, SYNC_ACK, FrameInvalid
@@ -42,11 +43,13 @@ class OutboundSession(ConnectionSession):
         if self.role == ROLE_CONTROL:
             self.reader.payload_bytes_max = self.node.config.frame_bytes_max
 
+    @override
     def begin(self) -> None:
         node = self.node
         self._opened_at = node.env.now
         self.connection.send(encode(node.handshakes.hello(self.target, self.role)))
 
+    @override
     def handle_frames(self, payloads: list[bytes]) -> None:
         if not payloads:
             return
@@ -83,6 +86,7 @@ class OutboundSession(ConnectionSession):
             self._connector.log_failure(problem, at_once=True)
         self.connection.end()
 
+    @override
     def on_closed(self) -> None:
         self._connector.on_closed(self.connection)
         self.on_lost()
@@ -110,6 +114,7 @@ class LinkSession(OutboundSession):
         links = env.links if self.role == ROLE_DATA else env.large_links
         self._link = links[self.target]
 
+    @override
     def on_welcomed(self, welcome: Welcome) -> None:
         self._link.open(self.node.env.now)
         if self.role == ROLE_DATA:
@@ -117,6 +122,7 @@ class LinkSession(OutboundSession):
         else:
             self.node.on_large_open(self.target)
 
+    @override
     def on_frames(self, payloads: list[bytes]) -> None:
         link = self._link
         now = self.node.env.now
@@ -129,6 +135,7 @@ class LinkSession(OutboundSession):
             else:
                 raise FrameInvalid(f"unexpected frame of kind {kind} on a data connection")
 
+    @override
     def on_lost(self) -> None:
         if self.is_welcomed:
             self._link.close()
@@ -141,6 +148,7 @@ class ControlSession(OutboundSession):
 
     __slots__ = ()
 
+    @override
     def on_welcomed(self, welcome: Welcome) -> None:
         self.node.on_control_open(self.target)
         topology_sync = self.node.topology_sync
@@ -150,6 +158,7 @@ class ControlSession(OutboundSession):
             newer = topology_sync.topology_since(welcome.topology_epoch, self.target)
             self.connection.send(encode(newer))
 
+    @override
     def on_frames(self, payloads: list[bytes]) -> None:
         for payload in payloads:
             reply = self.node.on_control(self.target, decode_control(payload))
@@ -162,10 +171,12 @@ class ForwardSession(OutboundSession):
 
     __slots__ = ()
 
+    @override
     def on_welcomed(self, welcome: Welcome) -> None:
         node = self.node
         node.forwarder.on_open(self.target, welcome.steady - node.handshakes.steady)
 
+    @override
     def on_frames(self, payloads: list[bytes]) -> None:
         forwarder = self.node.forwarder
         for payload in payloads:
@@ -178,6 +189,7 @@ class ForwardSession(OutboundSession):
                 raise FrameInvalid("the response to a forwarded request is truncated")
             forwarder.on_response(payload)
 
+    @override
     def on_lost(self) -> None:
         if self.is_welcomed:
             self.node.forwarder.on_closed(self.target)

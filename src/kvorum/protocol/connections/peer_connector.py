@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING, Final
 from mypy_extensions import mypyc_attr
 
 from kvorum.model.cluster.topology import Member
+from kvorum.overrides import override
 from kvorum.protocol.connections.session import SessionConnection
 from kvorum.protocol.environment import ClientChannel, PeerNetwork
 from kvorum.wire.batch_client import Link
@@ -352,6 +353,7 @@ class PeerConnections(PeerNetwork):
         """
         self.node.timers.at(self.env.now + delay, job)
 
+    @override
     def on_topology(self, others: Sequence[Member]) -> None:
         """Maintain connections to exactly these members, at their current addresses."""
         # Deferred, because closing a connection calls back into the node.
@@ -394,6 +396,7 @@ class PeerConnections(PeerNetwork):
         del self._connectors[connector.member.id, connector.role]
         connector.end()
 
+    @override
     def write(self, link: Link, frames: list[bytes]) -> None:
         """Send the frames that a link has queued during this event loop iteration."""
         if self.env.links.get(link.peer) is link:
@@ -411,6 +414,7 @@ class PeerConnections(PeerNetwork):
         if connection is not None and frames:
             connection.send_all(frames)
 
+    @override
     def send(self, target: int, message: Message) -> bool:
         """Send a control message. Returns False if there is no connection for it."""
         if target in self.env.on_demand and target in self.node.members.gone:
@@ -423,6 +427,7 @@ class PeerConnections(PeerNetwork):
         connector.connection.send(encode(message))
         return True
 
+    @override
     def forward(self, target: int) -> ClientChannel | None:
         """Return the connection for forwarded requests, or None while there is no usable one."""
         connector = self._connectors.get((target, ROLE_FORWARD))
@@ -451,6 +456,7 @@ class PeerConnections(PeerNetwork):
         keys = [(target, role) for role in NODE_ROLES]
         return [self._connectors[key] for key in keys if key in self._connectors]
 
+    @override
     def call(self, target: int) -> None:
         """Immediately open the missing connections to a member that is known to be up."""
         for connector in self._connectors_of(target):
@@ -461,6 +467,7 @@ class PeerConnections(PeerNetwork):
         for connector in self._connectors_of(target):
             connector.drop(held_up=True)
 
+    @override
     def drop(self, target: int) -> None:
         """Close all connections to a member after this event loop iteration, and reconnect."""
         for connector in self._connectors_of(target):

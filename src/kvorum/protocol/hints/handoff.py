@@ -23,6 +23,7 @@ from typing import Final, NamedTuple
 
 from kvorum.model.key_hashing import table_id_of
 from kvorum.model.records.stored_record import NO_OWN, with_own
+from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import (
     BYTES_SHIFT,
     RECORD_READ,
@@ -125,6 +126,7 @@ class HintDelivery(RecordSender):
         # The size at the first attempt, which is counted against the owner's credit.
         self.size = size
 
+    @override
     def on_end(self, status: int) -> None:
         self._handoff.on_end(self, status)
 
@@ -185,6 +187,7 @@ class Handoff(Task):
             recipient.forget_credit()
         self.wake()
 
+    @override
     def work_for(self, allowance: int) -> int:
         shared = self._shared
         if not self._hints.loaded:

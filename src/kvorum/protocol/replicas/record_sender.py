@@ -11,6 +11,7 @@ from typing import Final
 
 from mypy_extensions import mypyc_attr
 
+from kvorum.overrides import override
 from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.batch_client import LATER, OK, STALE_GENERATION, ReplyHandler
@@ -77,17 +78,21 @@ class RecordSender(ReplyHandler):
 
     # Callbacks from the link.
 
+    @override
     def on_ok(self, peer: int) -> None:
         if not self.wants_disk:
             self.end(OK)
 
+    @override
     def on_disk(self, peer: int) -> None:
         self.end(OK)
 
+    @override
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
         """Treat this as a refusal, because a record is not a valid response to a put."""
         self.end(LATER)
 
+    @override
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         if status == STALE_GENERATION:
             generations = self._generations
@@ -99,5 +104,6 @@ class RecordSender(ReplyHandler):
                 return
         self.end(status)
 
+    @override
     def on_lost(self, peer: int) -> None:
         self.end(LOST)

@@ -16,6 +16,7 @@ from typing import Final
 
 from kvorum.model.key_hashing import SPACE_RECORDS
 from kvorum.model.merkle import LEAF_BYTES, LEAVES, NO_LEAF, Trees, leaf_of, leaf_start
+from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import RECORD_READ, BackgroundScheduler, Task
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
@@ -112,6 +113,7 @@ class Scrub(Task):
         self._scanner.begin(leaf_start(first), leaf_start(min(end, LEAVES)))
         self.trees.begin_scan(first)
 
+    @override
     def work_for(self, allowance: int) -> int:
         shared = self._shared
         trees, scanner, inventory = self.trees, self._scanner, self._records.table_stats

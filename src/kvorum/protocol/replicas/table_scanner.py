@@ -4,6 +4,7 @@ from bisect import bisect_left
 from typing import Final
 
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
+from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_READ
 from kvorum.protocol.replicas.scanner import CHUNK_COST, READ_BYTES, Scanner
 from kvorum.protocol.replicas.table_stats import TableStatsIndex
@@ -24,6 +25,7 @@ class TableScanner(Scanner):
         self._table_stats = inventory
         self._table_id = table_id
 
+    @override
     def read(self, most: int, until: bytes = b"") -> list[tuple[bytes, bytes]]:
         """Return the table's next records. The result may be empty although more records follow.
 

@@ -8,6 +8,7 @@ the client that it may miss acknowledged writes.
 
 from typing import TYPE_CHECKING
 
+from kvorum.overrides import override
 from kvorum.protocol.requests.replica_set import RemoteReplica
 from kvorum.wire.batch_client import STALE_GENERATION, USE_LARGE_CONNECTION, ReplyHandler
 
@@ -39,9 +40,11 @@ class RemoteRegionRead(ReplyHandler):
         self._owner = None
         self.get.on_remote_read_failed()
 
+    @override
     def on_ok(self, peer: int) -> None:
         self._succeed()
 
+    @override
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
         if self.get.answered:
             return
@@ -55,6 +58,7 @@ class RemoteRegionRead(ReplyHandler):
         self._untried_owners = []
         self.get.on_remote_read_done()
 
+    @override
     def on_later(self, peer: int) -> None:
         """Retry a busy owner, because giving up would let the read return without its records."""
         owner = self._owner
@@ -63,6 +67,7 @@ class RemoteRegionRead(ReplyHandler):
         if not self.get.send_remote_read(owner.link, self._epoch, self):
             self.try_next_owner()
 
+    @override
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         owner = self._owner
         if (
@@ -78,9 +83,11 @@ class RemoteRegionRead(ReplyHandler):
             return
         self._fail(peer)
 
+    @override
     def on_lost(self, peer: int) -> None:
         self._fail(peer)
 
+    @override
     def on_unresponsive(self, peer: int) -> None:
         self._fail(peer)
 

@@ -11,6 +11,7 @@ from typing import Final
 
 from mypy_extensions import mypyc_attr
 
+from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.record_sender import LOST, RecordSender
 from kvorum.protocol.requests.replica_set import RemoteReplica
@@ -68,6 +69,7 @@ class CrossRegionWrite(RecordSender):
                     return
         self._finish(False)
 
+    @override
     def send(self, copy: bytes, generation: int) -> bool:
         """Send the record to the current owner. Return whether the link accepted it."""
         env = self._shared.env
@@ -83,6 +85,7 @@ class CrossRegionWrite(RecordSender):
         self._was_sent = True
         return True
 
+    @override
     def end(self, status: int) -> None:
         """Finish if an owner has the record, and otherwise try the next owner."""
         if self._ended:
@@ -96,6 +99,7 @@ class CrossRegionWrite(RecordSender):
         self._ended = True
         self._stream.end(self._began_at, is_delivered)
 
+    @override
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         if status == STALE_GENERATION:
             # If the record no longer exists here, it does not count as delivered, because it may be
@@ -105,12 +109,14 @@ class CrossRegionWrite(RecordSender):
                 return
         self.end(status)
 
+    @override
     def on_later(self, peer: int) -> None:
         """Retry the same owner, which may have been waiting for a new reap generation."""
         self._retries += 1
         if self._ended or self._retries > RETRIES_MAX or not self.send(self.copy, self._generation):
             self.end(LOST)
 
+    @override
     def on_unresponsive(self, peer: int) -> None:
         if peer == self.peer:
             self.end(LOST)

@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Final
 from kvorum.model.quorum import moving_verdict, put_verdict
 from kvorum.model.records.merge import knows_of
 from kvorum.model.records.stored_record import record_of
+from kvorum.overrides import override
 from kvorum.protocol.replicas.version_writer import RETAINED_RECORD_BYTES_MAX, CreatedVersion
 from kvorum.protocol.requests.replica_set import RemoteReplica, ReplicaSet
 from kvorum.wire.batch_client import (
@@ -352,10 +353,12 @@ class PutReplication(ReplyHandler):
 
     # Responses other than acks.
 
+    @override
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
         """Count a failure, because a record is not a valid response to a put."""
         self.on_refusal(peer, 0, b"")
 
+    @override
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         """Resend a record that was out of date. Otherwise count a failure and try a fallback."""
         owner = self.replicas.by_member.get(peer)
@@ -387,17 +390,20 @@ class PutReplication(ReplyHandler):
         if not self.answered:
             self.check_quorum()
 
+    @override
     def on_later(self, peer: int) -> None:
         owner = self.replicas.by_member.get(peer)
         if owner is not None and not self._send_to(owner):
             self._send_to_fallback(peer)
 
+    @override
     def on_overdue(self, peer: int) -> None:
         if not self.acked & self.replicas.bits[peer]:
             self._send_to_fallback(peer)
             if self.replicas.sets and not self.answered:
                 self.check_quorum()  # Another node may now count in place of the overdue peer.
 
+    @override
     def on_lost(self, peer: int) -> None:
         # Track the loss even if the put has finished, because the client may retry it.
         bit = self.replicas.bits[peer]

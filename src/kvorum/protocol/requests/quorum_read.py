@@ -32,6 +32,7 @@ from kvorum.fault_points import NO_FAULTS
 from kvorum.model.binary import count_bits
 from kvorum.model.quorum import RequestSettings, Resolution
 from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
@@ -324,6 +325,7 @@ class QuorumRead(ReplyHandler):
         if not self.answered:
             self.check_quorum()
 
+    @override
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         if status == USE_LARGE_CONNECTION and self.send_read(
             self.replicas.by_member[peer].large_link
@@ -343,6 +345,7 @@ class QuorumRead(ReplyHandler):
     def on_damaged(self, peer: int) -> None:
         """Hook: a peer could not read its data. Another replica is queried after this call."""
 
+    @override
     def on_later(self, peer: int) -> None:
         replica = self.replicas.by_member[peer]
         link = replica.large_link if self.expects_large_record() else replica.link
@@ -353,6 +356,7 @@ class QuorumRead(ReplyHandler):
         """Hook: return whether a retry should use the link for large records."""
         return False
 
+    @override
     def on_lost(self, peer: int) -> None:
         self._fail(peer)
 
@@ -361,14 +365,17 @@ class QuorumRead(ReplyHandler):
         if not self.answered and not self._query_next_owner() and not self._query_substitute():
             self.check_quorum()
 
+    @override
     def on_slow(self, peer: int) -> None:
         if not self.answered and self._query_next_owner():
             self.env.counters.hedged_gets += 1
 
+    @override
     def on_overdue(self, peer: int) -> None:
         if not self.answered and not self._query_next_owner() and not self._query_substitute():
             self.check_quorum()
 
+    @override
     def on_unresponsive(self, peer: int) -> None:
         if not self.answered:
             self._fail(peer)

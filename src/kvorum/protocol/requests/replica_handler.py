@@ -25,6 +25,7 @@ from kvorum.model.records.stored_record import (
     record_of,
     with_own,
 )
+from kvorum.overrides import override
 from kvorum.protocol.hints.hint_store import Hints
 from kvorum.protocol.replicas.merge_remote import Merger
 from kvorum.protocol.replicas.partition_state import Partitions
@@ -119,12 +120,14 @@ class ReplicaHandler(BatchHandler):
         self._ring = shared.ring
         self._shift = shared.ring.shift
 
+    @override
     def begin(self) -> None:
         """Prepare for a batch by checking once whether the store accepts writes."""
         self._refusal = self._buffer.refusal
         if not self._refusal and self._env.faults.hit("replica.answer_later"):
             self._refusal = RETRY_LATER
 
+    @override
     def position(self) -> int:
         """Return the log position that must be durable before the sync ack for this batch is sent.
 
@@ -133,6 +136,7 @@ class ReplicaHandler(BatchHandler):
         """
         return self._buffer.position
 
+    @override
     def on_put(self, key: bytes, copy: bytes, epoch: int, generation: int) -> int:
         """Store or merge a record, and return the response status."""
         partition = partition_of_key(key, self._shift)
@@ -169,6 +173,7 @@ class ReplicaHandler(BatchHandler):
         self._merger.merge_in(key, stored, copy, offset)
         return OK
 
+    @override
     def on_cross_region_put(self, key: bytes, copy: bytes, epoch: int, generation: int) -> int:
         """Merge a record from another region, and send the result to this region's other owners."""
         before = self._records.get(key)
@@ -186,6 +191,7 @@ class ReplicaHandler(BatchHandler):
                     sender.send(stored, generation)
         return status
 
+    @override
     def on_run(self, body: bytes, epoch: int, generation: int) -> int:
         """Store or merge a sorted run of records, and return the response status.
 
@@ -256,6 +262,7 @@ class ReplicaHandler(BatchHandler):
             return True
         return bool(rows) or self._buffer.quarantine_count > 0
 
+    @override
     def on_hint(self, key: bytes, body: bytes, epoch: int, generation: int) -> int:
         """Store a hint for an unavailable owner, and return the response status."""
         partition = self._ring.partition_of_engine_key(key)
@@ -274,6 +281,7 @@ class ReplicaHandler(BatchHandler):
             self.payload = self._hints.refusal.encode()
         return status
 
+    @override
     def on_append_entries(self, key: bytes, body: bytes, epoch: int) -> int:
         """Pass Raft log entries to the partition's Raft group, and return the response status."""
         partition = self._ring.partition_of_engine_key(key)
@@ -367,6 +375,7 @@ class ReplicaHandler(BatchHandler):
         self._refusal = self._buffer.away
         return self._refusal != ""
 
+    @override
     def on_get(self, key: bytes, epoch: int, generation: int, large: bool) -> int:
         """Read a record into ``payload``, and return the response status.
 
@@ -407,6 +416,7 @@ class ReplicaHandler(BatchHandler):
         self.generation = generation
         return RECORD_CATCHING_UP if behind else RECORD
 
+    @override
     def on_range(self, key: bytes, body: bytes, epoch: int, generation: int, large: bool) -> int:
         """Compare a range chunk with the coordinator's, and return the response status.
 

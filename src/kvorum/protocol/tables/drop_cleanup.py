@@ -7,6 +7,7 @@ handles all dropped tables.
 
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SPACE_HINTS, SPACE_RECORDS, TABLE_ID_OFFSET
 from kvorum.model.keyspace import BEYOND_HINTS, SPACE_SWEPT
+from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import RECORD_READ, BackgroundScheduler, Task
 from kvorum.protocol.hints.hint_store import Hints
 from kvorum.protocol.replicas.record_store import RecordStore
@@ -44,6 +45,7 @@ class DropCleanup(Task):
         if self.ids:
             self._background.wake(self)
 
+    @override
     def work_for(self, allowance: int) -> int:
         shared, table_ids = self._shared, self._in_progress
         if not self.ids or not shared.store.writable:

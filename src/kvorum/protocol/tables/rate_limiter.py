@@ -13,6 +13,7 @@ from typing import Any
 from kvorum.errors import THROTTLED, Throttled
 from kvorum.model.key_hashing import TABLE_ID_BYTES
 from kvorum.model.rate_limits import BYTES, REQUESTS, SECOND, Allowance, limit_text
+from kvorum.overrides import override
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.outcomes import count_refusal
 from kvorum.protocol.shared_state import SharedState
@@ -56,10 +57,12 @@ class MeteredChannel(ClientChannel):
         self._limits = limits
         self._subject = subject
 
+    @override
     def send(self, frame: bytes) -> None:
         self._limits.count_bytes(self._subject, len(frame))
         self._client.answer(frame)
 
+    @override
     def expect(self, size: int) -> None:
         self._client.expect(size)
 

@@ -11,6 +11,7 @@ from kvorum.operating_system import (
     sync_directory,
     sync_file,
 )
+from kvorum.overrides import override
 from kvorum.storage.filesystem import FileSystem, LogFile
 
 LOCK_FILE: Final = "lock"
@@ -58,6 +59,7 @@ class DiskFile(LogFile):
         self._is_synced = False
         self._reserved = 0  # where the zeros end
 
+    @override
     def append(self, data: bytes) -> None:
         descriptor, offset = self._descriptor, self._size
         written = os.pwrite(descriptor, data, offset)
@@ -75,17 +77,21 @@ class DiskFile(LogFile):
         except OSError:
             self._reserved = self._size  # Nothing is lost. If the disk is full, `append` says so.
 
+    @override
     def truncate(self, size: int) -> None:
         os.ftruncate(self._descriptor, size)
         self._size = self._reserved = size
 
+    @override
     def size(self) -> int:
         return self._size
 
+    @override
     def sync(self) -> None:
         sync_data(self._descriptor)
         self._is_synced = True
 
+    @override
     def close(self) -> None:
         if self._descriptor >= 0:
             os.close(self._descriptor)
@@ -129,34 +135,42 @@ class DiskFolder(FileSystem):
             return True  # A folder that cannot be looked at is not lost; the next look may succeed.
         return os.path.samestat(found, os.fstat(self._lock))
 
+    @override
     def create(self, name: str) -> LogFile:
         flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
         return DiskFile(os.open(name, flags, 0o600, dir_fd=self._folder))
 
+    @override
     def open(self, name: str) -> LogFile:
         return DiskFile(os.open(name, os.O_RDWR | os.O_CLOEXEC, dir_fd=self._folder))
 
+    @override
     def read(self, name: str) -> bytes:
         descriptor = os.open(name, os.O_RDONLY | os.O_CLOEXEC, dir_fd=self._folder)
         with os.fdopen(descriptor, "rb") as file:
             return file.read()
 
+    @override
     def names(self) -> list[str]:
         with os.scandir(self._folder) as entries:
             return sorted(entry.name for entry in entries if not entry.is_dir())
 
+    @override
     def rename(self, name: str, target: str) -> None:
         os.replace(name, target, src_dir_fd=self._folder, dst_dir_fd=self._folder)
 
+    @override
     def remove(self, name: str) -> None:
         # A log segment is removed once the storage engine has synced its records, and engines may
         # use a plain fsync.
         flush_drive_cache(self._folder)
         os.unlink(name, dir_fd=self._folder)
 
+    @override
     def sync_folder(self) -> None:
         sync_file(self._folder)
 
+    @override
     def inode(self, name: str) -> int:
         if not name:
             return os.fstat(self._folder).st_ino

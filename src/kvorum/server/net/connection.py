@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 from mypy_extensions import mypyc_attr
 
 from kvorum.config import NodeConfig
+from kvorum.overrides import override
 from kvorum.protocol.connections.inbound import InboundSession, InboundSessions
 from kvorum.protocol.connections.session import LARGE_FRAME as LARGE_FRAME
 from kvorum.protocol.connections.session import ConnectionSession, SessionConnection
@@ -103,6 +104,7 @@ class Connection(SessionConnection):
 
     # What the node and the turn call.
 
+    @override
     def send(self, frame: bytes) -> None:
         if len(frame) > LARGE_FRAME:
             frame = self.apply_output_limit(frame)
@@ -113,6 +115,7 @@ class Connection(SessionConnection):
             self.turns.dirty.append(self)
             self.first = frame
 
+    @override
     def send_all(self, frames: list[bytes]) -> None:
         for frame in frames:
             if self.dirty:
@@ -122,14 +125,17 @@ class Connection(SessionConnection):
                 self.turns.dirty.append(self)
                 self.first = frame
 
+    @override
     def pause_reading(self) -> None:
         if self.transport is not None:
             self.transport.pause_reading()
 
+    @override
     def resume_reading(self) -> None:
         if self.transport is not None:
             self.transport.resume_reading()
 
+    @override
     def schedule_held_frames(self) -> None:
         """Have ``go_on`` called when the node is through with what it is at."""
         if not self.is_put_off:
@@ -161,6 +167,7 @@ class Connection(SessionConnection):
             self._unread += self.unsent
 
     @property
+    @override
     def unsent(self) -> int:
         """Bytes that were written here, and that the other side had no room for yet."""
         return 0 if self.transport is None else self.transport.get_write_buffer_size()
@@ -180,12 +187,14 @@ class Connection(SessionConnection):
         ):
             self.cut_off(reason)
 
+    @override
     def cut_off(self, reason: str) -> None:
         """End a connection whose other side takes more memory than it may."""
         if not self.closed:
             self.turns.env.report("client_cut_off", peer=self.peer_name(), reason=reason)
             self.abort()
 
+    @override
     def end(self) -> None:
         """Close, after what was written so far has gone out."""
         if self.closed:
@@ -210,6 +219,7 @@ class Connection(SessionConnection):
         self.turns.env.report("unexpected_input", peer=self.peer_name(), error=repr(error))
         log_traceback(error)
 
+    @override
     def abort(self) -> None:
         """Close at once; nothing of this turn leaves."""
         self.first = b""
@@ -222,10 +232,12 @@ class Connection(SessionConnection):
         if transport is not None:
             transport.abort()
 
+    @override
     def proven_name(self) -> str | None:
         # ``server/tls/transport.py`` knows it; other transports answer None.
         return None if self.transport is None else self.transport.get_extra_info("node")
 
+    @override
     def peer_name(self) -> str:
         if self.transport is None:
             return ""
@@ -240,9 +252,11 @@ class FrameConnection(Connection):
 
     session: ConnectionSession
 
+    @override
     def on_open(self) -> None:
         self.session.begin()
 
+    @override
     def take_in(self, data: bytes) -> None:
         session = self.session
         try:
@@ -254,6 +268,7 @@ class FrameConnection(Connection):
         except Exception as error:
             self.on_fault(error)
 
+    @override
     def on_closed(self) -> None:
         self.session.on_closed()
 
@@ -268,6 +283,7 @@ class Listener(InboundSessions):
     def accept(self) -> "Accepted":
         return Accepted(self)
 
+    @override
     def make_room(self, reason: str) -> None:
         self.turns.begin()
         super().make_room(reason)
@@ -285,12 +301,14 @@ class Accepted(FrameConnection):
         self._timer = listener.turns.loop.call_later(HELLO_SECONDS, self._on_patience)
         self._unread_seconds = config.unread_timeout_ms / 1000
 
+    @override
     def go_on(self) -> None:
         self.is_put_off = False
         if not self.closed:
             self.take_in(b"")
             self._accepted.resume_if_ready()
 
+    @override
     def flush(self) -> None:
         if self._accepted.caller is not None:
             self._accepted.count_responses([self.first, *self.output])
@@ -298,18 +316,22 @@ class Accepted(FrameConnection):
         if self._accepted.held and not self.paused:
             self.schedule_held_frames()
 
+    @override
     def apply_output_limit(self, frame: bytes) -> bytes:
         return self._accepted.apply_output_limit(frame)
 
+    @override
     def on_closed(self) -> None:
         self._timer.cancel()
         self._accepted.on_closed()
 
+    @override
     def pause_writing(self) -> None:
         super().pause_writing()
         if self._accepted.is_established:
             self._arm_unread()
 
+    @override
     def resume_writing(self) -> None:
         if self._accepted.is_established:
             self._timer.cancel()

@@ -14,6 +14,7 @@ from typing import Any, Final, cast
 
 from kvorum.model.cluster.regions import region_name
 from kvorum.model.cluster.topology import Member
+from kvorum.overrides import override
 from kvorum.server.net.outbound import Outgoing, OutgoingPeers
 from kvorum.server.node_driver import Turns
 
@@ -29,21 +30,27 @@ class HeldTransport(asyncio.Transport):
         self._kept: list[bytes] = []
         transport.pause_reading()
 
+    @override
     def write(self, data: Any) -> None:
         self._kept.append(data)
 
+    @override
     def get_write_buffer_size(self) -> int:
         return self.transport.get_write_buffer_size() + sum(map(len, self._kept))
 
+    @override
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         return self.transport.get_extra_info(name, default)
 
+    @override
     def is_closing(self) -> bool:
         return self.transport.is_closing()
 
+    @override
     def close(self) -> None:
         self.transport.abort()
 
+    @override
     def abort(self) -> None:
         self.transport.abort()
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from kvorum.client.net.addresses import Address
 from kvorum.client.net.resolver import Unreachable
 from kvorum.model.cluster.topology import Member
+from kvorum.overrides import override
 from kvorum.protocol.connections.outbound import open_session
 from kvorum.protocol.connections.peer_connector import (
     HANDSHAKE_TIMEOUT_US,
@@ -41,6 +42,7 @@ class Outgoing(FrameConnection):
         self.connected: socket.socket | None = None
         self.connecting: asyncio.Task[None] | None = None
 
+    @override
     def connection_lost(self, error: Exception | None) -> None:
         if error is not None and not self.closed:
             self.turns.begin()
@@ -56,6 +58,7 @@ class Outgoing(FrameConnection):
                 self.take_in(data if decrypt is None else decrypt(data))
 
     @property
+    @override
     def is_retransmitting(self) -> bool:
         if TCP_INFO is None or self.connected is None:
             return False
@@ -65,17 +68,21 @@ class Outgoing(FrameConnection):
             return False  # It is closed, which is about to be told.
         return bool(info[REPEATS_AT])
 
+    @override
     def pause_writing(self) -> None:
         """Read on: the member may read none of ours until we have read its answers."""
         self.paused = True
 
+    @override
     def resume_writing(self) -> None:
         self.paused = False
 
+    @override
     def flush(self) -> None:
         super().flush()
         self.bound_unread("it does not read what it is sent")
 
+    @override
     def on_closed(self) -> None:
         if self.connecting is not None:
             self.connecting.cancel()
@@ -103,9 +110,11 @@ class OutgoingPeers(PeerConnections):
         }
         self.keep([member for member in ring.topology.members if member.id != turns.node.me])
 
+    @override
     def keep(self, others: Sequence[Member]) -> None:
         super().keep([self._moved.get((member.id, member.address), member) for member in others])
 
+    @override
     def dial(self, connector: Connector) -> SessionConnection:
         attempt = Outgoing(self._turns, connector)
         attempt.connecting = task = self._turns.loop.create_task(self._connect(connector, attempt))

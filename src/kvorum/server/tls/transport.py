@@ -14,6 +14,7 @@ from time import monotonic, monotonic_ns
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from kvorum.client.net.tls import SpeaksPlain, TlsFailed, TlsStream
+from kvorum.overrides import override
 from kvorum.server.logging_setup import log_traceback
 from kvorum.wire.codec import encode
 from kvorum.wire.framing import HTTP_STARTS
@@ -93,14 +94,17 @@ class TlsTransport(asyncio.Transport):
 
     # What the connection inside calls.
 
+    @override
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if self._stream.is_open:
             self._transport.write(self._stream.encrypt(data))
 
+    @override
     def write_eof(self) -> None:
         self._say_end()
         self._transport.write_eof()
 
+    @override
     def close(self) -> None:
         if not self._transport.is_closing():
             self._say_end()
@@ -111,21 +115,27 @@ class TlsTransport(asyncio.Transport):
             self._has_ended = True
             self._transport.write(self._stream.end())
 
+    @override
     def abort(self) -> None:
         self._transport.abort()
 
+    @override
     def is_closing(self) -> bool:
         return self._transport.is_closing()
 
+    @override
     def get_write_buffer_size(self) -> int:
         return self._transport.get_write_buffer_size()
 
+    @override
     def pause_reading(self) -> None:
         self._transport.pause_reading()
 
+    @override
     def resume_reading(self) -> None:
         self._transport.resume_reading()
 
+    @override
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         """Return transport information, with two more names: ``node`` and ``decrypt``.
 
@@ -163,6 +173,7 @@ class AcceptedTls(TlsTransport):
         self._waits_since = 0.0  # for its turn to shake hands; 0: it does not
         self._kept_until = 0.0  # when a turn came that it had to wait for long
 
+    @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         # At once: the connection inside is counted, and ends one that takes too long.
@@ -194,13 +205,16 @@ class AcceptedTls(TlsTransport):
             self._transport.pause_reading()
             self._security.handshakes.add(self)
 
+    @override
     def eof_received(self) -> bool:
         return self._inner.eof_received() or False if self._is_plain else super().eof_received()
 
+    @override
     def connection_lost(self, error: Exception | None) -> None:
         self._security.plain_count -= self._is_plain
         super().connection_lost(error)
 
+    @override
     def write(self, data: bytes | bytearray | memoryview) -> None:
         stream = self._stream
         if stream.is_open:  # First, as for each answer.
@@ -210,10 +224,12 @@ class AcceptedTls(TlsTransport):
         else:
             self._early.append(bytes(data))
 
+    @override
     def _say_end(self) -> None:
         if not self._is_plain:
             super()._say_end()
 
+    @override
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         if self._is_plain:
             return self._transport.get_extra_info(name, default)
@@ -278,6 +294,7 @@ class OpenedTls(TlsTransport):
         self._member = member
         self._on_plain = on_plain
 
+    @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         # What is told to the connection inside begins with the end of the handshake, as clocks are
@@ -312,6 +329,7 @@ class OpenedTls(TlsTransport):
             if plain:
                 self._inner.data_received(plain)
 
+    @override
     def _report(self, reason: str) -> None:
         """Tell the connection that the other side's certificate was refused."""
         self._connection.connector.log_failure(reason, at_once=True)

@@ -15,6 +15,7 @@ from kvorum.model.records.hint import Hint, decode_hint, hinted_copy
 from kvorum.model.records.merge import alive, lacks_data, seen_of
 from kvorum.model.records.record import LWW, Value, order_of, record_flags, split_values, supersedes
 from kvorum.model.records.stored_record import record_of
+from kvorum.overrides import override
 from kvorum.protocol.replicas.partition_state import ReplicaRole
 from kvorum.simulator.checks.hint_bounds import check_hint_bounds
 from kvorum.simulator.checks.key_history import (
@@ -58,6 +59,7 @@ class History(OutcomeObserver):
     def sent(self, write: Write) -> None:
         self.writes[write.put_id] = write
 
+    @override
     def on_turn(self, process: "Process", overlay_before: int) -> None:
         buffer = process.store.buffer
         if buffer.bytes >= buffer.limit_bytes:
@@ -65,16 +67,20 @@ class History(OutcomeObserver):
         check_memory_bounds(process, overlay_before)
         check_not_stuck(process)
 
+    @override
     def on_generations_adopted(self, process: "Process") -> None:
         self._world.checks.on_generations_adopted(process)
 
+    @override
     def on_restored(self, machine: "Machine", taken_at: int) -> None:
         self._world.wiped_regions.end(machine.region, taken_at)
 
+    @override
     def on_put_comes(self, port: "SimulatedInboundConnection", payload: bytes) -> None:
         put = PutRequest(payload)
         port.puts[put.number] = put.put_id
 
+    @override
     def on_answer_leaves(
         self, process: "Process", port: "SimulatedInboundConnection", frame: bytes
     ) -> None:
@@ -83,6 +89,7 @@ class History(OutcomeObserver):
 
     # Observing the stores.
 
+    @override
     def watch(self, process: "Process") -> None:
         """Intercept all writes and deletes in the store of this process from now on."""
         super().watch(process)
@@ -572,12 +579,14 @@ class History(OutcomeObserver):
             default=-1,
         )
 
+    @override
     def on_start(self, machine: "Machine") -> None:
         """Mark all copies on a machine as durable, because startup replays and syncs the log."""
         for copy in machine.copies:
             copy.durable = True
             copy.position = -1
 
+    @override
     def on_death(self, machine: "Machine", power: bool) -> None:
         """Record which copies survive the end of a process.
 
@@ -603,6 +612,7 @@ class History(OutcomeObserver):
         if machine.volatile:
             self._forget_reaps(machine)
 
+    @override
     def on_destroyed(self, machine: "Machine", key: bytes = b"", since: int = -1) -> None:
         """Record that a machine has lost all data, one key, or everything written
         after ``since``.

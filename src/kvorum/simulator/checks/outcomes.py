@@ -2,6 +2,7 @@
 
 from typing import TYPE_CHECKING
 
+from kvorum.overrides import override
 from kvorum.simulator.checks.refused_writes import RefusedWriteChecker
 from kvorum.simulator.checks.request_counts import RequestCounts
 from kvorum.simulator.observer import SimulationObserver
@@ -19,12 +20,15 @@ class OutcomeObserver(SimulationObserver):
         self.refused_writes = RefusedWriteChecker(world)
         self.request_counts = RequestCounts(world)
 
+    @override
     def watch(self, process: "Process") -> None:
         self.refused_writes.watch(process)
         self.request_counts.watch(process)
 
+    @override
     def on_client_frame(self, port: "SimulatedInboundConnection", payload: bytes) -> None:
         self.request_counts.on_request(port, payload)
 
+    @override
     def on_frames_leave(self, port: "SimulatedInboundConnection", frames: list[bytes]) -> None:
         self.request_counts.on_responses(port, frames)

@@ -15,6 +15,7 @@ from kvorum.features.rebalancing.feature import Rebalancing
 from kvorum.model.cluster.lost_regions import GIVEN_UP
 from kvorum.model.cluster.regions import region_from_text, region_name
 from kvorum.model.cluster.topology import decode_topology
+from kvorum.overrides import override
 from kvorum.simulator.plans.plan import SECOND, PlannedFault
 from kvorum.simulator.runtime.machine import Machine
 from kvorum.simulator.workloads.key_value import SimulatedClient
@@ -199,6 +200,7 @@ class DeclareLostRequest(MembershipRequest):
         request = partial(ControlRequest, RecoverQuery(0, [], regions), MemberChanged)
         super().__init__(world, request, lambda _: world.count("regions given up"), by)
 
+    @override
     def send(self) -> None:
         """Send the request, unless an earlier attempt succeeded and only its response was lost.
 
@@ -211,6 +213,7 @@ class DeclareLostRequest(MembershipRequest):
         else:
             super().send()
 
+    @override
     def _is_final(self, error: KvorumError) -> bool:
         """Return whether the refusal is final, because the region really is still reachable.
 
@@ -222,6 +225,7 @@ class DeclareLostRequest(MembershipRequest):
         running_regions = [region_name(process.machine.region) for process in self._world.running]
         return self._world.healed and any(region in running_regions for region in self._regions)
 
+    @override
     def on_refused(self, error: KvorumError) -> None:
         """Remove only the destroyed nodes, because new nodes may have joined their region."""
         world = self._world

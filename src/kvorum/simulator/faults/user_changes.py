@@ -15,6 +15,7 @@ from kvorum.client.ops.requests import Request, make_get
 from kvorum.errors import NotAllowed, Refused
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.model.users import OWNER, Level, key_of
+from kvorum.overrides import override
 from kvorum.simulator.checks.users import COVERING, UserChecks, UserEdit, UserKey
 from kvorum.simulator.plans.plan import SECRET
 from kvorum.simulator.workloads.key_value import SimulatedClient
@@ -44,6 +45,7 @@ class Impostor(SimulatedClient):
         self._role = role
         self._greeted: dict[int, None] = {}
 
+    @override
     def send(self, channel: int, frame: bytes) -> None:
         # A second frame on the connection means that the node accepted the handshake.
         if channel in self._greeted:

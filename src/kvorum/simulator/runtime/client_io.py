@@ -10,6 +10,7 @@ from kvorum.client.core.connection_pool import IoAdapter
 from kvorum.client.core.session import ClientSession
 from kvorum.client.net.addresses import Address
 from kvorum.client.ops.requests import Request
+from kvorum.overrides import override
 from kvorum.simulator.runtime.client_world import ClientWorld
 from kvorum.simulator.runtime.network import Attempt, End, Receiver
 
@@ -28,17 +29,21 @@ class Channel(Receiver):
         self.end: End | None = None
         self.attempt: Attempt = client.world.network.connect(client.host, target, self)
 
+    @override
     def on_connected(self, end: End) -> None:
         self.end = end
         self.client.call_session(lambda session: session.on_opened(self.number))
 
+    @override
     def on_refused(self, cause: str) -> None:
         self.client.channels.pop(self.number, None)
         self.client.call_session(lambda session: session.on_closed(self.number, cause, True))
 
+    @override
     def on_data(self, data: bytes) -> None:
         self.client.call_session(lambda session: session.on_received(self.number, data))
 
+    @override
     def on_end(self, cause: str) -> None:
         self.client.channels.pop(self.number, None)
         self.client.call_session(lambda session: session.on_closed(self.number, cause))
@@ -71,10 +76,12 @@ class SimulatedIoAdapter(IoAdapter):
 
     # Methods called by the session.
 
+    @override
     def open(self, channel: int, address: Address, turn: int) -> None:
         target = self.world.member_at(address)
         self.channels[channel] = Channel(self, channel, target)
 
+    @override
     def send(self, channel: int, frame: bytes) -> None:
         connection = self.channels.get(channel)
         if connection is not None and connection.end is not None:
@@ -82,6 +89,7 @@ class SimulatedIoAdapter(IoAdapter):
                 self.world.formatter.sent(connection.end, frame)
             connection.end.send(frame)
 
+    @override
     def close(self, channel: int) -> None:
         connection = self.channels.pop(channel, None)
         if connection is not None:

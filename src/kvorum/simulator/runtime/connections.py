@@ -7,6 +7,7 @@ same as in the real server (``protocol/connections``).
 
 from typing import TYPE_CHECKING
 
+from kvorum.overrides import override
 from kvorum.protocol.connections.inbound import InboundSession
 from kvorum.protocol.connections.outbound import open_session
 from kvorum.protocol.connections.peer_connector import Connector, PeerConnections
@@ -44,16 +45,20 @@ class Connection(SessionConnection, Receiver):
 
     # Methods called by the network, between event loop iterations.
 
+    @override
     def on_connected(self, end: End) -> None:
         self.socket = end
         self.process.arrived(self, self.begin, b"")
 
+    @override
     def on_refused(self, cause: str) -> None:
         self.process.arrived(self, self.finish, b"")
 
+    @override
     def on_data(self, data: bytes) -> None:
         self.process.arrived(self, self.take_in, data)
 
+    @override
     def on_end(self, cause: str) -> None:
         self.process.arrived(self, self.finish, b"")
 
@@ -88,12 +93,14 @@ class Connection(SessionConnection, Receiver):
 
     # Methods called by the session and the node.
 
+    @override
     def send(self, frame: bytes) -> None:
         if not self.dirty:
             self.dirty = True
             self.process.unsent.append(self)
         self.output.append(frame if len(frame) <= LARGE_FRAME else self.apply_output_limit(frame))
 
+    @override
     def send_all(self, frames: list[bytes]) -> None:
         if not self.dirty:
             self.dirty = True
@@ -101,15 +108,19 @@ class Connection(SessionConnection, Receiver):
         self.output += frames
 
     @property
+    @override
     def unsent(self) -> int:
         """Always 0, because the simulated network accepts all output immediately."""
         return 0
 
+    @override
     def pause_reading(self) -> None:
         """Do nothing, because the session buffers the input that arrives while it is paused."""
 
+    @override
     def resume_reading(self) -> None: ...
 
+    @override
     def schedule_held_frames(self) -> None:
         self.process.put_off[self] = None
 
@@ -130,6 +141,7 @@ class Connection(SessionConnection, Receiver):
                     formatter.sent(self.socket, frame)
             self.socket.send(b"".join(output))
 
+    @override
     def end(self) -> None:
         if self.closed:
             return
@@ -145,6 +157,7 @@ class Connection(SessionConnection, Receiver):
         if self.socket is not None:
             self.socket.close()
 
+    @override
     def abort(self) -> None:
         self.output = []
         if not self.closed:
@@ -152,11 +165,13 @@ class Connection(SessionConnection, Receiver):
             self.on_closed()
         self.hang_up()
 
+    @override
     def cut_off(self, reason: str) -> None:
         if not self.closed:
             self.process.env.report("client_cut_off", peer=self.peer_name(), reason=reason)
             self.abort()
 
+    @override
     def peer_name(self) -> str:
         return "" if self.socket is None else f"host {self.socket.other.host}"
 
@@ -175,6 +190,7 @@ class SimulatedOutboundConnection(Connection):
         )
 
     @property
+    @override
     def is_retransmitting(self) -> bool:
         socket = self.socket
         if socket is None or not socket.held_up:
@@ -183,13 +199,16 @@ class SimulatedOutboundConnection(Connection):
             socket.go_on()
         return True
 
+    @override
     def begin(self, data: bytes) -> None:
         super().begin(data)
         self.connector.on_connected(self)
 
+    @override
     def on_refused(self, cause: str) -> None:
         self.process.arrived(self, lambda _: self.connector.on_failed(self, cause, True), b"")
 
+    @override
     def on_closed(self) -> None:
         self.attempt.abandoned = True
         super().on_closed()
@@ -204,6 +223,7 @@ class SimulatedPeers(PeerConnections):
         me = process.machine.member
         self.keep([member for member in process.node.ring.topology.members if member.id != me])
 
+    @override
     def dial(self, connector: Connector) -> SessionConnection:
         return SimulatedOutboundConnection(self._process, connector)
 
@@ -226,6 +246,7 @@ class SimulatedInboundConnection(Connection):
         self.puts: dict[int, bytes] = {}
         end.owner = self
 
+    @override
     def note(self, payload: bytes) -> None:
         super().note(payload)
         if self.accepted.is_established and not self.accepted.is_member:
@@ -233,6 +254,7 @@ class SimulatedInboundConnection(Connection):
         if payload[0] == PUT:
             self.process.world.observer.on_put_comes(self, payload)
 
+    @override
     def proven_name(self) -> str | None:
         """Return the member name that the peer's certificate would have if TLS were simulated."""
         if self.process.accepted.access is None or self.socket is None:
@@ -240,14 +262,17 @@ class SimulatedInboundConnection(Connection):
         caller = self.process.world.all_machines.get(self.socket.other.host)
         return "" if caller is None else caller.name
 
+    @override
     def go_on(self) -> None:
         if not self.closed:
             self.take_in(b"")
             self.accepted.resume_if_ready()
 
+    @override
     def apply_output_limit(self, frame: bytes) -> bytes:
         return self.accepted.apply_output_limit(frame)
 
+    @override
     def flush(self) -> None:
         if not self.gone:
             self.process.world.observer.on_frames_leave(self, self.output)

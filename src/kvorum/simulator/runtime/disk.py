@@ -16,6 +16,7 @@ from collections.abc import Callable
 from random import Random
 from typing import Final, NamedTuple
 
+from kvorum.overrides import override
 from kvorum.storage.filesystem import FileSystem, LogFile
 
 # The largest run of zeros that a power loss leaves in the middle of a file.
@@ -71,6 +72,7 @@ class DiskFile(LogFile):
         self._content = content
         self.closed = False
 
+    @override
     def append(self, data: bytes) -> None:
         assert not self.closed, "append to a closed file"
         if self._system.fail_append:
@@ -81,18 +83,22 @@ class DiskFile(LogFile):
         if fitting < len(data):
             raise OSError(errno.ENOSPC, "No space left on device")
 
+    @override
     def truncate(self, size: int) -> None:
         if self._system.fail_truncate:
             raise OSError(errno.EIO, "Input/output error")
         self._system.free_bytes += len(self._content.bytes) - size
         self._content.cut(size)
 
+    @override
     def size(self) -> int:
         return len(self._content.bytes)
 
+    @override
     def sync(self) -> None:
         self._system.sync(self._content)
 
+    @override
     def close(self) -> None:
         self.closed = True
 
@@ -131,6 +137,7 @@ class Disk(FileSystem):
             raise FileNotFoundError(errno.ENOENT, "No such file", name)
         return self._names[name]
 
+    @override
     def create(self, name: str) -> LogFile:
         if name in self._names:
             raise FileExistsError(errno.EEXIST, "File exists", name)
@@ -138,20 +145,25 @@ class Disk(FileSystem):
         self._changed()
         return DiskFile(self, content)
 
+    @override
     def open(self, name: str) -> LogFile:
         return DiskFile(self, self._find(name))
 
+    @override
     def read(self, name: str) -> bytes:
         return bytes(self._find(name).bytes)
 
+    @override
     def names(self) -> list[str]:
         return sorted(self._names)
 
+    @override
     def rename(self, name: str, target: str) -> None:
         self._names[target] = self._find(name)
         del self._names[name]
         self._changed()
 
+    @override
     def remove(self, name: str) -> None:
         self.free_bytes += len(self._find(name).bytes)
         del self._names[name]
@@ -167,6 +179,7 @@ class Disk(FileSystem):
         else:
             content.settle(moment.sizes.get(content.number, len(content.bytes)))
 
+    @override
     def sync_folder(self) -> None:
         if self.fail_sync:
             raise OSError(errno.EIO, "Input/output error")
@@ -176,6 +189,7 @@ class Disk(FileSystem):
         self._history = self._history[changes - self._forgotten :]
         self._forgotten = changes
 
+    @override
     def inode(self, name: str) -> int:
         return self._find(name).number if name else self.folder_number
 

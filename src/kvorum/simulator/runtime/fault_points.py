@@ -10,6 +10,7 @@ restarted after a pause.
 from typing import TYPE_CHECKING, Final
 
 from kvorum.fault_points import Faults
+from kvorum.overrides import override
 from kvorum.simulator.runtime.process import ProcessDied
 
 if TYPE_CHECKING:
@@ -45,6 +46,7 @@ class SimulatedFaults(Faults):
             for name in machine.world.plan.points
         }
 
+    @override
     def hit(self, name: str) -> bool:
         random = self._live.get(name)
         if random is None:
@@ -62,6 +64,7 @@ class SimulatedFaults(Faults):
             world.until_healed(random.choice(RESTART_PAUSES_US), machine.restart_if_failed)
         return True
 
+    @override
     def crash(self, name: str) -> None:
         if not self.hit(name):
             return

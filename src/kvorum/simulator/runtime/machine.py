@@ -13,6 +13,7 @@ from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.key_hashing import SPACE_RECORDS
 from kvorum.model.keyspace import BEYOND_HINTS, SPACE_LOG
+from kvorum.overrides import override
 from kvorum.protocol.replicas.catch_up import mark_first_store
 from kvorum.protocol.topology.sync import newest_topology
 from kvorum.simulator.runtime.disk import Disk
@@ -43,11 +44,13 @@ class SimulatedEngine(DurableMemoryEngine):
         self._machine = machine
         self.full = False
 
+    @override
     def get(self, key: bytes) -> bytes | None:
         if SPACE_RECORDS <= key < BEYOND_HINTS:
             self._may_be_unavailable()
         return super().get(key)
 
+    @override
     def scan(
         self, lo: bytes, hi: bytes, limit: int, reverse: bool = False, most_bytes: int = SCAN_BYTES
     ) -> Rows:
@@ -65,6 +68,7 @@ class SimulatedEngine(DurableMemoryEngine):
         ):
             raise EngineFull("")
 
+    @override
     def commit(self, drops: Ranges, deletes: list[bytes], puts: Rows) -> None:
         if self.full:
             raise EngineFull("the engine is out of space")

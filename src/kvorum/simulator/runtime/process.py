@@ -21,6 +21,7 @@ from kvorum.features.registry import FEATURES
 from kvorum.model.cluster.peer_selection import members_on_call
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology
+from kvorum.overrides import override
 from kvorum.protocol.connections.authorization import Access
 from kvorum.protocol.connections.inbound import STOPPED, CleanShutdown, InboundSessions
 from kvorum.protocol.connections.session import RefusedWrites
@@ -74,13 +75,16 @@ class SimulatedEnvironment(Environment):
         mesh_limit = process.config.mesh_members_max
         self.on_topology(others, members_on_call(process.topology, machine.member, mesh_limit))
 
+    @override
     def random_of(self, part: str) -> Random:
         machine = self._process.machine
         return machine.world.schedule.random_for(f"machine/{machine.member}/{part}")
 
+    @override
     def entropy(self, size: int) -> bytes:
         return self._process.machine.draw(size)
 
+    @override
     def report(self, event: str, **detail: Any) -> None:
         machine = self._process.machine
         if machine.world.formatter is not None:
@@ -93,6 +97,7 @@ class SimulatedEnvironment(Environment):
         if event == "topology_in_force":
             machine.world.on_topology(machine, self._process.node.ring.topology)
 
+    @override
     def leave(self, reason: str) -> None:
         machine = self._process.machine
         if machine.should_run:
@@ -101,6 +106,7 @@ class SimulatedEnvironment(Environment):
             machine.has_left = True
             machine.world.schedule.after(0, machine.stop)
 
+    @override
     def stop(self, reason: str) -> None:
         self._process.report_failure(f"the node stopped itself: {reason}")
 

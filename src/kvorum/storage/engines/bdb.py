@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from berkeleydb import db
 
+from kvorum.overrides import override
 from kvorum.storage.engine import (
     SCAN_BYTES,
     Capabilities,
@@ -118,11 +119,13 @@ class BdbEngine(Engine):
                     self._survive()
                 raise failed from error
 
+    @override
     def get(self, key: bytes) -> bytes | None:
         with self._snapshot() as txn:
             value: bytes | None = self._db.get(key, None, txn)
         return value
 
+    @override
     def scan(
         self, lo: bytes, hi: bytes, limit: int, reverse: bool = False, most_bytes: int = SCAN_BYTES
     ) -> Rows:
@@ -148,6 +151,7 @@ class BdbEngine(Engine):
                 cursor.close()
         return rows
 
+    @override
     def commit(self, drops: Ranges, deletes: list[bytes], puts: Rows) -> None:
         if not self._usable:
             with self._reading:
@@ -204,6 +208,7 @@ class BdbEngine(Engine):
             self._opens_at = monotonic() + PAUSE_SECONDS
             raise
 
+    @override
     def trim(self) -> None:
         if not self._usable:
             with self._reading:
@@ -213,6 +218,7 @@ class BdbEngine(Engine):
         except db.DBError as error:
             raise failure(NAME, COMMIT, error, self._folder) from error
 
+    @override
     def stats(self) -> EngineStats:
         try:
             with os.scandir(self._folder) as files:
@@ -251,6 +257,7 @@ class BdbEngine(Engine):
                 cursor.close()
         return round(count)
 
+    @override
     def close(self) -> None:
         with self._reading, suppress(db.DBError):  # What is not in its file is in its log.
             self._db.close()

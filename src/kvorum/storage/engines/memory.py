@@ -9,6 +9,7 @@ from typing import ClassVar, Final
 
 from mypy_extensions import mypyc_attr
 
+from kvorum.overrides import override
 from kvorum.storage.engine import SCAN_BYTES, Capabilities, Engine, EngineStats, Ranges, Rows
 from kvorum.storage.sorted_keys import KeyOrder
 
@@ -28,9 +29,11 @@ class MemoryEngine(Engine):
         self.records: dict[bytes, bytes] = {}  # open to fault injection; keys leave by `commit`
         self._order = KeyOrder(self.records)
 
+    @override
     def get(self, key: bytes) -> bytes | None:
         return self.records.get(key)
 
+    @override
     def scan(
         self, lo: bytes, hi: bytes, limit: int, reverse: bool = False, most_bytes: int = SCAN_BYTES
     ) -> Rows:
@@ -48,6 +51,7 @@ class MemoryEngine(Engine):
         """Do now what the next scan would have to do if many keys were added."""
         self._order.keep_up()
 
+    @override
     def commit(self, drops: Ranges, deletes: list[bytes], puts: Rows) -> None:
         for lo, hi in drops:
             self._order.remove_between(lo, hi)
@@ -55,6 +59,7 @@ class MemoryEngine(Engine):
             self._order.remove(deletes)
         self.records.update(puts)
 
+    @override
     def stats(self) -> EngineStats:
         records = self.records
         if not records:
@@ -62,6 +67,7 @@ class MemoryEngine(Engine):
         some = list(islice(records.values(), SAMPLE))  # counting all would block the event loop
         return EngineStats(len(records), sum(map(len, some)) * len(records) // len(some), 0)
 
+    @override
     def close(self) -> None:
         """Do nothing: the contents live as long as the object."""
 

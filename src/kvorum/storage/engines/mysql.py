@@ -25,6 +25,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 import pymysql
 from pymysql.cursors import SSCursor
 
+from kvorum.overrides import override
 from kvorum.storage.engine import (
     MAX_KEY_BYTES,
     SAMPLE,
@@ -115,6 +116,7 @@ class MysqlEngine(Engine):
             self.close()
             raise failure(NAME, OPEN, error) from error
 
+    @override
     def check_record(self, size: int) -> None:
         self._record_bytes = min(max(size, RECORD_BYTES), LARGEST_PACKET)
         try:
@@ -194,6 +196,7 @@ class MysqlEngine(Engine):
         if self._closed.is_set():
             _close(self._reader)
 
+    @override
     def get(self, key: bytes) -> bytes | None:
         def ask(connection: Any) -> list[Any]:
             with connection.cursor() as cursor:
@@ -203,6 +206,7 @@ class MysqlEngine(Engine):
         rows = self._read(ask)
         return rows[0][1] if rows else None
 
+    @override
     def scan(
         self, lo: bytes, hi: bytes, limit: int, reverse: bool = False, most_bytes: int = SCAN_BYTES
     ) -> Rows:
@@ -252,6 +256,7 @@ class MysqlEngine(Engine):
             if error.args[0] != CANCELLED:
                 raise
 
+    @override
     def stats(self) -> EngineStats:
         def ask(connection: Any) -> list[Any]:
             with connection.cursor() as cursor:
@@ -263,6 +268,7 @@ class MysqlEngine(Engine):
 
     # Writing.
 
+    @override
     def commit(self, drops: Ranges, deletes: list[bytes], puts: Rows) -> None:
         try:
             self._make_ready()
@@ -299,6 +305,7 @@ class MysqlEngine(Engine):
             _close(self._writer)  # A new connection has the settings of then.
             raise EngineFull(f"{problem}. Until then nothing is moved there")
 
+    @override
     def close(self) -> None:
         self._closed.set()
         with self._reading:

@@ -21,6 +21,7 @@ from struct import Struct
 from threading import Lock
 from typing import ClassVar, Final
 
+from kvorum.overrides import override
 from kvorum.storage.engine import (
     SAMPLE,
     SCAN_BYTES,
@@ -101,6 +102,7 @@ class SqliteEngine(Engine):
             raise
         return connection
 
+    @override
     def get(self, key: bytes) -> bytes | None:
         try:
             with self._reading:
@@ -111,6 +113,7 @@ class SqliteEngine(Engine):
             raise EngineFailed("SQLite has a value of another type under a key")
         return rows[0][0] if rows else None
 
+    @override
     def scan(
         self, lo: bytes, hi: bytes, limit: int, reverse: bool = False, most_bytes: int = SCAN_BYTES
     ) -> Rows:
@@ -132,6 +135,7 @@ class SqliteEngine(Engine):
             raise failure("SQLite", READ, error) from error
         return rows
 
+    @override
     def commit(self, drops: Ranges, deletes: list[bytes], puts: Rows) -> None:
         writer = self._writer
         try:
@@ -152,6 +156,7 @@ class SqliteEngine(Engine):
         except sqlite3.Error as error:
             raise failure("SQLite", COMMIT, error) from error
 
+    @override
     def stats(self) -> EngineStats:
         try:
             used = sum(
@@ -183,6 +188,7 @@ class SqliteEngine(Engine):
             raise failure("SQLite", READ, error) from error
         return round(int(last) * share / COUNTED_PLACES)
 
+    @override
     def close(self) -> None:
         with self._reading:
             self._reader.close()

@@ -39,6 +39,7 @@ from kvorum.features.atomic.raft.log import NEVER, NO_LEADER_ID, RaftLog, Role, 
 from kvorum.features.atomic.raft.primary_region import PrimaryRegion
 from kvorum.model.binary import count_bits
 from kvorum.model.records.record import NO_PUT_ID
+from kvorum.overrides import override
 from kvorum.protocol.durability_queue import AwaitsDisk
 from kvorum.protocol.requests.replica_set import RemoteReplica, ReplicaSet
 from kvorum.wire.batch_client import ReplyHandler, pack_append_entries
@@ -146,6 +147,7 @@ class _AppendResponseHandler(ReplyHandler):
             follower.match_index < last_index and not leader.volatile_mask & follower.bit
         )
 
+    @override
     def on_ok(self, peer: int) -> None:
         follower = self._follower
         follower.is_voting = True
@@ -158,11 +160,13 @@ class _AppendResponseHandler(ReplyHandler):
         else:
             self.on_disk(peer)
 
+    @override
     def on_disk(self, peer: int) -> None:
         if self._attempt == self._follower.attempt:
             self._follower.match_index = max(self._follower.match_index, self._last_index)
         self._leader.advance_commit_index()
 
+    @override
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
         """Handle a rejection (see ``append_entries.py``)."""
         follower = self._follower
@@ -179,9 +183,11 @@ class _AppendResponseHandler(ReplyHandler):
             follower.is_voting = False
             follower.commit_index = max(follower.commit_index, self._commit_index)
 
+    @override
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         self._retry_later()
 
+    @override
     def on_lost(self, peer: int) -> None:
         """Reset the match index, because the follower may come back with a different disk."""
         if self._attempt == self._follower.attempt:
@@ -206,6 +212,7 @@ class _LocalSync(AwaitsDisk):
         self._leader = leader
         self._index = index
 
+    @override
     def on_durable(self) -> None:
         self._leader.on_synced(self._index)
 
