@@ -1,1 +1,1 @@
-"""Values and arithmetic of the store: no time, no messages, no I/O."""
+"""The data model and its pure algorithms. This package reads no clock and does no I/O."""

@@ -1,9 +1,7 @@
-"""Reads and writes the numbers of encoded bytes, without a sign; counts bits.
+"""Reads and writes unsigned integers in byte strings, and counts bits.
 
-All are little-endian but those of ``write_u64_be``.
-
-Compiled, each call is a few machine instructions, where one of a ``Struct`` or of a method is
-hundreds.
+All integers are little-endian, except in ``write_u64_be``. When compiled with mypyc, each of these
+functions takes a few machine instructions, whereas a call of a ``Struct`` method takes hundreds.
 """
 
 from collections.abc import Callable
@@ -21,11 +19,13 @@ from librt.strings import (
 from mypy_extensions import i64
 
 T = TypeVar("T")
-# The type of ``Struct.unpack_from``, which is given an offset. Where it says what the struct has in
-# it, compiled code computes with the values natively.
+# The type of ``Struct.unpack_from``, called with an offset. If ``T`` spells out the types of the
+# struct's fields, compiled code can use native arithmetic on the unpacked values.
 Unpack = Callable[[bytes, int], T]
 
-SMALL: Final = 1 << 61  # Compiled code compares with higher constants by a call.
+# Compiled code needs a function call to compare with larger constants, so this bound is tested
+# first.
+SMALL: Final = 1 << 61
 _counts: Final = bytes(number.bit_count() for number in range(256))
 
 
@@ -35,34 +35,34 @@ def count_bits(mask: int) -> int:
 
 
 def u32(data: bytes, offset: i64) -> i64:
-    """Return the number in the four bytes at ``offset``."""
+    """Return the unsigned 32-bit integer at ``offset``."""
     number: int = read_i32_le(data, offset)
     return number & 0xFFFFFFFF
 
 
 def u64(data: bytes, offset: i64) -> int:
-    """Return the number in the eight bytes at ``offset``."""
+    """Return the unsigned 64-bit integer at ``offset``."""
     number: int = read_i64_le(data, offset)
     return number if number >= 0 else number + (1 << 64)
 
 
 def write_u16(made: BytesWriter, number: i64) -> None:
-    """Append a number as two bytes."""
+    """Append an unsigned 16-bit integer."""
     signed: int = number - (number >> 15 << 16)
     write_i16_le(made, signed)
 
 
 def write_u32(made: BytesWriter, number: i64) -> None:
-    """Append a number as four bytes."""
+    """Append an unsigned 32-bit integer."""
     signed: int = number - (number >> 31 << 32)
     write_i32_le(made, signed)
 
 
 def write_u64(made: BytesWriter, number: int) -> None:
-    """Append a number as eight bytes."""
+    """Append an unsigned 64-bit integer."""
     write_i64_le(made, number if number < SMALL or number < 1 << 63 else number - (1 << 64))
 
 
 def write_u64_be(made: BytesWriter, number: int) -> None:
-    """Append a number as eight bytes, the highest first: so the bytes sort like the numbers."""
+    """Append an unsigned 64-bit integer in big-endian order, so that it sorts numerically."""
     write_i64_be(made, number if number < SMALL or number < 1 << 63 else number - (1 << 64))

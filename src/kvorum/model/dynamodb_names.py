@@ -20,9 +20,9 @@ _STORAGE: Final = re.compile(r"dynamodb\.(.{3,95})\.[0-9a-f]{12}(\.[0-9]{1,9})?"
 
 
 class StorageName(NamedTuple):
-    """The parts of the name of a storage table that has items or index entries."""
+    """The parts of the name of a storage table that holds items or index entries."""
 
-    table: str  # the name of the DynamoDB table, cut to 95 characters
+    table: str  # The name of the DynamoDB table, truncated to 95 characters.
     is_index: bool
 
 

@@ -1,16 +1,17 @@
-"""Hashes keys: to a position on the ring, and to the key under which an engine stores the record.
+"""Hashes a key to its position on the ring, and to the key under which the engine stores it.
 
 Only the table id and the partition key are hashed, so the records of one partition key are stored
-side by side, in the order of their sort keys. The hash uses a secret of the cluster, so nobody
-outside can construct keys that all fall into one partition. (Dynamo paper, section 4.2; there MD5.)
+next to each other, ordered by sort key. The hash is keyed with a secret of the cluster, so that an
+outsider cannot construct keys that all fall into one partition. (Dynamo paper, section 4.2, which
+uses MD5.)
 
-An engine key is, byte for byte::
+An *engine key* has this layout, with sizes in bytes::
 
     space 1 | position 16 | table id 8 | second hash 8 | sort key
 
-so a partition is one range of engine keys and a partition key's records are one sub-range of
-it. The second hash keeps two partition keys of equal position apart; the full keys stand in
-the copy and are checked there.
+A partition is therefore one range of engine keys, and the records of a partition key are a subrange
+of it. The second hash separates partition keys that have the same position. The full partition key
+is part of the stored record, and is checked there.
 """
 
 from typing import Final
@@ -21,9 +22,9 @@ from mypy_extensions import i64
 from kvorum.model.keyspace import SPACE_HINTS as SPACE_HINTS
 from kvorum.model.keyspace import SPACE_RECORDS as SPACE_RECORDS
 
-try:  # ``hashlib`` loads OpenSSL for other hashes, of which clients need none.
+try:  # Avoid ``hashlib``, which loads OpenSSL for other hashes that clients do not need.
     from _blake2 import blake2b as blake2b
-except ImportError:  # It has this name in CPython only.
+except ImportError:  # Only CPython has the ``_blake2`` module.
     from hashlib import blake2b as blake2b
 
 HASH_KEY_BYTES: Final = 16
@@ -38,24 +39,27 @@ assert SPACE_RECORDS[0] == _RECORD_SPACE
 POSITION_OFFSET: Final = 1
 TABLE_ID_OFFSET: Final = POSITION_OFFSET + POSITION_BYTES
 SECOND_HASH_OFFSET: Final = TABLE_ID_OFFSET + TABLE_ID_BYTES
-SORT_KEY_OFFSET: Final = SECOND_HASH_OFFSET + SECOND_HASH_BYTES  # the fixed part of an engine key
+# This is also the length of the fixed-size part of an engine key.
+SORT_KEY_OFFSET: Final = SECOND_HASH_OFFSET + SECOND_HASH_BYTES
 
 SLOTS_BITS: Final = 14
-SLOTS: Final = 1 << SLOTS_BITS  # for the keys that a ``Locator`` remembers
-REMEMBERED_BYTES_MAX: Final = 256  # of one; longer keys are hashed each time
+SLOTS: Final = 1 << SLOTS_BITS  # The number of keys that a ``Locator`` can cache.
+REMEMBERED_BYTES_MAX: Final = 256  # Longer keys are not cached, and are hashed on every use.
 
 MAX_PARTITION_BITS: Final = 16
 MAX_PARTITIONS: Final = 1 << MAX_PARTITION_BITS
 
-MIXED_BITS: Final = 62  # of a native number, whose sign says nothing
+# The slot hash is masked to this many bits, so that it is never negative as a native integer.
+MIXED_BITS: Final = 62
 MIXED: Final = (1 << MIXED_BITS) - 1
-SPREAD: Final = 0x2545F4914F6CDD1D  # odd, with as many bits set as not
+# The multiplier of the slot hash: an odd number with about half of its bits set.
+SPREAD: Final = 0x2545F4914F6CDD1D
 
 
 def locate(hash_key: bytes, table_id: bytes, partition_key: bytes) -> bytes:
     """Return the ring position (16 bytes) and the second hash (8 bytes) of a partition key.
 
-    blake2b pads ``person`` with zeros to its 16 bytes, so the table id is given as it is.
+    The table id needs no padding, because blake2b pads ``person`` to 16 bytes with zeros.
     """
     return blake2b(
         partition_key, digest_size=LOCATION_BYTES, key=hash_key, person=table_id
@@ -63,38 +67,40 @@ def locate(hash_key: bytes, table_id: bytes, partition_key: bytes) -> bytes:
 
 
 def begin_hash(hash_key: bytes, table_id: bytes) -> blake2b:
-    """Return the hash that becomes what ``locate`` returns when it is given a partition key."""
+    """Return a hash object that yields the result of ``locate`` once it is fed a partition key."""
     return blake2b(digest_size=LOCATION_BYTES, key=hash_key, person=table_id)
 
 
 def engine_key(hash_key: bytes, table_id: bytes, partition_key: bytes, sort_key: bytes) -> bytes:
-    """Return the key under which every engine of the cluster keeps this record."""
+    """Return the engine key of a record, which is the same on all nodes of the cluster."""
     return _key_at(locate(hash_key, table_id, partition_key), table_id) + sort_key
 
 
 def _key_at(place: bytes, table_id: bytes) -> bytes:
-    """Return the fixed part of the engine keys at a place that ``locate`` has returned."""
+    """Return the fixed-size part of an engine key, given the result of ``locate``."""
     return SPACE_RECORDS + place[:POSITION_BYTES] + table_id + place[POSITION_BYTES:]
 
 
 class Locator:
     """Computes the engine keys of one cluster, faster than the function ``engine_key``.
 
-    It hashes the secret and a table's id once, and continues from there for each key. It remembers
-    many recent keys: each has one slot, where it stays until another key takes it.
+    A locator hashes the secret and each table id only once, and continues from that hash state for
+    each key. It also keeps recent keys in a direct-mapped cache: each key maps to one slot, where
+    it stays until another key replaces it.
     """
 
     __slots__ = ("_hash_key", "_hashes", "_keys", "_names")
 
     def __init__(self, hash_key: bytes) -> None:
         self._hash_key = hash_key
-        self._hashes: dict[bytes, blake2b] = {}  # table id -> the hash that each key continues
-        # By slot: table id and partition key, and the engine key without a sort key.
+        self._hashes: dict[bytes, blake2b] = {}  # The initial hash state for each table id.
+        # The cache. For each slot, ``_names`` has the table id and partition key, and ``_keys`` has
+        # the corresponding engine key without a sort key.
         self._names: list[bytes] = [b""] * SLOTS
         self._keys: list[bytes] = [b""] * SLOTS
 
     def engine_key(self, table_id: bytes, partition_key: bytes, sort_key: bytes) -> bytes:
-        """Return the key under which every engine of the cluster keeps this record."""
+        """Return the engine key of a record, which is the same on all nodes of the cluster."""
         name = table_id + partition_key
         if len(name) > REMEMBERED_BYTES_MAX:
             return self._locate(table_id, partition_key) + sort_key
@@ -116,7 +122,10 @@ class Locator:
 
 
 def _slot_of(name: bytes) -> i64:
-    """Return the slot of a name of at least eight bytes. Compiled, no checksum costs so little."""
+    """Return the cache slot for a name of at least eight bytes.
+
+    When compiled, this multiplicative hash is cheaper than calling a checksum function.
+    """
     last: i64 = len(name) - 8
     at: i64 = 0
     mixed: i64 = 0
@@ -128,12 +137,12 @@ def _slot_of(name: bytes) -> i64:
 
 
 def partition_shift(partitions: int) -> int:
-    """Return how far the first two bytes of a position are shifted to give its partition."""
+    """Return the right shift that turns the first 16 bits of a position into a partition number."""
     return MAX_PARTITION_BITS - (partitions.bit_length() - 1)
 
 
 def partition_of(position: bytes, shift: int) -> int:
-    """Return the partition of a ring position: its uppermost bits."""
+    """Return the partition of a ring position, which is given by its most significant bits."""
     return (position[0] << 8 | position[1]) >> shift
 
 
@@ -165,9 +174,9 @@ def is_in_record_space(key: bytes) -> bool:
 def partition_range(
     partition: int, shift: int, space: bytes = SPACE_RECORDS
 ) -> tuple[bytes, bytes]:
-    """Return the engine keys of a partition's records as (first included, end excluded).
+    """Return the range of engine keys of a partition's records, as (start, exclusive end).
 
-    With ``SPACE_HINTS`` those of its hints.
+    Pass ``SPACE_HINTS`` as ``space`` to get the range of the partition's hints.
     """
     first = partition << shift
     end = (partition + 1) << shift

@@ -1,9 +1,10 @@
-"""Estimates how long a peer takes to answer: mean, 95th percentile, and adaptive timeout.
+"""Estimates a peer's response time: the mean, the 95th percentile, and an adaptive timeout.
 
-All times are microseconds. Mean and mean deviation are estimated as for TCP's retransmission timer
-(Jacobson, SIGCOMM 1988; RFC 6298), from the first answer on. The 95th percentile rises by 19 steps
-for a slower answer and falls by one for a faster one, so it settles where one answer in twenty is
-slower. One sample is one batch; for the percentile it counts as often as it has requests.
+All times are in microseconds. The mean and the mean deviation are estimated as for TCP's
+retransmission timer (Jacobson, SIGCOMM 1988; RFC 6298), starting with the first response. The
+estimate of the 95th percentile rises by 19 steps after a slower response and falls by one step
+after a faster one, so it converges to the value that one response in twenty exceeds. Each batch is
+one sample. For the percentile, a sample is weighted by the number of requests in the batch.
 """
 
 from typing import Final
@@ -12,26 +13,28 @@ FIRST_GUESS: Final = 20_000
 TIMEOUT_MIN: Final = 50_000
 TIMEOUT_MAX: Final = 1_000_000
 HEDGE_MIN: Final = 2_000
-WEIGHT_MAX: Final = 64  # of one batch
-HELD_UP_MIN: Final = TIMEOUT_MIN // 2  # an answer so much later than usual may have been held up
+WEIGHT_MAX: Final = 64  # The maximum weight of one batch in the percentile.
+# A response that exceeds the mean by more than this is treated as a possible outlier.
+HELD_UP_MIN: Final = TIMEOUT_MIN // 2
 
 
 class Latency:
-    """The latency of one peer."""
+    """The latency estimate for one peer."""
 
     __slots__ = ("deviation", "is_guess", "mean", "p95")
 
     def __init__(self) -> None:
-        self.is_guess = True  # no answer has come yet
+        self.is_guess = True  # True until the first response arrives.
         self.mean = FIRST_GUESS
         self.deviation = FIRST_GUESS // 2
         self.p95 = FIRST_GUESS * 2
 
     def observe(self, elapsed: int, requests: int = 1) -> bool:
-        """Add the latency of one batch; return whether it has exceeded the timeout.
+        """Record the latency of one batch, and return whether it exceeded the timeout.
 
-        What was held up by a cut or a pause says nothing about the next batch. So one answer at
-        most doubles the timeout, and a peer that stays slow is still believed after a few.
+        A response that was delayed by a network partition or a pause says nothing about the next
+        batch. Its effect is therefore capped, so that one response at most doubles the timeout. If
+        a peer stays slow, the estimate still adapts after a few responses.
         """
         error = elapsed - self.mean
         if self.is_guess:
@@ -58,11 +61,11 @@ class Latency:
 
     @property
     def timeout(self) -> int:
-        """The adaptive timeout: a peer that takes longer counts as silent."""
+        """The adaptive timeout. A peer that takes longer to respond is considered overdue."""
         wanted = self.mean + 8 * self.deviation
         return min(max(wanted, TIMEOUT_MIN), TIMEOUT_MAX)
 
     @property
     def hedge_after(self) -> int:
-        """For how long a get waits before it asks one more replica."""
+        """How long a get waits before it sends a hedged request to another replica."""
         return min(max(self.p95, HEDGE_MIN), self.timeout)

@@ -1,10 +1,10 @@
-"""Which addresses of a node are of use to others, by their text alone."""
+"""Checks whether other machines can reach a host address, without resolving the name."""
 
 import re
 from collections.abc import Iterable
 from typing import Final
 
-# Python's and the system's name server read 0 as 0.0.0.0.
+# Both Python and the system resolver interpret short forms such as "0" as 0.0.0.0.
 _WILDCARD: Final = re.compile(r"\*|(::ffff:)?(0x)?[0.:]+", re.IGNORECASE)
 _LOOPBACK: Final = re.compile(r"localhost\.?|(::ffff:)?127(\.[0-9]+){1,3}|[0:]*:0*1", re.IGNORECASE)
 _GROUP: Final = re.compile(
@@ -13,22 +13,25 @@ _GROUP: Final = re.compile(
 
 
 def is_wildcard(host: str) -> bool:
-    """Return whether a node listens on all addresses there, while who connects means itself."""
+    """Return whether ``host`` is a wildcard address, such as ``0.0.0.0``."""
     return _WILDCARD.fullmatch(host) is not None
 
 
 def is_loopback(host: str) -> bool:
-    """Return whether only the own machine can reach a node there."""
+    """Return whether ``host`` is a loopback address, which other machines cannot reach."""
     return _LOOPBACK.fullmatch(host) is not None
 
 
 def is_group(host: str) -> bool:
-    """Return whether it is the address of many machines, where no node can be."""
+    """Return whether ``host`` is a multicast, reserved or broadcast address."""
     return _GROUP.fullmatch(host) is not None
 
 
 def refusal(host: str, others: Iterable[str]) -> str:
-    """Return why ``host`` cannot be a new address of a member beside others; empty if it can."""
+    """Return why a member cannot advertise ``host``, or an empty string if it can.
+
+    ``other_hosts`` are the hosts of the other members.
+    """
     if is_wildcard(host):
         problem = "stands for all addresses of a machine, and who connects there meets itself"
     elif is_loopback(host) and len({each for each in others if not is_loopback(each)}) > 1:

@@ -1,10 +1,13 @@
-"""Regions that a person has given up as lost, and which topology succeeds which after that.
+"""Tracks the regions that an operator declared lost, and orders topologies accordingly.
 
-In a cut nobody can tell whether a region is lost, or only out of reach. So whoever is given up may
-live, and may even have given up the other side. Higher epochs cannot settle this: a topology lists
-the regions that were given up on the way to it, and succeeds another one only if its list begins
-with the other's. Who was given up has no say, and topologies whose lists fork belong to clusters
-that never mix.
+During a network partition, a lost region cannot be told from an unreachable one. A region that was
+declared lost may therefore still be running, and may even have declared the other side lost.
+Comparing epochs cannot resolve this conflict, because both sides keep raising theirs.
+
+Instead, each topology lists all regions that were declared lost in its history (``removals``). A
+topology supersedes another only if its list starts with the other's list. The topologies of a lost
+region thus never override those of the survivors. If two lists diverge, the topologies belong to
+different *lineages*, which are separate clusters that never exchange data.
 """
 
 from collections.abc import Sequence
@@ -15,15 +18,18 @@ from kvorum.model.cluster.regions import region_name
 from kvorum.model.cluster.topology import CLUSTER_ID_BYTES, Member, Topology, regions_of
 from kvorum.model.cluster.topology_history import removal_note
 
-GIVEN_UP: Final = "given up as lost"  # so begins what nodes say that stand still
-ADDRESSES_MAX: Final = 3  # that a text names
+# The prefix of the errors of a fenced node. Clients, including those of earlier releases, recognize
+# a fenced node by this text, so it must not change.
+GIVEN_UP: Final = "given up as lost"
+ADDRESSES_MAX: Final = 3  # The maximum number of addresses that an error message lists.
 UNIX_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def removals_after(before: Topology, members: Sequence[Member]) -> tuple[str, ...]:
-    """Return the list of the next epoch, which has these members.
+    """Return the list of lost regions for the next topology, which has ``members``.
 
-    A region is given up when all of its members are lost. One that leaves is none of these.
+    A region counts as lost when all of its members are lost. A region that leaves in an orderly way
+    is not added to the list.
     """
     staying = regions_of(members)
     gone = [
@@ -36,40 +42,41 @@ def removals_after(before: Topology, members: Sequence[Member]) -> tuple[str, ..
 
 
 def begins_with(removals: Sequence[str], others: Sequence[str]) -> bool:
-    """Return whether a topology with ``removals`` may succeed one with the ``others``."""
+    """Return whether the list of lost regions ``removals`` starts with the list ``prefix``."""
     return tuple(removals[: len(others)]) == tuple(others)
 
 
 def is_newer(topology: Topology, other: Topology) -> bool:
-    """Return whether a topology succeeds another one, directly or not."""
+    """Return whether ``topology`` supersedes ``other``, directly or indirectly."""
     if topology.removals == other.removals:
         return topology.epoch > other.epoch
     return begins_with(topology.removals, other.removals)
 
 
 def line_of(topology: Topology) -> bytes:
-    """Return the cluster's id and the list, as both sides of a connection compare them."""
+    """Return the cluster id followed by the lost regions, which peers compare in the handshake."""
     return topology.cluster_id + b"".join([b"%s/" % name.encode() for name in topology.removals])
 
 
 def removals_text(line: bytes) -> str:
-    """Return the regions that ``line_of`` has put behind the cluster's id, for people."""
+    """Return the names of the lost regions in a lineage id, for use in a message."""
     return regions_text(line[CLUSTER_ID_BYTES:].decode(errors="replace").split("/")[:-1])
 
 
 def is_active(topology: Topology, member: int) -> bool:
-    """Return whether a member is one of the cluster, and not lost. Its id alone counts."""
+    """Return whether the topology has a member with this id that is not lost."""
     return any(each.id == member and each.state != "lost" for each in topology.members)
 
 
 def is_given_up(topology: Topology, before: Topology, member: int) -> bool:
-    """Return whether ``topology`` was made by giving up the region that a member has ``before``.
+    """Return whether ``topology`` declares the region lost that ``member`` has in ``before``.
 
-    Or by somebody who had not heard of the member, as where the region given up has let it in.
+    The result is also true if ``topology`` declares another region lost and does not know the
+    member. This happens if only the lost region knew that the member had joined.
     """
     own = next((each for each in before.members if each.id == member), None)
     if own is None:
-        return False  # It has left, and is about to stop.
+        return False  # The member has left the cluster and is about to stop.
     removed = topology.removals[len(before.removals) :]
     if own.region in removed:
         return not is_active(topology, member)
@@ -77,28 +84,31 @@ def is_given_up(topology: Topology, before: Topology, member: int) -> bool:
 
 
 def is_unheard_of(topology: Topology, before: Topology, member: int) -> bool:
-    """Return whether a member has never been one there; another node may have the same id."""
+    """Return whether a member of ``before`` has never been a member of ``topology``.
+
+    Names are compared too, because the same id may have been assigned to another node.
+    """
     name = next((each.name for each in before.members if each.id == member), "")
     there = next((each.name for each in topology.members if each.id == member), None)
     return member >= topology.next_member if there is None else there != name
 
 
 def removal_text(topology: Topology, region: str) -> str:
-    """Return when, and by whom, a region was given up as lost."""
+    """Return a phrase that says which regions declared ``region`` lost, and when."""
     text = f"{GIVEN_UP} by {regions_text(topology.regions)}"
     for note in reversed(topology.history):
         if removal_note(region) in note.why.split("; "):
             return f"{text} at {_moment_text(note.at)}"
-    return text  # That was long ago.
+    return text  # The event is so old that the history no longer contains it.
 
 
 def _moment_text(wall: int) -> str:
-    """Return a moment as people read it, such as ``2026-12-23 10:40 UTC``."""
+    """Format a wall clock time in microseconds, for example as ``2026-12-23 10:40 UTC``."""
     return f"{UNIX_EPOCH + timedelta(microseconds=wall):%Y-%m-%d %H:%M} UTC"
 
 
 def standing_text(by: Topology, before: Topology, member: int) -> str:
-    """Return why a member stands still that ``by`` has given up, and what to do about it."""
+    """Return why the topology ``by`` fences a member and how to recover, for operators."""
     own = next(each.region for each in before.members if each.id == member)
     regions, goes = regions_text(by.regions), "go" if len(by.regions) > 1 else "goes"
     addresses = ", ".join(each.address for each in by.staying[:ADDRESSES_MAX])
@@ -119,7 +129,7 @@ def standing_text(by: Topology, before: Topology, member: int) -> str:
 def fenced_text(by: Topology, before: Topology, member: int) -> str:
     """Return why a fenced member refuses requests, for applications.
 
-    Unlike ``standing_text``, this suggests no command that changes the cluster.
+    Unlike ``fenced_operator_text``, this suggests no command that changes the cluster.
     """
     own = next(each.region for each in before.members if each.id == member)
     removed = by.removals[len(before.removals) :]
@@ -132,12 +142,16 @@ def fenced_text(by: Topology, before: Topology, member: int) -> str:
 
 
 def regions_text(regions: Sequence[str]) -> str:
-    """Return the names of regions as a sentence has them."""
+    """Return the names of regions joined by "and", for use in a message."""
     return " and ".join(map(region_name, regions))
 
 
 def forked_text(topology: Topology, given: Topology) -> str:
-    """Return what is wrong with data that has ``topology`` where a node is ``given`` another."""
+    """Return the error for a node that starts with a topology of another lineage than its data.
+
+    ``topology`` is the stored topology, and ``configured`` is the one that the node was started
+    with.
+    """
     shared = 0
     while topology.removals[shared] == given.removals[shared]:
         shared += 1

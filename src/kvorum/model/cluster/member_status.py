@@ -1,13 +1,13 @@
-"""Beliefs about members, and the rule by which they merge.
+"""The status of each member as seen by the failure detector, and the rule for merging statuses.
 
-A belief is a member's state (alive, suspect, dead, left) under its *incarnation*, a counter that
-only the member itself raises. A node that suspects a member repeats the member's incarnation. The
-member refutes with a higher one, which overrides everything that was said of the lower. So beliefs
-can arrive in any order, and no clock is needed: of two beliefs the higher one wins, on every node.
-(SWIM, Das et al. 2002, 4.2.)
+A status is a member's state (alive, suspect, dead or left) together with its *incarnation*, a
+counter that only the member itself increments. A node that suspects a member repeats the member's
+current incarnation. The member refutes the suspicion with a higher incarnation, which overrides all
+statuses with a lower one. Statuses can therefore arrive in any order, and no clock is needed: the
+higher-ranked of two statuses wins on every node. (SWIM, Das et al. 2002, section 4.2.)
 
-Beliefs steer routing and hints only. The topology says who owns what, and who counts for ``r`` and
-``w``.
+Statuses only affect routing and hints. The topology alone determines the owners of a partition, and
+which nodes count toward ``r`` and ``w``.
 """
 
 from collections.abc import Iterable
@@ -16,35 +16,42 @@ from typing import Final
 
 import msgspec
 
-FIRST_INCARNATION: Final = 1  # at every start
-INCARNATION_MAX: Final = 1 << 48  # no member can have counted beyond this
+FIRST_INCARNATION: Final = 1  # A member begins with this incarnation every time it starts.
+INCARNATION_MAX: Final = 1 << 48  # No member can legitimately reach a higher incarnation.
 
 
 class State(IntEnum):
     """The states of a member. Within one incarnation the higher state wins."""
 
     ALIVE = 0
-    SUSPECT = 1  # it has not answered, neither directly nor through helpers; it may refute
-    DEAD = 2  # it has not refuted in time
-    LEFT = 3  # it has announced its stop
+    SUSPECT = 1  # The member responded to neither direct nor indirect probes. It can still refute.
+    DEAD = 2  # The member did not refute a suspicion in time.
+    LEFT = 3  # The member announced that it is shutting down.
 
 
 class Belief(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One belief about one member. It is sent as it is, so fields may only be added at the end."""
+    """The gossiped status of one member.
+
+    This struct is sent as an array, so new fields must be added at the end.
+    """
 
     member: int
     state: State = State.ALIVE
-    incarnation: int = 0  # 0: nothing has been heard of the member yet
-    store_id: bytes = b""  # of the member's store at that start
+    incarnation: int = 0  # 0 until the first status of the member is received.
+    # The store id, start count and nonce together identify one start of the member.
+    store_id: bytes = b""
     start_count: int = 0
     nonce: bytes = b""
-    by: int = 0  # the member that suspects it or has declared it dead; 0: the member itself
+    # The id of the member that suspected this one or declared it dead, or 0 if the member reported
+    # the status itself.
+    by: int = 0
 
 
 def rank(belief: Belief) -> tuple[int, int, int, bytes, bytes]:
-    """Return the sort key of the beliefs about one member, of which the highest wins.
+    """Return the sort key for the statuses of one member. The highest status wins.
 
-    Two starts of a member can have the same incarnation at first, so the last fields break ties.
+    Two starts of a member can initially have the same incarnation, so the fields that identify the
+    start break ties.
     """
     return (belief.incarnation, belief.state, *_start(belief))
 
@@ -54,17 +61,17 @@ def _start(belief: Belief) -> tuple[int, bytes, bytes]:
 
 
 def is_news(held: Belief, heard: Belief) -> bool:
-    """Return whether ``heard`` replaces ``held``."""
+    """Return whether the status ``received`` replaces ``current``."""
     return rank(heard) > rank(held)
 
 
 def doubted(held: Belief, state: State, by: int) -> Belief:
-    """Return the belief by which the member ``by`` suspects another, or declares it dead."""
+    """Return the status with which the member ``by`` suspects another or declares it dead."""
     return msgspec.structs.replace(held, state=state, by=by)
 
 
 def refuted(own: Belief, heard: Belief) -> Belief | None:
-    """Return a member's refutation of ``heard``; None if there is nothing to refute."""
+    """Return the status with which a member refutes ``received``, or None if there is no need."""
     if heard.incarnation < own.incarnation or (
         heard.incarnation == own.incarnation
         and heard.state <= own.state
@@ -75,9 +82,9 @@ def refuted(own: Belief, heard: Belief) -> Belief | None:
 
 
 class Members:
-    """The beliefs of one node about all other members of the topology.
+    """One node's view of the status of all other members of the topology.
 
-    A member is believed alive, with incarnation 0, until something else is heard of it.
+    A member is assumed to be alive, with incarnation 0, until another status is received for it.
     """
 
     __slots__ = ("_began", "_beliefs", "_since", "gone")
@@ -85,25 +92,27 @@ class Members:
     def __init__(self, members: Iterable[int], now: int) -> None:
         self._beliefs = {member: Belief(member) for member in members}
         self._began = now
-        self._since: dict[int, int] = {}  # when a belief last changed; absent: never
-        self.gone: dict[int, None] = {}  # believed dead or left, longest ago first
+        # The time of each member's last state change. Members that never changed have no entry.
+        self._since: dict[int, int] = {}
+        # The members that are dead or have left, in the order in which they went down.
+        self.gone: dict[int, None] = {}
 
     def __len__(self) -> int:
         return len(self._beliefs)
 
     def of(self, member: int) -> Belief | None:
-        """Return the belief about a member; None if the topology does not name it."""
+        """Return the status of a member, or None if the member is not in the topology."""
         return self._beliefs.get(member)
 
     def beliefs(self) -> list[Belief]:
         return list(self._beliefs.values())
 
     def since(self, member: int) -> int:
-        """Return when the state of the member last changed here."""
+        """Return the time at which this node saw the member's state change last."""
         return self._since.get(member, self._began)
 
     def on_topology(self, members: Iterable[int], now: int) -> None:
-        """Hold beliefs about exactly these members; new ones are believed alive."""
+        """Track exactly these members from now on. New members are assumed to be alive."""
         wanted = dict.fromkeys(members)
         for member in [each for each in self._beliefs if each not in wanted]:
             for known in (self._beliefs, self._since, self.gone):
@@ -114,7 +123,7 @@ class Members:
                 self._since[member] = now
 
     def merge_belief(self, heard: Belief, now: int) -> bool:
-        """Merge a belief about a known member; return whether it was new."""
+        """Merge the status of a known member, and return whether it replaced the current one."""
         held = self._beliefs[heard.member]
         if not is_news(held, heard):
             return False

@@ -1,17 +1,17 @@
-"""Which members a node keeps connections to in a large cluster.
+"""Selects the members to which a node keeps permanent connections.
 
-In a small cluster that is all of them. With a thousand members each node would have six thousand
-connections, and most would never carry a request. So beyond a number of members a node stays
-connected to its **neighbours** only:
+A small cluster is a full mesh. With a thousand members, however, each node would have six thousand
+connections, most of which would never carry a request. Above a size limit, a node therefore stays
+connected only to its **neighbors**:
 
-- all who hold a partition together with it, in any region, since they exchange records all the
-  time;
-- the two members beside it on each of some circles, on which all members stand in an order that
-  looks random. So everybody has neighbours, also who holds nothing, and news reaches all members in
-  a number of steps that grows with the logarithm of their number.
+- all members that are assigned to one of the node's partitions, in any region, because these
+  nodes exchange records all the time;
+- the two adjacent members on each of several circles, each of which orders all members
+  pseudo-randomly. This gives neighbors even to a node without partitions, and lets gossip reach
+  all members in a number of rounds that is logarithmic in the size of the cluster.
 
-Both are symmetric: who is a neighbour has this node for one. All others are **on call**:
-connections to them are opened when they are needed.
+Both relations are symmetric: if A is a neighbor of B, then B is a neighbor of A. Connections to all
+other members are opened **on demand**.
 """
 
 from functools import lru_cache
@@ -27,7 +27,10 @@ CIRCLES: Final = 3
 
 
 def members_on_call(topology: Topology, me: int, mesh_members_max: int) -> dict[int, None]:
-    """Return everybody but the neighbours of ``me``; nobody in a cluster up to that size."""
+    """Return the members that are not neighbors of ``me``.
+
+    The result is empty in a cluster of at most ``mesh_members_max`` members.
+    """
     if len(topology.members) <= mesh_members_max:
         return {}
     near = {me: None}
@@ -46,13 +49,14 @@ def members_on_call(topology: Topology, me: int, mesh_members_max: int) -> dict[
     for circle in range(CIRCLES):
         order, places = _circle(members, circle)
         place = places.get(me)
-        if place is not None:  # Else it has left, and is about to stop.
+        # A node has no position if it has left the cluster and is about to stop.
+        if place is not None:
             near[order[place - 1]] = near[order[(place + 1) % len(order)]] = None
     return {member: None for member in members if member not in near}
 
 
 @lru_cache(maxsize=2 * CIRCLES)
 def _circle(members: tuple[int, ...], circle: int) -> tuple[list[int], dict[int, int]]:
-    """Return the members in the order of a circle, and the place of each."""
+    """Return the members in their order on a circle, and the position of each member."""
     order = sorted(members, key=lambda member: xxh3_64_intdigest(member.to_bytes(2, "big"), circle))
     return order, {member: place for place, member in enumerate(order)}

@@ -1,12 +1,12 @@
-"""The regions of a cluster: each has owners of its own for every partition.
+"""The regions of a cluster. Each region has its own owners for every partition.
 
-To clients, and to nearly all code of a node, a region looks like a whole cluster. So a *view* of
-the topology is what it would be if there was nothing but one region, and whoever plans where copies
-go plans each view by itself. *Near* is what belongs to one's own region, *far* what belongs to
-others.
+To clients, and to nearly all of a node's code, a region looks like a complete cluster. The *view*
+of a region is the topology as it would be if the other regions did not exist. Replica placement is
+planned separately for each view.
 
-One region is *home*: there the voters are. With three or more regions, one voter stands in each of
-three, the first one at home.
+One region is the *primary region* (``home`` in stored fields and some names). The voters, which
+decide on topology changes, are in that region. With three or more regions, three regions have one
+voter each, and the first voter is in the primary region.
 """
 
 from collections.abc import Sequence
@@ -24,23 +24,24 @@ from kvorum.model.cluster.topology import (
 )
 
 Entries = tuple[PartitionEntry, ...]
-HOME: Final = "home"  # what people call the region without a name
+HOME: Final = "home"  # The display name of the default region, whose stored name is empty.
 
 
 def region_from_text(text: str) -> str:
-    """Return the region that a person has named."""
+    """Convert the name of a region, as a user writes it, to its stored name."""
     return "" if text == HOME else text
 
 
 def region_name(region: str) -> str:
-    """Return the name of a region for people."""
+    """Return the display name of a region."""
     return region or HOME
 
 
 def home_of(members: Sequence[Member], voters: Sequence[int]) -> str:
-    """Return the region that is home: that of the first voter, or of the first member at first.
+    """Return the primary region: that of the first voter, or of the first member if none votes.
 
-    It stays home when that voter leaves, as long as anybody stays there.
+    If the first voter is leaving, its region remains the primary region as long as any member stays
+    in it.
     """
     staying = [member for member in members if not member.state] or members
     there = {member.region: None for member in staying}
@@ -49,10 +50,10 @@ def home_of(members: Sequence[Member], voters: Sequence[int]) -> str:
 
 
 def region_at(topology: Topology, member: int) -> str:
-    """Return the region whose owners concern a member.
+    """Return the region whose owners a member works with.
 
-    That is its own or, if all of that one go, the region for which it keeps what it has, also when
-    others have founded one of the same name meanwhile.
+    Normally this is the member's own region. If that region is being removed, it is the region into
+    which the member drains its data, even if a new region of the same name has been added since.
     """
     regions = topology.regions
     if len(regions) == 1:
@@ -69,7 +70,7 @@ def region_at(topology: Topology, member: int) -> str:
 
 
 def entries_of(topology: Topology, region: str) -> Entries:
-    """Return the entries of one region, in the order of the ring."""
+    """Return the partition assignments of one region, in ring order."""
     regions = topology.regions
     if len(regions) == 1:
         return topology.partitions
@@ -79,9 +80,9 @@ def entries_of(topology: Topology, region: str) -> Entries:
 
 
 def view_of(topology: Topology, region: str) -> Topology:
-    """Return the topology as it would be if there was only this region.
+    """Return the topology as it would be if ``region`` were the only region.
 
-    Members that go with all of their region, and keep something for this one, are not in it.
+    The view omits members of a removed region that are still draining their data into this one.
     """
     if needed_format(topology.members, topology.removals) == TOPOLOGY_FORMAT:
         return topology
@@ -106,12 +107,15 @@ def view_of(topology: Topology, region: str) -> Topology:
 
 
 def views_of(topology: Topology) -> list[Topology]:
-    """Return the view of each region, in their order."""
+    """Return the views of all regions, in the order of ``topology.regions``."""
     return [view_of(topology, region) for region in topology.regions]
 
 
 def arranged(entries: Entries, before: Sequence[Member], after: Sequence[Member]) -> Entries:
-    """Return the entries in the order of another set of regions; those of new ones are empty."""
+    """Rearrange assignments for the regions of the members ``after``.
+
+    A new region gets empty assignments.
+    """
     regions, wanted = regions_of(before), regions_of(after)
     if regions == wanted:
         return entries
@@ -124,10 +128,10 @@ def arranged(entries: Entries, before: Sequence[Member], after: Sequence[Member]
 def succeeded(
     entries: Entries, before: Sequence[Member], after: Sequence[Member], home: str, epoch: int
 ) -> Entries:
-    """Return the entries of all regions, after some have come or gone with their members.
+    """Return the assignments of all regions after regions were added or removed.
 
-    The first member of a new region owns everything there. Whoever held anything in a region that
-    goes is a keeper at home, until the owners there have what it has.
+    The first member of a new region owns all partitions in that region. The members of a removed
+    region become draining nodes in the primary region, until the owners there have all their data.
     """
     regions, wanted = regions_of(before), regions_of(after)
     if regions == wanted:
@@ -145,7 +149,8 @@ def succeeded(
     for place, region in enumerate(regions):
         if region not in wanted:
             gone = entries[place * size : (place + 1) * size]
-            # They are others than before in any case: no reap round may go on without the region.
+            # Every assignment gets the new epoch, even if it gains no draining node, because a reap
+            # round that is in progress must not complete without the removed region.
             run = tuple(
                 [
                     msgspec.structs.replace(
@@ -164,6 +169,6 @@ def succeeded(
 
 
 def holders(entry: PartitionEntry) -> dict[int, None]:
-    """Return all members that may have a record of the partition in this region."""
+    """Return all members that may store records of the partition in this region."""
     lists = (entry.owners, entry.others, entry.fallbacks or (), entry.keepers)
     return {member: None for members in lists for member in members}

@@ -1,11 +1,11 @@
-"""The ring: fast answers to who holds which partition, under the topology in force.
+"""The ring: fast lookups of the nodes that are assigned to a partition in the current topology.
 
-Owners are kept in lists, because every request asks for them. What only concerns partitions that
-move is kept for those alone. The number of partitions, ``n`` and the hash key belong to the cluster
-and never change. (Dynamo paper, sections 4.2, 4.3 and 6.2.)
+Owners are cached in lists, because every request looks them up. Information about moves is stored
+only for the partitions that are moving. The number of partitions, ``n`` and the hash key are fixed
+when the cluster is created. (Dynamo paper, sections 4.2, 4.3 and 6.2.)
 
-With several regions, a ring answers for one of them, that of the node that asks: its partitions,
-owners and holders are *near*. What it says of *far* ones names them so.
+In a cluster with several regions, a ring describes the local region. Only the methods in the last
+part of the class take remote regions into account.
 """
 
 from kvorum.model.cluster.regions import entries_of, holders, region_at, view_of
@@ -21,11 +21,11 @@ from kvorum.model.placement.legacy_fallbacks import written_down
 
 
 class Ring:
-    """The holders of every partition, under the topology followed last.
+    """The nodes assigned to every partition in the most recently applied topology.
 
-    The *takers* of a partition are the members that take its writes as their own: the owners and,
-    while it moves, the next or the last owners. Its *holders* are all who may have a record of it:
-    takers, fallbacks and keepers.
+    The *write replicas* of a partition store its writes as regular records rather than hints. They
+    are the owners and, during a move, the next or the previous owners. The *holders* are all nodes
+    that may store records of the partition: write replicas, fallback nodes and draining nodes.
     """
 
     __slots__ = (
@@ -52,28 +52,33 @@ class Ring:
     )  # fmt: skip
 
     def __init__(self, topology: Topology, me: int = 0) -> None:
-        """``me`` is the member in whose region the owners are looked for; 0: in the first one."""
+        """Build the ring for the region of the member ``me``, or for the first
+        region if it is 0.
+        """
         self._me = me
         self.cluster_id = topology.cluster_id
         self.hash_key = topology.hash_key
         self.n = topology.n
         self.partitions = topology.ring_size
-        self.affected: list[int] = []  # partitions of which the last topology changed any entry
+        # The partitions whose assignment changed in any region with the last topology.
+        self.affected: list[int] = []
         self.shift = partition_shift(self.partitions)
         self._take(topology)
         self._begin()
 
     def put_in_force(self, topology: Topology) -> list[int]:
-        """Put another topology of the same cluster in force.
+        """Switch to another topology of the same cluster.
 
-        Returns the partitions whose entries have changed, in the order of the ring.
+        Returns the partitions whose assignment in the local region has changed, in ring order.
         """
         assert topology.cluster_id == self.cluster_id
         assert topology.ring_size == self.partitions
         before, last = self.topology, self.entries
         self._take(topology)
         if min(before.format, topology.format) == FOUNDING_FORMAT:
-            self._begin()  # Fallbacks follow from the neighbours.
+            # In format 1, fallback nodes are derived from adjacent partitions, so any of them may
+            # have changed.
+            self._begin()
             entries = zip(last, self.entries, strict=True)
             changed = [at for at, (old, new) in enumerate(entries) if old.epoch != new.epoch]
         else:
@@ -91,9 +96,10 @@ class Ring:
     def _take(self, topology: Topology) -> None:
         self.topology = topology
         self.region = region_at(topology, self._me)
-        self.entries = entries_of(topology, self.region)  # of this region, in the order of the ring
+        # The assignments of the local region, in ring order.
+        self.entries = entries_of(topology, self.region)
         self._view: Topology | None = None
-        self.far = [  # those of the other regions
+        self.far = [  # The assignments of each remote region.
             entries_of(topology, region) for region in topology.regions if region != self.region
         ]
         self.epoch = topology.epoch
@@ -106,8 +112,9 @@ class Ring:
         entries = written_down(self.topology) if is_first else self.entries
         self._epochs = [entry.epoch for entry in entries]
         self._owners = [entry.owners for entry in entries]
-        self._takers: dict[int, tuple[int, ...]] = {}  # of the partitions that move
-        self._keepers: dict[int, tuple[int, ...]] = {}  # of those that have any
+        self._takers: dict[int, tuple[int, ...]] = {}  # Only moving partitions have an entry.
+        # Only partitions with draining nodes have an entry.
+        self._keepers: dict[int, tuple[int, ...]] = {}
         self._fallbacks = [entry.fallbacks or () for entry in entries]
         for partition, entry in enumerate(entries):
             self._follow_entry(partition, entry)
@@ -126,76 +133,82 @@ class Ring:
             self._keepers.pop(partition, None)
 
     def copy(self, me: int) -> "Ring":
-        """Return an independent copy for a member, which can follow another topology."""
+        """Return an independent ring for the member ``me``, which can switch
+        topologies separately.
+        """
         return Ring(self.topology, me)
 
     def partition_of_engine_key(self, key: bytes) -> int:
         return partition_of_key(key, self.shift)
 
     def owners_of_engine_key(self, key: bytes) -> tuple[int, ...]:
-        """Return the counting owners of a record, first owner first."""
+        """Return the current owners of a record, in preference order."""
         return self._owners[partition_of_key(key, self.shift)]
 
     def owners(self, partition: int) -> tuple[int, ...]:
-        """Return the counting owners of a partition, first owner first."""
+        """Return the current owners of a partition, in preference order."""
         return self._owners[partition]
 
     def next_owners(self, partition: int) -> tuple[int, ...]:
-        """Return who will own the partition when its move is done; empty while it stays."""
+        """Return the owners that a partition is moving to. Empty outside the transfer phase."""
         return self.entries[partition].next_owners
 
     def others(self, partition: int) -> tuple[int, ...]:
-        """Return the second set of members that takes every write; empty while it stays."""
+        """Return the next or previous owners, which also receive every write during a move."""
         return self.entries[partition].others
 
     def unsettled(self) -> list[int]:
-        """Return the partitions that move or have keepers, in the order of the ring."""
+        """Return the partitions that are moving or have draining nodes, in ring order."""
         return sorted(self._takers.keys() | self._keepers.keys())
 
     @property
     def is_still(self) -> bool:
-        """Whether no partition moves or has keepers."""
+        """Whether all partitions are settled: none is moving or has draining nodes."""
         return not self._takers and not self._keepers
 
     def is_settled(self, partition: int) -> bool:
-        """Return whether owners and fallbacks are the only holders of the partition."""
+        """Return whether the partition is not moving and has no draining nodes."""
         return partition not in self._takers and partition not in self._keepers
 
     def partition_epoch(self, partition: int) -> int:
-        """Return the topology epoch that last changed the partition's entry."""
+        """Return the topology epoch in which the partition's assignment last changed."""
         return self._epochs[partition]
 
     def is_owner(self, member: int, partition: int) -> bool:
         return member in self._owners[partition]
 
     def takers(self, partition: int) -> tuple[int, ...]:
-        """Return all members that take the partition's writes as their own, owners first."""
+        """Return the owners of the partition, followed by its next or previous owners."""
         return self._takers.get(partition) or self._owners[partition]
 
     def fallbacks(self, partition: int) -> tuple[int, ...]:
-        """Return the listed fallbacks of a partition, in the order in which they replace owners."""
+        """Return the fallback nodes of a partition, in the order in which they replace owners."""
         return self._fallbacks[partition]
 
     def keepers(self, partition: int) -> tuple[int, ...]:
-        """Return the former holders that may still have what an owner lacks."""
+        """Return the draining nodes: former holders that may still have records that an owner
+        lacks.
+        """
         return self._keepers.get(partition, ())
 
     def preference_list(self, partition: int) -> tuple[int, ...]:
-        """Return who may take writes: owners, other takers, then the listed fallbacks."""
+        """Return the nodes that may accept writes: the write replicas, then the fallback nodes."""
         return self.takers(partition) + self.fallbacks(partition)
 
     def holders(self, partition: int) -> tuple[int, ...]:
-        """Return all members that may have a record of the partition."""
+        """Return all members of the local region that may store records of the partition."""
         return self.preference_list(partition) + self.keepers(partition)
 
     @property
     def view(self) -> Topology:
-        """The topology as it would be if there was only this region, which clients are told."""
+        """The topology restricted to the local region. This is the topology that
+        clients receive.
+        """
         if self._view is None:
             self._view = view_of(self.topology, self.region)
         return self._view
 
-    # All regions.
+    # Lookups that take remote regions into account.
 
     def is_far(self, member: int) -> bool:
         """Return whether a member belongs to another region."""
@@ -205,48 +218,51 @@ class Ring:
         return found is not None and found.region != self.region
 
     def all_owners(self, partition: int) -> tuple[int, ...]:
-        """Return the owners in all regions, in an order that is the same in each."""
+        """Return the owners in all regions. Every region computes the same order."""
         if not self.far:
             return self._owners[partition]
         entries = self.topology.partitions[partition :: self.partitions]
         return tuple([owner for entry in entries for owner in entry.owners])
 
     def all_holders(self, partition: int) -> tuple[int, ...]:
-        """Return all members that may have a record of the partition, near ones first."""
+        """Return all members that may store records of the partition, the local region first."""
         found = self.holders(partition)
         for entries in self.far:
             found += tuple(holders(entries[partition]))
         return found
 
     def is_settled_everywhere(self, partition: int) -> bool:
-        """Return whether owners and fallbacks are the only holders in every region."""
+        """Return whether the partition is settled in every region."""
         return self.is_settled(partition) and not any(
             entries[partition].others or entries[partition].keepers for entries in self.far
         )
 
     def last_epoch(self, partition: int) -> int:
-        """Return the topology epoch that last changed an entry of the partition in any region."""
+        """Return the latest topology epoch in which any region's assignment of the partition
+        changed.
+        """
         epoch = self._epochs[partition]
         for entries in self.far:
             epoch = max(epoch, entries[partition].epoch)
         return epoch
 
     def epoch_for(self, member: int, partition: int) -> int:
-        """Return the epoch that a member may expect of who sends it a record.
+        """Return the epoch to send with a record of ``partition`` to ``member``.
 
-        Far ones know their own entry. A sender that has the topology in which that changed last is
-        new enough.
+        A receiver expects at least the epoch in which its own assignment last changed. A remote
+        member has a different assignment than this region, so it is sent the epoch of the whole
+        topology.
         """
         if not self.far or member in self.holders(partition):
             return self._epochs[partition]
         return self.epoch
 
     def partition_range(self, partition: int) -> tuple[bytes, bytes]:
-        """Return the engine keys of a partition's records as (first included, end excluded)."""
+        """Return the range of engine keys of a partition's records, as (start, exclusive end)."""
         return partition_range(partition, self.shift)
 
     def partitions_of(self, member: int) -> list[int]:
-        """Return the partitions that a member owns, in the order of the ring."""
+        """Return the partitions that a member owns, in ring order."""
         return [p for p, owners in enumerate(self._owners) if member in owners]
 
     def member(self, member: int) -> Member | None:

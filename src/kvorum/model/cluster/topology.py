@@ -1,28 +1,32 @@
-"""The topology: a versioned document that names all members and the holders of all partitions.
+"""The topology: a versioned document that lists all members and the nodes of all partitions.
 
-It alone decides who owns what, and so who counts for ``r`` and ``w``; failure detection never does.
-Two members can only disagree about owners if one of them has an older document. The ring is cut
-into a power of two of equal partitions once and for all (Dynamo paper, section 6.2, strategy
-3), and each has an entry of its own with its owners and the topology epoch of its last change.
+The topology alone determines the owners of a partition, and thus which nodes count toward ``r`` and
+``w``. Failure detection never changes ownership, so two members can disagree about owners only if
+one of them has an older topology. The ring is divided into a fixed number of equal partitions,
+which is a power of two (Dynamo paper, section 6.2, strategy 3). Each partition has an *assignment*
+(``PartitionEntry``), which lists its owners and the epoch of its last change.
 
-A partition moves to other owners in three phases, each a change of its entry:
+A partition moves to new owners through three phases. Each step changes its assignment:
 
-- *settled*: only ``owners``;
-- *fill*: the ``next_owners`` take writes too, and copy what the owners have;
-- *turn*: the next owners are the ``owners`` now, and the ``last_owners`` still take writes.
+- *settled*: the partition only has ``owners``;
+- *transfer*: the ``next_owners`` also receive writes, and copy the existing data from the owners;
+- *cutover*: the next owners have become the ``owners``, and the ``last_owners`` still receive
+  writes.
 
-Whoever falls out of all lists goes on as a *keeper*, until every owner has what it holds.
+A node that drops out of all these lists becomes a *draining node* (``keepers``), until every owner
+has all of its data.
 
-The document is a JSON file that a person can read and compare line by line. Everything in it
-is checked when it is read, so that nothing else in the program has to. Format 1 is that of a
-cluster as it was founded; format 2, which the cluster writes itself, can say all of the above.
+The document is a JSON file that is meant to be readable and to produce useful diffs. It is fully
+validated when it is decoded, so other code can rely on it. There are three formats:
 
-A cluster may have several *regions*, each with ``n`` copies of everything. Then the document has
-format 3, and an entry for each partition in each region: first those of the region whose name comes
-first. A region moves its partitions by itself (``regions.py``).
+- Format 1 describes only the initial state of a cluster.
+- Format 2, which the cluster writes itself, can express everything described above.
+- Format 3 adds *regions*, each of which has ``n`` replicas of every partition. The document has
+  one assignment per partition and region, ordered by region name. Each region moves its
+  partitions independently (``regions.py``).
 
-Not here: the fast lookups (ring.py), who should own what (placement/), and which document may
-follow which (``features/rebalancing/transitions.py``).
+See ``ring.py`` for fast lookups, ``placement/`` for how owners are chosen, and
+``features/rebalancing/transitions.py`` for the valid transitions between topologies.
 """
 
 import re
@@ -41,8 +45,9 @@ from kvorum.model.key_hashing import HASH_KEY_BYTES, MAX_PARTITIONS
 from kvorum.model.quorum import Durability
 
 FOUNDING_FORMAT: Final = 1
-TOPOLOGY_FORMAT: Final = 2  # what a cluster of one region writes
-REGIONS_FORMAT: Final = 3  # what one of several regions writes; the newest one
+TOPOLOGY_FORMAT: Final = 2  # Written by a cluster with only the default region.
+# Written by a cluster with named or lost regions. This is the newest format.
+REGIONS_FORMAT: Final = 3
 CLUSTER_ID_BYTES: Final = 8
 ENTROPY_BYTES: Final = CLUSTER_ID_BYTES + HASH_KEY_BYTES
 HASH_BYTES: Final = 16
@@ -58,134 +63,156 @@ HOST_NAME: Final = re.compile(r"[A-Za-z0-9_.:%-]{1,255}")
 
 
 class TopologyInvalid(SettingsInvalid):
-    """A topology, or a member given for one, that cannot be used; the text names the cause."""
+    """A topology or a member definition is invalid. The message gives the reason."""
 
 
 class Member(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One member of the cluster. Its id is never used again; the name is for people."""
+    """A node's entry in the topology. Its id is never reused, and its name is used for display."""
 
     id: int
     name: str
     host: str
     port: int
     zone: str = ""
-    weight: int = 1  # share of the data, relative to the other members
-    # Id of its data directory, hexadecimal, after ``VOLATILE`` if that is not on a disk; empty: not
-    # known yet.
+    weight: int = 1  # The member's share of the data, relative to the other members.
+    # The hexadecimal id of the member's data directory, or empty if it is not known yet. The id has
+    # the prefix ``VOLATILE`` if the data is not stored on a disk.
     disk: str = ""
-    state: Literal["", "leaving", "lost"] = ""  # leaving: gives its data away; lost: it is gone
-    region: str = ""  # empty: that of the first members; people call it "home"
+    # A "leaving" member is handing over its data. A "lost" member was declared permanently gone.
+    state: Literal["", "leaving", "lost"] = ""
+    region: str = ""  # Empty for the default region, which is displayed as "home".
 
     @property
     def address(self) -> str:
-        """Return ``host:port``, an IPv6 host in brackets."""
+        """The address as ``host:port``, with an IPv6 host in brackets."""
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
 class PartitionEntry(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The holders of one partition, by member ids."""
+    """The assignment of one partition in one region. Nodes are identified by member id."""
 
-    owners: tuple[int, ...]  # they answer reads, and coordinate
-    next_owners: tuple[int, ...] = ()  # in the fill phase: who will own it
-    epoch: int = 1  # the topology epoch that last changed this entry
-    last_owners: tuple[int, ...] = ()  # in the turn phase: who owned it until then
-    # Who may keep hints for those above, in this order; None: it follows from the neighbours.
+    owners: tuple[int, ...]  # The nodes that serve reads and coordinate requests.
+    next_owners: tuple[int, ...] = ()  # The future owners, during the transfer phase.
+    epoch: int = 1  # The topology epoch in which this assignment last changed.
+    last_owners: tuple[int, ...] = ()  # The previous owners, during the cutover phase.
+    # The nodes that may store hints for unavailable owners, in order of preference. None in format
+    # 1, where they are derived from the following partitions on the ring.
     fallbacks: tuple[int, ...] | None = None
-    keepers: tuple[int, ...] = ()  # former holders that may have what an owner lacks
-    # A dead owner for which nobody has waited: it alone may have an acknowledged write. 0: none.
+    # The draining nodes: former holders that may have records that an owner lacks.
+    keepers: tuple[int, ...] = ()
+    # A dead owner that the move did not wait for, or 0 if there is none. It may be the only node
+    # that has an acknowledged write.
     passed: int = 0
 
     @property
     def others(self) -> tuple[int, ...]:
-        """The second set of members that takes every write while the partition moves."""
+        """The next or previous owners, which also receive every write while the partition moves."""
         return self.next_owners or self.last_owners
 
 
 class EpochNote(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The time, planner and reason of an epoch, for people (``topology_history.py``)."""
+    """An entry of the topology history: when, by whom and why an epoch was created.
+
+    See ``topology_history.py``.
+    """
 
     epoch: int
-    at: int  # wall clock of who proposed it, in microseconds
-    by: str  # its name
+    at: int  # The proposer's wall clock time, in microseconds.
+    by: str  # The name of the member that proposed the epoch.
     why: str
-    last_epoch: int = 0  # of several that only carry out the first; 0: there is one
-    until: int = 0  # when that one was proposed
+    # The last of the later epochs that only carried out this change, or 0 if there are none.
+    last_epoch: int = 0
+    until: int = 0  # The time at which ``last_epoch`` was proposed.
 
 
 class HomeChange(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The last step of a planned change of home (``features/rebalancing/primary_region_change.py``)."""
+    """The latest step of a planned change of the primary region.
 
-    epoch: int  # the topology epoch of this step
-    next: str | None = None  # the region that becomes home; None: the change is done, or taken back
-    joint: bool = False  # the logs of atomic tables need a majority there, too
+    See ``features/rebalancing/primary_region_change.py``.
+    """
+
+    epoch: int  # The topology epoch of this step.
+    # The future primary region, or None if the change has finished or was canceled.
+    next: str | None = None
+    # Whether the Raft groups of atomic tables also need a majority in the future primary region.
+    joint: bool = False
 
 
 class Topology(msgspec.Struct, frozen=True):
-    """The whole document. A valid one only comes from ``decode_topology`` or ``make_topology``."""
+    """The complete topology. ``decode_topology`` and ``make_topology`` return
+    validated instances.
+    """
 
     cluster_id: bytes
-    hash_key: bytes  # keys the hash of every partition key, see model/key_hashing.py
+    # The secret key with which partition keys are hashed (see ``model/key_hashing.py``).
+    hash_key: bytes
     epoch: int
-    planner: int  # the member that made this epoch
+    planner: int  # The id of the member that proposed this epoch.
     n: int
     members: tuple[Member, ...]
-    partitions: tuple[PartitionEntry, ...]  # those of each region, one region after the other
+    partitions: tuple[PartitionEntry, ...]  # The assignments of all partitions, region by region.
     default_r: int
     default_w: int
     default_durability: Durability
     format: int = FOUNDING_FORMAT
-    previous: bytes = b""  # ``topology_hash`` of the epoch before; empty in the first one
-    voters: tuple[int, ...] = ()  # members that decide the next epoch; empty: ``choose_voters``
-    next_member: int = 0  # the id for the next new member; 0: above all present ones
-    history: tuple[EpochNote, ...] = ()  # of the latest epochs, oldest first
+    previous: bytes = b""  # The ``topology_hash`` of the previous epoch. Empty in the first epoch.
+    # The members that vote on the next epoch. If empty, ``choose_voters`` selects them.
+    voters: tuple[int, ...] = ()
+    # The id for the next new member. 0 means the id after the highest current one.
+    next_member: int = 0
+    history: tuple[EpochNote, ...] = ()  # The most recent changes, oldest first.
     removals: tuple[
         str, ...
-    ] = ()  # regions given up on the way here, oldest first (lost_regions.py)
-    home_change: HomeChange | None = None  # None: there was none
+    ] = ()  # All regions that were ever declared lost, oldest first (see ``lost_regions.py``).
+    # None if the primary region has never been changed in a planned way.
+    home_change: HomeChange | None = None
 
     def named(self, name: str) -> Member | None:
         return next((member for member in self.members if member.name == name), None)
 
     @property
     def staying(self) -> list[Member]:
-        """The members that neither leave nor are lost."""
+        """The members that are neither leaving nor lost."""
         return [member for member in self.members if not member.state]
 
     @property
     def regions(self) -> tuple[str, ...]:
-        """The names of the regions, in the order of their entries."""
+        """The names of the regions, in the order in which ``partitions`` lists
+        their assignments.
+        """
         return regions_of(self.members)
 
     @property
     def ring_size(self) -> int:
-        """The number of partitions, each of which has an entry in every region."""
+        """The number of partitions. Each partition has one assignment in every region."""
         return len(self.partitions) // len(self.regions)
 
 
 def regions_of(members: Sequence[Member]) -> tuple[str, ...]:
-    """Return the regions in order of name. One of which all members go is none any more."""
+    """Return the regions sorted by name, except those whose members are all leaving or lost."""
     found = {member.region: None for member in members if not member.state}
     return tuple(sorted(found or {member.region: None for member in members}))
 
 
 class Word(msgspec.Struct, array_like=True, gc=False):
-    """The report of one member on how far it is while partitions move. All of it is on its disk.
+    """A member's progress report during rebalancing. It only reports state that is on disk.
 
-    It stays true for the epoch that it names. So a planner that dies leaves nothing behind, and any
-    other member can go on from the topology alone.
+    A report remains true for the epoch that it names. The planner therefore has no state that would
+    be lost in a crash, and any other member can take over from the topology alone.
     """
 
-    epoch: int  # of the topology that it has put in force
-    # Partitions that it has exchanged with all owners in the present epochs of their entries: as a
-    # next owner it lacks nothing now, as a keeper it has given all it had.
+    epoch: int  # The epoch of the topology that the member has applied.
+    # The partitions for which the member has completed anti-entropy with all owners, under the
+    # current assignment. A next owner then has all data, and a draining node has handed over all of
+    # its data.
     ready: list[int] = []
-    # The same but for one owner: partition, and the owner that does not answer.
+    # The partitions that are ready except for one unresponsive owner, as (partition, owner).
     nearly: list[tuple[int, int]] = []
-    disk: str = ""  # as in ``Member``
+    disk: str = ""  # The id of the member's data directory, as in ``Member.disk``.
 
 
 class _Document(msgspec.Struct, forbid_unknown_fields=True):
-    """The topology as it stands in the file."""
+    """The topology as it is laid out in the JSON file."""
 
     format: int
     cluster_id: str
@@ -206,9 +233,11 @@ class _Document(msgspec.Struct, forbid_unknown_fields=True):
     home_change: HomeChange | None = None
 
 
-# What was encoded last, whole documents and parts: most stays as it is from epoch to epoch.
+# Caches of recently encoded documents and of chunks of assignments, most of which stay the same
+# from one epoch to the next.
 _ENCODED: Final[deque[tuple[Topology, bytes]]] = deque(maxlen=4)
-_PARTS: Final[dict[int, tuple[tuple[PartitionEntry, ...], bytes]]] = {}  # by the first partition
+# Keyed by the index of the chunk's first assignment.
+_PARTS: Final[dict[int, tuple[tuple[PartitionEntry, ...], bytes]]] = {}
 _PART_ENTRIES: Final = 128
 
 
@@ -216,7 +245,8 @@ class _FormatOnly(msgspec.Struct):
     format: int
 
 
-# Made here, since two threads that make decoders of one class at once can end the process.
+# The decoders are created at import time, because the process can crash if two threads create
+# decoders for the same class at once.
 _decode_format: Final = msgspec.json.Decoder(_FormatOnly).decode
 _decode_document: Final = msgspec.json.Decoder(_Document).decode
 
@@ -230,12 +260,12 @@ def make_topology(
     default_w: int = 2,
     default_durability: Durability = Durability.ONE,
 ) -> Topology:
-    """Make the first epoch of a new cluster. ``entropy`` is 24 random bytes.
+    """Create the first topology of a new cluster. ``entropy`` is 24 random bytes.
 
-    ``default_r`` and ``default_w`` are counted down to ``n``. There may be fewer than ``n``
-    members: each holds a copy of everything then, and more copies are made when others join.
+    ``default_r`` and ``default_w`` are capped at ``n``. If there are fewer than ``n`` members, each
+    of them owns all partitions, and more replicas are created when other members join.
     """
-    # Here, as clients need none of it.
+    # Imported here so that clients do not have to load the placement code.
     from kvorum.model.placement.rebalance import first_placement
 
     assert len(entropy) == ENTROPY_BYTES
@@ -267,7 +297,7 @@ def make_topology(
 
 
 def needed_format(members: Sequence[Member], removals: tuple[str, ...] = ()) -> int:
-    """Return the oldest format that can say what a cluster of these members decides."""
+    """Return the oldest format in which a cluster with these members can write its topologies."""
     is_plain = not removals and not any(member.region for member in members)
     return TOPOLOGY_FORMAT if is_plain else REGIONS_FORMAT
 
@@ -283,7 +313,7 @@ def encode_topology(topology: Topology) -> bytes:
 
 
 def _encode(topology: Topology) -> bytes:
-    import json  # Here, as clients only read topologies.
+    import json  # Imported here because clients only decode topologies.
 
     head: dict[str, object] = {
         "format": topology.format,
@@ -309,7 +339,7 @@ def _encode(topology: Topology) -> bytes:
     if topology.history:
         lines.append(_listed("history", topology.history))
     lines.append(_listed("members", topology.members))
-    # In a large cluster the partitions take a megabyte, so they are not copied on the way.
+    # In a large cluster the assignments take a megabyte, so the chunks are joined only once.
     parts = [("{\n" + ",\n".join(lines) + ',\n  "partitions": [\n    ').encode()]
     for first in range(0, len(topology.partitions), _PART_ENTRIES):
         parts += (_encode_part(topology, first), b",\n    ")
@@ -318,27 +348,27 @@ def _encode(topology: Topology) -> bytes:
 
 
 def _encode_part(topology: Topology, first: int) -> bytes:
-    """Return the lines of some partitions, which are encoded anew only if any has changed."""
+    """Return the JSON lines of one chunk of assignments, from the cache if it is unchanged."""
     entries = topology.partitions[first : first + _PART_ENTRIES]
     known = _PARTS.get(first)
     if known is None or known[0] != entries:
-        # There is no text in them in which the separator could stand.
+        # This replacement is safe, because assignments contain no strings that could match.
         lines = msgspec.json.encode(entries)[1:-1].replace(b"},{", b"},\n    {")
         known = _PARTS[first] = (entries, lines)
     return known[1]
 
 
 def topology_hash(topology: Topology) -> bytes:
-    """Return a hash that tells this document from any other of its epoch."""
-    from xxhash import xxh3_128_digest  # Here, as clients need none of it.
+    """Return a hash that distinguishes this topology from any other with the same epoch."""
+    from xxhash import xxh3_128_digest  # Imported here because clients do not need xxhash.
 
     return xxh3_128_digest(encode_topology(topology))
 
 
 def founding_view(topology: Topology) -> Topology:
-    """Return what format 1 can say of a topology, for programs that know no later one.
+    """Convert a topology to format 1, for programs that support no later format.
 
-    It has the members and the counting owners. Members that are about to go are in it, too.
+    The result has the current owners and all members, including those that are leaving or lost.
     """
     if topology.format == FOUNDING_FORMAT:
         return topology
@@ -370,15 +400,15 @@ def _listed(name: str, rows: tuple[msgspec.Struct, ...]) -> str:
 
 
 def changed_entries(before: Sequence[PartitionEntry], after: Sequence[PartitionEntry]) -> list[int]:
-    """Return the partitions whose entries differ."""
-    # Nearly all are the same objects in both, and that is seen without a look into them.
+    """Return the indexes of the assignments that differ between the two sequences."""
+    # Nearly all assignments are the same object in both, so compare by identity first.
     others = list(compress(range(len(after)), map(is_not, before, after)))
     return [number for number in others if before[number] != after[number]]
 
 
-@lru_cache(maxsize=2)  # The nodes and clients of one process mostly have the same one.
+@lru_cache(maxsize=2)  # The nodes and clients in one process usually decode the same document.
 def decode_topology(document: bytes) -> Topology:
-    """Return the topology a file holds, or raise ``TopologyInvalid``, which names the cause."""
+    """Decode and validate a topology document. Raises ``TopologyInvalid`` with the reason."""
     try:
         found = _decode_format(document).format
         if found > REGIONS_FORMAT:
@@ -430,10 +460,10 @@ def durability_from_text(text: str) -> Durability:
 
 
 def check_topology(topology: Topology, checked: Topology | None = None) -> None:
-    """Raise ``TopologyInvalid`` unless every rule of the document holds.
+    """Validate a topology, and raise ``TopologyInvalid`` if it breaks a rule.
 
-    ``checked`` is an older topology of the cluster for which that is known. The members and entries
-    that both share are not looked at again.
+    ``checked`` is an older topology of the same cluster that is known to be valid. Members and
+    assignments that both topologies share are not validated again.
     """
     if topology.epoch < 1:
         raise TopologyInvalid(f"epoch {topology.epoch}: must be at least 1")
@@ -460,11 +490,12 @@ def check_topology(topology: Topology, checked: Topology | None = None) -> None:
     ring_size = len(topology.partitions) // len(regions)
     _check_regions(topology, regions)
     _check_partition_count(ring_size)
-    there = [  # members that may own anything, by region
+    there = [  # For each region, the members that may own its partitions.
         {member.id: None for member in topology.members if member.region == region}
         for region in regions
     ]
-    sound: dict[object, None] = {}  # Many partitions have the same holders.
+    # Many partitions have the same nodes, so each combination is validated only once.
+    sound: dict[object, None] = {}
     shared: Sequence[PartitionEntry] = ()
     if (
         checked is not None
@@ -520,7 +551,7 @@ def _check_holders(
     there: dict[int, None],
     known: dict[int, None],
 ) -> None:
-    """Check one entry. ``there`` are the members of its region, ``known`` those of all."""
+    """Validate one assignment. Only draining nodes may be outside ``region_members``."""
     where = f"partition {partition}"
     if not entry.owners:
         raise TopologyInvalid(f"{where}: has no owner")

@@ -1,7 +1,11 @@
-"""The history that a topology carries: which epochs there were, when, by whom, and why.
+"""The history stored in a topology: which changes were made, when, and by which member.
 
-What an epoch has changed follows from two topologies, so nobody has to say it. Each change that
-somebody has asked for has a line. The epochs that carry it out share that: a move takes dozens.
+The description of a change is derived by comparing two topologies, so callers do not supply it.
+Each requested change gets one note. The epochs that carry out the change extend that note instead
+of adding their own, because a rebalancing takes dozens of epochs.
+
+The texts of notes are stored in the topology, and nodes of all releases search them, for example
+for the time at which a region was declared lost. Reword them only with that in mind.
 """
 
 import re
@@ -13,14 +17,17 @@ import msgspec
 from kvorum.model.cluster.regions import region_name
 from kvorum.model.cluster.topology import EpochNote, Member, Topology
 
-NOTES_MAX: Final = 200  # the oldest ones go
+NOTES_MAX: Final = 200  # The oldest notes are dropped beyond this limit.
 _STEP: Final = re.compile(r"copies (move to|go on)|the disks of members|\S+ is gone(; |$)")
 RECOVERY: Final = "recovered without most voters"
 STATES: Final = {"leaving": "leaves", "lost": "is given up as lost", "": "stays"}
 
 
 def with_note(before: Topology, after: Topology, wall: int) -> Topology:
-    """Return ``after`` with a line about what it changes. ``wall``: now, in microseconds."""
+    """Return ``after`` with its changes added to the history.
+
+    ``wall`` is the current time in microseconds.
+    """
     by = next((each.name for each in before.members if each.id == after.planner), "")
     lost = after.removals[len(before.removals) :]
     members = [each for each in after.members if each.region not in lost]
@@ -38,12 +45,12 @@ def with_note(before: Topology, after: Topology, wall: int) -> Topology:
 
 
 def removal_note(region: str) -> str:
-    """Return the reason of an epoch in which a region was given up."""
+    """Return the text with which the history records that a region was declared lost."""
     return f"the region {region_name(region)} {STATES['lost']}"
 
 
 def is_step(note: EpochNote) -> bool:
-    """Return whether a line only tells how a change was carried out, as older nodes write them."""
+    """Return whether a note only describes a step of a change. Older releases wrote such notes."""
     return _STEP.match(note.why) is not None
 
 
