@@ -33,9 +33,11 @@ def refusal(host: str, others: Iterable[str]) -> str:
     ``other_hosts`` are the hosts of the other members.
     """
     if is_wildcard(host):
-        problem = "stands for all addresses of a machine, and who connects there meets itself"
+        problem = "is a wildcard address, so a node that connects to it would reach its own machine"
     elif is_loopback(host) and len({each for each in others if not is_loopback(each)}) > 1:
-        problem = "can only be reached from its own machine, and other members are elsewhere"
+        problem = (
+            "can only be reached from its own machine, but other members run on other machines"
+        )
     else:
         return ""
     return f"{host} {problem}. Give the address at which other nodes and clients reach this one"

@@ -115,14 +115,16 @@ def standing_text(by: Topology, before: Topology, member: int) -> str:
     removed = by.removals[len(before.removals) :]
     if own not in removed:
         return (
-            f"{removal_text(by, removed[0])}: {regions_text(removed)}. Nobody there had heard that "
-            "this node was let in, so it is no member. It serves nobody, and keeps all its data. "
-            f"{regions} {goes} on at {addresses}: let it join anew, with an empty data directory"
+            f"{removal_text(by, removed[0])}: {regions_text(removed)}. The surviving nodes never "
+            "learned that this node had joined, so it is not a member. It is fenced: it keeps its "
+            f"data but serves no requests. The cluster continues in {regions} at {addresses}. Join "
+            "this node again with an empty data directory"
         )
     return (
-        f"{removal_text(by, own)}. This node serves nobody, and keeps all its data. {regions} "
-        f"{goes} on at {addresses}. If that was wrong, kvorum topology recover --without-region "
-        f"{','.join(map(region_name, by.regions))} lets {region_name(own)} go on here, too"
+        f"{removal_text(by, own)}. This node is fenced: it keeps its data but serves no requests. "
+        f"The cluster continues in {regions} at {addresses}. To run {region_name(own)} as a "
+        "separate cluster instead, use kvorum topology recover --without-region "
+        f"{','.join(map(region_name, by.regions))}"
     )
 
 
@@ -157,6 +159,6 @@ def forked_text(topology: Topology, given: Topology) -> str:
         shared += 1
     region = given.removals[shared]
     return (
-        f"this is data of the region {region_name(region)}, {removal_text(given, region)}. Move it "
-        "away, and let the node join anew"
+        f"this data belongs to the region {region_name(region)}, which was "
+        f"{removal_text(given, region)}. Move the data directory away, and join the node again"
     )

@@ -270,7 +270,7 @@ def make_topology(
 
     assert len(entropy) == ENTROPY_BYTES
     if n < 1:
-        raise TopologyInvalid(f"n={n}: at least one copy of everything must be kept")
+        raise TopologyInvalid(f"n={n}: the replication factor must be at least 1")
     _check_members(members)
     _check_partition_count(partitions)
     topology = Topology(
@@ -468,7 +468,7 @@ def check_topology(topology: Topology, checked: Topology | None = None) -> None:
     if topology.epoch < 1:
         raise TopologyInvalid(f"epoch {topology.epoch}: must be at least 1")
     if topology.n < 1:
-        raise TopologyInvalid(f"n={topology.n}: at least one copy of everything must be kept")
+        raise TopologyInvalid(f"n={topology.n}: the replication factor must be at least 1")
     _check_members(topology.members, checked.members if checked is not None else ())
     known = {member.id: None for member in topology.members}
     if topology.format == FOUNDING_FORMAT and topology.n > len(known):
@@ -571,7 +571,9 @@ def _check_holders(
             if member in taken or (member in entry.fallbacks and member in entry.keepers):
                 raise TopologyInvalid(f"{where}: member {member} is in two lists")
         if entry.passed and entry.passed not in entry.last_owners + entry.keepers:
-            raise TopologyInvalid(f"{where}: member {entry.passed} is passed over, and in no list")
+            raise TopologyInvalid(
+                f"{where}: the skipped owner {entry.passed} is in neither last_owners nor keepers"
+            )
     elif entry.last_owners or entry.fallbacks is not None or entry.keepers or entry.passed:
         raise TopologyInvalid(f"{where}: last owners, fallbacks and keepers need format 2")
 
@@ -623,7 +625,7 @@ def check_member(member: Member) -> None:
     if HOST_NAME.fullmatch(member.host) is None:
         raise TopologyInvalid(f"{where}: {member.host!r} is not a host name or address")
     if is_group(member.host):
-        raise TopologyInvalid(f"{where}: {member.host} is the address of many machines")
+        raise TopologyInvalid(f"{where}: {member.host} is a multicast or broadcast address")
     if not 1 <= member.port <= 65_535:
         raise TopologyInvalid(f"{where}: port {member.port} must lie between 1 and 65535")
     if ZONE_NAME.fullmatch(member.zone) is None:
