@@ -13,7 +13,7 @@ from rich.console import Console
 
 from benchmarks.harness.gossip_world import SECOND, GossipNode, GossipWorld
 from benchmarks.harness.results import append, show
-from kvorum.model.cluster.member_status import State
+from kvorum.model.cluster.member_status import MemberState
 
 WARM: Final = 20 * SECOND  # time for the initial gossip to reach all members
 CRASH_TIMEOUT: Final = 60 * SECOND
@@ -81,7 +81,7 @@ def measure_crashes(count: int, crashes: int, silently: bool, seed: int) -> dict
         by_all.append(max(times["member_dead"].values()))
         world.start(member)
         world.run(BETWEEN_CRASHES + random.randrange(SECOND))
-        assert world.all_believe(member, State.ALIVE)
+        assert world.all_believe(member, MemberState.ALIVE)
     return {
         "figure": "crash",
         "nodes": count,

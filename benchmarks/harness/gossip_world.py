@@ -14,7 +14,12 @@ import msgspec
 
 from kvorum.config import NodeConfig
 from kvorum.counters import Counters
-from kvorum.model.cluster.member_status import FIRST_INCARNATION, Belief, Members, State
+from kvorum.model.cluster.member_status import (
+    FIRST_INCARNATION,
+    MemberState,
+    MemberStatus,
+    MemberStatusTable,
+)
 from kvorum.model.cluster.topology import TOPOLOGY_FORMAT, Member
 from kvorum.model.tables import TableSettings
 from kvorum.model.users import Register
@@ -68,9 +73,11 @@ class GossipNode(Environment):
         self.timers = Timers()
         self._wakes_at = -1
         store_id, nonce = me.to_bytes(8, "big"), start_count.to_bytes(8, "big")
-        self.own = Belief(me, State.ALIVE, FIRST_INCARNATION, store_id, start_count, nonce)
+        self.own = MemberStatus(
+            me, MemberState.ALIVE, FIRST_INCARNATION, store_id, start_count, nonce
+        )
         others = [member for member in range(1, world.count + 1) if member != me]
-        self.members = Members(others, self.now)
+        self.members = MemberStatusTable(others, self.now)
         core: Any = SimpleNamespace(
             members=self.members,
             broadcasts=BroadcastQueue(self.members, world.config.gossip_bytes_max),
@@ -89,7 +96,7 @@ class GossipNode(Environment):
         self.membership = core.membership = Membership(core)
         self.arm()
 
-    def own_belief(self) -> Belief:
+    def own_belief(self) -> MemberStatus:
         return self.own
 
     def on_heard(self, member: int, nonce: bytes) -> None:
@@ -253,7 +260,7 @@ class GossipWorld:
                     return False
         return True
 
-    def all_believe(self, member: int, state: State) -> bool:
+    def all_believe(self, member: int, state: MemberState) -> bool:
         for node in self.nodes.values():
             if node.me != member:
                 belief = node.members.of(member)

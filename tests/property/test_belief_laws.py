@@ -5,13 +5,20 @@ from random import Random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.model.cluster.member_status import Belief, Members, State, doubted, rank, refuted
+from kvorum.model.cluster.member_status import (
+    MemberState,
+    MemberStatus,
+    MemberStatusTable,
+    accusation,
+    rank,
+    refuted,
+)
 
 ME = 1
 beliefs = st.builds(
-    Belief,
+    MemberStatus,
     member=st.just(ME),
-    state=st.sampled_from(State),
+    state=st.sampled_from(MemberState),
     incarnation=st.integers(0, 3),
     store_id=st.sampled_from([b"", b"store 01", b"store 02"]),
     start_count=st.integers(0, 2),
@@ -21,45 +28,47 @@ beliefs = st.builds(
 
 
 @given(st.lists(beliefs))
-def test_incarnations_only_grow(heard: list[Belief]) -> None:
-    members = Members([ME], 0)
+def test_incarnations_only_grow(heard: list[MemberStatus]) -> None:
+    members = MemberStatusTable([ME], 0)
     for belief in heard:
         before = members.of(ME)
-        members.merge_belief(belief, 5)
+        members.merge_status(belief, 5)
         after = members.of(ME)
         assert after.incarnation >= before.incarnation
         assert rank(after) >= rank(before)
-        assert (ME in members.gone) == (after.state >= State.DEAD)
+        assert (ME in members.gone) == (after.state >= MemberState.DEAD)
 
 
 @given(st.lists(beliefs), st.randoms())
 def test_whoever_hears_the_same_in_another_order_believes_the_same(
-    heard: list[Belief], random: Random
+    heard: list[MemberStatus], random: Random
 ) -> None:
-    one, other = Members([ME], 0), Members([ME], 0)
+    one, other = MemberStatusTable([ME], 0), MemberStatusTable([ME], 0)
     for belief in heard:
-        one.merge_belief(belief, 0)
+        one.merge_status(belief, 0)
     random.shuffle(heard)
     for belief in heard:
-        other.merge_belief(belief, 0)
+        other.merge_status(belief, 0)
     assert rank(one.of(ME)) == rank(other.of(ME))
 
 
 @given(beliefs, st.lists(beliefs))
-def test_a_refutation_wins_over_all_that_was_said_before(own: Belief, heard: list[Belief]) -> None:
-    own = doubted(own, State.ALIVE, 0)
+def test_a_refutation_wins_over_all_that_was_said_before(
+    own: MemberStatus, heard: list[MemberStatus]
+) -> None:
+    own = accusation(own, MemberState.ALIVE, 0)
     for belief in heard:
         own = refuted(own, belief) or own
-    members = Members([ME], 0)
+    members = MemberStatusTable([ME], 0)
     for belief in [*heard, own, *heard]:
-        members.merge_belief(belief, 0)
+        members.merge_status(belief, 0)
     believed = members.of(ME)
-    assert (believed.state, believed.incarnation) == (State.ALIVE, own.incarnation)
+    assert (believed.state, believed.incarnation) == (MemberState.ALIVE, own.incarnation)
 
 
 @given(beliefs)
-def test_a_member_does_not_refute_its_own_word(own: Belief) -> None:
-    own = doubted(own, State.ALIVE, 0)
+def test_a_member_does_not_refute_its_own_word(own: MemberStatus) -> None:
+    own = accusation(own, MemberState.ALIVE, 0)
     assert refuted(own, own) is None
-    older = Belief(ME, State.LEFT, own.incarnation - 1)
+    older = MemberStatus(ME, MemberState.LEFT, own.incarnation - 1)
     assert refuted(own, older) is None

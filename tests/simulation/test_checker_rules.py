@@ -107,7 +107,9 @@ def test_who_was_asked_as_an_owner_counts_while_it_hands_over(now: str) -> None:
     owners, newcomer = ring.owners(number), ring.fallbacks(number)[0]
     entries = list(written_down(ring.topology))
     entries[number] = PartitionEntry((newcomer,), epoch=2, **{now: owners})
-    ring.put_in_force(structs.replace(ring.topology, format=2, epoch=2, partitions=tuple(entries)))
+    ring.apply_topology(
+        structs.replace(ring.topology, format=2, epoch=2, partitions=tuple(entries))
+    )
     hint = Hint(2, 0, 0, owners[:1], deleted)
     stage.world.history._check_evicted_hint(stage.world.process(newcomer), key, hint)
     assert stage.convicted == (["hint shed"] if now == "fallbacks" else [])

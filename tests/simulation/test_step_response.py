@@ -174,7 +174,7 @@ class LoadedCluster:
         new = max(ring.member_ids) + 1
 
         def has_joined() -> bool:
-            return ring.is_still and bool(ring.partitions_of(new))
+            return ring.is_stable and bool(ring.partitions_of(new))
 
         self.world.schedule.run_until(begin + patience, has_joined)
         assert has_joined(), f"still {ring.unsettled()} after {patience} us"

@@ -9,7 +9,7 @@ from collections.abc import Container
 
 from kvorum.admin.fault_tolerance import Tables, is_atomic, tables_without_quorum
 from kvorum.client.inspection_results import Statuses, answers_in
-from kvorum.model.cluster.regions import entries_of, home_of, region_name, views_of
+from kvorum.model.cluster.regions import entries_of, primary_region_of, region_name, views_of
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.dynamodb_names import public_names
 from kvorum.wire.messages import StatusAnswer
@@ -48,7 +48,7 @@ def atomic_outages(topology: Topology, statuses: Statuses, tables: Tables) -> li
 
 
 def _atomic_outages_by_region(topology: Topology, statuses: Statuses) -> dict[str, str]:
-    primary = home_of(topology.members, topology.voters)
+    primary = primary_region_of(topology.members, topology.voters)
     answers = answers_in(statuses)
     by_region: dict[str, list[StatusAnswer]] = {region: [] for region in topology.regions}
     for member in topology.members:

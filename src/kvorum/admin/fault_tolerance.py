@@ -13,7 +13,7 @@ import msgspec
 
 from kvorum.admin.json_views import counted
 from kvorum.client.inspection_results import TableDescription
-from kvorum.model.cluster.regions import home_of, region_name, views_of
+from kvorum.model.cluster.regions import primary_region_of, region_name, views_of
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.dynamodb_names import public_names
 from kvorum.model.quorum import Resolution
@@ -45,7 +45,7 @@ def margin_of(topology: Topology, tables: Tables, up: Container[int]) -> Margin:
     """
     tables = list(tables)
     # Atomic tables depend on the nodes of the primary region only.
-    primary = home_of(topology.members, topology.voters)
+    primary = primary_region_of(topology.members, topology.voters)
     others = [table for table in tables if not is_atomic(table)]
     margins = {
         region_name(region): _margin_within(view, tables if region == primary else others, up)
@@ -123,7 +123,7 @@ def impact_of_one_failure(topology: Topology, tables: Tables) -> dict[str, str]:
     The text is empty for a region that tolerates the failure.
     """
     tables = list(tables)
-    primary = home_of(topology.members, topology.voters)
+    primary = primary_region_of(topology.members, topology.voters)
     impacts = {}
     for region, view in zip(topology.regions, views_of(topology), strict=True):
         served = [table for table in tables if region == primary or not is_atomic(table)]

@@ -13,7 +13,7 @@ from kvorum.admin.rebalance_progress import (
 from kvorum.admin.replication_lag import lag_into, last_lag_into
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.model.cluster.lost_regions import GIVEN_UP
-from kvorum.model.cluster.regions import entries_of, home_of, region_name
+from kvorum.model.cluster.regions import entries_of, primary_region_of, region_name
 from kvorum.model.cluster.topology import Topology
 from kvorum.wire.messages import LAG_UNKNOWN, StatusAnswer
 
@@ -98,7 +98,7 @@ def _region(topology: Topology, statuses: Statuses, name: str) -> Region:
     lag_us = lag_into(topology, answers, name)
     return Region(
         name=region_name(name),
-        is_home=name == home_of(topology.members, topology.voters),
+        is_home=name == primary_region_of(topology.members, topology.voters),
         nodes=len(members),
         answering=len(responding),
         partitions_whole=complete,

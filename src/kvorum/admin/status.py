@@ -17,7 +17,7 @@ from kvorum.admin.region_status import STARTUP_GRACE_US, Region, cut_off_peers, 
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.errors import KvorumError, NotAllowed
 from kvorum.http.openapi_schemas import No, Yes, documented, either
-from kvorum.model.cluster.member_status import State
+from kvorum.model.cluster.member_status import MemberState
 from kvorum.model.cluster.regions import entries_of
 from kvorum.model.cluster.topology import Member, Topology
 from kvorum.model.merkle import LEAVES
@@ -235,7 +235,7 @@ def _state(answer: StatusAnswer | KvorumError, absent: list[str], is_new: bool) 
 class Belief(msgspec.Struct, forbid_unknown_fields=True):
     """The state of another node in a node's failure detector."""
 
-    belief: Annotated[str, documented(enum=[state.name.lower() for state in State])]
+    belief: Annotated[str, documented(enum=[state.name.lower() for state in MemberState])]
     for_us: int  # How long the state has been unchanged.
     incarnation: int
 

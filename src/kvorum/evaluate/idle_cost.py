@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from kvorum.evaluate.workload import ExperimentCluster
-from kvorum.model.cluster.member_status import State
+from kvorum.model.cluster.member_status import MemberState
 from kvorum.simulator.faults.membership_changes import add_member, decommission
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.simulation import World
@@ -68,14 +68,14 @@ def _has_share(world: World, name: str) -> bool:
     topology = world.ring.topology
     member = topology.named(name)
     assert member is not None
-    is_still = all(ring.is_still for ring in (world.ring, *world.remote_rings))
+    is_still = all(ring.is_stable for ring in (world.ring, *world.remote_rings))
     return is_still and any(member.id in entry.owners for entry in topology.partitions)
 
 
 def _all_believe(cluster: ExperimentCluster, dead: int) -> bool:
     for process in cluster.world.running:
         belief = process.node.members.of(dead)
-        if belief is None or belief.state < State.DEAD:
+        if belief is None or belief.state < MemberState.DEAD:
             return False
     return True
 

@@ -93,7 +93,7 @@ class RemoteReplicaRead(ReplyHandler):
 
     def _merge(self, peer: int, generation: int, record: bytes) -> bool:
         """Merge a record, unless its region has been declared lost. Return whether it counts."""
-        return self.get.core.ring.is_far(peer) and self.get.merge_remote_response(
+        return self.get.core.ring.is_remote(peer) and self.get.merge_remote_response(
             generation, record
         )
 
@@ -215,7 +215,7 @@ class ReadYourWritesGet(GetCoordinator):
             if self._expects_local_response:
                 return
         ring = self.core.ring
-        if ring.far and self.remote_read is None:
+        if ring.remote_entries and self.remote_read is None:
             local_members, partition = self.replicas.bits, ring.partition_of_engine_key(self.key)
             self.remote_read = RemoteReplicaRead(self)
             self.remote_read.send_to_all(

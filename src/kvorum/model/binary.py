@@ -26,12 +26,12 @@ Unpack = Callable[[bytes, int], T]
 # Compiled code needs a function call to compare with larger constants, so this bound is tested
 # first.
 SMALL: Final = 1 << 61
-_counts: Final = bytes(number.bit_count() for number in range(256))
+_bit_counts: Final = bytes(number.bit_count() for number in range(256))
 
 
 def count_bits(mask: int) -> int:
     """Return how many bits of ``mask`` are set."""
-    return _counts[mask] if 0 <= mask < 256 else mask.bit_count()
+    return _bit_counts[mask] if 0 <= mask < 256 else mask.bit_count()
 
 
 def u32(data: bytes, offset: i64) -> i64:
@@ -46,23 +46,23 @@ def u64(data: bytes, offset: i64) -> int:
     return number if number >= 0 else number + (1 << 64)
 
 
-def write_u16(made: BytesWriter, number: i64) -> None:
+def write_u16(writer: BytesWriter, number: i64) -> None:
     """Append an unsigned 16-bit integer."""
     signed: int = number - (number >> 15 << 16)
-    write_i16_le(made, signed)
+    write_i16_le(writer, signed)
 
 
-def write_u32(made: BytesWriter, number: i64) -> None:
+def write_u32(writer: BytesWriter, number: i64) -> None:
     """Append an unsigned 32-bit integer."""
     signed: int = number - (number >> 31 << 32)
-    write_i32_le(made, signed)
+    write_i32_le(writer, signed)
 
 
-def write_u64(made: BytesWriter, number: int) -> None:
+def write_u64(writer: BytesWriter, number: int) -> None:
     """Append an unsigned 64-bit integer."""
-    write_i64_le(made, number if number < SMALL or number < 1 << 63 else number - (1 << 64))
+    write_i64_le(writer, number if number < SMALL or number < 1 << 63 else number - (1 << 64))
 
 
-def write_u64_be(made: BytesWriter, number: int) -> None:
+def write_u64_be(writer: BytesWriter, number: int) -> None:
     """Append an unsigned 64-bit integer in big-endian order, so that it sorts numerically."""
-    write_i64_be(made, number if number < SMALL or number < 1 << 63 else number - (1 << 64))
+    write_i64_be(writer, number if number < SMALL or number < 1 << 63 else number - (1 << 64))

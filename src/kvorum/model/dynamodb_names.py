@@ -28,8 +28,8 @@ class StorageName(NamedTuple):
 
 def parse_storage_name(name: str) -> StorageName | None:
     """Return the parts of a storage table's name, or None for any other name."""
-    found = _STORAGE.fullmatch(name)
-    return None if found is None else StorageName(found[1], found[2] is not None)
+    match = _STORAGE.fullmatch(name)
+    return None if match is None else StorageName(match[1], match[2] is not None)
 
 
 def is_storage_name(name: str) -> bool:

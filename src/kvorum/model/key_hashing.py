@@ -44,16 +44,16 @@ SORT_KEY_OFFSET: Final = SECOND_HASH_OFFSET + SECOND_HASH_BYTES
 
 SLOTS_BITS: Final = 14
 SLOTS: Final = 1 << SLOTS_BITS  # The number of keys that a ``Locator`` can cache.
-REMEMBERED_BYTES_MAX: Final = 256  # Longer keys are not cached, and are hashed on every use.
+CACHED_KEY_BYTES_MAX: Final = 256  # Longer keys are not cached, and are hashed on every use.
 
 MAX_PARTITION_BITS: Final = 16
 MAX_PARTITIONS: Final = 1 << MAX_PARTITION_BITS
 
 # The slot hash is masked to this many bits, so that it is never negative as a native integer.
-MIXED_BITS: Final = 62
-MIXED: Final = (1 << MIXED_BITS) - 1
+SLOT_HASH_BITS: Final = 62
+SLOT_HASH_MASK: Final = (1 << SLOT_HASH_BITS) - 1
 # The multiplier of the slot hash: an odd number with about half of its bits set.
-SPREAD: Final = 0x2545F4914F6CDD1D
+SLOT_HASH_MULTIPLIER: Final = 0x2545F4914F6CDD1D
 
 
 def locate(hash_key: bytes, table_id: bytes, partition_key: bytes) -> bytes:
@@ -73,12 +73,12 @@ def begin_hash(hash_key: bytes, table_id: bytes) -> blake2b:
 
 def engine_key(hash_key: bytes, table_id: bytes, partition_key: bytes, sort_key: bytes) -> bytes:
     """Return the engine key of a record, which is the same on all nodes of the cluster."""
-    return _key_at(locate(hash_key, table_id, partition_key), table_id) + sort_key
+    return _key_prefix(locate(hash_key, table_id, partition_key), table_id) + sort_key
 
 
-def _key_at(place: bytes, table_id: bytes) -> bytes:
+def _key_prefix(location: bytes, table_id: bytes) -> bytes:
     """Return the fixed-size part of an engine key, given the result of ``locate``."""
-    return SPACE_RECORDS + place[:POSITION_BYTES] + table_id + place[POSITION_BYTES:]
+    return SPACE_RECORDS + location[:POSITION_BYTES] + table_id + location[POSITION_BYTES:]
 
 
 class Locator:
@@ -102,23 +102,23 @@ class Locator:
     def engine_key(self, table_id: bytes, partition_key: bytes, sort_key: bytes) -> bytes:
         """Return the engine key of a record, which is the same on all nodes of the cluster."""
         name = table_id + partition_key
-        if len(name) > REMEMBERED_BYTES_MAX:
+        if len(name) > CACHED_KEY_BYTES_MAX:
             return self._locate(table_id, partition_key) + sort_key
         slot = _slot_of(name)
         if self._names[slot] != name:
             self._keys[slot] = self._locate(table_id, partition_key)
             self._names[slot] = name
-        found = self._keys[slot]
-        return found + sort_key if sort_key else found
+        key_prefix = self._keys[slot]
+        return key_prefix + sort_key if sort_key else key_prefix
 
     def _locate(self, table_id: bytes, partition_key: bytes) -> bytes:
-        begun = self._hashes.get(table_id)
-        if begun is None:
-            begun = begin_hash(self._hash_key, table_id)
-            self._hashes[table_id] = begun
-        hashing = begun.copy()
-        hashing.update(partition_key)
-        return _key_at(hashing.digest(), table_id)
+        initial_state = self._hashes.get(table_id)
+        if initial_state is None:
+            initial_state = begin_hash(self._hash_key, table_id)
+            self._hashes[table_id] = initial_state
+        hasher = initial_state.copy()
+        hasher.update(partition_key)
+        return _key_prefix(hasher.digest(), table_id)
 
 
 def _slot_of(name: bytes) -> i64:
@@ -127,13 +127,13 @@ def _slot_of(name: bytes) -> i64:
     When compiled, this multiplicative hash is cheaper than calling a checksum function.
     """
     last: i64 = len(name) - 8
-    at: i64 = 0
+    offset: i64 = 0
     mixed: i64 = 0
-    while at < last:
-        mixed = (mixed ^ read_i64_le(name, at)) * SPREAD & MIXED
-        at += 8
-    mixed = (mixed ^ read_i64_le(name, last)) * SPREAD & MIXED
-    return (mixed ^ mixed >> 31) * SPREAD >> MIXED_BITS - SLOTS_BITS & SLOTS - 1
+    while offset < last:
+        mixed = (mixed ^ read_i64_le(name, offset)) * SLOT_HASH_MULTIPLIER & SLOT_HASH_MASK
+        offset += 8
+    mixed = (mixed ^ read_i64_le(name, last)) * SLOT_HASH_MULTIPLIER & SLOT_HASH_MASK
+    return (mixed ^ mixed >> 31) * SLOT_HASH_MULTIPLIER >> SLOT_HASH_BITS - SLOTS_BITS & SLOTS - 1
 
 
 def partition_shift(partitions: int) -> int:

@@ -27,7 +27,7 @@ SPACE_LOG: Final = b"\x05"
 KEY_ENGINE: Final = b"\0\0engine"
 # A start count and a write-ahead log position (u64 each). All writes up to that position have been
 # flushed to the engine.
-KEY_MOVED: Final = b"\0\0moved"
+KEY_FLUSHED: Final = b"\0\0moved"
 
 # Keys of the protocol. ``KEY_*`` are single keys, and ``SPACE_*`` are prefixes that are followed by
 # a number or an id.
@@ -43,7 +43,7 @@ KEY_EPOCH: Final = b"\x00epoch"
 # The id, host, port and zone of each member in the topology file of the last start (msgpack).
 KEY_FILE: Final = b"\x00file"
 # The topology that declared this node's region lost. The node is fenced while this key exists.
-KEY_GIVEN_UP: Final = b"\x00given"
+KEY_FENCED_BY: Final = b"\x00given"
 KEY_LEASE: Final = b"\x00lease"  # The highest timestamp that the hybrid clock may issue (u64 BE).
 KEY_TOPOLOGY: Final = b"\x00topology"  # The most recently applied topology document.
 # A bitmap of the partitions that have not adopted a reap generation yet.
@@ -56,7 +56,7 @@ SPACE_GENERATIONS: Final = b"\x00gen"
 # For each partition: the last reap generation that was raised on this node (u64 BE).
 SPACE_RAISED: Final = b"\x00raised"
 # For each partition: the persistent state of this node's ``RaftLog``.
-SPACE_SEATS: Final = b"\x00seat"
+SPACE_RAFT_STATE: Final = b"\x00seat"
 # For each member: a msgpack list that ends with the store id, start count and nonce of its last
 # known start.
 SPACE_STARTS: Final = b"\x00start"

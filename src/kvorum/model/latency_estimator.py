@@ -9,25 +9,25 @@ one sample. For the percentile, a sample is weighted by the number of requests i
 
 from typing import Final
 
-FIRST_GUESS: Final = 20_000
-TIMEOUT_MIN: Final = 50_000
-TIMEOUT_MAX: Final = 1_000_000
-HEDGE_MIN: Final = 2_000
+INITIAL_LATENCY_US: Final = 20_000
+TIMEOUT_MIN_US: Final = 50_000
+TIMEOUT_MAX_US: Final = 1_000_000
+HEDGE_MIN_US: Final = 2_000
 WEIGHT_MAX: Final = 64  # The maximum weight of one batch in the percentile.
 # A response that exceeds the mean by more than this is treated as a possible outlier.
-HELD_UP_MIN: Final = TIMEOUT_MIN // 2
+OUTLIER_MIN_US: Final = TIMEOUT_MIN_US // 2
 
 
-class Latency:
+class LatencyEstimator:
     """The latency estimate for one peer."""
 
     __slots__ = ("deviation", "is_guess", "mean", "p95")
 
     def __init__(self) -> None:
         self.is_guess = True  # True until the first response arrives.
-        self.mean = FIRST_GUESS
-        self.deviation = FIRST_GUESS // 2
-        self.p95 = FIRST_GUESS * 2
+        self.mean = INITIAL_LATENCY_US
+        self.deviation = INITIAL_LATENCY_US // 2
+        self.p95 = INITIAL_LATENCY_US * 2
 
     def observe(self, elapsed: int, requests: int = 1) -> bool:
         """Record the latency of one batch, and return whether it exceeded the timeout.
@@ -44,7 +44,7 @@ class Latency:
                 self.deviation = elapsed >> 1
                 return False
         late = False
-        if error > HELD_UP_MIN:
+        if error > OUTLIER_MIN_US:
             timeout = self.timeout
             late = elapsed > timeout
             error = min(error, timeout >> 1)
@@ -62,10 +62,10 @@ class Latency:
     @property
     def timeout(self) -> int:
         """The adaptive timeout. A peer that takes longer to respond is considered overdue."""
-        wanted = self.mean + 8 * self.deviation
-        return min(max(wanted, TIMEOUT_MIN), TIMEOUT_MAX)
+        estimate = self.mean + 8 * self.deviation
+        return min(max(estimate, TIMEOUT_MIN_US), TIMEOUT_MAX_US)
 
     @property
     def hedge_after(self) -> int:
         """How long a get waits before it sends a hedged request to another replica."""
-        return min(max(self.p95, HEDGE_MIN), self.timeout)
+        return min(max(self.p95, HEDGE_MIN_US), self.timeout)

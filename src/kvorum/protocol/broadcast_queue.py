@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from kvorum.model.cluster.member_status import Belief, Members, State
+from kvorum.model.cluster.member_status import MemberState, MemberStatus, MemberStatusTable
 from kvorum.model.tables import TableSettings
 from kvorum.model.users import Register
 from kvorum.wire.messages.gossip import GossipPayload
@@ -27,7 +27,7 @@ class _Broadcast:
 
     __slots__ = ("size", "update")
 
-    def __init__(self, about: Belief | TableSettings | Register) -> None:
+    def __init__(self, about: MemberStatus | TableSettings | Register) -> None:
         self.update = about
         self.size = len(_encode(about))
 
@@ -37,7 +37,7 @@ class BroadcastQueue:
 
     __slots__ = ("_bytes_max", "_members", "_queue_of", "_queues")
 
-    def __init__(self, members: Members, bytes_max: int) -> None:
+    def __init__(self, members: MemberStatusTable, bytes_max: int) -> None:
         """Create an empty queue. The updates in one message may take up to ``bytes_max`` bytes."""
         self._members = members
         self._bytes_max = bytes_max
@@ -52,7 +52,7 @@ class BroadcastQueue:
         times = RETRANSMIT_FACTOR * (len(self._members) + 1).bit_length()
         self._queues += [{} for _ in range(times - len(self._queues))]
 
-    def enqueue(self, key: int | bytes, update: Belief | TableSettings | Register) -> None:
+    def enqueue(self, key: int | bytes, update: MemberStatus | TableSettings | Register) -> None:
         """Queue an update. It replaces any older update with the same key."""
         if not self._members:
             return
@@ -62,7 +62,7 @@ class BroadcastQueue:
         # A suspicion is sent half as often, and after other updates, because refutations must
         # spread faster than suspicions when many members are suspected falsely.
         start = 0
-        if type(update) is Belief and update.state is State.SUSPECT:
+        if type(update) is MemberStatus and update.state is MemberState.SUSPECT:
             start = len(self._queues) // 2
         self._queues[start][key] = _Broadcast(update)
         self._queue_of[key] = start
@@ -82,7 +82,7 @@ class BroadcastQueue:
                 update = broadcast.update
                 if broadcast.size > bytes_left:
                     break
-                if type(update) is Belief:
+                if type(update) is MemberStatus:
                     if update.member == target and update.by == 0:
                         continue  # The target announced this state itself.
                     if not preexisting or update not in news.statuses[:preexisting]:

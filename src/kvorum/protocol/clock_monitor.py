@@ -59,7 +59,7 @@ class PeerClocks:
         The reading is accurate to half the round-trip time.
         """
         now = self._env.now
-        if 0 <= now - asked_at <= ROUND_TRIP_MAX_US and not self._ring.is_far(member):
+        if 0 <= now - asked_at <= ROUND_TRIP_MAX_US and not self._ring.is_remote(member):
             self._store_offset(member, wall + (now - asked_at) // 2 - now)
 
     def on_unsolicited(self, member: int, wall: int) -> None:
@@ -67,7 +67,11 @@ class PeerClocks:
 
         The message may have been delayed, so it is only a lower bound for the peer's clock.
         """
-        if wall > self._env.wall and not self._is_known(member) and not self._ring.is_far(member):
+        if (
+            wall > self._env.wall
+            and not self._is_known(member)
+            and not self._ring.is_remote(member)
+        ):
             self._store_offset(member, wall - self._env.now)
 
     def _store_offset(self, member: int, ahead: int) -> None:

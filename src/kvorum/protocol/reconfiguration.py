@@ -12,7 +12,7 @@ Otherwise the topology takes effect at the next start.
 
 from functools import partial
 
-from kvorum.model.cluster.peer_selection import members_on_call
+from kvorum.model.cluster.peer_selection import on_demand_members
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology, encode_topology
 from kvorum.model.keyspace import KEY_TOPOLOGY
@@ -77,7 +77,7 @@ class Reconfiguration:
             )
             return
         others = [member for member in topology.members if member.id != core.me]
-        env.on_topology(others, members_on_call(topology, core.me, core.config.mesh_members_max))
+        env.on_topology(others, on_demand_members(topology, core.me, core.config.mesh_members_max))
         # Store the topology before any state that is derived from it. Otherwise a crash could leave
         # partition flags for a topology that the next start does not know.
         core.store.put(KEY_TOPOLOGY, encode_topology(topology))

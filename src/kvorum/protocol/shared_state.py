@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from kvorum.config import NodeConfig
-from kvorum.model.cluster.member_status import Members
+from kvorum.model.cluster.member_status import MemberStatusTable
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
@@ -65,7 +65,9 @@ class SharedState:
         topology = ring.topology
         default = default_table(topology.default_r, topology.default_w, topology.default_durability)
         self.registry = TableRegistry([default])  # Written by the table service.
-        self.members = Members(self.peer_ids, env.now)  # Written by the membership component.
+        self.members = MemberStatusTable(
+            self.peer_ids, env.now
+        )  # Written by the membership component.
         self.peer_features = PeerFeatures(env)  # Written by the handshake component.
         self.broadcasts = BroadcastQueue(self.members, config.gossip_bytes_max)
         self.timers = Timers()

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 import structlog
 
 from kvorum.config import NodeConfig
-from kvorum.model.cluster.peer_selection import members_on_call
+from kvorum.model.cluster.peer_selection import on_demand_members
 from kvorum.model.cluster.ring import Ring
 from kvorum.operating_system import free_disk_bytes, resident_memory_bytes
 from kvorum.overrides import override
@@ -54,7 +54,7 @@ class ServerEnvironment(Environment):
         self._data_path = data_path
         self.on_topology(
             [member for member in ring.topology.members if member.id != me],
-            members_on_call(ring.topology, me, config.mesh_members_max),
+            on_demand_members(ring.topology, me, config.mesh_members_max),
         )
         self.stop_wanted = asyncio.Event()
         self.stop_reason = ""

@@ -231,7 +231,7 @@ class World:
                         self._follow_entry(last.get(region), number, entry, topology.epoch)
             gives_up = topology.removals != self.ring.topology.removals
             self.lost_regions.on_topology(self.ring.topology, topology)
-            self.ring.put_in_force(topology)
+            self.ring.apply_topology(topology)
             # The lost region may have just admitted a node that the survivors do not know.
             if gives_up:
                 self._remove_unknown_machines()
@@ -250,7 +250,7 @@ class World:
         """
         # A member that never learned that its join succeeded has no machine.
         machines, now = self.all_machines, self.schedule.now
-        write_replicas = () if last is None else last.takers(number)
+        write_replicas = () if last is None else last.write_replicas(number)
         for member in sorted({*entry.owners, *entry.others} ^ {*write_replicas}):
             if member in machines:
                 machines[member].role_changed_at[number] = now
@@ -305,7 +305,7 @@ class World:
         shut down and wiped, as an operator would do.
         """
         self.lost_regions.on_topology(self.ring.topology, topology)
-        self.ring.put_in_force(topology)
+        self.ring.apply_topology(topology)
         self._remove_unknown_machines()
         self.remote_rings = self._make_remote_rings()
 

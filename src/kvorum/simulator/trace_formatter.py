@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from kvorum.client.ops.requests import decode_found, decode_stored
 from kvorum.client.results import Found
 from kvorum.features.atomic.raft.append_entries import decode_append_entries
-from kvorum.model.cluster.member_status import Belief, Members, is_news
+from kvorum.model.cluster.member_status import MemberStatus, MemberStatusTable, is_newer_status
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.records.causal_context import context_seen
 from kvorum.model.records.record import Value, split_values
@@ -383,7 +383,7 @@ def _election(message: Control) -> str:
     return "RequestVote" if isinstance(message, RequestVote) else ""
 
 
-def _gossip(message: GossipMessage, target: Members | None, host: Host) -> str:
+def _gossip(message: GossipMessage, target: MemberStatusTable | None, host: Host) -> str:
     """Return the line for a gossip message, or an empty string if it carries no news.
 
     ``target`` is the receiver's current view of the members, or None if the message cannot be
@@ -415,10 +415,10 @@ def _gossip(message: GossipMessage, target: Members | None, host: Host) -> str:
     return ""
 
 
-def _brings_news(news: GossipPayload, target: Members) -> bool:
+def _brings_news(news: GossipPayload, target: MemberStatusTable) -> bool:
     current = target.of(news.sender_status.member)
     return bool(news.statuses or news.tables) or (
-        current is not None and is_news(current, news.sender_status)
+        current is not None and is_newer_status(current, news.sender_status)
     )
 
 
@@ -438,7 +438,7 @@ def _news(what: str, news: GossipPayload, host: Host) -> str:
     return f"{what}: {'; '.join([own, *updates])}"
 
 
-def _belief(belief: Belief, host: Host) -> str:
+def _belief(belief: MemberStatus, host: Host) -> str:
     by = f", says {host(belief.by)}" if belief.by else ""
     return (
         f"{host(belief.member)} {belief.state.name.lower()} (incarnation {belief.incarnation}){by}"

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from struct import Struct
 from typing import Final
 
-from kvorum.model.keyspace import KEY_MOVED
+from kvorum.model.keyspace import KEY_FLUSHED
 from kvorum.storage.engine import Engine
 from kvorum.storage.write_buffer import Buffer, Overlay, sealed, unsealed
 
@@ -64,7 +64,7 @@ class Commit:
         left = self._left - len(self._slice)
         last = not left and self._note
         if last:
-            puts.insert(0, (KEY_MOVED, self._note))
+            puts.insert(0, (KEY_FLUSHED, self._note))
         self._engine.commit([], deletes, puts)
         self._slice = []
         self._left = left
@@ -93,12 +93,12 @@ class Commit:
 
 def moved_note(start_count: int, position: int) -> bytes:
     """Return what the engine stores once it has every entry of the log up to a position."""
-    return sealed(KEY_MOVED, _moved.pack(start_count, position))
+    return sealed(KEY_FLUSHED, _moved.pack(start_count, position))
 
 
 def moved_up_to(engine: Engine) -> tuple[int, int]:
     """Return start count and log position of the last note, zeros if there is none."""
-    note = unsealed(KEY_MOVED, engine.get(KEY_MOVED) or b"")
+    note = unsealed(KEY_FLUSHED, engine.get(KEY_FLUSHED) or b"")
     if len(note) != _moved.size:
         return (0, 0)
     start_count, position = _moved.unpack(note)

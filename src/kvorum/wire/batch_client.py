@@ -38,7 +38,7 @@ from librt.strings import BytesWriter, read_i32_le, write_i32_le, write_i64_le
 from mypy_extensions import i64, mypyc_attr
 
 from kvorum.model.binary import Unpack, u32, u64
-from kvorum.model.latency_estimator import Latency
+from kvorum.model.latency_estimator import LatencyEstimator
 from kvorum.model.records.stored_record import HEAD_BYTES as COPY_HEAD_BYTES
 from kvorum.model.records.stored_record import NO_OWN, with_own
 from kvorum.wire.framing import BATCH, FrameInvalid, pack_length
@@ -290,7 +290,7 @@ class Link:
         self.peer = peer
         self.batch_bytes_max = batch_bytes_max
         self.queue_bytes_max = queue_bytes_max
-        self.latency = Latency()
+        self.latency = LatencyEstimator()
         self.connected = False
         # The peer has exceeded its adaptive timeout, so other replicas should be tried first.
         self.silent = False

@@ -6,7 +6,7 @@ from itertools import takewhile
 import kvorum
 from kvorum.cli.node.child_processes import free_ports
 from kvorum.client.net.addresses import Address
-from kvorum.model.cluster.regions import home_of
+from kvorum.model.cluster.regions import primary_region_of
 from tests.support.processes.cluster import RunningCluster, running_cluster
 from tests.support.waiting import wait_until
 
@@ -51,7 +51,7 @@ class Counter:
 
 def home(client: kvorum.Client) -> str:
     topology = client.learn_topology()
-    return home_of(topology.members, topology.voters)
+    return primary_region_of(topology.members, topology.voters)
 
 
 def test_atomic_tables_move_to_another_data_center_while_they_are_used() -> None:

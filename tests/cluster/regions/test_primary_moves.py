@@ -14,7 +14,7 @@ from typing import Final
 import pytest
 
 import kvorum
-from kvorum.model.cluster.regions import home_of
+from kvorum.model.cluster.regions import primary_region_of
 from tests.support.processes.cluster import up
 from tests.support.processes.ports import free_row
 from tests.support.waiting import wait_until
@@ -61,7 +61,7 @@ def move_primary(address: str, region: str) -> None:
         topology = client.learn_topology()
         change = topology.home_change
         is_over = change is None or change.next is None
-        return is_over and home_of(topology.members, topology.voters) == region
+        return is_over and primary_region_of(topology.members, topology.voters) == region
 
     with kvorum.connect(address, timeout_seconds=PATIENCE_SECONDS) as client:
         client.change_member(region, "home")

@@ -19,7 +19,7 @@ from kvorum.features.rebalancing.paxos import TopologyPaxos
 from kvorum.features.rebalancing.transitions import MoveTransitions
 from kvorum.features.tombstones.reap_rounds import ReapRound, ReapRounds
 from kvorum.model.cluster import member_status
-from kvorum.model.cluster.member_status import Belief, State
+from kvorum.model.cluster.member_status import MemberState, MemberStatus
 from kvorum.model.key_hashing import POSITION_OFFSET
 from kvorum.model.merkle import Trees, leaf_of
 from kvorum.model.quorum import ENOUGH
@@ -486,12 +486,14 @@ def does_not_refute(patch: Patch) -> None:
 
 @convicted_of("unbelieved")
 def ignores_refutations(patch: Patch) -> None:
-    honest = member_status.is_news
+    honest = member_status.is_newer_status
 
-    def is_news(held: Belief, heard: Belief) -> bool:
-        return honest(held, heard) and (held.state is heard.state or heard.state > State.ALIVE)
+    def is_news(held: MemberStatus, heard: MemberStatus) -> bool:
+        return honest(held, heard) and (
+            held.state is heard.state or heard.state > MemberState.ALIVE
+        )
 
-    patch.setattr(member_status, "is_news", is_news)
+    patch.setattr(member_status, "is_newer_status", is_news)
 
 
 @convicted_of("hint dropped", seed=2)

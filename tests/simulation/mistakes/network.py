@@ -1,6 +1,6 @@
 """Mistakes that show when networks are cut or engines away; ``tests/simulation/test_checkers.py`` convicts them."""
 
-from kvorum.model.latency_estimator import Latency
+from kvorum.model.latency_estimator import LatencyEstimator
 from kvorum.protocol.connections.peer_connector import Connector
 from kvorum.protocol.requests.quorum_read import QuorumRead
 from kvorum.storage.write_buffer import Buffer
@@ -11,7 +11,7 @@ from tests.support.plans import draw_cuts
 
 @convicted_of("not prompt", 6, draw_cuts)
 def waits_a_second_for_a_silent_node(patch: Patch) -> None:
-    patch.setattr(Latency, "timeout", property(lambda latency: 1_000_000))
+    patch.setattr(LatencyEstimator, "timeout", property(lambda latency: 1_000_000))
 
 
 @convicted_of("refused", 5, draw_cuts)

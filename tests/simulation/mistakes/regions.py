@@ -112,7 +112,7 @@ def reaps_without_a_region_that_is_away(patch: Patch) -> None:
         def near(ring: Ring, partition: int) -> tuple[int, ...]:
             holders = all_holders(ring, partition)
             return tuple(
-                [each for each in holders if not ring.is_far(each) or links[each].connected]
+                [each for each in holders if not ring.is_remote(each) or links[each].connected]
             )
 
         all_holders = Ring.all_holders
@@ -167,7 +167,7 @@ def serves_on_when_it_is_given_up(patch: Patch) -> None:
 
 
 def talks_to_whom_it_gave_up(patch: Patch) -> None:
-    patch.setattr(handshake, "line_of", lambda topology: topology.cluster_id)
+    patch.setattr(handshake, "lineage_id", lambda topology: topology.cluster_id)
 
 
 def follows_the_higher_epoch(patch: Patch) -> None:
@@ -178,7 +178,7 @@ def follows_the_higher_epoch(patch: Patch) -> None:
 
     patch.setattr(sync, "is_newer", is_newer)
     patch.setattr(sync, "is_declared_lost", lambda topology, before, member: False)
-    patch.setattr(handshake, "line_of", lambda topology: topology.cluster_id)
+    patch.setattr(handshake, "lineage_id", lambda topology: topology.cluster_id)
 
 
 def waits_for_a_region_that_is_gone(patch: Patch) -> None:
@@ -186,7 +186,7 @@ def waits_for_a_region_that_is_gone(patch: Patch) -> None:
     honest = Partitions._stop_waiting_for
 
     def met(self: Partitions, partition: Partition, member: int) -> None:
-        if member != ANY_COMPLETE_REPLICA or self.ring.far:
+        if member != ANY_COMPLETE_REPLICA or self.ring.remote_entries:
             honest(self, partition, member)
 
     patch.setattr(Partitions, "_stop_waiting_for", met)

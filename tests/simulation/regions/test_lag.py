@@ -123,7 +123,7 @@ def region_is_added_under_load(stage: Stage) -> None:
     for _ in range(30):
         load()
         stage.play("pass 100ms")
-    assert stage.world.ring.far, "the region was not added"
+    assert stage.world.ring.remote_entries, "the region was not added"
     stage.world.lag.check_recovery(load)
 
 

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from kvorum.model.cluster.regions import home_of
+from kvorum.model.cluster.regions import primary_region_of
 from kvorum.model.cluster.ring import Ring
 from kvorum.simulator.faults.membership_changes import add_member, decommission
 from kvorum.simulator.faults.region_faults import move_home
@@ -30,7 +30,7 @@ def keys_not_streamed(stage: Stage) -> list[str]:
     """
     write_all(stage, "streamed")
     world = stage.world
-    primary = home_of(world.ring.topology.members, world.ring.topology.voters)
+    primary = primary_region_of(world.ring.topology.members, world.ring.topology.voters)
     return [
         name
         for name, key in zip(KEYS, map(stage._engine_key, KEYS), strict=True)
@@ -121,5 +121,5 @@ def test_node_that_skips_from_the_first_topology_notices_an_added_region() -> No
     stage = Stage()
     region_is_added(stage)
     ring = Ring(stage.world.founding, 1)
-    ring.put_in_force(stage.world.ring.topology)
+    ring.apply_topology(stage.world.ring.topology)
     assert ring.affected == list(range(ring.partitions))

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from typing import Any, TypeVar
 
 from kvorum.config import NodeConfig
-from kvorum.model.cluster.member_status import Belief, Members, State
+from kvorum.model.cluster.member_status import MemberState, MemberStatus, MemberStatusTable
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.tables import TableSettings
 from kvorum.model.users import Register
@@ -63,16 +63,20 @@ class SomeDocuments:
     def on_heard(self, member: int, nonce: bytes) -> None:
         self.heard.append((member, nonce))
 
-    def own_belief(self) -> Belief:
+    def own_belief(self) -> MemberStatus:
         return word_of(1)
 
 
-def word_of(member: int, incarnation: int = 1, state: State = State.ALIVE, by: int = 0) -> Belief:
+def word_of(
+    member: int, incarnation: int = 1, state: MemberState = MemberState.ALIVE, by: int = 0
+) -> MemberStatus:
     """A belief about a member, as that member's first start would have it said."""
-    return Belief(member, state, incarnation, b"store %02d" % member, 1, b"nonce %02d" % member, by)
+    return MemberStatus(
+        member, state, incarnation, b"store %02d" % member, 1, b"nonce %02d" % member, by
+    )
 
 
-def news_of(member: int, *beliefs: Belief, own: Belief | None = None) -> GossipPayload:
+def news_of(member: int, *beliefs: MemberStatus, own: MemberStatus | None = None) -> GossipPayload:
     return GossipPayload(own or word_of(member), EPOCH, VERSION, list(beliefs))
 
 
@@ -85,7 +89,7 @@ class OneMember:
         self.env = RecordingEnvironment(1, ids, self.config, count(1))
         self.timers = Timers()
         self.documents = SomeDocuments()
-        self.members = Members(ids[1:], self.env.now)
+        self.members = MemberStatusTable(ids[1:], self.env.now)
         core: Any = SimpleNamespace(
             members=self.members,
             broadcasts=BroadcastQueue(self.members, self.config.gossip_bytes_max),
@@ -127,7 +131,7 @@ class OneMember:
     def hear(self, member: int, message: GossipMessage) -> Message | None:
         return self.membership.on_control(member, message)
 
-    def learn(self, *beliefs: Belief, teller: int = 2) -> None:
+    def learn(self, *beliefs: MemberStatus, teller: int = 2) -> None:
         """Hear beliefs, all in one probe."""
         self.hear(teller, Probe(1, 0, news_of(teller, *beliefs)))
 
@@ -146,7 +150,7 @@ class OneMember:
             if probes:
                 return probes[0]
 
-    def state(self, member: int) -> State:
+    def state(self, member: int) -> MemberState:
         belief = self.members.of(member)
         assert belief is not None
         return belief.state

@@ -6,7 +6,7 @@ from kvorum.client.api.crdt_types import counter_change, map_change, set_change
 from kvorum.client.arguments import BYTES
 from kvorum.errors import BAD_CONTEXT, BAD_REQUEST, OVERLOADED, QUORUM_NOT_MET, UNKNOWN_TABLE
 from kvorum.features.read_your_writes import ReadYourWrites
-from kvorum.model.cluster.peer_selection import members_on_call
+from kvorum.model.cluster.peer_selection import on_demand_members
 from kvorum.model.records.causal_context import ABSENT, context_of_seen
 from kvorum.model.records.version_vector import Seen
 from kvorum.model.tables import DEFAULT_TABLE_ID
@@ -284,7 +284,7 @@ def test_other_regions_are_asked_last() -> None:
 
 def test_members_of_another_region_that_are_on_call_are_connected_for_the_next_round() -> None:
     one = OneNode(topology=some_topology(40, 1, regions=("eu", "us")))
-    one.env.on_demand = members_on_call(one.topology, one.me, 39)
+    one.env.on_demand = on_demand_members(one.topology, one.me, 39)
     for member in one.env.on_demand:
         del one.env.links[member], one.env.large_links[member]
     one.node.membership.detector.on_topology()
@@ -293,7 +293,7 @@ def test_members_of_another_region_that_are_on_call_are_connected_for_the_next_r
     )
     keys = one.owned_keys(99, owned=False)
     key = next(each for each in keys if one.owners_of(each) == holders[:1])
-    near = [each for each in holders if not one.ring.is_far(each)]
+    near = [each for each in holders if not one.ring.is_remote(each)]
     far = next(each for each in holders if each not in near and each in one.env.on_demand)
     seen = Seen()
     seen.add(dot(8, 1))
@@ -327,7 +327,7 @@ def test_a_write_is_gone_only_if_no_region_has_it(is_there: bool) -> None:
 
 def test_what_a_region_says_that_was_given_up_meanwhile_is_not_taken() -> None:
     one = asking_far(2, 3, 4)
-    one.node.ring.far = []
+    one.node.ring.remote_entries = []
     one.answers(2, a_record(BOOK))
     assert one.client.take() == []
     one.accepts(4)

@@ -2,21 +2,27 @@
 
 import random
 
-from kvorum.model.latency_estimator import FIRST_GUESS, HEDGE_MIN, TIMEOUT_MAX, TIMEOUT_MIN, Latency
+from kvorum.model.latency_estimator import (
+    HEDGE_MIN_US,
+    INITIAL_LATENCY_US,
+    TIMEOUT_MAX_US,
+    TIMEOUT_MIN_US,
+    LatencyEstimator,
+)
 
 
-def after(*samples: int) -> Latency:
-    latency = Latency()
+def after(*samples: int) -> LatencyEstimator:
+    latency = LatencyEstimator()
     for sample in samples:
         latency.observe(sample)
     return latency
 
 
 def test_a_stranger_is_given_time() -> None:
-    latency = Latency()
-    assert latency.mean == FIRST_GUESS
-    assert TIMEOUT_MIN <= latency.timeout <= TIMEOUT_MAX
-    assert HEDGE_MIN <= latency.hedge_after <= latency.timeout
+    latency = LatencyEstimator()
+    assert latency.mean == INITIAL_LATENCY_US
+    assert TIMEOUT_MIN_US <= latency.timeout <= TIMEOUT_MAX_US
+    assert HEDGE_MIN_US <= latency.hedge_after <= latency.timeout
 
 
 def test_the_mean_comes_to_rest_at_what_is_usual() -> None:
@@ -27,16 +33,16 @@ def test_the_mean_comes_to_rest_at_what_is_usual() -> None:
 
 def test_patience_has_a_least_and_a_most() -> None:
     fast = after(*[100] * 20_000)
-    assert fast.timeout == TIMEOUT_MIN
-    assert fast.hedge_after == HEDGE_MIN
+    assert fast.timeout == TIMEOUT_MIN_US
+    assert fast.hedge_after == HEDGE_MIN_US
     slow = after(*[60_000_000] * 500)
-    assert slow.timeout == TIMEOUT_MAX
-    assert slow.hedge_after <= TIMEOUT_MAX
+    assert slow.timeout == TIMEOUT_MAX_US
+    assert slow.hedge_after <= TIMEOUT_MAX_US
 
 
 def test_one_answer_in_twenty_is_slower_than_the_95th_percentile() -> None:
     dice = random.Random(7)
-    latency = Latency()
+    latency = LatencyEstimator()
     above = 0
     for number in range(40_000):
         sample = dice.randrange(10_000, 20_000)
@@ -48,7 +54,7 @@ def test_one_answer_in_twenty_is_slower_than_the_95th_percentile() -> None:
 
 def test_a_batch_counts_for_each_of_its_requests() -> None:
     """Of 20 batches one is slow; but most requests are in that one."""
-    latency = Latency()
+    latency = LatencyEstimator()
     for number in range(2_000):
         latency.observe(*((10_000, 50) if number % 20 == 0 else (1_000, 1)))
     assert latency.p95 > 8_000
@@ -61,7 +67,7 @@ def test_unsteady_peers_are_given_longer() -> None:
 
 
 def test_the_first_answer_counts_for_more_than_the_guess() -> None:
-    assert after(1_000).timeout == TIMEOUT_MIN
+    assert after(1_000).timeout == TIMEOUT_MIN_US
     assert after(60_000).timeout > 60_000, "a slow one may have been held up"
 
 

@@ -11,7 +11,7 @@ from kvorum.cli.node.settings import write_atomically, write_new
 from kvorum.client.net.addresses import parse_address, parse_addresses
 from kvorum.client.net.credentials import format_connection_url, pem_of, read_ca, read_users_key
 from kvorum.errors import BadRequest, SettingsInvalid
-from kvorum.model.cluster.host_checks import is_wildcard, refusal
+from kvorum.model.cluster.host_checks import advertised_host_error, is_wildcard
 from kvorum.model.cluster.topology import MEMBER_NAME
 from kvorum.model.users import Register, key_of, register_problem
 
@@ -249,7 +249,7 @@ def _checked_addresses(address: str) -> str:
     try:
         nodes = parse_addresses(address)
         for node in nodes:
-            if text := refusal(node.host, [other.host for other in nodes]):
+            if text := advertised_host_error(node.host, [other.host for other in nodes]):
                 raise BadRequest(text)
         return ",".join(map(str, nodes))
     except BadRequest as error:

@@ -39,7 +39,13 @@ from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, KvorumError, SettingsInvalid
 from kvorum.features.rebalancing.primary_region_change import is_promoting
 from kvorum.features.rebalancing.transitions import choose_voters, next_member_id
-from kvorum.model.cluster.regions import arranged, home_of, region_from_text, region_name, views_of
+from kvorum.model.cluster.regions import (
+    primary_region_of,
+    rearrange_regions,
+    region_from_text,
+    region_name,
+    views_of,
+)
 from kvorum.model.cluster.topology import VOLATILE, Member, Topology, encode_topology
 from kvorum.model.cluster.topology_history import is_step
 from kvorum.model.placement.rebalance import rebalance
@@ -374,7 +380,7 @@ def _members_after(
 
 def _with_members(topology: Topology, members: tuple[Member, ...]) -> Topology:
     """Return the topology with these members, before any partition has moved."""
-    partitions = arranged(topology.partitions, topology.members, members)
+    partitions = rearrange_regions(topology.partitions, topology.members, members)
     return msgspec.structs.replace(topology, members=members, partitions=partitions)
 
 
@@ -485,7 +491,7 @@ def _request_primary_region(client: Client, region: str) -> tuple[int, str]:
     epoch = client.change_member(region, "home")
     watch_moves(client, lambda topology: not is_promoting(topology), promotion_progress_text)
     topology = client.learn_topology()
-    return epoch, region_name(home_of(topology.members, topology.voters))
+    return epoch, region_name(primary_region_of(topology.members, topology.voters))
 
 
 def _check_not_canceled(requested: str, primary: str) -> None:

@@ -18,7 +18,7 @@ from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, KvorumError, NotAllowed, SettingsInvalid
 from kvorum.features.rebalancing.primary_region_change import is_promoting, target_primary_region
 from kvorum.model.cluster.lost_regions import GIVEN_UP
-from kvorum.model.cluster.regions import home_of, region_name
+from kvorum.model.cluster.regions import primary_region_of, region_name
 from kvorum.model.cluster.topology import Member, Topology
 
 
@@ -32,7 +32,7 @@ class RegionSurvey:
             if isinstance(status, NotAllowed):
                 raise status  # A node that denies access must not be mistaken for a dead node.
         self._responses = answers_in(self.statuses)
-        self.primary = region_name(home_of(self.topology.members, self.topology.voters))
+        self.primary = region_name(primary_region_of(self.topology.members, self.topology.voters))
         self.members: dict[str, list[Member]] = {}
         for member in self.topology.members:
             if member.state != "lost":
@@ -258,7 +258,7 @@ def _finish_failover(client: Client, name: str, lost: list[str]) -> int | None:
     """
     try:
         topology = client.learn_topology()
-        primary = region_name(home_of(topology.members, topology.voters))
+        primary = region_name(primary_region_of(topology.members, topology.voters))
         if primary == name and not is_promoting(topology):
             return None
         out.note(

@@ -14,7 +14,7 @@ from kvorum.client.inspection_results import Statuses
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest
 from kvorum.model.cluster.lost_regions import regions_text
-from kvorum.model.cluster.regions import home_of, region_from_text, region_name
+from kvorum.model.cluster.regions import primary_region_of, region_from_text, region_name
 from kvorum.model.cluster.topology import Topology
 
 Incomplete = Annotated[
@@ -36,9 +36,9 @@ def declare_lost_and_report(
     epoch = declare_lost(client, topology, client.statuses(), regions, yes, incomplete)
     staying = _surviving(topology, regions)
     members = [member for member in topology.members if member.region in staying]
-    primary = home_of(members, topology.voters)
+    primary = primary_region_of(members, topology.voters)
     out.json({"regions": regions, "epoch": epoch, "home": region_name(primary)})
-    if primary == home_of(topology.members, topology.voters):
+    if primary == primary_region_of(topology.members, topology.voters):
         out.line(f"ok: the cluster continues without {' and '.join(regions)}")
     else:
         out.line(f"ok: {region_name(primary)} is now the primary region")
@@ -111,7 +111,7 @@ def _loss_warning(topology: Topology, lost: list[str], survivors: list[Region]) 
         f"Warning: declaring {names} lost cannot be undone. Writes that were acknowledged in "
         f"{names} but not yet replicated are lost."
     ]
-    if home_of(topology.members, topology.voters) in lost:
+    if primary_region_of(topology.members, topology.voters) in lost:
         lines.append(
             "This includes writes from all regions to atomic and DynamoDB tables, so these tables "
             "can go back in time."

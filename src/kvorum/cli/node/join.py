@@ -20,7 +20,7 @@ from kvorum.client.net.addresses import Address
 from kvorum.client.net.credentials import read_connection_config
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, KvorumError, NoNodeReachable, SettingsInvalid
-from kvorum.model.cluster.host_checks import refusal
+from kvorum.model.cluster.host_checks import advertised_host_error
 from kvorum.model.cluster.regions import HOME, region_from_text, region_name
 from kvorum.model.cluster.topology import (
     MAX_MEMBER_ID,
@@ -132,7 +132,7 @@ def _no_cluster_message(data: Path | None) -> str:
 def _check_addresses(join: str, listen: str) -> None:
     """Reject a ``--listen`` address that peers cannot use, and a ``--join`` to this node itself."""
     own = read_address("--listen", listen)
-    if text := refusal(own.host, ()):
+    if text := advertised_host_error(own.host, ()):
         raise SettingsInvalid(f"--listen: {text}")
     try:
         nodes = read_connection_config(join).addresses

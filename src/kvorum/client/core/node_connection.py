@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 from kvorum.client.net.addresses import Address
 from kvorum.client.ops.requests import Request
 from kvorum.model.cluster.topology import REGIONS_FORMAT
-from kvorum.model.latency_estimator import Latency
+from kvorum.model.latency_estimator import LatencyEstimator
 from kvorum.wire.framing import FrameReader
 from kvorum.wire.messages import Welcome
 
@@ -120,7 +120,7 @@ class NodeConnection:
         self.opened_at = 0
         self.next_address_at = 0  # When to try the host name's next address, or 0 once connected.
         self.last_received_at = 0
-        self.latency = Latency()
+        self.latency = LatencyEstimator()
         # When the first request since the last received data was sent, or 0 if there is none.
         self.awaiting_since = 0
         # When an overdue request was sent, if nothing has arrived since. Otherwise 0.

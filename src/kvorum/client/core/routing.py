@@ -9,7 +9,7 @@ from kvorum.client.core.node_connection import QUORUM_FAILURE_PENALTY_US, NodeCo
 from kvorum.client.net.addresses import Address
 from kvorum.client.ops.requests import RETRY_ATTEMPT_TIMEOUT_US, Request
 from kvorum.errors import BadRequest, NoNodeReachable, NotAllowed, Refused
-from kvorum.model.cluster.lost_regions import is_newer, line_of, removals_text
+from kvorum.model.cluster.lost_regions import is_newer, lineage_id, lineage_text
 from kvorum.model.cluster.regions import entries_of, region_from_text, region_name
 from kvorum.model.cluster.topology import CLUSTER_ID_BYTES, Member, Topology
 from kvorum.model.key_hashing import begin_hash, blake2b, partition_of, partition_shift
@@ -118,15 +118,15 @@ class Routes:
         """
         if self.topology is None:
             return ""
-        own = line_of(self.topology)
+        own = lineage_id(self.topology)
         lineage = own[:CLUSTER_ID_BYTES] + lineage[CLUSTER_ID_BYTES:]
         if lineage.startswith(own):
             return ""
         if own.startswith(lineage):
-            return f"the node has not yet learned that {removals_text(own)} was declared lost"
+            return f"the node has not yet learned that {lineage_text(own)} was declared lost"
         return (
-            f"the node has declared {removals_text(lineage)} lost, but this client's nodes have "
-            f"declared {removals_text(own)} lost: these are two clusters now"
+            f"the node has declared {lineage_text(lineage)} lost, but this client's nodes have "
+            f"declared {lineage_text(own)} lost: these are two clusters now"
         )
 
     # The client's region.

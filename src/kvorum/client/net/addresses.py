@@ -4,7 +4,7 @@ import re
 from typing import Any, Final, NamedTuple
 
 from kvorum.errors import BadRequest
-from kvorum.model.cluster.host_checks import is_group
+from kvorum.model.cluster.host_checks import is_multicast
 from kvorum.overrides import override
 from kvorum.text_encoding import bare
 
@@ -82,7 +82,7 @@ def parse_address(text: str, default_port: int = DEFAULT_PORT) -> Address:
             raise BadRequest(f"address {text!r}: put an IPv6 address in brackets")
     if not host:
         raise BadRequest(f"address {text!r}: must be HOST:PORT")
-    if is_group(host):
+    if is_multicast(host):
         raise BadRequest(
             f"address {text!r}: a multicast or reserved address cannot be a node's address"
         )

@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 
 from kvorum.features.rebalancing.transitions import RECOVERY_EPOCH_JUMP
-from kvorum.model.cluster.regions import home_of
+from kvorum.model.cluster.regions import primary_region_of
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.tables import TableSettings
 
@@ -43,7 +43,7 @@ class Lineage(msgspec.Struct, frozen=True):
 
 def lineage_of(topology: Topology, catalog: TableSettings) -> Lineage:
     """Return the current lineage of a cluster whose descriptions are in the table ``catalog``."""
-    region = home_of(topology.members, topology.voters)
+    region = primary_region_of(topology.members, topology.voters)
     moved_in = 0 if topology.home_change is None else topology.home_change.epoch
     primary = f"{region}/{moved_in}/{topology.removals.count(region)}"
     return Lineage(

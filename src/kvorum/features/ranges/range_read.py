@@ -489,7 +489,7 @@ class RangeReads(Feature):
         replicas = requests.replica_sets.of(page.start)
         if core.env.on_demand and not page.has_connected and self._connect(page, replicas):
             return
-        if core.ring.far and not replicas.regions:
+        if core.ring.remote_entries and not replicas.regions:
             # Unlike gets, range reads are not forwarded, so any node may have to read from another
             # region.
             requests.replica_sets.add_remote_owners(replicas, partition)

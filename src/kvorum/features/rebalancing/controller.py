@@ -162,7 +162,7 @@ class RebalanceController:
             and me is not None
             # This node cannot vote until the topology names its disk.
             and me.disk == self.paxos.disk
-            and core.ring.is_still
+            and core.ring.is_stable
             and not is_promoting(topology)
             and not any(member.state for member in topology.members)
             and (self.planner != core.me or self._planner.is_done)

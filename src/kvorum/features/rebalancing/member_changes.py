@@ -13,9 +13,9 @@ import msgspec
 from kvorum.errors import BadRequest, Refused
 from kvorum.features.rebalancing.primary_region_change import start_promotion, target_primary_region
 from kvorum.features.rebalancing.transitions import next_member_id, recovered, successor_of
-from kvorum.model.cluster.host_checks import refusal
+from kvorum.model.cluster.host_checks import advertised_host_error
 from kvorum.model.cluster.lost_regions import regions_text
-from kvorum.model.cluster.regions import home_of, region_from_text, region_name
+from kvorum.model.cluster.regions import primary_region_of, region_from_text, region_name
 from kvorum.model.cluster.topology import (
     Member,
     Topology,
@@ -80,7 +80,9 @@ def _checked(topology: Topology) -> Topology:
 
 def _check_host(topology: Topology, name: str, host: str) -> None:
     """Refuse a host at which the other members could not reach the member."""
-    if text := refusal(host, [member.host for member in topology.members if member.name != name]):
+    if text := advertised_host_error(
+        host, [member.host for member in topology.members if member.name != name]
+    ):
         raise BadRequest(text)
 
 
@@ -238,7 +240,7 @@ class MemberUpdate(RequestedChange[MemberChange]):
             )
         if not request.of_region:
             check_replica_count(topology, request)
-        home = home_of(topology.members, topology.voters)
+        home = primary_region_of(topology.members, topology.voters)
         staying = [other.region for other in members if not other.state]
         if home not in staying:
             raise BadRequest(
@@ -309,7 +311,7 @@ class RegionPromotion(RequestedChange[MemberChange]):
         if region not in topology.regions:
             regions = regions_text(topology.regions)
             raise BadRequest(f"there is no region {self.request.name!r}; the regions are {regions}")
-        is_home = region == home_of(topology.members, topology.voters)
+        is_home = region == primary_region_of(topology.members, topology.voters)
         return start_promotion(topology, planner, None if is_home else region)
 
 

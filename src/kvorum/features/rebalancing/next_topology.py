@@ -18,7 +18,7 @@ import msgspec
 
 from kvorum.features.rebalancing.primary_region_change import is_promoting, next_step
 from kvorum.features.rebalancing.transitions import MoveTransitions, gone_members, successor_of
-from kvorum.model.cluster.member_status import State
+from kvorum.model.cluster.member_status import MemberState
 from kvorum.model.cluster.regions import view_of
 from kvorum.model.cluster.topology import Member, PartitionEntry, Topology
 from kvorum.model.placement.legacy_fallbacks import written_down
@@ -129,7 +129,7 @@ class Planner:
         self._round = None
         ring, queue = self._core.ring, self._queue
         total = len(ring.topology.partitions)
-        if ring.far:
+        if ring.remote_entries:
             # The index of each region's first assignment.
             firsts = range(0, total, ring.partitions)
             changed = [first + number for first in firsts for number in ring.affected]
@@ -162,7 +162,9 @@ class Planner:
         """Propose the next step of a region promotion. Return whether moves must wait for it."""
         core = self._core
         topology, members = core.ring.topology, core.members
-        suspected = [status.member for status in members.beliefs() if status.state == State.SUSPECT]
+        suspected = [
+            status.member for status in members.statuses() if status.state == MemberState.SUSPECT
+        ]
         step = next_step(topology, core.me, self._controller.reports, members.gone, suspected)
         if step is not None:
             self._controller.paxos.propose(step)

@@ -20,7 +20,7 @@ from collections.abc import Collection, Mapping, Sequence
 import msgspec
 
 from kvorum.features.rebalancing.transitions import choose_voters, successor_of
-from kvorum.model.cluster.regions import entries_of, home_of
+from kvorum.model.cluster.regions import entries_of, primary_region_of
 from kvorum.model.cluster.topology import HomeChange, Topology, Word
 
 
@@ -75,7 +75,7 @@ def target_primary_region(topology: Topology) -> str:
     change = topology.home_change
     if change is not None and change.next is not None:
         return change.next
-    return home_of(topology.members, topology.voters)
+    return primary_region_of(topology.members, topology.voters)
 
 
 def has_logs(topology: Topology, word: Word) -> bool:

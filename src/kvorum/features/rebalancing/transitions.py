@@ -28,7 +28,7 @@ from typing import Final
 import msgspec
 
 from kvorum.model.cluster.lost_regions import removals_after
-from kvorum.model.cluster.regions import holders, home_of, succeeded
+from kvorum.model.cluster.regions import apply_region_changes, holders, primary_region_of
 from kvorum.model.cluster.topology import (
     TOPOLOGY_FORMAT,
     VOLATILE,
@@ -236,7 +236,7 @@ def choose_voters(
     one dead voter stops that region. With more regions, each voter is in a different region, and
     the first one is in the primary region.
     """
-    home = home_of(members, present)
+    home = primary_region_of(members, present)
     staying = [member for member in members if not member.state]
     if len({member.region: None for member in staying}) == 2:
         staying = [member for member in staying if member.region == home]
@@ -273,9 +273,11 @@ def successor_of(
     entries = written_down(topology) if partitions is None else partitions
     next_members = tuple(topology.members if members is None else members)
     home = _primary_region_after(topology, next_members)
-    entries = succeeded(entries, topology.members, next_members, home, topology.epoch + 1)
+    entries = apply_region_changes(
+        entries, topology.members, next_members, home, topology.epoch + 1
+    )
     present = topology.voters
-    if home_of(next_members, present) != home:
+    if primary_region_of(next_members, present) != home:
         present = tuple(
             [node.id for node in next_members if node.region == home and not node.state][:1]
         )
@@ -304,10 +306,10 @@ def successor_of(
 
 def _primary_region_after(topology: Topology, members: Sequence[Member]) -> str:
     """Return the primary region after a membership change. It stays if any member stays in it."""
-    last = home_of(topology.members, topology.voters)
+    last = primary_region_of(topology.members, topology.voters)
     if any(node.region == last and not node.state for node in members):
         return last
-    return home_of(members, topology.voters)
+    return primary_region_of(members, topology.voters)
 
 
 def _promotion_after(
@@ -366,7 +368,9 @@ def transition_error(before: Topology, after: Topology) -> str:
     home = _primary_region_after(before, after.members)
     if not _is_valid_primary_region(before, after):
         return "the new primary region has not received the Raft logs of the atomic tables yet"
-    entries = succeeded(written_down(before), before.members, after.members, home, after.epoch)
+    entries = apply_region_changes(
+        written_down(before), before.members, after.members, home, after.epoch
+    )
     for number in changed_entries(entries, after.partitions):
         reason = _assignment_error(entries[number], after.partitions[number], after.epoch, lost)
         if reason:
@@ -376,7 +380,7 @@ def transition_error(before: Topology, after: Topology) -> str:
 
 def _is_valid_primary_region(before: Topology, after: Topology) -> bool:
     """Return whether the new primary region has the Raft logs, or the old one was declared lost."""
-    last, home = (home_of(node.members, node.voters) for node in (before, after))
+    last, home = (primary_region_of(node.members, node.voters) for node in (before, after))
     change = before.home_change
     is_next = change is not None and change.joint and change.next == home
     return home == last or is_next or last in after.removals[len(before.removals) :]

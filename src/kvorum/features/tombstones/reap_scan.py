@@ -57,7 +57,7 @@ class ReapScan(Task):
         for partition in [number for number, at in due.items() if at <= expired_by]:
             if not self.awaits_region(partition) and self._may_begin(partition, due[partition]):
                 self._begin(partition)
-        if core.ring.far and not all(link.connected for link in core.env.links.values()):
+        if core.ring.remote_entries and not all(link.connected for link in core.env.links.values()):
             data_due = core.records.data_due
             for partition in [number for number, at in data_due.items() if at <= expired_by]:
                 if self.awaits_region(partition) and self._may_begin(partition):
@@ -77,8 +77,8 @@ class ReapScan(Task):
         blocks reaping.
         """
         ring, links = self._core.ring, self._core.env.links
-        return bool(ring.far) and any(
-            ring.is_far(member) and member in links and not links[member].connected
+        return bool(ring.remote_entries) and any(
+            ring.is_remote(member) and member in links and not links[member].connected
             for member in ring.all_holders(partition)
         )
 

@@ -7,7 +7,7 @@ from typing import Final
 # Both Python and the system resolver interpret short forms such as "0" as 0.0.0.0.
 _WILDCARD: Final = re.compile(r"\*|(::ffff:)?(0x)?[0.:]+", re.IGNORECASE)
 _LOOPBACK: Final = re.compile(r"localhost\.?|(::ffff:)?127(\.[0-9]+){1,3}|[0:]*:0*1", re.IGNORECASE)
-_GROUP: Final = re.compile(
+_MULTICAST: Final = re.compile(
     r"(::ffff:)?(22[4-9]|2[3-5][0-9])(\.[0-9]+){3}|ff[0-9a-f]{2}:.*", re.IGNORECASE
 )
 
@@ -22,19 +22,19 @@ def is_loopback(host: str) -> bool:
     return _LOOPBACK.fullmatch(host) is not None
 
 
-def is_group(host: str) -> bool:
+def is_multicast(host: str) -> bool:
     """Return whether ``host`` is a multicast, reserved or broadcast address."""
-    return _GROUP.fullmatch(host) is not None
+    return _MULTICAST.fullmatch(host) is not None
 
 
-def refusal(host: str, others: Iterable[str]) -> str:
+def advertised_host_error(host: str, other_hosts: Iterable[str]) -> str:
     """Return why a member cannot advertise ``host``, or an empty string if it can.
 
     ``other_hosts`` are the hosts of the other members.
     """
     if is_wildcard(host):
         problem = "is a wildcard address, so a node that connects to it would reach its own machine"
-    elif is_loopback(host) and len({each for each in others if not is_loopback(each)}) > 1:
+    elif is_loopback(host) and len({other for other in other_hosts if not is_loopback(other)}) > 1:
         problem = (
             "can only be reached from its own machine, but other members run on other machines"
         )

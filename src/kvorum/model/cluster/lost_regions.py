@@ -32,65 +32,69 @@ def removals_after(before: Topology, members: Sequence[Member]) -> tuple[str, ..
     is not added to the list.
     """
     staying = regions_of(members)
-    gone = [
+    lost_regions = [
         region
         for region in before.regions
         if region not in staying
         and all(member.state == "lost" for member in members if member.region == region)
     ]
-    return (*before.removals, *gone)
+    return (*before.removals, *lost_regions)
 
 
-def begins_with(removals: Sequence[str], others: Sequence[str]) -> bool:
+def extends_removals(removals: Sequence[str], prefix: Sequence[str]) -> bool:
     """Return whether the list of lost regions ``removals`` starts with the list ``prefix``."""
-    return tuple(removals[: len(others)]) == tuple(others)
+    return tuple(removals[: len(prefix)]) == tuple(prefix)
 
 
 def is_newer(topology: Topology, other: Topology) -> bool:
     """Return whether ``topology`` supersedes ``other``, directly or indirectly."""
     if topology.removals == other.removals:
         return topology.epoch > other.epoch
-    return begins_with(topology.removals, other.removals)
+    return extends_removals(topology.removals, other.removals)
 
 
-def line_of(topology: Topology) -> bytes:
+def lineage_id(topology: Topology) -> bytes:
     """Return the cluster id followed by the lost regions, which peers compare in the handshake."""
     return topology.cluster_id + b"".join([b"%s/" % name.encode() for name in topology.removals])
 
 
-def removals_text(line: bytes) -> str:
+def lineage_text(lineage: bytes) -> str:
     """Return the names of the lost regions in a lineage id, for use in a message."""
-    return regions_text(line[CLUSTER_ID_BYTES:].decode(errors="replace").split("/")[:-1])
+    return regions_text(lineage[CLUSTER_ID_BYTES:].decode(errors="replace").split("/")[:-1])
 
 
 def is_active(topology: Topology, member: int) -> bool:
     """Return whether the topology has a member with this id that is not lost."""
-    return any(each.id == member and each.state != "lost" for each in topology.members)
+    return any(
+        candidate.id == member and candidate.state != "lost" for candidate in topology.members
+    )
 
 
-def is_given_up(topology: Topology, before: Topology, member: int) -> bool:
+def is_fenced_by(topology: Topology, before: Topology, member: int) -> bool:
     """Return whether ``topology`` declares the region lost that ``member`` has in ``before``.
 
     The result is also true if ``topology`` declares another region lost and does not know the
     member. This happens if only the lost region knew that the member had joined.
     """
-    own = next((each for each in before.members if each.id == member), None)
-    if own is None:
+    own_member = next((candidate for candidate in before.members if candidate.id == member), None)
+    if own_member is None:
         return False  # The member has left the cluster and is about to stop.
     removed = topology.removals[len(before.removals) :]
-    if own.region in removed:
+    if own_member.region in removed:
         return not is_active(topology, member)
-    return bool(removed) and is_unheard_of(topology, before, member)
+    return bool(removed) and was_never_member(topology, before, member)
 
 
-def is_unheard_of(topology: Topology, before: Topology, member: int) -> bool:
+def was_never_member(topology: Topology, before: Topology, member: int) -> bool:
     """Return whether a member of ``before`` has never been a member of ``topology``.
 
     Names are compared too, because the same id may have been assigned to another node.
     """
-    name = next((each.name for each in before.members if each.id == member), "")
-    there = next((each.name for each in topology.members if each.id == member), None)
-    return member >= topology.next_member if there is None else there != name
+    name = next((candidate.name for candidate in before.members if candidate.id == member), "")
+    current_name = next(
+        (candidate.name for candidate in topology.members if candidate.id == member), None
+    )
+    return member >= topology.next_member if current_name is None else current_name != name
 
 
 def removal_text(topology: Topology, region: str) -> str:
@@ -98,22 +102,22 @@ def removal_text(topology: Topology, region: str) -> str:
     text = f"{GIVEN_UP} by {regions_text(topology.regions)}"
     for note in reversed(topology.history):
         if removal_note(region) in note.why.split("; "):
-            return f"{text} at {_moment_text(note.at)}"
+            return f"{text} at {_time_text(note.at)}"
     return text  # The event is so old that the history no longer contains it.
 
 
-def _moment_text(wall: int) -> str:
+def _time_text(wall: int) -> str:
     """Format a wall clock time in microseconds, for example as ``2026-12-23 10:40 UTC``."""
     return f"{UNIX_EPOCH + timedelta(microseconds=wall):%Y-%m-%d %H:%M} UTC"
 
 
-def standing_text(by: Topology, before: Topology, member: int) -> str:
+def fenced_operator_text(by: Topology, before: Topology, member: int) -> str:
     """Return why the topology ``by`` fences a member and how to recover, for operators."""
-    own = next(each.region for each in before.members if each.id == member)
+    own_region = next(candidate.region for candidate in before.members if candidate.id == member)
     regions, goes = regions_text(by.regions), "go" if len(by.regions) > 1 else "goes"
-    addresses = ", ".join(each.address for each in by.staying[:ADDRESSES_MAX])
+    addresses = ", ".join(candidate.address for candidate in by.staying[:ADDRESSES_MAX])
     removed = by.removals[len(before.removals) :]
-    if own not in removed:
+    if own_region not in removed:
         return (
             f"{removal_text(by, removed[0])}: {regions_text(removed)}. The surviving nodes never "
             "learned that this node had joined, so it is not a member. It is fenced: it keeps its "
@@ -121,8 +125,8 @@ def standing_text(by: Topology, before: Topology, member: int) -> str:
             "this node again with an empty data directory"
         )
     return (
-        f"{removal_text(by, own)}. This node is fenced: it keeps its data but serves no requests. "
-        f"The cluster continues in {regions} at {addresses}. To run {region_name(own)} as a "
+        f"{removal_text(by, own_region)}. This node is fenced: it keeps its data but serves no requests. "
+        f"The cluster continues in {regions} at {addresses}. To run {region_name(own_region)} as a "
         "separate cluster instead, use kvorum topology recover --without-region "
         f"{','.join(map(region_name, by.regions))}"
     )
@@ -133,11 +137,11 @@ def fenced_text(by: Topology, before: Topology, member: int) -> str:
 
     Unlike ``fenced_operator_text``, this suggests no command that changes the cluster.
     """
-    own = next(each.region for each in before.members if each.id == member)
+    own_region = next(candidate.region for candidate in before.members if candidate.id == member)
     removed = by.removals[len(before.removals) :]
-    addresses = ", ".join(each.address for each in by.staying[:ADDRESSES_MAX])
+    addresses = ", ".join(candidate.address for candidate in by.staying[:ADDRESSES_MAX])
     return (
-        f"{removal_text(by, own if own in removed else removed[0])}. This node is fenced and "
+        f"{removal_text(by, own_region if own_region in removed else removed[0])}. This node is fenced and "
         f"serves no requests. Connect to {regions_text(by.regions)} at {addresses} "
         "(kvorum status shows details)"
     )
@@ -148,17 +152,17 @@ def regions_text(regions: Sequence[str]) -> str:
     return " and ".join(map(region_name, regions))
 
 
-def forked_text(topology: Topology, given: Topology) -> str:
+def diverged_lineage_text(topology: Topology, configured: Topology) -> str:
     """Return the error for a node that starts with a topology of another lineage than its data.
 
     ``topology`` is the stored topology, and ``configured`` is the one that the node was started
     with.
     """
     shared = 0
-    while topology.removals[shared] == given.removals[shared]:
+    while topology.removals[shared] == configured.removals[shared]:
         shared += 1
-    region = given.removals[shared]
+    region = configured.removals[shared]
     return (
         f"this data belongs to the region {region_name(region)}, which was "
-        f"{removal_text(given, region)}. Move the data directory away, and join the node again"
+        f"{removal_text(configured, region)}. Move the data directory away, and join the node again"
     )

@@ -20,7 +20,7 @@ FIRST_INCARNATION: Final = 1  # A member begins with this incarnation every time
 INCARNATION_MAX: Final = 1 << 48  # No member can legitimately reach a higher incarnation.
 
 
-class State(IntEnum):
+class MemberState(IntEnum):
     """The states of a member. Within one incarnation the higher state wins."""
 
     ALIVE = 0
@@ -29,14 +29,14 @@ class State(IntEnum):
     LEFT = 3  # The member announced that it is shutting down.
 
 
-class Belief(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class MemberStatus(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The gossiped status of one member.
 
     This struct is sent as an array, so new fields must be added at the end.
     """
 
     member: int
-    state: State = State.ALIVE
+    state: MemberState = MemberState.ALIVE
     incarnation: int = 0  # 0 until the first status of the member is received.
     # The store id, start count and nonce together identify one start of the member.
     store_id: bytes = b""
@@ -47,91 +47,91 @@ class Belief(msgspec.Struct, frozen=True, array_like=True, gc=False):
     by: int = 0
 
 
-def rank(belief: Belief) -> tuple[int, int, int, bytes, bytes]:
+def rank(status: MemberStatus) -> tuple[int, int, int, bytes, bytes]:
     """Return the sort key for the statuses of one member. The highest status wins.
 
     Two starts of a member can initially have the same incarnation, so the fields that identify the
     start break ties.
     """
-    return (belief.incarnation, belief.state, *_start(belief))
+    return (status.incarnation, status.state, *_start_identity(status))
 
 
-def _start(belief: Belief) -> tuple[int, bytes, bytes]:
-    return (belief.start_count, belief.store_id, belief.nonce)
+def _start_identity(status: MemberStatus) -> tuple[int, bytes, bytes]:
+    return (status.start_count, status.store_id, status.nonce)
 
 
-def is_news(held: Belief, heard: Belief) -> bool:
+def is_newer_status(current: MemberStatus, received: MemberStatus) -> bool:
     """Return whether the status ``received`` replaces ``current``."""
-    return rank(heard) > rank(held)
+    return rank(received) > rank(current)
 
 
-def doubted(held: Belief, state: State, by: int) -> Belief:
+def accusation(current: MemberStatus, state: MemberState, by: int) -> MemberStatus:
     """Return the status with which the member ``by`` suspects another or declares it dead."""
-    return msgspec.structs.replace(held, state=state, by=by)
+    return msgspec.structs.replace(current, state=state, by=by)
 
 
-def refuted(own: Belief, heard: Belief) -> Belief | None:
+def refuted(own: MemberStatus, received: MemberStatus) -> MemberStatus | None:
     """Return the status with which a member refutes ``received``, or None if there is no need."""
-    if heard.incarnation < own.incarnation or (
-        heard.incarnation == own.incarnation
-        and heard.state <= own.state
-        and _start(heard) == _start(own)
+    if received.incarnation < own.incarnation or (
+        received.incarnation == own.incarnation
+        and received.state <= own.state
+        and _start_identity(received) == _start_identity(own)
     ):
         return None
-    return msgspec.structs.replace(own, incarnation=heard.incarnation + 1)
+    return msgspec.structs.replace(own, incarnation=received.incarnation + 1)
 
 
-class Members:
+class MemberStatusTable:
     """One node's view of the status of all other members of the topology.
 
     A member is assumed to be alive, with incarnation 0, until another status is received for it.
     """
 
-    __slots__ = ("_began", "_beliefs", "_since", "gone")
+    __slots__ = ("_changed_at", "_created_at", "_statuses", "gone")
 
     def __init__(self, members: Iterable[int], now: int) -> None:
-        self._beliefs = {member: Belief(member) for member in members}
-        self._began = now
+        self._statuses = {member: MemberStatus(member) for member in members}
+        self._created_at = now
         # The time of each member's last state change. Members that never changed have no entry.
-        self._since: dict[int, int] = {}
+        self._changed_at: dict[int, int] = {}
         # The members that are dead or have left, in the order in which they went down.
         self.gone: dict[int, None] = {}
 
     def __len__(self) -> int:
-        return len(self._beliefs)
+        return len(self._statuses)
 
-    def of(self, member: int) -> Belief | None:
+    def of(self, member: int) -> MemberStatus | None:
         """Return the status of a member, or None if the member is not in the topology."""
-        return self._beliefs.get(member)
+        return self._statuses.get(member)
 
-    def beliefs(self) -> list[Belief]:
-        return list(self._beliefs.values())
+    def statuses(self) -> list[MemberStatus]:
+        return list(self._statuses.values())
 
     def since(self, member: int) -> int:
         """Return the time at which this node saw the member's state change last."""
-        return self._since.get(member, self._began)
+        return self._changed_at.get(member, self._created_at)
 
     def on_topology(self, members: Iterable[int], now: int) -> None:
         """Track exactly these members from now on. New members are assumed to be alive."""
-        wanted = dict.fromkeys(members)
-        for member in [each for each in self._beliefs if each not in wanted]:
-            for known in (self._beliefs, self._since, self.gone):
-                known.pop(member, None)
-        for member in wanted:
-            if member not in self._beliefs:
-                self._beliefs[member] = Belief(member)
-                self._since[member] = now
+        member_ids = dict.fromkeys(members)
+        for member in [tracked for tracked in self._statuses if tracked not in member_ids]:
+            for table in (self._statuses, self._changed_at, self.gone):
+                table.pop(member, None)
+        for member in member_ids:
+            if member not in self._statuses:
+                self._statuses[member] = MemberStatus(member)
+                self._changed_at[member] = now
 
-    def merge_belief(self, heard: Belief, now: int) -> bool:
+    def merge_status(self, received: MemberStatus, now: int) -> bool:
         """Merge the status of a known member, and return whether it replaced the current one."""
-        held = self._beliefs[heard.member]
-        if not is_news(held, heard):
+        current = self._statuses[received.member]
+        if not is_newer_status(current, received):
             return False
-        self._beliefs[heard.member] = heard
-        if heard.state != held.state:
-            self._since[heard.member] = now
-            if heard.state >= State.DEAD:
-                self.gone.setdefault(heard.member)
+        self._statuses[received.member] = received
+        if received.state != current.state:
+            self._changed_at[received.member] = now
+            if received.state >= MemberState.DEAD:
+                self.gone.setdefault(received.member)
             else:
-                self.gone.pop(heard.member, None)
+                self.gone.pop(received.member, None)
         return True

@@ -26,14 +26,14 @@ from kvorum.model.placement.legacy_fallbacks import written_down
 CIRCLES: Final = 3
 
 
-def members_on_call(topology: Topology, me: int, mesh_members_max: int) -> dict[int, None]:
+def on_demand_members(topology: Topology, me: int, mesh_members_max: int) -> dict[int, None]:
     """Return the members that are not neighbors of ``me``.
 
     The result is empty in a cluster of at most ``mesh_members_max`` members.
     """
     if len(topology.members) <= mesh_members_max:
         return {}
-    near = {me: None}
+    neighbors = {me: None}
     entries, size = written_down(topology), topology.ring_size
     for number, entry in enumerate(entries):
         if (
@@ -43,20 +43,20 @@ def members_on_call(topology: Topology, me: int, mesh_members_max: int) -> dict[
             or me in entry.next_owners
             or me in entry.last_owners
         ):
-            for each in entries[number % size :: size]:
-                near.update(holders(each))
+            for regional_entry in entries[number % size :: size]:
+                neighbors.update(holders(regional_entry))
     members = tuple(member.id for member in topology.members)
     for circle in range(CIRCLES):
-        order, places = _circle(members, circle)
-        place = places.get(me)
+        order, positions = _circle(members, circle)
+        position = positions.get(me)
         # A node has no position if it has left the cluster and is about to stop.
-        if place is not None:
-            near[order[place - 1]] = near[order[(place + 1) % len(order)]] = None
-    return {member: None for member in members if member not in near}
+        if position is not None:
+            neighbors[order[position - 1]] = neighbors[order[(position + 1) % len(order)]] = None
+    return {member: None for member in members if member not in neighbors}
 
 
 @lru_cache(maxsize=2 * CIRCLES)
 def _circle(members: tuple[int, ...], circle: int) -> tuple[list[int], dict[int, int]]:
     """Return the members in their order on a circle, and the position of each member."""
     order = sorted(members, key=lambda member: xxh3_64_intdigest(member.to_bytes(2, "big"), circle))
-    return order, {member: place for place, member in enumerate(order)}
+    return order, {member: position for position, member in enumerate(order)}

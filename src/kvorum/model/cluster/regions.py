@@ -37,19 +37,21 @@ def region_name(region: str) -> str:
     return region or HOME
 
 
-def home_of(members: Sequence[Member], voters: Sequence[int]) -> str:
+def primary_region_of(members: Sequence[Member], voters: Sequence[int]) -> str:
     """Return the primary region: that of the first voter, or of the first member if none votes.
 
     If the first voter is leaving, its region remains the primary region as long as any member stays
     in it.
     """
     staying = [member for member in members if not member.state] or members
-    there = {member.region: None for member in staying}
-    region_of = {member.id: member.region for member in members if member.region in there}
-    return next((region_of[each] for each in voters if each in region_of), staying[0].region)
+    remaining_regions = {member.region: None for member in staying}
+    region_of = {
+        member.id: member.region for member in members if member.region in remaining_regions
+    }
+    return next((region_of[voter] for voter in voters if voter in region_of), staying[0].region)
 
 
-def region_at(topology: Topology, member: int) -> str:
+def working_region(topology: Topology, member: int) -> str:
     """Return the region whose owners a member works with.
 
     Normally this is the member's own region. If that region is being removed, it is the region into
@@ -58,15 +60,17 @@ def region_at(topology: Topology, member: int) -> str:
     regions = topology.regions
     if len(regions) == 1:
         return regions[0]
-    own = next((each for each in topology.members if each.id == member), None)
-    if own is not None and own.region in regions and not own.state:
-        return own.region
+    own_member = next((candidate for candidate in topology.members if candidate.id == member), None)
+    if own_member is not None and own_member.region in regions and not own_member.state:
+        return own_member.region
     for region in regions:
-        if (own is None or region != own.region) and any(
+        if (own_member is None or region != own_member.region) and any(
             member in entry.keepers for entry in entries_of(topology, region)
         ):
             return region
-    return own.region if own is not None and own.region in regions else regions[0]
+    return (
+        own_member.region if own_member is not None and own_member.region in regions else regions[0]
+    )
 
 
 def entries_of(topology: Topology, region: str) -> Entries:
@@ -75,8 +79,8 @@ def entries_of(topology: Topology, region: str) -> Entries:
     if len(regions) == 1:
         return topology.partitions
     size = topology.ring_size
-    at = regions.index(region) * size
-    return topology.partitions[at : at + size]
+    start = regions.index(region) * size
+    return topology.partitions[start : start + size]
 
 
 def view_of(topology: Topology, region: str) -> Topology:
@@ -86,20 +90,20 @@ def view_of(topology: Topology, region: str) -> Topology:
     """
     if needed_format(topology.members, topology.removals) == TOPOLOGY_FORMAT:
         return topology
-    members = tuple([each for each in topology.members if each.region == region])
-    there = {member.id: None for member in members}
+    members = tuple([node for node in topology.members if node.region == region])
+    member_ids = {member.id: None for member in members}
 
     def among(entry: PartitionEntry) -> PartitionEntry:
-        if all(each in there for each in entry.keepers):
+        if all(node in member_ids for node in entry.keepers):
             return entry
-        keepers = tuple([each for each in entry.keepers if each in there])
+        keepers = tuple([node for node in entry.keepers if node in member_ids])
         return msgspec.structs.replace(entry, keepers=keepers)
 
     return msgspec.structs.replace(
         topology,
         members=tuple([msgspec.structs.replace(member, region="") for member in members]),
         partitions=tuple([among(entry) for entry in entries_of(topology, region)]),
-        voters=tuple([each for each in topology.voters if each in there]),
+        voters=tuple([node for node in topology.voters if node in member_ids]),
         format=TOPOLOGY_FORMAT,
         removals=(),
         home_change=None,
@@ -111,47 +115,57 @@ def views_of(topology: Topology) -> list[Topology]:
     return [view_of(topology, region) for region in topology.regions]
 
 
-def arranged(entries: Entries, before: Sequence[Member], after: Sequence[Member]) -> Entries:
+def rearrange_regions(
+    entries: Entries, before: Sequence[Member], after: Sequence[Member]
+) -> Entries:
     """Rearrange assignments for the regions of the members ``after``.
 
     A new region gets empty assignments.
     """
-    regions, wanted = regions_of(before), regions_of(after)
-    if regions == wanted:
+    regions, new_regions = regions_of(before), regions_of(after)
+    if regions == new_regions:
         return entries
     size = len(entries) // len(regions)
-    runs = {region: entries[at * size : (at + 1) * size] for at, region in enumerate(regions)}
-    none = (PartitionEntry((), fallbacks=()),) * size
-    return tuple([entry for region in wanted for entry in runs.get(region, none)])
+    by_region = {
+        region: entries[index * size : (index + 1) * size] for index, region in enumerate(regions)
+    }
+    unassigned = (PartitionEntry((), fallbacks=()),) * size
+    return tuple([entry for region in new_regions for entry in by_region.get(region, unassigned)])
 
 
-def succeeded(
-    entries: Entries, before: Sequence[Member], after: Sequence[Member], home: str, epoch: int
+def apply_region_changes(
+    entries: Entries,
+    before: Sequence[Member],
+    after: Sequence[Member],
+    primary_region: str,
+    epoch: int,
 ) -> Entries:
     """Return the assignments of all regions after regions were added or removed.
 
     The first member of a new region owns all partitions in that region. The members of a removed
     region become draining nodes in the primary region, until the owners there have all their data.
     """
-    regions, wanted = regions_of(before), regions_of(after)
-    if regions == wanted:
+    regions, new_regions = regions_of(before), regions_of(after)
+    if regions == new_regions:
         return entries
-    made = arranged(entries, before, after)
+    updated = rearrange_regions(entries, before, after)
     size = len(entries) // len(regions)
-    for region in wanted:
+    for region in new_regions:
         if region not in regions:
-            first = next(each.id for each in after if each.region == region and not each.state)
-            run = (PartitionEntry((first,), epoch=epoch, fallbacks=()),) * size
-            at = wanted.index(region) * size
-            made = made[:at] + run + made[at + size :]
-    lost = {each.id: None for each in after if each.state == "lost"}
-    at = wanted.index(home) * size
-    for place, region in enumerate(regions):
-        if region not in wanted:
-            gone = entries[place * size : (place + 1) * size]
+            first = next(
+                member.id for member in after if member.region == region and not member.state
+            )
+            region_entries = (PartitionEntry((first,), epoch=epoch, fallbacks=()),) * size
+            start = new_regions.index(region) * size
+            updated = updated[:start] + region_entries + updated[start + size :]
+    lost = {member.id: None for member in after if member.state == "lost"}
+    start = new_regions.index(primary_region) * size
+    for index, region in enumerate(regions):
+        if region not in new_regions:
+            removed_entries = entries[index * size : (index + 1) * size]
             # Every assignment gets the new epoch, even if it gains no draining node, because a reap
             # round that is in progress must not complete without the removed region.
-            run = tuple(
+            region_entries = tuple(
                 [
                     msgspec.structs.replace(
                         entry,
@@ -161,11 +175,13 @@ def succeeded(
                             *[m for m in holders(old) if m not in lost and m not in holders(entry)],
                         ),
                     )
-                    for entry, old in zip(made[at : at + size], gone, strict=True)
+                    for entry, old in zip(
+                        updated[start : start + size], removed_entries, strict=True
+                    )
                 ]
             )
-            made = made[:at] + run + made[at + size :]
-    return made
+            updated = updated[:start] + region_entries + updated[start + size :]
+    return updated
 
 
 def holders(entry: PartitionEntry) -> dict[int, None]:

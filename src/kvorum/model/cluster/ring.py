@@ -8,7 +8,7 @@ In a cluster with several regions, a ring describes the local region. Only the m
 part of the class take remote regions into account.
 """
 
-from kvorum.model.cluster.regions import entries_of, holders, region_at, view_of
+from kvorum.model.cluster.regions import entries_of, holders, view_of, working_region
 from kvorum.model.cluster.topology import (
     FOUNDING_FORMAT,
     Member,
@@ -35,18 +35,18 @@ class Ring:
         "_me",
         "_members",
         "_owners",
-        "_takers",
         "_view",
+        "_write_replicas",
         "affected",
         "cluster_id",
         "entries",
         "epoch",
-        "far",
         "hash_key",
         "member_ids",
         "n",
         "partitions",
         "region",
+        "remote_entries",
         "shift",
         "topology",
     )  # fmt: skip
@@ -63,43 +63,43 @@ class Ring:
         # The partitions whose assignment changed in any region with the last topology.
         self.affected: list[int] = []
         self.shift = partition_shift(self.partitions)
-        self._take(topology)
-        self._begin()
+        self._set_topology(topology)
+        self._rebuild_lookups()
 
-    def put_in_force(self, topology: Topology) -> list[int]:
+    def apply_topology(self, topology: Topology) -> list[int]:
         """Switch to another topology of the same cluster.
 
         Returns the partitions whose assignment in the local region has changed, in ring order.
         """
         assert topology.cluster_id == self.cluster_id
         assert topology.ring_size == self.partitions
-        before, last = self.topology, self.entries
-        self._take(topology)
+        before, old_entries = self.topology, self.entries
+        self._set_topology(topology)
         if min(before.format, topology.format) == FOUNDING_FORMAT:
             # In format 1, fallback nodes are derived from adjacent partitions, so any of them may
             # have changed.
-            self._begin()
-            entries = zip(last, self.entries, strict=True)
+            self._rebuild_lookups()
+            entries = zip(old_entries, self.entries, strict=True)
             changed = [at for at, (old, new) in enumerate(entries) if old.epoch != new.epoch]
         else:
-            changed = changed_entries(last, self.entries)
+            changed = changed_entries(old_entries, self.entries)
             for partition in changed:
-                self._follow_entry(partition, self.entries[partition])
+                self._update_lookups(partition, self.entries[partition])
         self.affected = changed
         if before.regions != topology.regions:
             self.affected = list(range(self.partitions))
-        elif self.far:
-            everywhere = changed_entries(before.partitions, topology.partitions)
-            self.affected = sorted({number % self.partitions for number in everywhere})
+        elif self.remote_entries:
+            changed_in_any_region = changed_entries(before.partitions, topology.partitions)
+            self.affected = sorted({number % self.partitions for number in changed_in_any_region})
         return changed
 
-    def _take(self, topology: Topology) -> None:
+    def _set_topology(self, topology: Topology) -> None:
         self.topology = topology
-        self.region = region_at(topology, self._me)
+        self.region = working_region(topology, self._me)
         # The assignments of the local region, in ring order.
         self.entries = entries_of(topology, self.region)
         self._view: Topology | None = None
-        self.far = [  # The assignments of each remote region.
+        self.remote_entries = [  # The assignments of each remote region.
             entries_of(topology, region) for region in topology.regions if region != self.region
         ]
         self.epoch = topology.epoch
@@ -107,26 +107,28 @@ class Ring:
         self.member_ids = tuple(member.id for member in members)
         self._members = {member.id: member for member in members}
 
-    def _begin(self) -> None:
-        is_first = self.topology.format == FOUNDING_FORMAT
-        entries = written_down(self.topology) if is_first else self.entries
+    def _rebuild_lookups(self) -> None:
+        is_format_1 = self.topology.format == FOUNDING_FORMAT
+        entries = written_down(self.topology) if is_format_1 else self.entries
         self._epochs = [entry.epoch for entry in entries]
         self._owners = [entry.owners for entry in entries]
-        self._takers: dict[int, tuple[int, ...]] = {}  # Only moving partitions have an entry.
+        self._write_replicas: dict[
+            int, tuple[int, ...]
+        ] = {}  # Only moving partitions have an entry.
         # Only partitions with draining nodes have an entry.
         self._keepers: dict[int, tuple[int, ...]] = {}
         self._fallbacks = [entry.fallbacks or () for entry in entries]
         for partition, entry in enumerate(entries):
-            self._follow_entry(partition, entry)
+            self._update_lookups(partition, entry)
 
-    def _follow_entry(self, partition: int, entry: PartitionEntry) -> None:
+    def _update_lookups(self, partition: int, entry: PartitionEntry) -> None:
         self._epochs[partition] = entry.epoch
         self._owners[partition] = entry.owners
         self._fallbacks[partition] = entry.fallbacks or ()
         if entry.next_owners or entry.last_owners:
-            self._takers[partition] = tuple(dict.fromkeys(entry.owners + entry.others))
-        elif self._takers:
-            self._takers.pop(partition, None)
+            self._write_replicas[partition] = tuple(dict.fromkeys(entry.owners + entry.others))
+        elif self._write_replicas:
+            self._write_replicas.pop(partition, None)
         if entry.keepers:
             self._keepers[partition] = entry.keepers
         elif self._keepers:
@@ -159,16 +161,16 @@ class Ring:
 
     def unsettled(self) -> list[int]:
         """Return the partitions that are moving or have draining nodes, in ring order."""
-        return sorted(self._takers.keys() | self._keepers.keys())
+        return sorted(self._write_replicas.keys() | self._keepers.keys())
 
     @property
-    def is_still(self) -> bool:
+    def is_stable(self) -> bool:
         """Whether all partitions are settled: none is moving or has draining nodes."""
-        return not self._takers and not self._keepers
+        return not self._write_replicas and not self._keepers
 
     def is_settled(self, partition: int) -> bool:
         """Return whether the partition is not moving and has no draining nodes."""
-        return partition not in self._takers and partition not in self._keepers
+        return partition not in self._write_replicas and partition not in self._keepers
 
     def partition_epoch(self, partition: int) -> int:
         """Return the topology epoch in which the partition's assignment last changed."""
@@ -177,9 +179,9 @@ class Ring:
     def is_owner(self, member: int, partition: int) -> bool:
         return member in self._owners[partition]
 
-    def takers(self, partition: int) -> tuple[int, ...]:
+    def write_replicas(self, partition: int) -> tuple[int, ...]:
         """Return the owners of the partition, followed by its next or previous owners."""
-        return self._takers.get(partition) or self._owners[partition]
+        return self._write_replicas.get(partition) or self._owners[partition]
 
     def fallbacks(self, partition: int) -> tuple[int, ...]:
         """Return the fallback nodes of a partition, in the order in which they replace owners."""
@@ -193,7 +195,7 @@ class Ring:
 
     def preference_list(self, partition: int) -> tuple[int, ...]:
         """Return the nodes that may accept writes: the write replicas, then the fallback nodes."""
-        return self.takers(partition) + self.fallbacks(partition)
+        return self.write_replicas(partition) + self.fallbacks(partition)
 
     def holders(self, partition: int) -> tuple[int, ...]:
         """Return all members of the local region that may store records of the partition."""
@@ -210,31 +212,32 @@ class Ring:
 
     # Lookups that take remote regions into account.
 
-    def is_far(self, member: int) -> bool:
+    def is_remote(self, member: int) -> bool:
         """Return whether a member belongs to another region."""
-        if not self.far:
+        if not self.remote_entries:
             return False
-        found = self._members.get(member)
-        return found is not None and found.region != self.region
+        known_member = self._members.get(member)
+        return known_member is not None and known_member.region != self.region
 
     def all_owners(self, partition: int) -> tuple[int, ...]:
         """Return the owners in all regions. Every region computes the same order."""
-        if not self.far:
+        if not self.remote_entries:
             return self._owners[partition]
         entries = self.topology.partitions[partition :: self.partitions]
         return tuple([owner for entry in entries for owner in entry.owners])
 
     def all_holders(self, partition: int) -> tuple[int, ...]:
         """Return all members that may store records of the partition, the local region first."""
-        found = self.holders(partition)
-        for entries in self.far:
-            found += tuple(holders(entries[partition]))
-        return found
+        members = self.holders(partition)
+        for entries in self.remote_entries:
+            members += tuple(holders(entries[partition]))
+        return members
 
     def is_settled_everywhere(self, partition: int) -> bool:
         """Return whether the partition is settled in every region."""
         return self.is_settled(partition) and not any(
-            entries[partition].others or entries[partition].keepers for entries in self.far
+            entries[partition].others or entries[partition].keepers
+            for entries in self.remote_entries
         )
 
     def last_epoch(self, partition: int) -> int:
@@ -242,7 +245,7 @@ class Ring:
         changed.
         """
         epoch = self._epochs[partition]
-        for entries in self.far:
+        for entries in self.remote_entries:
             epoch = max(epoch, entries[partition].epoch)
         return epoch
 
@@ -253,7 +256,7 @@ class Ring:
         member has a different assignment than this region, so it is sent the epoch of the whole
         topology.
         """
-        if not self.far or member in self.holders(partition):
+        if not self.remote_entries or member in self.holders(partition):
             return self._epochs[partition]
         return self.epoch
 

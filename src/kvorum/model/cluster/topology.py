@@ -40,7 +40,7 @@ from typing import Final, Literal
 import msgspec
 
 from kvorum.errors import SettingsInvalid
-from kvorum.model.cluster.host_checks import is_group
+from kvorum.model.cluster.host_checks import is_multicast
 from kvorum.model.key_hashing import HASH_KEY_BYTES, MAX_PARTITIONS
 from kvorum.model.quorum import Durability
 
@@ -190,8 +190,8 @@ class Topology(msgspec.Struct, frozen=True):
 
 def regions_of(members: Sequence[Member]) -> tuple[str, ...]:
     """Return the regions sorted by name, except those whose members are all leaving or lost."""
-    found = {member.region: None for member in members if not member.state}
-    return tuple(sorted(found or {member.region: None for member in members}))
+    regions = {member.region: None for member in members if not member.state}
+    return tuple(sorted(regions or {member.region: None for member in members}))
 
 
 class Word(msgspec.Struct, array_like=True, gc=False):
@@ -237,8 +237,8 @@ class _Document(msgspec.Struct, forbid_unknown_fields=True):
 # from one epoch to the next.
 _ENCODED: Final[deque[tuple[Topology, bytes]]] = deque(maxlen=4)
 # Keyed by the index of the chunk's first assignment.
-_PARTS: Final[dict[int, tuple[tuple[PartitionEntry, ...], bytes]]] = {}
-_PART_ENTRIES: Final = 128
+_ENCODED_CHUNKS: Final[dict[int, tuple[tuple[PartitionEntry, ...], bytes]]] = {}
+_CHUNK_ENTRIES: Final = 128
 
 
 class _FormatOnly(msgspec.Struct):
@@ -304,8 +304,8 @@ def needed_format(members: Sequence[Member], removals: tuple[str, ...] = ()) -> 
 
 def encode_topology(topology: Topology) -> bytes:
     """Return the document as JSON with one line for each member and each partition."""
-    for known, document in _ENCODED:
-        if known is topology:
+    for cached, document in _ENCODED:
+        if cached is topology:
             return document
     document = _encode(topology)
     _ENCODED.append((topology, document))
@@ -337,25 +337,25 @@ def _encode(topology: Topology) -> bytes:
         step = msgspec.json.encode(topology.home_change).decode()
         lines.append(f'  "home_change": {step}')
     if topology.history:
-        lines.append(_listed("history", topology.history))
-    lines.append(_listed("members", topology.members))
+        lines.append(_encode_list("history", topology.history))
+    lines.append(_encode_list("members", topology.members))
     # In a large cluster the assignments take a megabyte, so the chunks are joined only once.
     parts = [("{\n" + ",\n".join(lines) + ',\n  "partitions": [\n    ').encode()]
-    for first in range(0, len(topology.partitions), _PART_ENTRIES):
-        parts += (_encode_part(topology, first), b",\n    ")
+    for first in range(0, len(topology.partitions), _CHUNK_ENTRIES):
+        parts += (_encode_chunk(topology, first), b",\n    ")
     parts[-1] = b"\n  ]\n}\n"
     return b"".join(parts)
 
 
-def _encode_part(topology: Topology, first: int) -> bytes:
+def _encode_chunk(topology: Topology, first: int) -> bytes:
     """Return the JSON lines of one chunk of assignments, from the cache if it is unchanged."""
-    entries = topology.partitions[first : first + _PART_ENTRIES]
-    known = _PARTS.get(first)
-    if known is None or known[0] != entries:
+    entries = topology.partitions[first : first + _CHUNK_ENTRIES]
+    cached = _ENCODED_CHUNKS.get(first)
+    if cached is None or cached[0] != entries:
         # This replacement is safe, because assignments contain no strings that could match.
         lines = msgspec.json.encode(entries)[1:-1].replace(b"},{", b"},\n    {")
-        known = _PARTS[first] = (entries, lines)
-    return known[1]
+        cached = _ENCODED_CHUNKS[first] = (entries, lines)
+    return cached[1]
 
 
 def topology_hash(topology: Topology) -> bytes:
@@ -394,7 +394,7 @@ def founding_view(topology: Topology) -> Topology:
     )
 
 
-def _listed(name: str, rows: tuple[msgspec.Struct, ...]) -> str:
+def _encode_list(name: str, rows: tuple[msgspec.Struct, ...]) -> str:
     inner = ",\n    ".join([msgspec.json.encode(row).decode() for row in rows])
     return f'  "{name}": [\n    {inner}\n  ]'
 
@@ -402,45 +402,45 @@ def _listed(name: str, rows: tuple[msgspec.Struct, ...]) -> str:
 def changed_entries(before: Sequence[PartitionEntry], after: Sequence[PartitionEntry]) -> list[int]:
     """Return the indexes of the assignments that differ between the two sequences."""
     # Nearly all assignments are the same object in both, so compare by identity first.
-    others = list(compress(range(len(after)), map(is_not, before, after)))
-    return [number for number in others if before[number] != after[number]]
+    candidates = list(compress(range(len(after)), map(is_not, before, after)))
+    return [number for number in candidates if before[number] != after[number]]
 
 
 @lru_cache(maxsize=2)  # The nodes and clients in one process usually decode the same document.
 def decode_topology(document: bytes) -> Topology:
     """Decode and validate a topology document. Raises ``TopologyInvalid`` with the reason."""
     try:
-        found = _decode_format(document).format
-        if found > REGIONS_FORMAT:
+        format_version = _decode_format(document).format
+        if format_version > REGIONS_FORMAT:
             raise TopologyInvalid(
-                f"format {found} is newer than format {REGIONS_FORMAT}, the newest this version "
+                f"format {format_version} is newer than format {REGIONS_FORMAT}, the newest this version "
                 "of kvorum reads"
             )
-        if found < 1:
-            raise TopologyInvalid(f"format {found} does not exist")
-        read = _decode_document(document)
+        if format_version < 1:
+            raise TopologyInvalid(f"format {format_version} does not exist")
+        parsed = _decode_document(document)
     except msgspec.ValidationError as error:
         raise TopologyInvalid(f"not a topology: {error}") from None
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise TopologyInvalid(f"not JSON: {error}") from None
     topology = Topology(
-        cluster_id=_from_hex("cluster_id", read.cluster_id, CLUSTER_ID_BYTES),
-        hash_key=_from_hex("hash_key", read.hash_key, HASH_KEY_BYTES),
-        epoch=read.epoch,
-        planner=read.planner,
-        n=read.n,
-        members=read.members,
-        partitions=read.partitions,
-        default_r=read.default_r,
-        default_w=read.default_w,
-        default_durability=durability_from_text(read.default_durability),
-        format=read.format,
-        previous=_from_hex("previous", read.previous, HASH_BYTES) if read.previous else b"",
-        voters=read.voters,
-        next_member=read.next_member,
-        history=read.history,
-        removals=read.removals,
-        home_change=read.home_change,
+        cluster_id=_from_hex("cluster_id", parsed.cluster_id, CLUSTER_ID_BYTES),
+        hash_key=_from_hex("hash_key", parsed.hash_key, HASH_KEY_BYTES),
+        epoch=parsed.epoch,
+        planner=parsed.planner,
+        n=parsed.n,
+        members=parsed.members,
+        partitions=parsed.partitions,
+        default_r=parsed.default_r,
+        default_w=parsed.default_w,
+        default_durability=durability_from_text(parsed.default_durability),
+        format=parsed.format,
+        previous=_from_hex("previous", parsed.previous, HASH_BYTES) if parsed.previous else b"",
+        voters=parsed.voters,
+        next_member=parsed.next_member,
+        history=parsed.history,
+        removals=parsed.removals,
+        home_change=parsed.home_change,
     )
     check_topology(topology)
     return topology
@@ -470,38 +470,38 @@ def check_topology(topology: Topology, checked: Topology | None = None) -> None:
     if topology.n < 1:
         raise TopologyInvalid(f"n={topology.n}: the replication factor must be at least 1")
     _check_members(topology.members, checked.members if checked is not None else ())
-    known = {member.id: None for member in topology.members}
-    if topology.format == FOUNDING_FORMAT and topology.n > len(known):
+    member_ids = {member.id: None for member in topology.members}
+    if topology.format == FOUNDING_FORMAT and topology.n > len(member_ids):
         raise TopologyInvalid(
             f"n={topology.n} copies need at least {topology.n} members in format 1, but there are "
-            f"{len(known)}"
+            f"{len(member_ids)}"
         )
     for voter in topology.voters:
-        if voter not in known:
+        if voter not in member_ids:
             raise TopologyInvalid(f"unknown voter {voter}")
     if not 0 <= topology.planner <= MAX_MEMBER_ID:
         raise TopologyInvalid(f"planner {topology.planner}: not a member id")
-    for letter, wanted in (("r", topology.default_r), ("w", topology.default_w)):
-        if not 1 <= wanted <= topology.n:
+    for letter, quorum in (("r", topology.default_r), ("w", topology.default_w)):
+        if not 1 <= quorum <= topology.n:
             raise TopologyInvalid(
-                f"default_{letter}={wanted}: must lie between 1 and n={topology.n}"
+                f"default_{letter}={quorum}: must lie between 1 and n={topology.n}"
             )
     regions = topology.regions
     ring_size = len(topology.partitions) // len(regions)
     _check_regions(topology, regions)
     _check_partition_count(ring_size)
-    there = [  # For each region, the members that may own its partitions.
+    region_members = [  # For each region, the members that may own its partitions.
         {member.id: None for member in topology.members if member.region == region}
         for region in regions
     ]
     # Many partitions have the same nodes, so each combination is validated only once.
-    sound: dict[object, None] = {}
+    validated: dict[object, None] = {}
     shared: Sequence[PartitionEntry] = ()
     if (
         checked is not None
         and checked.format == topology.format
         and checked.regions == regions
-        and all(member.id in known for member in checked.members)
+        and all(member.id in member_ids for member in checked.members)
     ):
         shared = checked.partitions
     numbers = range(len(topology.partitions))
@@ -517,9 +517,9 @@ def check_topology(topology: Topology, checked: Topology | None = None) -> None:
             entry.keepers,
             entry.passed,
         )
-        if holders not in sound:
-            _check_holders(number, entry, topology, there[region], known)
-            sound[holders] = None
+        if holders not in validated:
+            _check_holders(number, entry, topology, region_members[region], member_ids)
+            validated[holders] = None
         if not 1 <= entry.epoch <= topology.epoch:
             raise TopologyInvalid(
                 f"partition {number}: epoch {entry.epoch} does not lie between 1 and the "
@@ -548,8 +548,8 @@ def _check_holders(
     partition: int,
     entry: PartitionEntry,
     topology: Topology,
-    there: dict[int, None],
-    known: dict[int, None],
+    region_members: dict[int, None],
+    member_ids: dict[int, None],
 ) -> None:
     """Validate one assignment. Only draining nodes may be outside ``region_members``."""
     where = f"partition {partition}"
@@ -557,18 +557,18 @@ def _check_holders(
         raise TopologyInvalid(f"{where}: has no owner")
     if entry.next_owners and entry.last_owners:
         raise TopologyInvalid(f"{where}: has next and last owners at once")
-    taken = dict.fromkeys(entry.owners + entry.others)
+    write_replicas = dict.fromkeys(entry.owners + entry.others)
     for owners in (entry.owners, entry.others):
         if len(owners) > topology.n:
             raise TopologyInvalid(f"{where}: {len(owners)} owners, but n={topology.n}")
-        _check_listed(where, "owner", owners, there)
+        _check_member_list(where, "owner", owners, region_members)
     if topology.format > FOUNDING_FORMAT:
         if entry.fallbacks is None:
             raise TopologyInvalid(f"{where}: lists no fallbacks")
-        _check_listed(where, "fallback", entry.fallbacks, there)
-        _check_listed(where, "keeper", entry.keepers, known)
+        _check_member_list(where, "fallback", entry.fallbacks, region_members)
+        _check_member_list(where, "keeper", entry.keepers, member_ids)
         for member in entry.fallbacks + entry.keepers:
-            if member in taken or (member in entry.fallbacks and member in entry.keepers):
+            if member in write_replicas or (member in entry.fallbacks and member in entry.keepers):
                 raise TopologyInvalid(f"{where}: member {member} is in two lists")
         if entry.passed and entry.passed not in entry.last_owners + entry.keepers:
             raise TopologyInvalid(
@@ -578,13 +578,15 @@ def _check_holders(
         raise TopologyInvalid(f"{where}: last owners, fallbacks and keepers need format 2")
 
 
-def _check_listed(where: str, what: str, listed: tuple[int, ...], known: dict[int, None]) -> None:
-    if len(listed) > 1 and len(dict.fromkeys(listed)) != len(listed):
-        article = "an" if what == "owner" else "a"
-        raise TopologyInvalid(f"{where}: names {article} {what} twice: {list(listed)}")
-    for member in listed:
-        if member not in known:
-            raise TopologyInvalid(f"{where}: unknown {what} {member}")
+def _check_member_list(
+    where: str, role: str, members: tuple[int, ...], allowed: dict[int, None]
+) -> None:
+    if len(members) > 1 and len(dict.fromkeys(members)) != len(members):
+        article = "an" if role == "owner" else "a"
+        raise TopologyInvalid(f"{where}: names {article} {role} twice: {list(members)}")
+    for member in members:
+        if member not in allowed:
+            raise TopologyInvalid(f"{where}: unknown {role} {member}")
 
 
 def _check_members(members: tuple[Member, ...], checked: tuple[Member, ...] = ()) -> None:
@@ -593,10 +595,10 @@ def _check_members(members: tuple[Member, ...], checked: tuple[Member, ...] = ()
     ids: dict[int, str] = {}
     names: dict[str, None] = {}
     addresses: dict[tuple[str, int], str] = {}
-    sound = {member.id: member for member in checked}
+    validated = {member.id: member for member in checked}
     for member in members:
-        place = member.host, member.port
-        if sound.get(member.id) is not member:
+        address = member.host, member.port
+        if validated.get(member.id) is not member:
             check_member(member)
         if member.id in ids:
             raise TopologyInvalid(
@@ -604,13 +606,13 @@ def _check_members(members: tuple[Member, ...], checked: tuple[Member, ...] = ()
             )
         if member.name in names:
             raise TopologyInvalid(f"two members are named {member.name}")
-        if place in addresses:
+        if address in addresses:
             raise TopologyInvalid(
-                f"members {addresses[place]} and {member.name} share the address {member.address}"
+                f"members {addresses[address]} and {member.name} share the address {member.address}"
             )
         ids[member.id] = member.name
         names[member.name] = None
-        addresses[place] = member.name
+        addresses[address] = member.name
 
 
 def check_member(member: Member) -> None:
@@ -624,7 +626,7 @@ def check_member(member: Member) -> None:
     where = f"member {member.name}"
     if HOST_NAME.fullmatch(member.host) is None:
         raise TopologyInvalid(f"{where}: {member.host!r} is not a host name or address")
-    if is_group(member.host):
+    if is_multicast(member.host):
         raise TopologyInvalid(f"{where}: {member.host} is a multicast or broadcast address")
     if not 1 <= member.port <= 65_535:
         raise TopologyInvalid(f"{where}: port {member.port} must lie between 1 and 65535")

@@ -28,9 +28,9 @@ def with_note(before: Topology, after: Topology, wall: int) -> Topology:
 
     ``wall`` is the current time in microseconds.
     """
-    by = next((each.name for each in before.members if each.id == after.planner), "")
+    by = next((member.name for member in before.members if member.id == after.planner), "")
     lost = after.removals[len(before.removals) :]
-    members = [each for each in after.members if each.region not in lost]
+    members = [member for member in after.members if member.region not in lost]
     changes = [removal_note(region) for region in lost]
     changes += _member_changes(before.members, members)
     if after.epoch > before.epoch + 1:
@@ -39,8 +39,8 @@ def with_note(before: Topology, after: Topology, wall: int) -> Topology:
     if changes:
         notes = (*notes, EpochNote(after.epoch, wall, by, "; ".join(changes)))
     elif notes:
-        grown = msgspec.structs.replace(notes[-1], last_epoch=after.epoch, until=wall)
-        notes = (*notes[:-1], grown)
+        extended = msgspec.structs.replace(notes[-1], last_epoch=after.epoch, until=wall)
+        notes = (*notes[:-1], extended)
     return msgspec.structs.replace(after, history=notes[-NOTES_MAX:])
 
 
@@ -55,19 +55,19 @@ def is_step(note: EpochNote) -> bool:
 
 
 def _member_changes(before: Sequence[Member], after: Sequence[Member]) -> list[str]:
-    known = {member.id: member for member in before}
-    found = []
+    old_members = {member.id: member for member in before}
+    changes = []
     for member in after:
-        old = known.get(member.id)
+        old = old_members.get(member.id)
         if old is None:
-            found.append(f"{member.name} joins at {member.address}")
+            changes.append(f"{member.name} joins at {member.address}")
             continue
         if old.state != member.state:
-            found.append(f"{member.name} {STATES[member.state]}")
+            changes.append(f"{member.name} {STATES[member.state]}")
         if old.address != member.address:
-            found.append(f"{member.name} moves to {member.address}")
+            changes.append(f"{member.name} moves to {member.address}")
         if old.zone != member.zone:
-            found.append(f"{member.name} moves to zone {member.zone or 'none'}")
+            changes.append(f"{member.name} moves to zone {member.zone or 'none'}")
         if old.weight != member.weight:
-            found.append(f"{member.name} gets weight {member.weight}")
-    return found
+            changes.append(f"{member.name} gets weight {member.weight}")
+    return changes

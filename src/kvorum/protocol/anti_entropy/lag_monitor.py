@@ -4,7 +4,7 @@ from collections.abc import Callable
 from itertools import count
 from typing import Final
 
-from kvorum.model.cluster.regions import region_at
+from kvorum.model.cluster.regions import working_region
 from kvorum.model.cluster.topology import Topology
 from kvorum.protocol.anti_entropy.watermark import Watermark
 from kvorum.protocol.environment import first_request_number
@@ -52,7 +52,7 @@ class LagMonitor:
         topology = ring.topology
         before = self._region_of
         self._region_of = {
-            member.id: region_at(topology, member.id) if member.state else member.region
+            member.id: working_region(topology, member.id) if member.state else member.region
             for member in topology.members
             if member.state != "lost"
         }

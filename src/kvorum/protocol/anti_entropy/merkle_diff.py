@@ -206,7 +206,7 @@ class ReplicaReader:
         if generation < 0 or not stored:
             # The partition cannot be synced now, or the record has since been removed or damaged.
             return 1
-        if self.shared.ring.far:
+        if self.shared.ring.remote_entries:
             # The peer may already have dropped the data of an expired record.
             stored = self.records.drop_data(key, stored)
         self.records.track_for_reaping(
@@ -299,7 +299,7 @@ class MerkleDiff:
         self._thorough = thorough
         self._resume = resume
         self._first = first
-        self._is_remote = reader.shared.ring.is_far(member)
+        self._is_remote = reader.shared.ring.is_remote(member)
         self._work = self._compare(spans)
         self._allowance = 0  # Budget units available for the current step.
         self._response: DiffResponse | None = None  # The peer's latest response.

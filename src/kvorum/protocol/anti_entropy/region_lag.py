@@ -97,7 +97,9 @@ class ReplicationLag:
             if source in regions and target in regions
         }
         self._tasks.clear()
-        is_monitor = bool(ring.far) and monitor_of(ring.topology, ring.region) == shared.me
+        is_monitor = (
+            bool(ring.remote_entries) and monitor_of(ring.topology, ring.region) == shared.me
+        )
         if self._monitor is not None and is_monitor:
             self._monitor.on_topology()
         elif self._monitor is not None:

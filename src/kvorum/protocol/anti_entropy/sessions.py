@@ -259,7 +259,7 @@ class AntiEntropy(Task):
             session = sessions.get(member)
             if session is None and partitions:
                 session = sessions[member] = AntiEntropySession(
-                    self, member, self._shared.ring.is_far(member)
+                    self, member, self._shared.ring.is_remote(member)
                 )
             if session is None:
                 continue
@@ -278,7 +278,7 @@ class AntiEntropy(Task):
         role = self._partitions.role_in(partition)
         if role in (ReplicaRole.NONE, ReplicaRole.FALLBACK):
             return ()
-        members = shared.ring.takers(partition)
+        members = shared.ring.write_replicas(partition)
         if role != ReplicaRole.DRAINING:
             members += shared.ring.keepers(partition)
         if role == ReplicaRole.OWNER:
@@ -295,7 +295,7 @@ class AntiEntropy(Task):
         shared = self._shared
         local_owners = shared.ring.owners(partition)
         counterparts: list[int] = []
-        for entries in shared.ring.far:
+        for entries in shared.ring.remote_entries:
             remote_owners = entries[partition].owners
             pairs = min(len(local_owners), len(remote_owners))
             position = local_owners.index(shared.me) % pairs
@@ -310,7 +310,7 @@ class AntiEntropy(Task):
         """
         ring = self._shared.ring
         return ring.owners(partition)[0] == self._shared.me and any(
-            entries[partition].owners[0] == member for entries in ring.far
+            entries[partition].owners[0] == member for entries in ring.remote_entries
         )
 
     def _wake(self) -> None:
@@ -461,7 +461,7 @@ class AntiEntropy(Task):
             return
         digest = self._digest(session)
         if theirs.wants_digest:
-            if self._shared.ring.far:
+            if self._shared.ring.remote_entries:
                 env.send(session.member, self._completeness_report(session))
             env.send(session.member, AntiEntropyDigest(epoch, digest or 0, digest is not None))
         if theirs.is_valid and theirs.digest == digest:
@@ -640,7 +640,7 @@ class AntiEntropy(Task):
         report, local, ring = session.peer_completeness, self._partitions, self._shared.ring
         if report is NO_COMPLETENESS_REPORT:
             return {}
-        is_only_other_region = len(ring.far) == 1 and ring.is_far(session.member)
+        is_only_other_region = len(ring.remote_entries) == 1 and ring.is_remote(session.member)
         return {
             partition: None
             for partition in partitions

@@ -213,7 +213,7 @@ class Handoff(Task):
         partition, keys = next(iter(hints.outdated.items()))
         if keys is None:
             keys = hints.outdated[partition] = hints.keys_of(partition)
-        is_only_replica = shared.ring.takers(partition) == (shared.me,)
+        is_only_replica = shared.ring.write_replicas(partition) == (shared.me,)
         cost = 1
         while keys and cost < allowance and self._reassign(keys[-1], is_only_replica):
             del keys[-1]

@@ -214,7 +214,7 @@ class Hints:
         """
         shared = self._shared
         partition = shared.ring.partition_of_engine_key(key)
-        if owner not in shared.ring.takers(partition):
+        if owner not in shared.ring.write_replicas(partition):
             self.refusal = f"member {owner} does not own the key's partition"
             return NOT_ASSIGNED
         if shared.me not in shared.ring.fallbacks(partition):
@@ -281,7 +281,7 @@ class Hints:
         if existing is None and stored is not None:
             self._version_writer.check_readable()
         copy = existing.copy if existing is not None else b""
-        owners = tuple(sorted(shared.ring.takers(shared.ring.partition_of_engine_key(key))))
+        owners = tuple(sorted(shared.ring.write_replicas(shared.ring.partition_of_engine_key(key))))
         if not self.has_room(
             key, owners, len(copy) + len(put.payload) + NEW_VERSION_OVERHEAD_BYTES
         ):
@@ -308,7 +308,7 @@ class Hints:
         """Readdress a hint to all current owners if it is addressed to a former owner."""
         shared = self._shared
         partition = shared.ring.partition_of_engine_key(key)
-        write_replicas = shared.ring.takers(partition)
+        write_replicas = shared.ring.write_replicas(partition)
         owners = [owner for owner in hint.owners if owner in write_replicas]
         if len(owners) < len(hint.owners):
             owners += [owner for owner in shared.ring.owners(partition) if owner != shared.me]
@@ -401,7 +401,7 @@ class Hints:
         elif not sizes:
             del self._by_partition[partition]
         self.bytes += size - before
-        affected = dict.fromkeys((*self._shared.ring.takers(partition), *owners))
+        affected = dict.fromkeys((*self._shared.ring.write_replicas(partition), *owners))
         if partition in self.outdated:
             affected |= dict.fromkeys(self.backlogs)
         for owner in affected:
@@ -428,7 +428,7 @@ class Hints:
             key = SPACE_RECORDS + stored_key[1:]
             self._update_index(key, hint.owners, hint.created, len(key) + len(stored))
             partition = shared.ring.partition_of_engine_key(key)
-            write_replicas = shared.ring.takers(partition)
+            write_replicas = shared.ring.write_replicas(partition)
             if any(owner not in write_replicas for owner in hint.owners):
                 self.outdated[partition] = None  # The topology changed before this start.
         if rows:

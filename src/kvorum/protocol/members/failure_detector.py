@@ -27,7 +27,7 @@ member is probed by as many neighbors as it probes, so it is probed as often as 
 from functools import partial
 from typing import Final, NamedTuple
 
-from kvorum.model.cluster.member_status import Belief, State, doubted, refuted
+from kvorum.model.cluster.member_status import MemberState, MemberStatus, accusation, refuted
 from kvorum.protocol.core import Core
 from kvorum.protocol.members.gossip import Gossip
 from kvorum.wire.messages.gossip import Probe, ProbeAck, ProbeNack, ProbeRelayed, ProbeRequest
@@ -54,7 +54,7 @@ class ProbeRound:
 
     __slots__ = ("answered", "began", "helpers", "incarnation", "nacks", "number", "target")
 
-    def __init__(self, current: Belief, number: int, now: int) -> None:
+    def __init__(self, current: MemberStatus, number: int, now: int) -> None:
         self.target = current.member
         self.incarnation = current.incarnation
         self.number = number
@@ -77,7 +77,7 @@ class Suspicion:
 
     __slots__ = ("began", "confirmed_by", "deadline", "is_local", "member")
 
-    def __init__(self, belief: Belief, now: int, mine: bool) -> None:
+    def __init__(self, belief: MemberStatus, now: int, mine: bool) -> None:
         self.member = belief.member
         self.began = now
         self.deadline = 0
@@ -138,7 +138,7 @@ class FailureDetector:
         """Adapt to a change in the set of members."""
         on_demand = self._core.env.on_demand
         self._order = [
-            belief.member for belief in self._members.beliefs() if belief.member not in on_demand
+            belief.member for belief in self._members.statuses() if belief.member not in on_demand
         ]
         self._next = len(self._order)
         self._urgent = {member: None for member in self._urgent if member in self._order}
@@ -197,7 +197,7 @@ class FailureDetector:
         if env.send(target, Probe(number, env.now, self._gossip.news_for(target))):
             # Allow extra time for another region, where the network latency alone can reach the
             # probe timeout.
-            latency = env.links[target].latency.mean if self._core.ring.is_far(target) else 0
+            latency = env.links[target].latency.mean if self._core.ring.is_remote(target) else 0
             self._core.timers.at(
                 env.now + latency + self._timeout_us * (1 + self.health),
                 partial(self.probe_indirectly, self._round),
@@ -251,7 +251,7 @@ class FailureDetector:
                 continue
             tried[helper] = None
             current = self._members.of(helper)
-            if current is None or current.state != State.ALIVE:
+            if current is None or current.state != MemberState.ALIVE:
                 continue
             news = self._gossip.news_for(helper)
             if env.send(helper, ProbeRequest(round_.number, round_.target, news)):
@@ -274,10 +274,10 @@ class FailureDetector:
         self._core.env.counters.probes_failed += 1
         current = self._members.of(target)
         assert current is not None
-        if current.state < State.DEAD and current.incarnation == round_.incarnation:
+        if current.state < MemberState.DEAD and current.incarnation == round_.incarnation:
             # A higher incarnation would mean that the member has refuted a suspicion since the
             # round began.
-            self._gossip.learn(doubted(current, State.SUSPECT, self._core.me))
+            self._gossip.learn(accusation(current, MemberState.SUSPECT, self._core.me))
 
     def _worsen_health(self, by: int) -> None:
         """Worsen the local health score, after signs that this node is slow."""
@@ -351,13 +351,13 @@ class FailureDetector:
 
     # Suspicions.
 
-    def on_belief(self, current: Belief, belief: Belief) -> None:
+    def on_belief(self, current: MemberStatus, belief: MemberStatus) -> None:
         """Start or end a suspicion after the belief about a member has changed."""
         member = belief.member
         suspicion = self._suspicions.pop(member, None)
-        if suspicion is not None and suspicion.is_local and belief.state == State.ALIVE:
+        if suspicion is not None and suspicion.is_local and belief.state == MemberState.ALIVE:
             self._core.env.counters.false_suspicions += 1
-        if belief.state == State.SUSPECT:
+        if belief.state == MemberState.SUSPECT:
             mine = belief.by == self._core.me
             if mine:
                 self._core.env.counters.suspicions += 1
@@ -366,7 +366,7 @@ class FailureDetector:
         if belief.state != current.state:
             self._report(current, belief)
 
-    def _report(self, current: Belief, belief: Belief) -> None:
+    def _report(self, current: MemberStatus, belief: MemberStatus) -> None:
         event = f"member_{belief.state.name.lower()}"
         self._core.env.report(
             event,
@@ -376,7 +376,7 @@ class FailureDetector:
             was=current.state.name.lower(),
         )
 
-    def on_confirmation(self, belief: Belief) -> bool:
+    def on_confirmation(self, belief: MemberStatus) -> bool:
         """Count a confirmation of an existing suspicion, and return whether it was counted."""
         suspicion = self._suspicions.get(belief.member)
         if suspicion is None or belief.by in suspicion.confirmed_by or not belief.by:
@@ -427,15 +427,15 @@ class FailureDetector:
         current = self._members.of(suspicion.member)
         assert current is not None
         self._core.env.counters.deaths_declared += 1
-        self._gossip.learn(doubted(current, State.DEAD, self._core.me))
+        self._gossip.learn(accusation(current, MemberState.DEAD, self._core.me))
 
-    def on_belief_about_self(self, heard: Belief) -> None:
+    def on_belief_about_self(self, heard: MemberStatus) -> None:
         """Refute a wrong belief about this node by increasing its incarnation number."""
         own = self._gossip.own
         refutation = refuted(own, heard)
         if refutation is None:
             return
-        if heard.state != State.ALIVE:
+        if heard.state != MemberState.ALIVE:
             self._core.env.counters.refutations += 1
             self._worsen_health(1)
         self._gossip.own = refutation

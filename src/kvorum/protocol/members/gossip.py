@@ -17,7 +17,12 @@ from collections.abc import Callable
 from typing import Final
 
 from kvorum.model.cluster.member_status import FIRST_INCARNATION as FIRST
-from kvorum.model.cluster.member_status import INCARNATION_MAX, Belief, State, is_news
+from kvorum.model.cluster.member_status import (
+    INCARNATION_MAX,
+    MemberState,
+    MemberStatus,
+    is_newer_status,
+)
 from kvorum.model.cluster.topology import TOPOLOGY_FORMAT
 from kvorum.protocol.core import Core
 from kvorum.wire.messages import Message
@@ -55,7 +60,7 @@ class Gossip:
         self.own = core.handshakes.own_belief()
         self._number = 0
         # For each member, the beliefs to send it because its own are outdated.
-        self._corrections: dict[int, dict[int, Belief]] = {}
+        self._corrections: dict[int, dict[int, MemberStatus]] = {}
         # For each combination of a peer's versions and this node's, when they were last reconciled.
         self._compared: dict[tuple[int, int, int, int], int] = {}
         self._pulls_left = START_PULLS
@@ -64,10 +69,10 @@ class Gossip:
 
     # Receiving.
 
-    def learn(self, belief: Belief) -> None:
-        self._learn(belief, old=belief.state == State.ALIVE and belief.incarnation == FIRST)
+    def learn(self, belief: MemberStatus) -> None:
+        self._learn(belief, old=belief.state == MemberState.ALIVE and belief.incarnation == FIRST)
 
-    def _learn(self, belief: Belief, old: bool) -> None:
+    def _learn(self, belief: MemberStatus, old: bool) -> None:
         """Merge a belief, and broadcast it if it is likely to be new to other members.
 
         An ``old`` belief is a member's first state, or the result of a push-pull. It is broadcast
@@ -82,13 +87,13 @@ class Gossip:
         current = self._members.of(belief.member)
         if current is None:
             return  # The member is not in this node's topology.
-        if self._members.merge_belief(belief, self._core.env.now):
+        if self._members.merge_status(belief, self._core.env.now):
             if current.incarnation or current.state or not old:
                 self._core.broadcasts.enqueue(belief.member, belief)
             self._core.membership.on_belief(current, belief)
         elif (
-            belief.state == State.SUSPECT
-            and current.state == State.SUSPECT
+            belief.state == MemberState.SUSPECT
+            and current.state == MemberState.SUSPECT
             and belief.incarnation == current.incarnation
             and self._core.membership.detector.on_confirmation(belief)
         ):
@@ -101,7 +106,7 @@ class Gossip:
             self._correct(member, news.sender_status)
         for belief in news.statuses:
             self.learn(belief)
-            if belief.state != State.ALIVE:
+            if belief.state != MemberState.ALIVE:
                 self._correct(member, belief)
         self._learn_versions(member, news)
         if news.tables_version != self._core.tables.version:
@@ -114,7 +119,7 @@ class Gossip:
         self._core.tables.learn(news.tables, news.users)
         self._core.topology_sync.epochs[member] = news.topology_epoch
 
-    def _correct(self, sender: int, belief: Belief) -> None:
+    def _correct(self, sender: int, belief: MemberStatus) -> None:
         """If this node has a newer belief than the sender, queue it for the next message to the
         sender.
 
@@ -122,14 +127,14 @@ class Gossip:
         believe about it.
         """
         current = self._members.of(belief.member)
-        if current is not None and is_news(belief, current):
+        if current is not None and is_newer_status(belief, current):
             corrections = self._corrections.setdefault(sender, {})
             if len(corrections) < CORRECTIONS_MAX:
                 corrections[belief.member] = current
 
     # Sending.
 
-    def _news(self, beliefs: list[Belief]) -> GossipPayload:
+    def _news(self, beliefs: list[MemberStatus]) -> GossipPayload:
         """Return a gossip payload with these beliefs and this node's topology and
         table versions.
         """
@@ -145,7 +150,11 @@ class Gossip:
         corrections = self._corrections.pop(member, None)
         if corrections is not None:
             news.statuses.extend(corrections.values())
-        if current is not None and current.state != State.ALIVE and current not in news.statuses:
+        if (
+            current is not None
+            and current.state != MemberState.ALIVE
+            and current not in news.statuses
+        ):
             # A member must learn that it is suspected or declared dead, so that it can refute that.
             news.statuses.append(current)
         self._core.broadcasts.piggyback(news, member)
@@ -164,8 +173,8 @@ class Gossip:
         on_demand = self._core.env.on_demand
         candidates = [
             belief.member
-            for belief in self._members.beliefs()
-            if belief.state < State.DEAD and belief.member not in on_demand
+            for belief in self._members.statuses()
+            if belief.state < MemberState.DEAD and belief.member not in on_demand
         ]
         if candidates:
             self.pull(self._core.env.random.choice(candidates))
@@ -221,7 +230,7 @@ class Gossip:
     def pull(self, member: int) -> bool:
         """Start a push-pull with a member. Returns False if there is no connection."""
         self._number += 1
-        everything = self._news(self._members.beliefs())
+        everything = self._news(self._members.statuses())
         sent = self._core.env.send(member, PushPull(self._number, everything))
         if sent:
             self._core.env.counters.push_pulls += 1
@@ -230,7 +239,7 @@ class Gossip:
     def on_pull(self, member: int, request: PushPull) -> PushPullResponse:
         """Merge a member's full state, and return this node's full state."""
         self._learn_all(member, request.gossip)
-        everything = self._news(self._members.beliefs())
+        everything = self._news(self._members.statuses())
         if request.gossip.tables_version != everything.tables_version:
             everything.tables, everything.users = self._core.tables.everything()
         response = PushPullResponse(request.number, everything)
@@ -269,7 +278,7 @@ class Gossip:
         self._learn_versions(member, news)
 
 
-def _is_well_formed(belief: Belief) -> bool:
+def _is_well_formed(belief: MemberStatus) -> bool:
     """Return whether a belief is well-formed. Malformed beliefs are neither merged
     nor broadcast.
     """

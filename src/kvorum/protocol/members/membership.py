@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from kvorum.model.cluster.member_status import Belief, State
+from kvorum.model.cluster.member_status import MemberState, MemberStatus
 from kvorum.protocol.core import Core
 from kvorum.protocol.members.failure_detector import FailureDetector
 from kvorum.protocol.members.gossip import Gossip
@@ -112,29 +112,29 @@ class Membership:
     def leave(self) -> None:
         """Announce this node's shutdown to a few members, which spread the news by gossip."""
         own = self.gossip.own
-        if own.state == State.LEFT:
+        if own.state == MemberState.LEFT:
             return
-        self.gossip.own = msgspec.structs.replace(own, state=State.LEFT)
+        self.gossip.own = msgspec.structs.replace(own, state=MemberState.LEFT)
         informed = 0
         on_demand = self._core.env.on_demand
-        for belief in self._core.members.beliefs():
+        for belief in self._core.members.statuses():
             if (
                 informed < SHUTDOWN_NOTICES_MAX
-                and belief.state == State.ALIVE
+                and belief.state == MemberState.ALIVE
                 and belief.member not in on_demand
             ):
                 informed += self.detector.probe_now(belief.member)
 
     # Acting on changed beliefs.
 
-    def on_belief(self, previous: Belief, belief: Belief) -> None:
+    def on_belief(self, previous: MemberStatus, belief: MemberStatus) -> None:
         self.detector.on_belief(previous, belief)
-        if previous.state < State.DEAD <= belief.state:
-            self._close(belief.member, belief.state == State.LEFT)
+        if previous.state < MemberState.DEAD <= belief.state:
+            self._close(belief.member, belief.state == MemberState.LEFT)
         if belief.member in self._core.env.on_demand:
             link = self._core.env.links.get(belief.member)
             if link is not None:
-                link.on_demand = belief.state < State.DEAD
+                link.on_demand = belief.state < MemberState.DEAD
 
     def _close(self, member: int, certain: bool) -> None:
         """Close the connections to a member that is believed down, unless it has just responded.

@@ -258,14 +258,14 @@ class Partitions:
         longer assigned, it stops serving the records. If the cluster itself has moved the
         partition, the node also deletes the records, because every owner has them by then.
         """
-        had_far = bool(self.ring.far)
-        changed = self.ring.put_in_force(topology)
-        if had_far and not self.ring.far:
+        had_far = bool(self.ring.remote_entries)
+        changed = self.ring.apply_topology(topology)
+        if had_far and not self.ring.remote_entries:
             for partition in list(self.awaiting.values()):
                 # The last remote region is gone, so no replica can be more complete than the local
                 # ones.
                 self._stop_waiting_for(partition, ANY_COMPLETE_REPLICA)
-        if self.ring.far and not had_far:
+        if self.ring.remote_entries and not had_far:
             # A node with a new disk may have started with the initial topology, which has only one
             # region.
             for partition in list(self.awaiting.values()):
@@ -340,7 +340,7 @@ class Partitions:
         remote: tuple[int, ...] = ()
         if partition.role == ReplicaRole.OWNER:  # Only owners run anti-entropy with other regions.
             remote = tuple(
-                [member for member in partition.unsynced_owners if self.ring.is_far(member)]
+                [member for member in partition.unsynced_owners if self.ring.is_remote(member)]
             )
         self.require_sync(partition, remote + partition.owners if moves else remote)
 
@@ -354,7 +354,7 @@ class Partitions:
 
     def _record_holders(self, number: int) -> tuple[int, ...]:
         """Return the members that may store records of a partition, not counting hints."""
-        return self.ring.takers(number) + self.ring.keepers(number)
+        return self.ring.write_replicas(number) + self.ring.keepers(number)
 
     def _without_self(self, members: tuple[int, ...]) -> tuple[int, ...]:
         others = dict.fromkeys(members)
@@ -472,7 +472,7 @@ class Partitions:
         """Wait for these members, and also for any complete replica if this one
         never was complete.
         """
-        if self.ring.far and not partition.complete:
+        if self.ring.remote_entries and not partition.complete:
             members += (ANY_COMPLETE_REPLICA,)
         self.await_members(partition, members)
 
@@ -506,7 +506,7 @@ class Partitions:
         """
         partition = self.get(self.ring.partition_of_engine_key(key))
         if partition.role < ReplicaRole.PENDING:
-            return are_behind and bool(self.ring.far)
+            return are_behind and bool(self.ring.remote_entries)
         return ANY_COMPLETE_REPLICA in partition.awaited
 
     def _stop_waiting_for(self, partition: Partition, member: int) -> None:

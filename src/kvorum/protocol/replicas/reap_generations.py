@@ -385,7 +385,7 @@ class ReapGenerations:
             # This node is the only owner, so there is no other replica to wait for.
             sole = partition.owners == (self._shared.me,)
             enough = is_known or (waited and (reported or sole))
-            if enough and partitions.ring.far and not is_known:
+            if enough and partitions.ring.remote_entries and not is_known:
                 enough = self._has_enough_reports(number, reported)
             if enough or len(reported) == len(others):
                 generation, dropped = max(
@@ -413,7 +413,7 @@ class ReapGenerations:
             not is_set(self._reported[member].unadopted, partition) for member in reported
         ) or all(
             any(member in reported for member in entries[partition].owners)
-            for entries in self._partitions.ring.far
+            for entries in self._partitions.ring.remote_entries
         )
 
     # Versions that were reaped under the current generation.

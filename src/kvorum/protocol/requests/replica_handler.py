@@ -183,7 +183,7 @@ class ReplicaHandler(BatchHandler):
             shared, ring = self._shared, self._ring
             partition = ring.partition_of_engine_key(key)
             stored = with_own(stored, NO_OWN)
-            for member in ring.takers(partition):
+            for member in ring.write_replicas(partition):
                 if member != shared.me:
                     sender = RecordSender(
                         shared, self._generations, member, key, ring.partition_epoch(partition)
@@ -329,7 +329,7 @@ class ReplicaHandler(BatchHandler):
             self.payload = b""
             return LATER
         me = self._shared.me
-        if me in self._ring.takers(partition) or (
+        if me in self._ring.write_replicas(partition) or (
             as_fallback and me in self._ring.fallbacks(partition)
         ):
             self.payload = b"this node does not know the partition's reap generation yet"

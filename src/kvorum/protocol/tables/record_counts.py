@@ -74,7 +74,7 @@ class RecordCounter:
         self._reports = {}
         self._counted_at = shared.env.now
         query = TablesUpdate(0, [], wants_sizes=True)
-        local_members = [member for member in shared.peer_ids if not shared.ring.is_far(member)]
+        local_members = [member for member in shared.peer_ids if not shared.ring.is_remote(member)]
         self._awaited = {member: None for member in local_members if shared.env.send(member, query)}
         table_stats = self._records.table_stats
         self._has_estimates = table_stats.is_estimate
@@ -116,7 +116,7 @@ class RecordCounter:
             all_replicas += len(owners)
             reporting_replicas += sum([owner in reports for owner in owners])
         self._cached_is_estimate = (
-            reporting_replicas < all_replicas or self._has_estimates or not ring.is_still
+            reporting_replicas < all_replicas or self._has_estimates or not ring.is_stable
         )
         sums: Sizes = {}
         for sizes in reports.values():
@@ -152,7 +152,7 @@ class RecordCounter:
         ring, table_stats = self._shared.ring, self._records.table_stats
         owns_all = len(ring.partitions_of(self._shared.me)) == ring.partitions
         return (
-            not owns_all or not ring.is_still or table_stats.is_partial or table_stats.is_estimate
+            not owns_all or not ring.is_stable or table_stats.is_partial or table_stats.is_estimate
         )
 
     def sizes_of(self, tables: Sequence[TableSettings]) -> list[tuple[bytes, int, int]]:

@@ -15,7 +15,7 @@ import msgspec
 
 from kvorum.config import RECORD_BYTES
 from kvorum.errors import BadRequest, Overloaded, QuorumNotMet, Refused, UnknownTable
-from kvorum.model.cluster.regions import home_of, region_name
+from kvorum.model.cluster.regions import primary_region_of, region_name
 from kvorum.model.key_hashing import blake2b
 from kvorum.model.keyspace import SPACE_SWEPT, SPACE_TABLES, SPACE_USERS
 from kvorum.model.quorum import FIRST_RESOLUTIONS, Durability, Resolution
@@ -395,7 +395,7 @@ class Tables:
         """
         shared = self._shared
         topology = shared.ring.topology
-        primary = home_of(topology.members, topology.voters)
+        primary = primary_region_of(topology.members, topology.voters)
         if primary == shared.ring.region:
             return ""
         primary_members = [member.id for member in topology.members if member.region == primary]

@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 
 from kvorum.model.cluster.lost_regions import removals_after
-from kvorum.model.cluster.regions import arranged
+from kvorum.model.cluster.regions import rearrange_regions
 from kvorum.model.cluster.topology import (
     TOPOLOGY_FORMAT,
     Member,
@@ -99,7 +99,7 @@ def _changed(before: Topology, change: TopologyDelta) -> Topology:
     }
     members.update((member.id, member) for member in change.members)
     new_members = tuple(members.values())
-    entries = list(arranged(written_down(before), before.members, new_members))
+    entries = list(rearrange_regions(written_down(before), before.members, new_members))
     for row in change.entries:
         entry = PartitionEntry(
             row.owners,

@@ -20,14 +20,14 @@ from typing import Any, Final
 
 from kvorum.errors import QUORUM_NOT_MET, QuorumNotMet
 from kvorum.model.cluster.lost_regions import (
-    begins_with,
+    extends_removals,
+    fenced_operator_text,
     fenced_text,
-    is_given_up,
+    is_fenced_by,
     is_newer,
-    standing_text,
 )
 from kvorum.model.cluster.topology import Topology, decode_topology, encode_topology
-from kvorum.model.keyspace import KEY_GIVEN_UP
+from kvorum.model.keyspace import KEY_FENCED_BY
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.outcomes import count_refused_query, refuse
@@ -50,22 +50,26 @@ class Fencing:
         """Restore the fence from the store, unless a newer topology includes this node again."""
         self._core = core
         self.by: Topology | None = None
-        stored = core.store.get(KEY_GIVEN_UP)
+        stored = core.store.get(KEY_FENCED_BY)
         if not stored:
             return
         by = decode_topology(stored)
-        if is_given_up(by, core.ring.topology, core.me) and begins_with(
+        if is_fenced_by(by, core.ring.topology, core.me) and extends_removals(
             by.removals, core.ring.topology.removals
         ):
             self._halt(by)
         else:
-            core.store.delete(KEY_GIVEN_UP)
+            core.store.delete(KEY_FENCED_BY)
 
     @property
     def reason(self) -> str:
         """A human-readable reason why this node is fenced, or an empty string if it is not."""
         core = self._core
-        return standing_text(self.by, core.ring.topology, core.me) if self.by is not None else ""
+        return (
+            fenced_operator_text(self.by, core.ring.topology, core.me)
+            if self.by is not None
+            else ""
+        )
 
     def begin(self, by: Topology) -> None:
         """Fence this node. If it is already fenced, remember the surviving side's
@@ -75,7 +79,7 @@ class Fencing:
             return
         core = self._core
         if core.store.writable:
-            core.store.put(KEY_GIVEN_UP, encode_topology(by))
+            core.store.put(KEY_FENCED_BY, encode_topology(by))
         if self.by is not None:
             self.by = by
             return
@@ -94,7 +98,7 @@ class Fencing:
         """Lift the fence, because a newer topology includes this node."""
         core = self._core
         self.by = None
-        core.store.delete(KEY_GIVEN_UP)
+        core.store.delete(KEY_FENCED_BY)
         core.limits.remove_gate()
         core.timers.release()
         core.env.report("goes_on_again")

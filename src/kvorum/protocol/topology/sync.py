@@ -15,7 +15,12 @@ from collections.abc import Iterable
 from typing import Final
 
 from kvorum.errors import SettingsInvalid
-from kvorum.model.cluster.lost_regions import forked_text, is_active, is_given_up, is_newer
+from kvorum.model.cluster.lost_regions import (
+    diverged_lineage_text,
+    is_active,
+    is_fenced_by,
+    is_newer,
+)
 from kvorum.model.cluster.topology import (
     TOPOLOGY_FORMAT,
     Member,
@@ -51,7 +56,7 @@ def newest_topology(store: Store, given: Topology) -> Topology:
         return given
     if topology.removals != given.removals:
         if not is_newer(topology, given) and not is_newer(given, topology):
-            raise SettingsInvalid(forked_text(topology, given))
+            raise SettingsInvalid(diverged_lineage_text(topology, given))
         return topology if is_newer(topology, given) else given
     if topology.epoch > given.epoch or (topology.epoch == given.epoch and is_agreed(topology)):
         return topology
@@ -136,7 +141,7 @@ class TopologySync:
             return
         if topology.removals != newest.removals:
             core = self._core
-            if is_given_up(topology, newest, core.me):
+            if is_fenced_by(topology, newest, core.me):
                 core.fencing.begin(topology)
                 return
             if not is_active(topology, core.me):

@@ -27,7 +27,7 @@ def differences(world: "World", history: History) -> list[str]:
         if len(set(records.values())) > 1:
             name = history.keys[key].mints[0].write.name
             problems.append(f"{name} differs between {' and '.join(_grouped(records))}")
-    if not all(ring.is_still for ring in (world.ring, *world.remote_rings)):
+    if not all(ring.is_stable for ring in (world.ring, *world.remote_rings)):
         problems.append("partitions are still being moved")
     if not all(request.done for request in world.membership_requests):
         problems.append("a membership change is still pending")

@@ -33,7 +33,9 @@ def check_hint_bounds(
 def _grows_full_backlog(process: "Process", key: bytes, before: Hint | None, hint: Hint) -> bool:
     """Return whether a hint is new or has grown for an owner whose hints exceed the limit."""
     former = before.owners if before is not None else ()
-    write_replicas = process.node.ring.takers(process.node.ring.partition_of_engine_key(key))
+    write_replicas = process.node.ring.write_replicas(
+        process.node.ring.partition_of_engine_key(key)
+    )
     if any(owner not in write_replicas for owner in former):
         return False  # The hint is being readdressed to the current owners.
     size = len(hint.encode())

@@ -255,7 +255,7 @@ class History(OutcomeObserver):
             and not self._missing_at(process, key, record)
         ):
             return  # The node now owns the partition, and has merged the hint into its own record.
-        takers = ring.takers(number)
+        takers = ring.write_replicas(number)
         for owner in owners:
             if owner not in takers and hint is not None and {*hint.owners} & {*takers}:
                 # This node no longer owns the key, so the hint was readdressed to the current
@@ -279,7 +279,7 @@ class History(OutcomeObserver):
         on_owners = on_disk = 0
         ring = self._world.ring_of_member(process.machine.member)
         number = ring.partition_of_engine_key(key)
-        for owner in (*ring.takers(number), *ring.keepers(number)):
+        for owner in (*ring.write_replicas(number), *ring.keepers(number)):
             machine = self._world.all_machines[owner]
             running = machine.process
             if running is None or machine.destroyed_at >= 0:
@@ -383,7 +383,7 @@ class History(OutcomeObserver):
         """
         ring = process.node.ring
         partition = ring.partition_of_engine_key(mint.write.key)
-        if process.machine.member in ring.takers(partition) + ring.keepers(partition):
+        if process.machine.member in ring.write_replicas(partition) + ring.keepers(partition):
             return False
         owners = [self._world.all_machines[owner] for owner in ring.owners(partition)]
         for owner in owners:

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from kvorum.model.cluster.regions import region_at, region_name
+from kvorum.model.cluster.regions import region_name, working_region
 from kvorum.model.records.record import order_of
 from kvorum.model.records.stored_record import record_of
 from kvorum.simulator.checks.key_history import OK, Write
@@ -87,7 +87,7 @@ class LagChecker:
         machines = [
             machine
             for machine in world.machines.values()
-            if region_at(world.ring.topology, machine.member) == target
+            if working_region(world.ring.topology, machine.member) == target
         ]
         processes = [machine.process for machine in machines if machine.process is not None]
         if len(processes) < len(machines):

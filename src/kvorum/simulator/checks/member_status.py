@@ -7,7 +7,7 @@ new suspicion at any time, so the check also allows time to refute such a suspic
 
 from typing import TYPE_CHECKING, Final
 
-from kvorum.model.cluster.member_status import State
+from kvorum.model.cluster.member_status import MemberState
 from kvorum.simulator.plans.plan import SECOND
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ def false_suspicions(world: "World") -> list[str]:
         name, members = process.machine.name, process.node.members
         for other in [peer.machine for peer in world.running]:
             belief = members.of(other.member)
-            if belief is not None and belief.state != State.ALIVE:
+            if belief is not None and belief.state != MemberState.ALIVE:
                 problems.append(f"{other.name} is believed {belief.state.name} by {name}")
     return problems
 

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvorum.config import NodeConfig
 from kvorum.features.registry import FEATURES
-from kvorum.model.cluster.peer_selection import members_on_call
+from kvorum.model.cluster.peer_selection import on_demand_members
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology
 from kvorum.overrides import override
@@ -73,7 +73,7 @@ class SimulatedEnvironment(Environment):
         self.faults = machine.faults
         others = [member for member in process.topology.members if member.id != machine.member]
         mesh_limit = process.config.mesh_members_max
-        self.on_topology(others, members_on_call(process.topology, machine.member, mesh_limit))
+        self.on_topology(others, on_demand_members(process.topology, machine.member, mesh_limit))
 
     @override
     def random_of(self, part: str) -> Random:

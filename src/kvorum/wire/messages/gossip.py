@@ -11,7 +11,7 @@ connection.
 
 import msgspec
 
-from kvorum.model.cluster.member_status import Belief
+from kvorum.model.cluster.member_status import MemberStatus
 from kvorum.model.cluster.topology import EpochNote, HomeChange, Member
 from kvorum.model.tables import TableSettings
 from kvorum.model.users import Register
@@ -25,10 +25,10 @@ class GossipMessage(Message):
 class GossipPayload(msgspec.Struct, array_like=True, gc=False):
     """The gossip that is piggybacked on a message: the sender's state and some recent updates."""
 
-    sender_status: Belief  # The sender's own membership status.
+    sender_status: MemberStatus  # The sender's own membership status.
     topology_epoch: int  # The epoch of the newest topology that the sender knows.
     tables_version: int  # A hash of all table settings, users, access rights and rate limits.
-    statuses: list[Belief] = []  # Updates to the status of members.
+    statuses: list[MemberStatus] = []  # Updates to the status of members.
     tables: list[TableSettings] = []  # Updates to table settings.
     users: list[Register] = []  # Updates to users, access rights and rate limits.
 

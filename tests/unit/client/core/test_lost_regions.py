@@ -5,7 +5,7 @@ import msgspec
 from kvorum.client.ops.control_requests import make_topology_request
 from kvorum.errors import QUORUM_NOT_MET
 from kvorum.features.rebalancing.transitions import recovered, successor_of
-from kvorum.model.cluster.lost_regions import GIVEN_UP, line_of
+from kvorum.model.cluster.lost_regions import GIVEN_UP, lineage_id
 from kvorum.model.cluster.topology import REGIONS_FORMAT, Topology, encode_topology
 from kvorum.wire.codec import decode_hello
 from kvorum.wire.messages import TopologyAnswer
@@ -96,9 +96,9 @@ def test_of_two_sides_it_stays_with_the_one_that_it_has_learned_first() -> None:
     routes = world.session.routes
     routes.learn(us)
     assert routes.removals == ("us",)
-    assert routes.problem_with(line_of(eu)) == ""
-    assert "declared us lost: these are two clusters now" in routes.problem_with(line_of(us))
-    assert "has not yet learned that us was declared lost" in routes.problem_with(line_of(TWO))
+    assert routes.problem_with(lineage_id(eu)) == ""
+    assert "declared us lost: these are two clusters now" in routes.problem_with(lineage_id(us))
+    assert "has not yet learned that us was declared lost" in routes.problem_with(lineage_id(TWO))
 
 
 def test_a_client_goes_to_others_where_its_own_region_stands_still() -> None:

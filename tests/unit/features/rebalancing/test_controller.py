@@ -52,7 +52,7 @@ def decide(cluster: Cluster) -> None:
     Until then no voter may be missing.
     """
     live(cluster, lambda: all(member.disk for member in topology_at(cluster).members))
-    live(cluster, lambda: cluster[1].node.ring.is_still)
+    live(cluster, lambda: cluster[1].node.ring.is_stable)
 
 
 def topology_at(cluster: Cluster, member: int = 1) -> Topology:
@@ -63,7 +63,7 @@ def is_still(cluster: Cluster, *members: int) -> bool:
     """Whether these members own all partitions, under one topology, and nothing moves."""
     ring = cluster[members[0]].node.ring
     return (
-        ring.is_still
+        ring.is_stable
         and len({cluster[each].node.ring.epoch for each in members}) == 1
         and {each for entry in ring.topology.partitions for each in entry.owners} == {*members}
     )

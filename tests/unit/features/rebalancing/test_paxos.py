@@ -89,7 +89,7 @@ class Decider:
         """Put a newer topology in force."""
         if topology.epoch > self.ring.epoch:
             self.store.put(KEY_TOPOLOGY, encode_topology(topology))
-            self.ring.put_in_force(topology)
+            self.ring.apply_topology(topology)
             self.decree.on_topology()
 
     def _take(self, topology: Topology, others: list[int]) -> None:

@@ -10,7 +10,7 @@ from kvorum.features.rebalancing.primary_region_change import (
     target_primary_region,
 )
 from kvorum.features.rebalancing.transitions import recovered, successor_of, transition_error
-from kvorum.model.cluster.regions import home_of
+from kvorum.model.cluster.regions import primary_region_of
 from kvorum.model.cluster.topology import Topology, Word, decode_topology, encode_topology
 from tests.support.members import some_topology
 
@@ -40,7 +40,7 @@ def said(topology: Topology, *members: int) -> dict[int, Word]:
 
 
 def home(topology: Topology) -> str:
-    return home_of(topology.members, topology.voters)
+    return primary_region_of(topology.members, topology.voters)
 
 
 def test_another_region_is_home_once_its_owners_have_all_logs_in_both_steps() -> None:

@@ -10,7 +10,7 @@ from kvorum.features.rebalancing.transitions import (
     successor_of,
     transition_error,
 )
-from kvorum.model.cluster.lost_regions import begins_with, is_newer, line_of, removal_text
+from kvorum.model.cluster.lost_regions import extends_removals, is_newer, lineage_id, removal_text
 from kvorum.model.cluster.topology import Member, Topology, decode_topology, encode_topology
 from kvorum.model.cluster.topology_history import with_note
 from kvorum.wire.messages.membership_changes import RecoverQuery
@@ -83,14 +83,14 @@ def test_each_side_has_a_list_of_its_own_and_neither_succeeds_the_other() -> Non
     assert is_newer(us, TWO)
     assert is_newer(eu, TWO)
     assert not is_newer(TWO, eu)
-    assert line_of(us) == TWO.cluster_id + b"eu/"
+    assert lineage_id(us) == TWO.cluster_id + b"eu/"
 
 
 def test_a_region_whose_name_begins_with_anothers_is_another_one() -> None:
-    assert not begins_with(("us-east",), ("us",))
+    assert not extends_removals(("us-east",), ("us",))
     east = some_topology(4, partitions=1, regions=("eu", "us-east"))
     gone = recovery("us-east").proposal(east, 1)
-    assert not line_of(gone).startswith(line_of(recovery("us").proposal(TWO, 1)))
+    assert not lineage_id(gone).startswith(lineage_id(recovery("us").proposal(TWO, 1)))
 
 
 def test_the_list_stays_when_other_regions_come_and_go() -> None:

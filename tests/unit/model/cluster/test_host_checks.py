@@ -2,7 +2,12 @@
 
 import pytest
 
-from kvorum.model.cluster.host_checks import is_group, is_loopback, is_wildcard, refusal
+from kvorum.model.cluster.host_checks import (
+    advertised_host_error,
+    is_loopback,
+    is_multicast,
+    is_wildcard,
+)
 
 
 @pytest.mark.parametrize(
@@ -20,11 +25,13 @@ from kvorum.model.cluster.host_checks import is_group, is_loopback, is_wildcard,
 def test_each_kind_is_known_by_its_text(
     host: str, wildcard: bool, loopback: bool, group: bool
 ) -> None:
-    assert (is_wildcard(host), is_loopback(host), is_group(host)) == (wildcard, loopback, group)
+    assert (is_wildcard(host), is_loopback(host), is_multicast(host)) == (wildcard, loopback, group)
 
 
 def test_a_new_member_may_be_on_loopback_unless_the_others_are_on_several_machines() -> None:
-    assert "reach this one" in refusal("0.0.0.0", ["127.0.0.1"])
-    assert refusal("127.0.0.1", ["127.0.0.1", "10.0.0.1"]) == ""
-    assert "other members are elsewhere" in refusal("localhost", ["10.0.0.1", "10.0.0.2"])
-    assert refusal("10.0.0.3", ["10.0.0.1", "10.0.0.2"]) == ""
+    assert "reach this one" in advertised_host_error("0.0.0.0", ["127.0.0.1"])
+    assert advertised_host_error("127.0.0.1", ["127.0.0.1", "10.0.0.1"]) == ""
+    assert "other members are elsewhere" in advertised_host_error(
+        "localhost", ["10.0.0.1", "10.0.0.2"]
+    )
+    assert advertised_host_error("10.0.0.3", ["10.0.0.1", "10.0.0.2"]) == ""

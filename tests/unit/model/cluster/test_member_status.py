@@ -1,33 +1,39 @@
 """Beliefs about members: what takes whose place, and what is kept of each."""
 
-from kvorum.model.cluster.member_status import Belief, Members, State, doubted, refuted
+from kvorum.model.cluster.member_status import (
+    MemberState,
+    MemberStatus,
+    MemberStatusTable,
+    accusation,
+    refuted,
+)
 
-ALIVE = Belief(2, State.ALIVE, 5, b"store 02", 3, b"nonce 02")
+ALIVE = MemberStatus(2, MemberState.ALIVE, 5, b"store 02", 3, b"nonce 02")
 
 
 def test_what_a_former_start_said_under_the_same_incarnation_is_refuted_too() -> None:
-    former = Belief(2, State.ALIVE, 5, b"store 02", 2, b"nonce 01")
+    former = MemberStatus(2, MemberState.ALIVE, 5, b"store 02", 2, b"nonce 01")
     assert refuted(ALIVE, former) is not None
     assert refuted(ALIVE, ALIVE) is None
 
 
 def test_a_member_that_leaves_refutes_nothing_about_its_death() -> None:
-    left = doubted(ALIVE, State.LEFT, 0)
-    assert refuted(left, doubted(ALIVE, State.DEAD, 1)) is None
+    left = accusation(ALIVE, MemberState.LEFT, 0)
+    assert refuted(left, accusation(ALIVE, MemberState.DEAD, 1)) is None
 
 
 def test_members_are_believed_alive_until_something_is_heard() -> None:
-    members = Members([2, 3], 70)
+    members = MemberStatusTable([2, 3], 70)
     assert len(members) == 2
-    assert members.of(2) == Belief(2)
+    assert members.of(2) == MemberStatus(2)
     assert members.of(9) is None
     assert members.since(2) == 70
-    assert members.merge_belief(ALIVE, 80)
+    assert members.merge_status(ALIVE, 80)
     assert members.since(2) == 70, "it was believed alive before"
-    assert members.merge_belief(doubted(ALIVE, State.DEAD, 3), 90)
+    assert members.merge_status(accusation(ALIVE, MemberState.DEAD, 3), 90)
     assert members.since(2) == 90
-    assert not members.merge_belief(ALIVE, 95)
+    assert not members.merge_status(ALIVE, 95)
     assert list(members.gone) == [2]
-    assert [belief.state for belief in members.beliefs()] == [State.DEAD, State.ALIVE]
-    assert members.merge_belief(Belief(2, State.ALIVE, 6), 99)
+    assert [belief.state for belief in members.statuses()] == [MemberState.DEAD, MemberState.ALIVE]
+    assert members.merge_status(MemberStatus(2, MemberState.ALIVE, 6), 99)
     assert not members.gone

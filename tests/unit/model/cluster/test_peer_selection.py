@@ -1,6 +1,6 @@
 """Who stays connected to whom in a large cluster."""
 
-from kvorum.model.cluster.peer_selection import members_on_call
+from kvorum.model.cluster.peer_selection import on_demand_members
 from kvorum.model.cluster.topology import Topology
 from tests.support.members import some_topology
 
@@ -8,15 +8,15 @@ from tests.support.members import some_topology
 def neighbours(topology: Topology, most: int = 1) -> dict[int, set[int]]:
     everybody = {member.id for member in topology.members}
     return {
-        member: everybody - {member, *members_on_call(topology, member, most)}
+        member: everybody - {member, *on_demand_members(topology, member, most)}
         for member in everybody
     }
 
 
 def test_everybody_is_a_neighbour_up_to_the_limit() -> None:
     topology = some_topology(count=20, partitions=1)
-    assert not members_on_call(topology, 1, 20)
-    assert members_on_call(topology, 1, 19)
+    assert not on_demand_members(topology, 1, 20)
+    assert on_demand_members(topology, 1, 19)
 
 
 def test_holders_of_a_partition_are_neighbours_and_so_is_whoever_has_one() -> None:

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from kvorum.features.rebalancing.transitions import choose_voters, successor_of, transition_error
-from kvorum.model.cluster.regions import entries_of, home_of, region_at, view_of
+from kvorum.model.cluster.regions import entries_of, primary_region_of, view_of, working_region
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import (
     REGIONS_FORMAT,
@@ -94,8 +94,8 @@ def test_who_leaves_keeps_its_copies_for_another_region_though_its_own_is_founde
     anew = successor_of(leaving, 1, [*leaving.members, newcomer])
     assert anew.regions == ("", "africa", "us")
     assert {entry.keepers for entry in entries_of(anew, "")} == {(4,)}
-    assert region_at(anew, 4) == ""
-    assert region_at(anew, 6) == "us"
+    assert working_region(anew, 4) == ""
+    assert working_region(anew, 6) == "us"
 
 
 def test_a_region_comes_and_goes_with_its_members() -> None:
@@ -106,7 +106,7 @@ def test_a_region_comes_and_goes_with_its_members() -> None:
     assert leaving.regions == ("", "africa")
     # What it has is kept until the owners of another region have it.
     assert {entry.keepers for entry in entries_of(leaving, "")} == {(4,)}
-    assert region_at(leaving, 4) == ""
+    assert working_region(leaving, 4) == ""
     assert lost.regions == ("",)
     assert [each.id for each in forgotten.members] == [1, 2, 3, 4]
     assert {entry.keepers for entry in forgotten.partitions} == {(4,)}
@@ -149,6 +149,6 @@ def test_home_stays_where_it_is_when_its_first_voter_leaves() -> None:
         msgspec.structs.replace(each, state="leaving" if each.id == 2 else "")
         for each in some_members(6, regions=("eu", "us"))
     ]
-    assert home_of(members, (2, 4, 6)) == "us"
+    assert primary_region_of(members, (2, 4, 6)) == "us"
     assert choose_voters(members, (2, 4, 6)) == (4,)
-    assert home_of([each for each in members if each.region == "eu"], (2, 4, 6)) == "eu"
+    assert primary_region_of([each for each in members if each.region == "eu"], (2, 4, 6)) == "eu"

@@ -51,9 +51,9 @@ def test_a_ring_that_follows_a_topology_says_the_same_as_a_new_one() -> None:
     ]
     for changes, changed in steps:
         topology = with_entry(topology, 2, **changes)
-        assert ring.put_in_force(topology) == changed
+        assert ring.apply_topology(topology) == changed
         new = Ring(topology)
         assert ring.unsettled() == new.unsettled()
         for partition in range(4):
             assert ring.holders(partition) == new.holders(partition)
-            assert ring.takers(partition) == new.takers(partition)
+            assert ring.write_replicas(partition) == new.write_replicas(partition)

@@ -257,7 +257,7 @@ def test_after_a_start_hints_for_former_owners_are_found_and_go_to_the_present_o
     story = Moving(3, (2, 3, 4), (1, 5, 6))
     story.follow(owners=(3, 4, 5), fallbacks=(1, 6), keepers=(2,))
     story.one.sync()
-    story.one.ring.put_in_force(story.one.node.ring.topology)
+    story.one.ring.apply_topology(story.one.node.ring.topology)
     story.one.restart(clean=False)
     assert story.owners() == {(2,)}
     story.one.advance(10 * STEP)

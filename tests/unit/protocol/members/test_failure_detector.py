@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.model.cluster.member_status import State
+from kvorum.model.cluster.member_status import MemberState
 from kvorum.protocol.members.failure_detector import CONFIRMATIONS, HEALTH_MAX
 from kvorum.wire.messages.gossip import Probe, ProbeAck, ProbeNack, ProbeRelayed, ProbeRequest
 from tests.support.fakes.membership import OneMember, news_of, word_of
@@ -19,7 +19,7 @@ def test_a_sign_of_life_on_the_data_link_is_as_good_as_an_ack() -> None:
     target, _ = one.next_probe()
     one.env.links[target].last_response_at = one.env.now + 1
     one.advance(one.round)
-    assert one.state(target) == State.ALIVE
+    assert one.state(target) == MemberState.ALIVE
 
 
 def test_who_has_refuted_since_a_round_began_is_not_suspected_by_it() -> None:
@@ -29,7 +29,7 @@ def test_who_has_refuted_since_a_round_began_is_not_suspected_by_it() -> None:
     one.learn(word_of(target, incarnation=2), teller=other)
     one.advance(one.round)
     assert one.env.counters.probes_failed == 1
-    assert one.state(target) == State.ALIVE
+    assert one.state(target) == MemberState.ALIVE
 
 
 def test_a_member_without_a_connection_is_asked_by_others_at_once() -> None:
@@ -64,11 +64,11 @@ def test_confirmations_by_others_shorten_the_suspicion() -> None:
     timeouts = [one.detector.suspicion_timeout(count) for count in range(CONFIRMATIONS + 1)]
     assert timeouts == sorted(timeouts, reverse=True)
     assert timeouts[0] == one.config.suspicion_max_factor * timeouts[-1]
-    one.learn(word_of(3, state=State.SUSPECT, by=2))
+    one.learn(word_of(3, state=MemberState.SUSPECT, by=2))
     began = one.env.now
     for by in (4, 5, 5, 2, 6, 7):
-        one.learn(word_of(3, state=State.SUSPECT, by=by))
-    while one.state(3) == State.SUSPECT and one.env.now < began + timeouts[0]:
+        one.learn(word_of(3, state=MemberState.SUSPECT, by=by))
+    while one.state(3) == MemberState.SUSPECT and one.env.now < began + timeouts[0]:
         one.advance(10_000)
         one.learn(teller=2)
     assert one.env.now - began == pytest.approx(timeouts[-1], abs=10_000)
@@ -84,13 +84,13 @@ def test_a_node_that_hears_from_nobody_declares_nobody_dead() -> None:
     one = OneMember()
     for _ in range(20):
         one.advance(10 * SECOND)
-    assert {one.state(member) for member in (2, 3, 4, 5)} == {State.SUSPECT}
+    assert {one.state(member) for member in (2, 3, 4, 5)} == {MemberState.SUSPECT}
     assert one.detector.health == HEALTH_MAX
     one.learn(teller=2)
     for _ in range(20):
         one.advance(SECOND)
         one.learn(teller=2)
-    assert [one.state(member) for member in (3, 4, 5)] == [State.DEAD] * 3
+    assert [one.state(member) for member in (3, 4, 5)] == [MemberState.DEAD] * 3
 
 
 def test_a_round_that_this_node_slept_through_judges_nobody() -> None:
@@ -136,7 +136,7 @@ def test_a_helper_that_hears_nothing_says_so_and_passes_a_late_ack_on() -> None:
 
 def test_whoever_is_dead_is_probed_beside_the_rounds_and_not_by_them() -> None:
     one = OneMember()
-    one.learn(word_of(3, state=State.DEAD), word_of(4, state=State.LEFT))
+    one.learn(word_of(3, state=MemberState.DEAD), word_of(4, state=MemberState.LEFT))
     one.env.sent.clear()
     beside: list[int] = []
     for _ in range(4):

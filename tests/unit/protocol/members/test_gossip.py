@@ -1,6 +1,6 @@
 """Rumours: what is told to whom, how often, and how what they missed is found by comparing."""
 
-from kvorum.model.cluster.member_status import INCARNATION_MAX, Belief, State
+from kvorum.model.cluster.member_status import INCARNATION_MAX, MemberState, MemberStatus
 from kvorum.model.tables import TableSettings
 from kvorum.protocol.broadcast_queue import RETRANSMIT_FACTOR, UPDATES_PER_MESSAGE_MAX
 from kvorum.wire.messages.gossip import Probe, ProbeAck, PushPull, PushPullResponse, TopologyPush
@@ -9,7 +9,7 @@ from tests.support.fakes.membership import EPOCH, VERSION, OneMember, news_of, w
 MINUTE = 60_000_000
 
 
-def told_to(one: OneMember, member: int) -> list[Belief]:
+def told_to(one: OneMember, member: int) -> list[MemberStatus]:
     return one.gossip.news_for(member).statuses
 
 
@@ -22,9 +22,9 @@ def test_a_later_word_is_passed_on_by_those_too_who_had_not_heard_of_the_member(
 
 def test_what_a_new_node_is_told_in_a_push_pull_it_does_not_pass_on() -> None:
     one = OneMember()
-    dead = word_of(4, incarnation=3, state=State.DEAD)
+    dead = word_of(4, incarnation=3, state=MemberState.DEAD)
     one.hear(2, PushPullResponse(5, news_of(2, word_of(3, incarnation=6), dead)))
-    assert one.state(4) == State.DEAD
+    assert one.state(4) == MemberState.DEAD
     assert told_to(one, 5) == []
     one.hear(2, PushPullResponse(6, news_of(2, word_of(3, incarnation=7))))
     assert told_to(one, 5) == [word_of(3, incarnation=7)], "but what was different it does"
@@ -32,7 +32,7 @@ def test_what_a_new_node_is_told_in_a_push_pull_it_does_not_pass_on() -> None:
 
 def test_a_rumour_is_told_about_four_times_log_n_times_and_a_suspicion_half_as_often() -> None:
     for members in (5, 100):
-        for state, share in ((State.DEAD, 1), (State.SUSPECT, 2)):
+        for state, share in ((MemberState.DEAD, 1), (MemberState.SUSPECT, 2)):
             one = OneMember(members)
             one.learn(word_of(3, state=state, by=4))
             times = 1  # in the answer to whoever told it
@@ -43,26 +43,26 @@ def test_a_rumour_is_told_about_four_times_log_n_times_and_a_suspicion_half_as_o
 
 def test_refutations_go_before_suspicions() -> None:
     one = OneMember(members=60)
-    one.learn(*(word_of(member, state=State.SUSPECT, by=2) for member in range(3, 23)))
+    one.learn(*(word_of(member, state=MemberState.SUSPECT, by=2) for member in range(3, 23)))
     one.learn(word_of(40, incarnation=2))
     assert told_to(one, 50)[0] == word_of(40, incarnation=2)
 
 
 def test_what_was_told_least_often_goes_first_and_messages_have_a_bound() -> None:
     one = OneMember(members=60)
-    one.learn(*(word_of(member, state=State.SUSPECT, by=2) for member in range(3, 23)))
+    one.learn(*(word_of(member, state=MemberState.SUSPECT, by=2) for member in range(3, 23)))
     second, third = told_to(one, 50), told_to(one, 50)
     assert len(second) == len(third) == UPDATES_PER_MESSAGE_MAX
     # Eight were told in the answer; the second message has eight others, the third the last four.
     told = {belief.member for belief in [*second, *third[:4]]}
     assert len(told) == 12
-    one.learn(word_of(40, state=State.DEAD, by=2))
+    one.learn(word_of(40, state=MemberState.DEAD, by=2))
     assert 40 in {belief.member for _ in range(2) for belief in told_to(one, 50)}
 
 
 def test_whoever_is_doubted_hears_it_with_every_message() -> None:
     one = OneMember()
-    probe_soon = word_of(3, state=State.SUSPECT, by=4)
+    probe_soon = word_of(3, state=MemberState.SUSPECT, by=4)
     one.learn(probe_soon)
     for _ in range(100):
         assert told_to(one, 3).count(probe_soon) == 1
@@ -73,7 +73,7 @@ def test_whoever_is_doubted_hears_it_with_every_message() -> None:
 def test_a_teller_that_has_missed_something_hears_it_in_the_answer() -> None:
     one = OneMember()
     one.hear(2, PushPullResponse(1, news_of(2, word_of(3, incarnation=4))))
-    stale = word_of(3, incarnation=3, state=State.DEAD)
+    stale = word_of(3, incarnation=3, state=MemberState.DEAD)
     answer = one.hear(2, Probe(1, 0, news_of(2, stale)))
     assert isinstance(answer, ProbeAck)
     assert word_of(3, incarnation=4) in answer.gossip.statuses
@@ -92,12 +92,12 @@ def test_what_no_honest_member_can_have_said_is_not_believed() -> None:
     one.learn(
         word_of(3, incarnation=INCARNATION_MAX + 1),
         word_of(3, incarnation=-1),
-        Belief(3, State.ALIVE, 2, b"x" * 17),
-        Belief(3, State.ALIVE, 2, b"", 0, b"x" * 17),
-        Belief(3, State.SUSPECT, 2, by=1 << 16),
+        MemberStatus(3, MemberState.ALIVE, 2, b"x" * 17),
+        MemberStatus(3, MemberState.ALIVE, 2, b"", 0, b"x" * 17),
+        MemberStatus(3, MemberState.SUSPECT, 2, by=1 << 16),
         word_of(1, incarnation=INCARNATION_MAX + 1),
     )
-    assert one.members.of(3) == Belief(3)
+    assert one.members.of(3) == MemberStatus(3)
     assert one.gossip.own.incarnation == 1
 
 

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from kvorum.model.cluster.member_status import State
+from kvorum.model.cluster.member_status import MemberState
 from kvorum.model.cluster.topology import encode_topology
 from kvorum.protocol.members.membership import SHUTDOWN_NOTICES_MAX
 from kvorum.wire.batch_client import UNRESPONSIVE_AFTER_US
@@ -13,9 +13,9 @@ from tests.support.fakes.recording import OneNode
 
 def test_the_connections_to_a_member_that_is_dead_are_made_anew() -> None:
     one = OneMember()
-    one.learn(word_of(3, state=State.DEAD, by=2))
+    one.learn(word_of(3, state=MemberState.DEAD, by=2))
     assert one.env.dropped == [3]
-    one.learn(word_of(3, state=State.LEFT))
+    one.learn(word_of(3, state=MemberState.LEFT))
     assert one.env.dropped == [3], "once"
 
 
@@ -24,15 +24,15 @@ def test_whoever_answers_us_keeps_its_connections_and_is_told_of_the_rumour() ->
     link = one.env.links[3]
     link.open(one.env.now)
     one.env.now += UNRESPONSIVE_AFTER_US - 1
-    one.learn(word_of(3, state=State.DEAD, by=2))
+    one.learn(word_of(3, state=MemberState.DEAD, by=2))
     assert one.env.dropped == []
     (told,) = [probe for to, probe in one.sent(Probe) if to == 3]
-    assert word_of(3, state=State.DEAD, by=2) in told.gossip.statuses
+    assert word_of(3, state=MemberState.DEAD, by=2) in told.gossip.statuses
 
 
 def test_a_member_that_comes_back_hears_at_once_what_is_believed_of_it() -> None:
     one = OneMember()
-    dead = word_of(3, state=State.DEAD, by=2)
+    dead = word_of(3, state=MemberState.DEAD, by=2)
     one.learn(dead)
     one.env.sent.clear()
     one.membership.on_control_open(3)
@@ -45,7 +45,7 @@ def test_a_node_that_stops_says_so_to_some_others_once() -> None:
     one.membership.leave()
     told = one.sent(Probe)
     assert len(told) == SHUTDOWN_NOTICES_MAX
-    assert {probe.gossip.sender_status.state for _, probe in told} == {State.LEFT}
+    assert {probe.gossip.sender_status.state for _, probe in told} == {MemberState.LEFT}
     one.membership.leave()
     assert one.sent(Probe) == []
 

@@ -46,7 +46,7 @@ def test_a_partition_gained_between_two_starts_does_not_count_for_reads_before_a
     one.sync()
     one._adopts = False
     one.topology = with_owners(one.topology, (1, 3))
-    one.ring.put_in_force(one.topology)
+    one.ring.apply_topology(one.topology)
     one.restart()
     partition = one.node.partitions.get(PARTITION)
     assert partition.state == ReplicaState.INITIALIZING

@@ -60,7 +60,7 @@ def test_an_owner_in_the_nodes_zone_is_asked_first_unless_it_is_much_slower() ->
     assert first(near=4_000, far=1_000) == 3
     assert first(near=80_000, far=1_000) != 3
     members = tuple(replace(member, zone="") for member in topology.members)
-    one.node.ring.put_in_force(replace(topology, members=members, epoch=2))
+    one.node.ring.apply_topology(replace(topology, members=members, epoch=2))
     sets.on_topology([])
     assert first(near=4_000, far=1_000) != 3
 

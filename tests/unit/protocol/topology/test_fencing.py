@@ -7,7 +7,7 @@ from kvorum.errors import QUORUM_NOT_MET, SettingsInvalid
 from kvorum.features.rebalancing.paxos import STARTUP_WAIT_US
 from kvorum.features.rebalancing.transitions import recovered, successor_of
 from kvorum.model.cluster.topology import PartitionEntry, decode_topology
-from kvorum.model.keyspace import KEY_GIVEN_UP
+from kvorum.model.keyspace import KEY_FENCED_BY
 from kvorum.protocol.topology.sync import newest_topology
 from kvorum.wire.messages import ControlRefused, Reject, TableCreate, TopologyAnswer, TopologyQuery
 from kvorum.wire.messages.membership_changes import MemberChanged, RecoverQuery
@@ -69,7 +69,7 @@ def test_who_was_given_up_stands_still_and_keeps_everything(four: Four) -> None:
     a.advance(100 * SECOND)
     a.sync()
     after = dict(a.store.scan(b"", b"\xff", 10_000))
-    assert decode_topology(after.pop(KEY_GIVEN_UP)) == b.node.ring.topology
+    assert decode_topology(after.pop(KEY_FENCED_BY)) == b.node.ring.topology
     assert after == before
     assert a.node.ring.topology == TOPOLOGY
     assert a.node.next_deadline() < 0, "nothing runs there any more"
@@ -144,7 +144,7 @@ def test_the_same_command_brings_it_back_and_then_there_are_two_clusters(four: F
         greet(one, b)
     give_up(a, "us")
     assert not stands(a)
-    assert a.store.get(KEY_GIVEN_UP) is None
+    assert a.store.get(KEY_FENCED_BY) is None
     assert not greet(c, a), "it has yet to put the new topology in force"
     assert not stands(c)
     assert greet(c, a)

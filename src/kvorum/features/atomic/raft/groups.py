@@ -59,7 +59,7 @@ from kvorum.features.atomic.raft.log import (
 from kvorum.features.atomic.raft.primary_region import PrimaryRegion
 from kvorum.features.atomic.raft.retention import Retention
 from kvorum.model.cluster.ring import Ring
-from kvorum.model.keyspace import SPACE_SEATS
+from kvorum.model.keyspace import SPACE_RAFT_STATE
 from kvorum.model.records.record import RecordInvalid
 from kvorum.protocol.clock_monitor import PeerClocks
 from kvorum.protocol.durability_queue import DurabilityQueue
@@ -203,9 +203,9 @@ class RaftGroups:
         # The number of elections that this node has started without a result, by partition.
         self._failed_elections: dict[int, int] = {}
         self._retention = Retention()
-        end = SPACE_SEATS + b"\xff" * 3
-        for key, state in self._store.scan(SPACE_SEATS, end, self.ring.partitions + 1):
-            partition = int.from_bytes(key[len(SPACE_SEATS) :], "big")
+        end = SPACE_RAFT_STATE + b"\xff" * 3
+        for key, state in self._store.scan(SPACE_RAFT_STATE, end, self.ring.partitions + 1):
+            partition = int.from_bytes(key[len(SPACE_RAFT_STATE) :], "big")
             self._known_terms[partition] = stored_term(state)
             self._stored_states[partition] = state
 
@@ -655,7 +655,9 @@ class RaftGroups:
         for partition in changed:
             log = self.find(partition)
             if log is not None:
-                for member in self.ring.takers(partition) + self.primary_region.learners(partition):
+                for member in self.ring.write_replicas(partition) + self.primary_region.learners(
+                    partition
+                ):
                     terms.setdefault(member, []).append((partition, log.term))
                 self.step_down(log)
                 log.leader_id = NO_LEADER_ID

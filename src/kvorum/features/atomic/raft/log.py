@@ -46,7 +46,7 @@ from kvorum.features.atomic.raft.entry import (
     records_of,
     term_and_time,
 )
-from kvorum.model.keyspace import SPACE_SEATS
+from kvorum.model.keyspace import SPACE_RAFT_STATE
 from kvorum.model.records.record import NO_PUT_ID
 from kvorum.model.records.stored_record import record_offset
 from kvorum.storage.engine import EngineFailed
@@ -105,7 +105,7 @@ def next_term(term: int, candidate: int) -> int:
 
 def raft_state_key(partition: int) -> bytes:
     """Return the engine key of the persistent state of a partition's log."""
-    return SPACE_SEATS + partition.to_bytes(2, "big")
+    return SPACE_RAFT_STATE + partition.to_bytes(2, "big")
 
 
 def stored_term(state: bytes) -> int:

@@ -13,7 +13,7 @@ majority of the learners (Raft paper, section 6).
 
 from collections.abc import Sequence
 
-from kvorum.model.cluster.regions import Entries, entries_of, home_of, region_name
+from kvorum.model.cluster.regions import Entries, entries_of, primary_region_of, region_name
 from kvorum.model.cluster.ring import Ring
 from kvorum.protocol.anti_entropy.sessions import AntiEntropy
 from kvorum.protocol.environment import Environment
@@ -92,7 +92,7 @@ class PrimaryRegion:
         before = self.region, self._change_epoch
         has_removed = len(topology.removals) > self._removals
         self._removals = len(topology.removals)
-        self.region = home_of(topology.members, topology.voters)
+        self.region = primary_region_of(topology.members, topology.voters)
         self.is_here = self.region == ring.region
         self._assignments = () if self.is_here else entries_of(topology, self.region)
         self._next_assignments = ()
@@ -155,7 +155,9 @@ class PrimaryRegion:
             [member for member in self._anti_entropy.counterparts(partition) if member in owners]
         )
         unsynced = self._partitions.get(partition).unsynced_owners
-        if restart or any(self._ring.is_far(member) and member not in peers for member in unsynced):
+        if restart or any(
+            self._ring.is_remote(member) and member not in peers for member in unsynced
+        ):
             self._catch_up.require_sync_with(partition, peers)
 
     def is_volatile(self, member: int) -> bool:

@@ -326,7 +326,9 @@ def test_future_owner_is_not_ready_while_it_lacks_a_reported_log() -> None:
     harness = OneNode(me=4, count=4, n=3)
     groups = harness.node.feature(AtomicTables).groups
     partition = next(
-        each for each in range(harness.ring.partitions) if 4 not in harness.ring.takers(each)
+        each
+        for each in range(harness.ring.partitions)
+        if 4 not in harness.ring.write_replicas(each)
     )
     owner = harness.ring.owners(partition)[0]
     assert groups.is_ready(partition)
