@@ -1,9 +1,9 @@
-"""Quorum arithmetic: decides whether a request has enough answers, not yet, or never will.
+"""Quorum arithmetic: decides whether a request has reached its quorum, still can, or never will.
 
-The nodes of a request are numbered by their place in the preference list. Each fact about them is a
-bit mask over these places: who has acked, who has the write on disk, who may still answer, whose
-copy can never reach a disk. So no node counts twice, and every decision takes a few machine
-operations. (Dynamo paper, sections 4.5 and 4.6.)
+The nodes of a request are numbered by their position in the preference list. Each fact about them
+is a bit mask over these positions: which nodes have acknowledged the write, have it on disk, may
+still respond, or cannot store it on disk. This way no node is counted twice, and every decision
+takes only a few machine instructions. (Dynamo paper, sections 4.5 and 4.6.)
 """
 
 from enum import IntEnum
@@ -20,9 +20,9 @@ if TYPE_CHECKING:
 
 
 class Durability(IntEnum):
-    """The number of a put's ``w`` acks that must come from a disk.
+    """How many of a put's ``w`` acknowledgments must confirm that the write is on disk.
 
-    The numbers are part of the protocol.
+    The numeric values are part of the wire protocol.
     """
 
     NONE = 0
@@ -35,29 +35,31 @@ DurabilityName = Literal["none", "one", "quorum", "all"]
 
 
 class Resolution(IntEnum):
-    """The rule by which a table treats concurrent writes.
+    """How a table resolves concurrent writes.
 
-    The numbers are part of the protocol. A member that does not know the one of a table cannot take
-    part: see ``TableRegistry.unknown_to``.
+    The numeric values are part of the wire protocol. A member that does not support the resolution
+    of some table cannot take part in the cluster (see ``TableRegistry.unknown_to``).
     """
 
-    SIBLINGS = 0  # all are kept
-    LWW = 1  # only the last is kept
-    ATOMIC = 2  # there are none: one writer changes a key after another
-    SET = 3  # of elements (``model/records/crdt_set_map.py``): all are kept
-    MAP = 4  # of fields: the last one of each name is shown
-    COUNTER = 5  # of what has been added (``model/records/crdt_counter.py``): the sum is shown
+    SIBLINGS = 0  # All concurrent values are kept.
+    LWW = 1  # The last write wins.
+    ATOMIC = 2  # Writes to a key are serialized, so they are never concurrent.
+    SET = 3  # A set that keeps all added elements (``model/records/crdt_set_map.py``).
+    MAP = 4  # A map in which reads return the latest value of each field.
+    COUNTER = 5  # A counter that sums up all increments (``model/records/crdt_counter.py``).
 
 
 ResolutionName = Literal["siblings", "lww", "set", "map", "counter", "atomic"]
-KNOWN_RESOLUTIONS: Final = sum(1 << resolution for resolution in Resolution)  # a bit for each
-FIRST_RESOLUTIONS: Final = 0b11  # those that every member knows, however old
+# A bit mask of the resolutions that this release supports.
+KNOWN_RESOLUTIONS: Final = sum(1 << resolution for resolution in Resolution)
+FIRST_RESOLUTIONS: Final = 0b11  # A bit mask of the resolutions that every release supports.
 
 
 class RequestSettings:
-    """The settings of a table that each request looks at.
+    """The settings of a table that are needed for every request.
 
-    Compiled code reads these attributes directly; one of ``TableSettings`` costs it a call.
+    Compiled code reads these attributes directly, whereas reading an attribute of ``TableSettings``
+    costs a function call.
     """
 
     __slots__ = (
@@ -68,15 +70,17 @@ class RequestSettings:
     def __init__(self, settings: "TableSettings") -> None:
         self.settings = settings
         self.id = settings.id
-        self.number: i64 = read_i64_le(settings.id, 0)  # the id as frames have it
-        self.is_current = True  # until the table is changed or dropped
+        # The table id as an integer, as it is encoded in frames.
+        self.number: i64 = read_i64_le(settings.id, 0)
+        self.is_current = True  # Becomes False when the table is changed or dropped.
         self.r = settings.r
         self.w = settings.w
         self.durability: int = settings.durability
         self.sloppy = settings.sloppy
         self.resolution = settings.resolution
         self.ttl_seconds = settings.ttl_seconds
-        self.counts: TableCounts | None = None  # for ``counts_of`` in ``protocol/environment.py``
+        # A cache for ``counts_of`` in ``protocol/environment.py``.
+        self.counts: TableCounts | None = None
 
 
 NOT_YET: Final = 0
@@ -85,7 +89,7 @@ NEVER: Final = 2
 
 
 def disk_acks_needed(durability: int, w: int) -> int:
-    """Return how many of ``w`` acks must be ``disk``."""
+    """Return how many of the ``w`` acknowledgments must confirm that the write is on disk."""
     if durability == 1:
         return 1
     if durability == 0:
@@ -98,10 +102,10 @@ def disk_acks_needed(durability: int, w: int) -> int:
 def put_verdict(
     acked: int, on_disk: int, pending: int, diskless: int, w: int, disk_needed: int
 ) -> int:
-    """Return ``ENOUGH``, ``NOT_YET`` or ``NEVER`` for a put.
+    """Return ``ENOUGH``, ``NOT_YET`` or ``NEVER`` for the quorum of a put.
 
-    ``pending`` are the nodes that were asked or can still be asked, and have not failed.
-    ``diskless`` are those that will send no durability mark.
+    ``pending`` is the mask of nodes that have been or can still be sent the write, and have not
+    failed. ``diskless`` is the mask of nodes that will never confirm that the write is on disk.
     """
     if count_bits(acked) >= w and count_bits(acked & on_disk) >= disk_needed:
         return ENOUGH
@@ -124,11 +128,11 @@ def moving_verdict(
     w: int,
     disk_needed: int,
 ) -> int:
-    """Return the verdict on a put while its partition moves: each of the ``sets`` must take it.
+    """Return the verdict for a put to a moving partition, which needs a quorum in each of ``sets``.
 
-    ``w`` is counted down to the size of a set. If the table is ``sloppy``, any other node that has
-    the write counts for a member that is ``missed``, because it does not answer; and one that has
-    it on a disk for a member that keeps it on none.
+    ``w`` is capped at the size of each set. If the table is ``sloppy``, a node outside a set that
+    has the write can stand in for an unresponsive member (``missed``). Likewise, a node that has
+    the write on disk can stand in for a diskless member.
     """
     verdict = ENOUGH
     hopeful = acked | pending
@@ -151,15 +155,20 @@ def moving_verdict(
 
 
 def _taken(members: int, having: int, missed: int) -> int:
-    """Return for how many of ``members`` a write counts that the nodes ``having`` hold."""
+    """Count the acknowledgments toward the quorum of ``members``.
+
+    Each member in ``having`` counts. In addition, each other node in ``having`` can stand in for
+    one member in ``missed``.
+    """
     absent = (members & missed & ~having).bit_count()
     return (members & having).bit_count() + min(absent, (having & ~members).bit_count())
 
 
 def shortage_text(able: int, diskless: int, w: int, disk_needed: int) -> str:
-    """Return the error text for a put that too few nodes can take; empty if enough can.
+    """Return the error for a put that has too few available nodes, or an empty string.
 
-    ``able`` are the nodes that can count and are believed alive.
+    ``available`` is the mask of nodes that can count toward the quorum and are believed to be
+    alive.
     """
     if able.bit_count() < w:
         return (

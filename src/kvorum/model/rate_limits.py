@@ -1,10 +1,13 @@
-"""Limits: how much one user, or all clients of one table together, may ask of a node in a second.
+"""Rate limits: the requests and bytes per second that each node allows a user or a table.
 
-Each limit is a register (``model/users.py``). That of a user stands under its name, that of a table
-under the table's id, as a name may pass to another table. It is no part of the table's settings:
-nodes compare those as they are encoded, and one of an earlier version would never agree to a
-setting that it does not know. So two sides of a cut can also change a limit and a setting of one
-table, and neither change is lost.
+Each limit is a replicated register (``model/users.py``). A user's limits are stored under the user
+name. A table's limits are stored under the table id, because a name can be reused for another
+table.
+
+Limits are deliberately not part of the table settings. Nodes compare settings in encoded form, so a
+node of an earlier release would never converge on a setting that it does not know. The separation
+also lets the two sides of a network partition change a limit and a setting of the same table
+without losing either change.
 """
 
 import re
@@ -13,35 +16,38 @@ from typing import Annotated, Final, TypedDict
 
 import msgspec
 
-REQUESTS: Final = "@requests"  # stands in place of a table: how many requests
-BYTES: Final = "@bytes"  # the same for the bytes of requests and answers
+# The pseudo table name of a register that limits the number of requests.
+REQUESTS: Final = "@requests"
+# The pseudo table name of a register that limits the bytes of requests and responses.
+BYTES: Final = "@bytes"
 LIMITS: Final = (REQUESTS, BYTES)
-LIMIT_NAMES: Final = {"requests": REQUESTS, "bytes": BYTES}  # as people and programs name them
-RATE_MAX: Final = 1 << 53  # as whole numbers in JSON
+# Maps the public name of each limit to its pseudo table name.
+LIMIT_NAMES: Final = {"requests": REQUESTS, "bytes": BYTES}
+RATE_MAX: Final = 1 << 53  # Larger integers cannot be represented exactly by all JSON parsers.
 SECOND: Final = 1_000_000
 Rate = Annotated[int, msgspec.Meta(ge=0, le=RATE_MAX)]
 TABLE_SUBJECT: Final = re.compile(r"@[0-9a-f]{16}")
 
 
 class Limits(TypedDict, total=False):
-    """Limits as people and programs name them: how much a second at each node."""
+    """Rate limits, in requests and bytes per second. Each node enforces them separately."""
 
     requests: Rate
     bytes: Rate
 
 
 def subject_of(table_id: bytes) -> str:
-    """Return what the limits of a table stand under. No user can have such a name."""
+    """Return the name under which a table's limits are stored. It is never a valid user name."""
     return f"@{table_id.hex()}"
 
 
 def table_of(subject: str) -> bytes:
-    """Return the id of the table whose limits stand under ``subject``; empty if it is a user."""
+    """Return the table id in a name from ``subject_of``, or empty bytes for a user name."""
     return bytes.fromhex(subject[1:]) if TABLE_SUBJECT.fullmatch(subject) else b""
 
 
 def limit_problem(kind: str, limit: int) -> str:
-    """Return what is wrong with a limit; empty if nothing."""
+    """Return why a limit is invalid, or an empty string if it is valid."""
     if kind in LIMITS and 0 <= limit <= RATE_MAX:
         return ""
     name = kind.removeprefix("@")
@@ -49,7 +55,7 @@ def limit_problem(kind: str, limit: int) -> str:
 
 
 def limit_pairs(limits: Mapping[str, int]) -> list[tuple[str, int]]:
-    """Return limits as messages have them. Raises ``ValueError`` for one that there cannot be."""
+    """Convert limits to their form in messages. Raises ``ValueError`` if a limit is invalid."""
     found = [(LIMIT_NAMES.get(name, name), limit) for name, limit in limits.items()]
     for kind, limit in found:
         if problem := limit_problem(kind, limit):
@@ -58,7 +64,7 @@ def limit_pairs(limits: Mapping[str, int]) -> list[tuple[str, int]]:
 
 
 def limit_text(kind: str, limit: int) -> str:
-    """Return one of ``LIMITS`` as people read and write it, such as ``500/s`` or ``2MB/s``."""
+    """Format a limit for display, for example as ``500/s`` or ``2MB/s``."""
     if kind == REQUESTS:
         return f"{limit}/s"
     for size, unit in ((10**9, "GB"), (10**6, "MB"), (10**3, "kB")):
@@ -68,12 +74,15 @@ def limit_text(kind: str, limit: int) -> str:
 
 
 def limits_text(limits: Mapping[str, int]) -> str:
-    """Return limits by name as people read them, such as ``500/s and 2MB/s``."""
+    """Format limits, keyed by public name, for display, for example as ``500/s and 2MB/s``."""
     return " and ".join(limit_text(LIMIT_NAMES[name], limit) for name, limit in limits.items())
 
 
 class Allowance:
-    """The rest of one limit at a node, in millionths; below 0 after too much."""
+    """A token bucket for one limit on one node.
+
+    ``left`` is in millionths of a request or byte, and is negative after the limit was overdrawn.
+    """
 
     __slots__ = ("_at", "left")
 
@@ -82,7 +91,10 @@ class Allowance:
         self.left = 0
 
     def wait(self, now: int, limit: int, wanted: int) -> int:
-        """Return in how many microseconds so much is there; what a second allows may add up."""
+        """Refill the bucket, and return the microseconds until it holds ``wanted`` tokens.
+
+        The bucket holds at most one second's worth of tokens.
+        """
         self.left = left = min(self.left + (now - self._at) * limit, limit * SECOND)
         self._at = now
         return 0 if left >= wanted else (wanted - left) // limit + 1

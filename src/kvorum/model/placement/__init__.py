@@ -1,1 +1,1 @@
-"""Placement: plans which members own which partitions, and judges such plans."""
+"""Placement: plans which members own which partitions, and evaluates such plans."""

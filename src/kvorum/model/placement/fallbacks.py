@@ -1,13 +1,13 @@
-"""Chooses the listed fallbacks of all partitions, keeping those that are good enough.
+"""Chooses the fallback nodes of all partitions, and keeps existing choices where possible.
 
-While an owner is away, the first fallback of each of its partitions takes its writes. So the
-partitions of any one owner need first fallbacks that spread its load fairly over the other members.
-If that leaves a choice, the list takes next a member of a zone with the fewest members of the list
-so far, as the walk along the ring does that a new cluster begins with (``legacy_fallbacks.py``).
+While an owner is unavailable, the first fallback of each of its partitions receives its writes. The
+first fallbacks of any one owner's partitions must therefore spread that owner's load fairly over
+the other members. If this leaves a choice, a list is extended with a member of the zone that is
+least represented in it, as in the ring walk of format 1 (``legacy_fallbacks.py``).
 
-To replace a fallback is cheap, but not free: the old one hands its hints over. So a first fallback
-changes only if it would have too much to do after the loss of an owner, or stands in a worse zone,
-and another one is better.
+Replacing a fallback is cheap but not free, because the old fallback must hand over its hints. A
+first fallback is therefore replaced only if it would be overloaded after the loss of an owner or is
+in an overrepresented zone, and a better candidate exists.
 """
 
 from bisect import bisect_right
@@ -17,15 +17,18 @@ from typing import Final
 
 from kvorum.model.placement.target_shares import draw
 
-FINE: Final = 1 << 10  # one replica, in the fixed-point numbers of this module
-_SLACK: Final = 20  # thousandths of its fair load that a member may have beyond it after a loss
-_DRAWN: Final = 12  # unlisted members that are considered for a place
+FINE: Final = 1 << 10  # The fixed-point representation of one replica in this module.
+# How far a member may exceed its fair load after the loss of another, in thousandths.
+_SLACK: Final = 20
+_DRAWN: Final = 12  # The number of members that are sampled as candidates for a position in a list.
 
 
 class Fallbacks:
-    """Chooses the fallbacks of one plan. Members and zones are indices.
+    """Chooses the fallback nodes for one plan. Members and zones are represented by indexes.
 
-    ``fair`` are the shares of the members in fixed-point numbers, ``load`` what they own.
+    ``fair`` has each member's fair share as a fixed-point number, and ``load`` has the number of
+    replicas that it owns. ``lists`` has the current fallbacks of each partition, and is updated in
+    place to ``wanted`` fallbacks each.
     """
 
     __slots__ = (
@@ -51,17 +54,18 @@ class Fallbacks:
         self._load = load
         self._fair = fair
         total = sum(fair)
-        # How much more everybody has to do, in fixed-point numbers, if a member is lost.
+        # For each member, the fixed-point factor by which the others' load may grow if it is lost.
         self._after_loss = [
             total * FINE * (1000 + _SLACK) // (1000 * max(1, total - each)) for each in fair
         ]
         self._scale = list(accumulate([max(1, each) for each in fair]))
-        self._stands_in: dict[int, int] = {}  # lost member, first fallback -> partitions
+        # The number of partitions for each pair of owner and first fallback.
+        self._stands_in: dict[int, int] = {}
         self._wanted = wanted
         self.lists = lists
 
     def choose(self) -> None:
-        """Complete all lists, then improve first places as long as anything gets better."""
+        """Complete all lists, and then improve their first fallbacks until nothing changes."""
         for partition, owners in enumerate(self._owners):
             self._complete(partition, owners)
             self._count(owners, self.lists[partition][0], 1)
@@ -73,14 +77,16 @@ class Fallbacks:
                     improved = True
 
     def _complete(self, partition: int, owners: Sequence[int]) -> None:
-        """Drop who cannot be a fallback of the partition, and fill its list."""
+        """Remove owners from a partition's fallback list, and bring the list to the required
+        length.
+        """
         listed = [each for each in self.lists[partition] if each not in owners][: self._wanted]
         while len(listed) < self._wanted:
             listed.append(self._pick(partition, [*owners, *listed]))
         self.lists[partition] = listed
 
     def _pick(self, partition: int, taken: list[int]) -> int:
-        """Return a member that continues the list ``taken``, in one of the best zones for it."""
+        """Return a member to append to the preference list ``chosen``, from a least-used zone."""
         closed = self._closed(taken)
         for member in self._draw(partition):
             if self._zone_of[member] not in closed and member not in taken:
@@ -90,11 +96,11 @@ class Fallbacks:
         order = chain(range(chance % zones, zones), range(chance % zones))
         members = self._in_zone[next(zone for zone in order if zone not in closed)]
         start = chance % len(members)
-        # A zone that is not closed has somebody left.
+        # A zone that is not closed always has a member that is not in the list yet.
         return next(each for each in members[start:] + members[:start] if each not in taken)
 
     def _draw(self, partition: int) -> list[int]:
-        """Return some members, by weight; the same ones at each call."""
+        """Return a deterministic sample of members for a partition, weighted by their shares."""
         if self._members <= _DRAWN:
             return list(range(self._members))
         total = self._scale[-1]
@@ -104,7 +110,7 @@ class Fallbacks:
         ]
 
     def _closed(self, taken: Sequence[int]) -> list[int]:
-        """Return the zones that have nobody left, or more members in the list than another."""
+        """Return the zones that have no unused member, or are overrepresented in ``chosen``."""
         held: dict[int, int] = {}
         for member in taken:
             zone = self._zone_of[member]
@@ -124,10 +130,11 @@ class Fallbacks:
             self._stands_in[pair] = self._stands_in.get(pair, 0) + change
 
     def _excess(self, owners: Sequence[int], member: int) -> int:
-        """Return by how much the member would have too much to do as first fallback.
+        """Return the overload cost of making ``member`` the first fallback of these owners.
 
-        It is not counted as such yet. The sum of squares over all losses falls with each step that
-        prefers a lower excess, so the steps come to an end.
+        The partition must not be counted for the member yet. Every step that picks a lower cost
+        reduces the sum of squared overloads over all possible losses, which guarantees that
+        ``choose`` terminates.
         """
         excess = 0
         load, fair = self._load[member], self._fair[member]
@@ -139,7 +146,9 @@ class Fallbacks:
         return excess
 
     def _improve(self, partition: int, owners: Sequence[int]) -> bool:
-        """Replace the first fallback of a partition if it is not good and another one is better."""
+        """Replace a partition's first fallback if a better one exists. Return
+        whether it changed.
+        """
         listed = self.lists[partition]
         first = listed[0]
         self._count(owners, first, -1)

@@ -1,4 +1,4 @@
-"""Who replaces the owners of a partition in a topology of format 1, which lists no fallbacks."""
+"""Derives the fallback nodes for a topology of format 1, which does not list them."""
 
 from collections.abc import Mapping, Sequence
 
@@ -9,7 +9,7 @@ from kvorum.model.placement.rebalance import LISTED_FALLBACKS
 
 
 def written_down(topology: Topology) -> tuple[PartitionEntry, ...]:
-    """Return the entries with their fallbacks, also where these follow from the neighbours."""
+    """Return the assignments with explicit fallback nodes, deriving these for format 1."""
     entries = topology.partitions
     if topology.format > FOUNDING_FORMAT:
         return entries
@@ -32,12 +32,13 @@ def walk_fallbacks(
 ) -> list[int]:
     """Return up to ``limit`` fallbacks of a partition, in the order in which they replace owners.
 
-    The walk goes along the ring and takes the owners of the next partitions as it meets them,
-    first those in zones with the fewest nodes of the list so far. (Dynamo paper, section 4.3.)
+    This walks along the ring and collects the owners of the following partitions. It prefers owners
+    in the zones that are least represented in the preference list so far. (Dynamo paper, section
+    4.3.)
     """
     taken = dict.fromkeys(owners[partition])
     in_zone: dict[str, int] = dict.fromkeys(zone_of.values(), 0)
-    free = dict(in_zone)  # members of each zone that are not in the list yet
+    free = dict(in_zone)  # For each zone, the number of members that are not in the list yet.
     for member, zone in zone_of.items():
         if member in taken:
             in_zone[zone] += 1
@@ -56,7 +57,8 @@ def walk_fallbacks(
                     break
             if found:
                 break
-        if not found:  # Nobody of these zones owns anything: the lowest id goes first.
+        # No remaining member of these zones owns a partition, so take the one with the lowest id.
+        if not found:
             found = min(
                 member
                 for member, zone in zone_of.items()

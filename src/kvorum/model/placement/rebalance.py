@@ -1,19 +1,19 @@
-"""Plans the next owners and fallbacks of all partitions from the present ones, moving the least.
+"""Plans the next owners and fallback nodes of all partitions, moving as little data as possible.
 
-The rules, in this order (``validate.py`` judges them):
+A plan follows these rules, in order of priority (``validate.py`` checks them):
 
-- every partition has ``n`` owners, or all members if there are fewer;
-- its owners stand in zones as different as zones allow;
-- every member owns its fair share (``target_shares.py``) to the replica;
-- after the loss of any one member the first fallbacks share its load fairly (``fallbacks.py``);
-- as few replicas as possible get a new place;
-- nobody is first owner of far more partitions than its share, as where others have joined a single
-  node: most requests go to the first owner.
+- Every partition has ``n`` owners, or all members if there are fewer than ``n``.
+- The owners of a partition are spread over as many zones as possible.
+- Every member owns its fair share (``target_shares.py``), to within one replica.
+- If any one member is lost, the first fallbacks share its load fairly (``fallbacks.py``).
+- As few replicas as possible move.
+- No member is the first owner of far more partitions than its share, because most requests go to
+  the first owner. This would otherwise happen after nodes join a single-node cluster.
 
-A member that has too many replicas gives some to members that have too few, and nothing else
-moves. Which ones is decided by fixed hashes of partition and member, not by what moves besides. So
-a plan made while an earlier one is half done goes on to the same end, and a plan that is done is
-its own continuation.
+Members with too many replicas give some to members with too few, and nothing else moves. Fixed
+hashes of partition and member select the replicas that move, independently of other moves. A plan
+that is made while an earlier plan is half done therefore reaches the same result, and planning
+again after a completed plan changes nothing.
 """
 
 from bisect import bisect_left, bisect_right
@@ -27,16 +27,18 @@ from kvorum.model.placement.target_shares import ZoneRule, draw, fair_shares
 if TYPE_CHECKING:
     from kvorum.model.cluster.topology import Member
 
-LISTED_FALLBACKS: Final = 3  # of each partition
-_LARGE: Final = 4  # who owns more than one in so many partitions is large
-_DRAWS: Final = 8  # of members by their share, before the next one in the circle is taken
+LISTED_FALLBACKS: Final = 3  # The number of fallback nodes of each partition.
+# A member or zone counts as large if it owns more than 1/_LARGE_DIVISOR of the partitions.
+_LARGE: Final = 4
+# How many members are sampled by share before the search continues in index order.
+_DRAWS: Final = 8
 
 
 class Placed(NamedTuple):
-    """The members that one partition is placed on."""
+    """The owners and fallback nodes of one partition."""
 
-    owners: tuple[int, ...]  # member ids, first owner first
-    fallbacks: tuple[int, ...] = ()  # in the order in which they replace owners
+    owners: tuple[int, ...]  # Member ids, in preference order.
+    fallbacks: tuple[int, ...] = ()  # Member ids, in the order in which they replace owners.
 
 
 def rebalance(
@@ -46,11 +48,12 @@ def rebalance(
     gone: Collection[int] = (),
     copies: Sequence[Sequence[int]] = (),
 ) -> list[Placed]:
-    """Return where every partition is to be placed next.
+    """Return the next placement of every partition.
 
-    Members in ``gone`` leave or are lost, and get nothing. For a partition that is moving,
-    ``present`` is the place it moves to. ``copies`` may name, for each partition, further members
-    that have a copy: where one of them can own it again, nothing needs to be copied.
+    Members in ``gone`` are leaving or lost, and get no partitions. For a moving partition,
+    ``present`` must contain the destination of the move. ``copies`` may list, for each partition,
+    other members that still have its data. They are preferred as new owners, because no data has to
+    be transferred to them.
     """
     staying = _staying(members, gone)
     assert staying, "a cluster cannot lose all its members"
@@ -60,7 +63,8 @@ def rebalance(
     kept = [[index[each] for each in some if each in index] for some in copies]
     mover = _Mover(staying, n, owners, kept)
     mover.move()
-    if present[0].owners:  # Else ``first_placement`` does so.
+    # For a new cluster, ``first_placement`` balances the first owners instead.
+    if present[0].owners:
         _share_firsts(mover.owners, mover.targets)
     wanted = min(LISTED_FALLBACKS, max(0, len(ids) - n))
     lists = [[index[each] for each in placed.fallbacks if each in index] for placed in present]
@@ -76,9 +80,9 @@ def rebalance(
 
 
 def _share_firsts(placed: list[list[int]], held: list[int]) -> None:
-    """Let others go first in partitions of members that do so in a quarter more than their share.
+    """Reorder owners so that first owners exceed their share by at most a quarter, if possible.
 
-    ``held`` has the number of replicas of each member. Only the order of owners changes.
+    ``replica_counts`` has the number of replicas of each member. No data moves.
     """
     total = max(1, sum(held))
     fair = [max(1, len(placed) * each // total) for each in held]
@@ -104,9 +108,10 @@ def _share_firsts(placed: list[list[int]], held: list[int]) -> None:
 
 
 def first_placement(members: "Sequence[Member]", n: int, partitions: int) -> list[Placed]:
-    """Return where the partitions of a new cluster are placed.
+    """Return the placement of the partitions of a new cluster.
 
-    Every member is first owner of its share, since most requests go to the first owner.
+    Every member is the first owner of its share of partitions, because most requests go to the
+    first owner.
     """
     placements = rebalance(members, n, [Placed(())] * partitions)
     held = dict.fromkeys([member.id for member in members], 0)
@@ -114,7 +119,8 @@ def first_placement(members: "Sequence[Member]", n: int, partitions: int) -> lis
         for owner in placed.owners:
             held[owner] += 1
     firsts = dict.fromkeys(held, 0)
-    for is_again in (False, True):  # The first choices are made before the last ones are known.
+    # A second pass revises the early choices, which were made before the later ones were known.
+    for is_again in (False, True):
         for number, placed in enumerate(placements):
             owners = placed.owners
             firsts[owners[0]] -= is_again
@@ -128,7 +134,7 @@ def first_placement(members: "Sequence[Member]", n: int, partitions: int) -> lis
 def least_moves(
     members: "Sequence[Member]", n: int, present: Sequence[Placed], gone: Collection[int] = ()
 ) -> int:
-    """Return how many replicas must at least get a new place for all to have their fair share."""
+    """Return the minimum number of replicas that must move for all members to have a fair share."""
     staying = _staying(members, gone)
     held = dict.fromkeys([member.id for member in staying], 0)
     for placed in present:
@@ -140,18 +146,18 @@ def least_moves(
 
 
 def _staying(members: "Sequence[Member]", gone: Collection[int]) -> "list[Member]":
-    """Return who stays, in the order of ids."""
+    """Return the members that are not in ``gone``, sorted by id."""
     return sorted([each for each in members if each.id not in gone], key=lambda each: each.id)
 
 
 def _from(ordered: list[int], start: int) -> Iterable[int]:
-    """Return the numbers in a circle that begins at the first one from ``start`` on."""
+    """Iterate over a sorted list, beginning at the first value >= ``start`` and wrapping around."""
     at = bisect_left(ordered, start)
     return chain(ordered[at:], ordered[:at]) if at else ordered
 
 
 class _Mover:
-    """Changes the owners of partitions until every member has its share. Members are indices."""
+    """Reassigns owners until every member has its share. Members are represented by indexes."""
 
     __slots__ = (
         "_copies", "_large_members", "_large_zones", "_needy", "_needy_zones", "_owned", "_scale",
@@ -161,7 +167,8 @@ class _Mover:
     def __init__(
         self, members: "Sequence[Member]", n: int, owners: list[list[int]], copies: list[list[int]]
     ) -> None:
-        held = [0] * (len(members) + 1)  # the last place counts owners that are gone
+        # The extra element, at index -1, counts owners that are gone.
+        held = [0] * (len(members) + 1)
         for some in owners:
             for owner in some:
                 held[owner] += 1
@@ -169,14 +176,17 @@ class _Mover:
         self.targets = fair_shares(members, n, len(owners), held)
         self.rule = ZoneRule(members, n)
         self.owners = owners
-        self._owned: list[dict[int, None]] = [{} for _ in members]  # for chains only
-        self._wanted = min(n, len(members))  # owners of each partition
-        self._copies = copies  # by partition, members that have one; empty: unknown
-        # How many replicas each member lacks; below zero: has too many.
+        # The partitions of each member. Only filled when chains of moves are needed.
+        self._owned: list[dict[int, None]] = [{} for _ in members]
+        self._wanted = min(n, len(members))  # The number of owners of each partition.
+        # For each partition, the members that still have its data. Empty if unknown.
+        self._copies = copies
+        # How many replicas each member lacks. Negative if the member has too many.
         self.lacking = [want - has for want, has in zip(self.targets, held, strict=True)]
         self._scale = list(accumulate(self.targets))
         zones = max(self.rule.of) + 1
-        self._needy: list[list[int]] = [[] for _ in range(zones)]  # members that lack any
+        # For each zone, the members that lack replicas.
+        self._needy: list[list[int]] = [[] for _ in range(zones)]
         self._needy_zones: list[int] = []
         self._zone_lacking = [0] * zones
         large = len(owners) // _LARGE
@@ -187,7 +197,7 @@ class _Mover:
         self._large_zones = [zone for zone, want in enumerate(in_zones) if want > large]
 
     def move(self) -> None:
-        """Bring every partition to its full number of owners, and every member to its share."""
+        """Give every partition its full number of owners, and every member its share."""
         incomplete = [at for at, some in enumerate(self.owners) if self._clear(at, some)]
         for member, lacking in enumerate(self.lacking):
             self._zone_lacking[self.rule.of[member]] += lacking
@@ -206,9 +216,10 @@ class _Mover:
                 pass
 
     def _clear(self, partition: int, owners: list[int]) -> bool:
-        """Free the places of owners that cannot stay; return whether any place is free.
+        """Vacate the slots of owners that break the zone rule. Return whether the list needs work.
 
-        A free place is -1, so that the next owner takes exactly the place of the last.
+        A vacant slot is marked with -1, so that a new owner takes the position of the one it
+        replaces.
         """
         there = [owner for owner in owners if owner >= 0]
         while crowded := self.rule.crowded(there):
@@ -220,9 +231,9 @@ class _Mover:
         return len(there) < self._wanted or len(owners) != len(there)
 
     def _complete(self, partition: int, left: int) -> None:
-        """Give every free place of a partition to a member, if possible to one that lacks any.
+        """Fill the vacant owner slots of a partition, preferring members that lack replicas.
 
-        ``left`` is the number of partitions with free places, this one included.
+        ``remaining`` is the number of partitions that still have vacant slots, including this one.
         """
         owners = self.owners[partition]
         there = [owner for owner in owners if owner >= 0]
@@ -242,9 +253,9 @@ class _Mover:
             owners.remove(-1)
 
     def _urgent(self, others: list[int], left: int) -> int:
-        """Return a member that must join ``others``, or it or its zone gets too little; -1: none.
+        """Return a member that must join ``others`` for it or its zone to reach its share, or -1.
 
-        Only large zones and members are looked at, because few of the others get this far.
+        Only large zones and members are checked, because small ones rarely get into this situation.
         """
         closed = self.rule.closed(others)
         for zone in self._large_zones:
@@ -262,7 +273,7 @@ class _Mover:
         return -1
 
     def _level(self) -> None:
-        """Replace members that have too many replicas by members that lack some."""
+        """Move replicas directly from members that have too many to members that have too few."""
         owned: dict[int, list[int]] = {
             member: [] for member, lacking in enumerate(self.lacking) if lacking < 0
         }
@@ -285,12 +296,12 @@ class _Mover:
                     self._give(taker)
 
     def _release(self, giver: int) -> None:
-        """Count one replica less of a member that has too many."""
+        """Update the counts after a member that had too many replicas gave one away."""
         self.lacking[giver] += 1
         self._zone_lacking[self.rule.of[giver]] += 1
 
     def _give(self, taker: int) -> None:
-        """Count one more replica of a member."""
+        """Update the counts after a member received a replica."""
         zone = self.rule.of[taker]
         self._zone_lacking[zone] -= 1
         self.lacking[taker] -= 1
@@ -300,10 +311,10 @@ class _Mover:
                 self._needy_zones.remove(zone)
 
     def _taker(self, partition: int, others: list[int], salt: int, home: int = -1) -> int:
-        """Return a member that lacks replicas and may join the owners ``others``; -1: none.
+        """Return a member that lacks replicas and may join the owners ``others``, or -1.
 
-        A replica leaves the zone ``home`` only if that has too many, and goes only to a zone that
-        has too few.
+        A replica leaves ``source_zone`` only if that zone has too many, and moves only to a zone
+        that has too few.
         """
         zone_of, lacking, zone_lacking = self.rule.of, self.lacking, self._zone_lacking
         stays = home >= 0 and zone_lacking[home] >= 0
@@ -324,9 +335,9 @@ class _Mover:
         return self._next_needy(drawn, others, list(filter(is_open, self._needy_zones)))
 
     def _next_needy(self, start: int, others: list[int], zones: list[int]) -> int:
-        """Return the next member of ``zones`` from ``start`` on that lacks replicas; -1: none.
+        """Return the next member in ``zones`` that lacks replicas and is not in ``others``, or -1.
 
-        It is not one of ``others``.
+        The search begins at the member ``start`` and wraps around.
         """
         for zone in _from(zones, self.rule.of[start]):
             for member in _from(self._needy[zone], start):
@@ -335,9 +346,9 @@ class _Mover:
         return -1
 
     def _anybody(self, partition: int, others: list[int]) -> int:
-        """Return the member that lacks most of those that may join the owners ``others``.
+        """Return the member that lacks the most replicas among those that may join ``others``.
 
-        Perhaps it has its share already.
+        This is the last resort, so the member may already have its full share.
         """
         closed = self.rule.closed(others)
         return min(
@@ -350,13 +361,14 @@ class _Mover:
         )
 
     def _pass_along(self) -> bool:
-        """Bring replicas from members with too many to members that lack some, over others.
+        """Move replicas from members with too many to members with too few through chains of moves.
 
-        Each member in between gets one partition and gives another. Returns whether there was a way
-        for any.
+        Each intermediate member of a chain receives one partition and gives away another. Returns
+        whether any chain was found.
         """
         brought = False
-        hopeless: dict[int, None] = {}  # members from whom no way leads on
+        # Members from which no chain reaches a member that lacks replicas.
+        hopeless: dict[int, None] = {}
         for start in range(len(self.lacking)):
             while self.lacking[start] < 0 and start not in hopeless and self._needy_zones:
                 came = {start: (-1, -1)}
@@ -369,13 +381,13 @@ class _Mover:
     def _search(
         self, start: int, came: dict[int, tuple[int, int]], hopeless: dict[int, None]
     ) -> bool:
-        """Follow the shortest chain from a member with too many replicas, if there is one."""
-        unseen: dict[int, list[int]] = {}  # by zone
+        """Find the shortest chain from ``start`` and apply it. Return whether one exists."""
+        unseen: dict[int, list[int]] = {}  # The unvisited members of each zone.
         for member, zone in enumerate(self.rule.of):
             if member != start and member not in hopeless:
                 unseen.setdefault(zone, []).append(member)
         queue = [start]
-        for giver in queue:  # It grows as the search goes on.
+        for giver in queue:  # Breadth-first search: the queue grows during the iteration.
             for partition in self._owned[giver]:
                 others = [owner for owner in self.owners[partition] if owner != giver]
                 closed = self.rule.closed(others)
@@ -395,7 +407,7 @@ class _Mover:
         return False
 
     def _follow(self, came: dict[int, tuple[int, int]], taker: int) -> None:
-        """Let every member of a chain give its partition to the next one."""
+        """Apply a chain of moves, in which every member gives one partition to the next member."""
         self._give(taker)
         partition, giver = came[taker]
         while giver >= 0:

@@ -1,7 +1,8 @@
-"""Judges a placement by the numbers that a person wants to see before using it.
+"""Computes the statistics by which an operator can evaluate a placement before using it.
 
-Efficiency is the paper's measure (Dynamo, section 6.2): the fair load over the highest load,
-each member's load taken relative to its fair share; 1.0 is perfect balance.
+*Efficiency* is the load balancing measure of the Dynamo paper (section 6.2): the fair load divided
+by the highest load, where each member's load is taken relative to its fair share. 1.0 means perfect
+balance.
 """
 
 from collections.abc import Sequence
@@ -14,7 +15,7 @@ from kvorum.model.placement.fallbacks import FINE
 from kvorum.model.placement.rebalance import Placed
 from kvorum.model.placement.target_shares import ZoneRule, fair_shares
 
-NAMES_MAX: Final = 4  # that a warning lists
+NAMES_MAX: Final = 4  # The maximum number of node names that a warning lists.
 
 
 class MemberShare(msgspec.Struct, frozen=True):
@@ -25,25 +26,26 @@ class MemberShare(msgspec.Struct, frozen=True):
     zone: str
     weight: int
     replicas: int
-    fair: float  # replicas it should hold, by weight and as zones allow
-    firsts: int  # partitions it is the first owner of
-    peers: int  # members it has a partition in common with
+    fair: float  # The number of replicas that the member should have, given weights and zones.
+    firsts: int  # The number of partitions of which the member is the first owner.
+    peers: int  # The number of other members with which it shares a partition.
 
 
 class PlacementReport(msgspec.Struct, frozen=True):
-    """The figures by which a placement is judged."""
+    """Statistics on the balance and zone spread of a placement."""
 
     shares: tuple[MemberShare, ...]
-    efficiency: float  # of replicas held
-    first_efficiency: float  # of first places
-    after_loss: float  # of replicas while one member is away, the worst case
-    worst_lost: int  # the member whose loss that is; 0 if no loss makes a difference
-    zone_violations: int  # partitions whose owners stand in fewer zones than they could
-    replica_sets: int  # different sets of owners
+    efficiency: float  # How evenly the replicas are distributed.
+    first_efficiency: float  # How evenly the first owners are distributed.
+    after_loss: float  # The lowest efficiency while any one member is unavailable.
+    # The member whose loss causes ``after_loss``, or 0 if no loss affects the balance.
+    worst_lost: int
+    zone_violations: int  # The number of partitions whose owners span fewer zones than they could.
+    replica_sets: int  # The number of distinct sets of owners.
 
 
 def uneven_zones(members: Sequence[Member]) -> str:
-    """Return a warning if only some members have a zone; empty if all or none have."""
+    """Return a warning if only some members have a zone, and an empty string otherwise."""
     without = [member.name for member in members if not member.zone]
     if len(without) in (0, len(members)):
         return ""
@@ -57,7 +59,7 @@ def uneven_zones(members: Sequence[Member]) -> str:
 def judge_placement(
     members: Sequence[Member], placement: Sequence[Placed], n: int
 ) -> PlacementReport:
-    """Measure a placement: balance now, after any one loss, zones, and how far it scatters."""
+    """Measure a placement's balance, also after the loss of any one member, and its zone spread."""
     ordered = sorted(members, key=lambda member: member.id)
     fair = dict(zip((member.id for member in ordered), _fair(ordered, n, placement), strict=True))
     replicas = dict.fromkeys(fair, 0)
@@ -97,7 +99,9 @@ def judge_placement(
 
 
 def joined_report(reports: Sequence[PlacementReport]) -> PlacementReport:
-    """Return one report for the placements of several regions, each as bad as the worst of them."""
+    """Combine the reports of several regions, taking the worst efficiencies and
+    adding the counts.
+    """
     if len(reports) == 1:
         return reports[0]
     worst = min(reports, key=lambda report: report.after_loss)
@@ -113,13 +117,15 @@ def joined_report(reports: Sequence[PlacementReport]) -> PlacementReport:
 
 
 def _fair(members: Sequence[Member], n: int, placement: Sequence[Placed]) -> list[float]:
-    """Return fair shares with fractions: those of a ring cut much finer, scaled down."""
+    """Return fractional fair shares, computed for a ring with many more partitions
+    and scaled down.
+    """
     shares = fair_shares(members, n, len(placement) * FINE)
     return [max(share, 1) / FINE for share in shares]
 
 
 def _efficiency(load: dict[int, int], fair: dict[int, float]) -> float:
-    """Return the fair load over the highest, loads counted relative to fair shares."""
+    """Return the fair load divided by the highest load, with loads relative to fair shares."""
     factor = sum(load.values()) / sum(fair.values())
     highest = max(held / (fair[member] * factor) for member, held in load.items())
     return 1 / highest
@@ -128,9 +134,12 @@ def _efficiency(load: dict[int, int], fair: dict[int, float]) -> float:
 def _worst_loss(
     members: Sequence[Member], placement: Sequence[Placed], replicas: dict[int, int], n: int
 ) -> tuple[float, int]:
-    """Return the efficiency after the worst loss, the first fallbacks standing in."""
+    """Return the lowest efficiency after the loss of one member, and the id of that member.
+
+    The first fallback nodes are assumed to take over the lost member's load.
+    """
     if len(members) <= n:
-        return 1.0, 0  # Nobody can stand in, so nobody's load changes.
+        return 1.0, 0  # There are no fallback nodes, so no member's load changes.
     gained: dict[int, dict[int, int]] = {member.id: {} for member in members}
     for owners, fallbacks in placement:
         for owner in owners:

@@ -1,11 +1,11 @@
-"""How many replicas each member and each zone should hold, before anything is said about which.
+"""Computes how many replicas each member and each zone should hold, but not which ones.
 
-Each member gets a share by its weight, as far as two rules let it: no member holds a partition
-twice, and the owners of a partition stand in zones as different as can be. The second rule is
-kept level by level: no zone holds two owners of a partition while another zone that has a
-member to spare holds none, none holds three while another holds one, and so on.
+Each member gets a share that is proportional to its weight, subject to two rules: no member holds a
+partition twice, and the owners of a partition are spread over as many zones as possible. The second
+rule applies level by level. No zone has two owners of a partition while a zone with a spare member
+has none, no zone has three while such a zone has one, and so on.
 
-Integers throughout, so that every machine computes the same plan.
+All arithmetic uses integers, so that every machine computes the same plan.
 """
 
 from collections.abc import Callable, Sequence
@@ -14,23 +14,25 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from kvorum.model.cluster.topology import Member
 
-UNIT: Final = 1 << 32  # one replica, in the fixed-point numbers of this module
+UNIT: Final = 1 << 32  # The fixed-point representation of one replica in this module.
 
 
 class ZoneShare(NamedTuple):
-    """One zone of the cluster and what it is to hold.
+    """The members of one zone, and how many owners of each partition the zone must provide.
 
-    Of each partition it holds ``low`` owners, or ``high`` if it is one of those that bear the
-    remainder.
+    The zone provides ``low`` owners, or ``high`` for a partition for which it takes one of the
+    owners that remain after all zones have provided ``low``.
     """
 
-    members: list[int]  # indices
+    members: list[int]  # Indexes into the list of members.
     low: int
     high: int
 
 
 def share_zones(members: "Sequence[Member]", n: int) -> tuple[list[ZoneShare], int]:
-    """Return the zones in order of name, and how many of each partition bear the remainder."""
+    """Return the zones sorted by name, and the number of owners that remain beyond
+    their ``low``.
+    """
     by_zone: dict[str, list[int]] = {}
     for index, member in enumerate(members):
         by_zone.setdefault(member.zone, []).append(index)
@@ -48,25 +50,29 @@ def share_zones(members: "Sequence[Member]", n: int) -> tuple[list[ZoneShare], i
 
 
 class ZoneRule:
-    """Says which zones may take a further owner of a partition, and which have too many.
+    """Decides which zones may take another owner of a partition, and which have too many.
 
-    Members and zones are indices.
+    Members and zones are represented by indexes.
     """
 
     __slots__ = ("_few", "_high", "_low", "_remainder", "of")
 
     def __init__(self, members: "Sequence[Member]", n: int) -> None:
         shares, self._remainder = share_zones(members, n)
-        self.of = [0] * len(members)  # member -> zone
+        self.of = [0] * len(members)  # The zone of each member.
         for zone, share in enumerate(shares):
             for member in share.members:
                 self.of[member] = zone
         self._low = [share.low for share in shares]
         self._high = [share.high for share in shares]
-        self._few = len(shares) <= n  # else no zone ever holds two owners of a partition
+        # With more than ``n`` zones, no zone ever has two owners of a partition.
+        self._few = len(shares) <= n
 
     def crowded(self, owners: Sequence[int]) -> list[int]:
-        """Return owners of whom one must go; none if the list can be completed as it is."""
+        """Return the owners in overrepresented zones, at least one of which must be removed.
+
+        The result is empty if the list can be completed without removing an owner.
+        """
         of = self.of
         held: dict[int, int] = {}
         for owner in owners:
@@ -81,9 +87,9 @@ class ZoneRule:
         return []
 
     def closed(self, owners: Sequence[int]) -> list[int]:
-        """Return the zones that may not take one more owner beside ``owners``.
+        """Return the zones that may not take another owner in addition to ``owners``.
 
-        The list must not be crowded, nor complete.
+        The list of owners must be incomplete, and must not have overrepresented zones.
         """
         if not self._few:
             return [self.of[owner] for owner in owners]
@@ -98,11 +104,12 @@ class ZoneRule:
 def fair_shares(
     members: "Sequence[Member]", n: int, partitions: int, held: Sequence[int] = ()
 ) -> list[int]:
-    """Return how many replicas each member is to hold.
+    """Return how many replicas each member should hold.
 
-    The shares are the fairest that the rules allow: as long as a member's share per weight
-    could rise at the cost of one that has more, it has. Shares are rounded up first where that
-    many replicas are ``held`` already, so that rounding alone moves nothing.
+    The shares are max-min fair: within the rules, no member's share per unit of weight can be
+    raised at the expense of a member that has more. ``held`` has the current replica counts.
+    Members that already hold the extra replica are rounded up first, so that rounding alone never
+    moves data.
     """
     held = held or [0] * len(members)
     weights = [member.weight for member in members]
@@ -134,7 +141,7 @@ def fair_shares(
 def _share_within(
     weights: Sequence[int], replicas: int, partitions: int, held: Sequence[int]
 ) -> list[int]:
-    """Return the shares of the members of one zone that is to hold ``replicas``."""
+    """Divide ``replicas`` among the members of one zone, and return their shares."""
     cap = partitions * UNIT
 
     def wishes(level: int) -> list[int]:
@@ -145,7 +152,10 @@ def _share_within(
 
 
 def _lowest(enough: Callable[[int], bool], high: int) -> int:
-    """Return the lowest level up to ``high`` that is enough; ``high`` always is."""
+    """Return the lowest level that satisfies ``enough``, by binary search.
+
+    ``high`` must satisfy it.
+    """
     low = 0
     while low < high:
         middle = (low + high) // 2
@@ -159,10 +169,11 @@ def _lowest(enough: Callable[[int], bool], high: int) -> int:
 def _round_to(
     wishes: Sequence[int], total: int, caps: Sequence[int], held: Sequence[int]
 ) -> list[int]:
-    """Round fixed-point wishes to whole replicas that add up to ``total``.
+    """Round fixed-point shares to integer replica counts that add up to ``total``.
 
-    Who holds the replica already is rounded up first, then who has the largest rest. The wishes
-    exceed ``total`` by less than one replica, so rounding down never leaves too many.
+    Members that already hold the extra replica are rounded up first, then those with the largest
+    fraction. The exact shares exceed ``total`` by less than one replica, so rounding all of them
+    down never gives too many.
     """
     whole = [wish // UNIT for wish in wishes]
     missing = total - sum(whole)
@@ -181,7 +192,7 @@ def _round_to(
 
 
 def draw(one: int, other: int) -> int:
-    """Return 32 bits that look random and depend on the arguments only."""
+    """Return a deterministic, pseudo-random 32-bit hash of two integers."""
     x = (one * 0x9E3779B1 + other * 0x85EBCA6B + 0x27D4EB2F) & 0xFFFFFFFF
     x = ((x ^ x >> 15) * 0x2C1B3C6D) & 0xFFFFFFFF
     x = ((x ^ x >> 12) * 0x297A2D39) & 0xFFFFFFFF

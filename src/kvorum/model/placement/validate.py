@@ -1,4 +1,4 @@
-"""Judges a plan before it is proposed, by the rules themselves and not by how it was made."""
+"""Checks a plan against the placement rules before it is proposed, independently of the planner."""
 
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING
@@ -17,9 +17,10 @@ def check_plan(
     planned: Sequence[Placed],
     gone: Collection[int] = (),
 ) -> str:
-    """Return the first rule that a plan breaks, as a sentence; an empty string if it is sound.
+    """Return a description of the first rule that a plan breaks, or an empty string if it is valid.
 
-    The arguments are those of ``rebalance``, and its result.
+    ``planned`` is the result of ``rebalance``, and the other arguments are the same as for that
+    call.
     """
     staying = [member for member in members if member.id not in gone]
     copies = min(n, len(staying))
@@ -52,7 +53,9 @@ def check_plan(
 
 
 def _check_lists(placed: Placed, index: dict[int, int], copies: int, fallbacks: int) -> str:
-    """Return what is wrong with the lists of one partition by themselves."""
+    """Return an error if the owner or fallback list of a partition is invalid, else an empty
+    string.
+    """
     for member in placed.owners + placed.fallbacks:
         if member not in index:
             return f"member {member} leaves, is lost or unknown, but is to hold a copy"

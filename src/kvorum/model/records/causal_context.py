@@ -1,11 +1,12 @@
-"""The context that a client carries from a get to a put, opaque to it.
+"""The causal context: an opaque token that a client passes from a get to a put.
 
     u8 format | u8 zero | u16 entries | u16 runs | u16 zero | key digest 12 | clock u64 |
-    entries * 16 | runs * 20 | u32 CRC-32 of all before                    (little-endian)
+    entries * 16 | runs * 20 | u32 CRC-32 of all preceding bytes           (little-endian)
 
-It says what its client has seen of one key: a set of dots, and the highest hybrid clock, above
-which an lww table writes the next value. It contains a digest of the key and a checksum, so a
-context of another key, or a damaged one, is refused.
+A context records which writes of one key the client has seen. It holds a set of dots and the
+highest hybrid clock timestamp. A last-write-wins table gives the next value a higher timestamp than
+that. The key digest and the checksum let a node reject a context that is damaged or belongs to
+another key.
 """
 
 from struct import Struct
@@ -32,12 +33,13 @@ FORMAT: Final = 1
 HEAD_BYTES: Final = 28
 DIGEST_BYTES: Final = 12
 CHECKSUM_BYTES: Final = 4
-NO_SORT_KEY: Final = b"\0\0\0\0"  # checksum of an empty sort key
-# The context of a put that wants the key to have no value, for atomic tables. Older nodes refuse it
-# as cut short.
+NO_SORT_KEY: Final = b"\0\0\0\0"  # The checksum of an empty sort key.
+# The context of a put to an atomic table that must succeed only if the key has no value. Nodes of
+# older releases reject it as truncated.
 ABSENT: Final = b"absent"
 FIRST_COUNTER: Final = b"\0\0\0\1"
-# The CRC-32 of any bytes that end with their own CRC-32, little-endian. No other ending gives it.
+# The CRC-32 of any byte string that ends with the little-endian CRC-32 of the preceding bytes. No
+# other last four bytes give this result.
 CRC_OF_WHOLE: Final = 0x2144DF1C
 
 _head: Final = Struct("<BBHHH12sQ")
@@ -45,15 +47,16 @@ _pack_head: Final = _head.pack
 _unpack_head: Final[Unpack[tuple[int, int, int, int, int, bytes, int]]] = _head.unpack_from
 _pack_checksum: Final = Struct("<I").pack
 _unpack_checksum: Final[Unpack[tuple[int]]] = Struct("<I").unpack_from
-_crc32: Final = crc32  # Compiled code finds this faster than an imported name.
+# Compiled code accesses a final module variable faster than an imported name.
+_crc32: Final = crc32
 
 
 class ContextInvalid(ValueError):
-    """The context is damaged, or belongs to another key; the text says which."""
+    """The context is damaged or belongs to another key. The message says which."""
 
 
 def key_digest(engine_key: bytes) -> bytes:
-    """Return twelve bytes that identify a key, made of hashes of its two parts."""
+    """Return a 12-byte digest of a key, made of hashes of its partition key and its sort key."""
     if len(engine_key) == SORT_KEY_OFFSET:
         return engine_key[SECOND_HASH_OFFSET:] + NO_SORT_KEY
     sort_key_sum = crc32(engine_key[SORT_KEY_OFFSET:])
@@ -61,8 +64,9 @@ def key_digest(engine_key: bytes) -> bytes:
 
 
 def context_of_record(engine_key: bytes, data: bytes, clock: int, at: int = 0) -> bytes:
-    """Return the context for a get of the record at ``at``: all that the record has seen."""
-    counts = read_i64_le(data, at) & 0xFFFF_FFFF_0000  # at the same place in both heads
+    """Return the context for a get, which covers all dots of the record at ``offset``."""
+    # The counts of entries and runs have the same offset in record and context headers.
+    counts = read_i64_le(data, at) & 0xFFFF_FFFF_0000
     start = at + RECORD_HEAD_BYTES
     end = start + ENTRY_BYTES * (counts >> 16 & 0xFFFF) + RUN_BYTES * (counts >> 32)
     made = BytesWriter()
@@ -79,7 +83,7 @@ def context_of_record(engine_key: bytes, data: bytes, clock: int, at: int = 0) -
 
 
 def context_of_seen(engine_key: bytes, seen: Seen, clock: int) -> bytes:
-    """Return the context of a set of dots."""
+    """Return the context for a set of dots."""
     entry_count, run_count, encoded = seen.encode()
     digest = key_digest(engine_key)
     body = _pack_head(FORMAT, 0, entry_count, run_count, 0, digest, clock) + encoded
@@ -87,9 +91,11 @@ def context_of_seen(engine_key: bytes, seen: Seen, clock: int) -> bytes:
 
 
 def context_of_dot(engine_key: bytes, dot: bytes, clock: int) -> bytes:
-    """Return the context of somebody who has seen one write, and nothing else."""
+    """Return a context that covers exactly one write."""
     counter = dot[ACTOR_BYTES:DOT_BYTES]
-    is_first = counter == FIRST_COUNTER  # A vector says "all up to here".
+    # A version vector entry covers all lower counters too, so any later dot must be encoded as a
+    # run.
+    is_first = counter == FIRST_COUNTER
     head = _pack_head(FORMAT, 0, is_first, not is_first, 0, key_digest(engine_key), clock)
     body = head + dot + (b"" if is_first else counter)
     return body + _pack_checksum(crc32(body))
@@ -122,12 +128,12 @@ def check_context(engine_key: bytes, context: bytes) -> None:
 
 
 def is_whole(context: bytes) -> bool:
-    """Return whether the checksum of a context is right."""
+    """Return whether the checksum of a context is correct."""
     return _crc32(context) == CRC_OF_WHOLE
 
 
 def context_clock(context: bytes) -> int:
-    """Return the highest hybrid clock in the context."""
+    """Return the highest hybrid clock timestamp in the context."""
     clock: int = _unpack_head(context, 0)[6]
     return clock
 
@@ -139,9 +145,10 @@ def context_seen(context: bytes) -> Seen:
 
 
 def has_seen(record: bytes, context: bytes) -> bool:
-    """Return whether a record (empty: none) has seen all that an undamaged context has.
+    """Return whether a record has seen all writes that a valid context covers.
 
-    A record of a last-write-wins table has seen what is not later than its value.
+    An empty ``record`` stands for an absent one. A last-write-wins record has seen all writes whose
+    timestamp is not later than that of its value.
     """
     _, _, entry_count, run_count, _, _, clock = _unpack_head(context, 0)
     if not record:
@@ -155,7 +162,7 @@ def has_seen(record: bytes, context: bytes) -> bool:
 
 
 def same_seen(context: bytes, record: bytes) -> bool:
-    """Return whether context and record have seen the same, as in a read-modify-write."""
+    """Return whether a context and a record have the same dots, as in a read-modify-write."""
     if context[2:6] != record[2:6]:
         return False
     seen = context[HEAD_BYTES:-CHECKSUM_BYTES]

@@ -1,18 +1,22 @@
-"""Counters: what the values of a record are where its table counts.
+"""The counter CRDT: the encoding of values in counter tables.
 
-Each store counts in a value of its own, its *slot*: the sum of all that it has added. It goes on
-from the slot of its local actor, and never from one that it merely finds (``stored_record.py``): else an add
-that two stores have continued would count twice. The counter is the sum of all slots.
+Each store has its own value in the record, its *slot*, which holds the sum of all increments made
+at that store. The value of the counter is the sum of all slots. A store only updates the slot of
+its local actor (``stored_record.py``), never a slot that it merely finds in the record. Otherwise
+an increment could be counted twice, because two stores would both have built on it.
 
-A store gets a new slot after each unclean stop. Where there are many, the next add puts the others
-into its own value, as they are: each under its dot, so that of two copies of a slot the later one
-counts.
+A store gets a new slot after each unclean shutdown. When a record has many values, the next
+increment packs the other slots into its own value. They stay unchanged and keep their dots, so that
+the later of two versions of a slot can still be identified.
 
-A delete notes which sums it has read, and what was added before does not count any more. So what is
-added at the same time stays, the old sum cannot come back with it, and two deletes at the same time
-are like one. The note is a tombstone with data, which no other table has.
+A delete writes a *delete marker* with the slot sums that it has read, and these sums are subtracted
+from then on. As a result, concurrent increments survive without bringing back the old sum, and two
+concurrent deletes have the same effect as one. The marker is a tombstone with data, which occurs in
+no other kind of table.
 
-    slot:  i64 sum | other slots      note:  slots      each of these:  dot 16 | i64 sum
+    slot value:     i64 sum | packed slots
+    delete marker:  packed slots
+    packed slot:    dot 16 | i64 sum
 """
 
 from struct import Struct
@@ -35,17 +39,18 @@ from kvorum.model.records.version_vector import ACTOR_BYTES, DOT_BYTES, Seen
 SUM_MAX: Final = (1 << 63) - 1
 SUM_BYTES: Final = 8
 SLOT_BYTES: Final = DOT_BYTES + SUM_BYTES
-VALUES_USUAL: Final = 16  # beyond them, one holds the slots of the others
-CONTENT_TYPE: Final = b"application/json"  # of the sum, as readers are given it
+# If a record has more values, the next increment packs all slots into a single value.
+VALUES_USUAL: Final = 16
+CONTENT_TYPE: Final = b"application/json"  # The content type with which readers receive the sum.
 
-Slots = dict[bytes, tuple[bytes, int]]  # by actor: dot and sum
+Slots = dict[bytes, tuple[bytes, int]]  # Maps each actor to the dot and the sum of its slot.
 
 _pack_sum: Final = Struct("<q").pack
 _unpack_sum: Final[Unpack[tuple[int]]] = Struct("<q").unpack_from
 
 
 def amount_of(change: bytes) -> int:
-    """Return the number that a change adds. Raises ``ValueError`` if it is none that can be."""
+    """Parse the amount of an increment. Raises ``ValueError`` unless it is a 63-bit integer."""
     amount = int(change) if change.lstrip(b"-").isdigit() and len(change) <= 20 else SUM_MAX + 1
     if abs(amount) > SUM_MAX:
         shown = change[:40].decode("utf-8", "backslashreplace")
@@ -54,14 +59,14 @@ def amount_of(change: bytes) -> int:
 
 
 def counted(record: bytes, amount: int, dot: bytes, clock: int) -> bytes:
-    """Return ``record`` after an add by the store whose next dot is ``dot``.
+    """Return ``record`` after an increment by the store whose next dot is ``dot``.
 
-    Raises ``ValueError`` if the slot cannot hold the sum.
+    Raises ``ValueError`` if the sum in the slot would overflow.
     """
     actor = dot[:ACTOR_BYTES]
     values = split_values(record) if record else []
     slots: Slots = {}
-    taken: Slots = {}  # what the new value has to hold in place of others
+    taken: Slots = {}  # The slots of the replaced values, which the new value must carry.
     replaced = Seen()
     for value in map(Value, values):
         if not value.tombstone:
@@ -79,7 +84,9 @@ def counted(record: bytes, amount: int, dot: bytes, clock: int) -> bytes:
 
 
 def cleared(record: bytes, read: bytes, dot: bytes, clock: int) -> bytes:
-    """Return ``record`` after a delete that has read ``read``."""
+    """Return ``record`` after a delete. ``read`` is the record that the delete read
+    from replicas.
+    """
     seen: Slots = {}
     replaced = Seen()
     for each in (record, read):
@@ -90,27 +97,29 @@ def cleared(record: bytes, read: bytes, dot: bytes, clock: int) -> bytes:
             for value in map(Value, split_values(each)):
                 if value.tombstone:
                     replaced.add(value.dot)
-    # Also a delete of nothing has data, or it would be that of a plain value.
+    # The marker needs data even if there are no slots, or it would look like an ordinary tombstone.
     data = _packed(seen or {dot[:ACTOR_BYTES]: (dot, 0)})
     note = pack_value(dot, clock, 0, NO_PUT_ID, True, b"", data)
     return update(record or None, replaced, note)
 
 
 def total_of(record: bytes) -> int:
-    """Return what the counter shows."""
+    """Return the current value of the counter."""
     slots, notes = _parts(record)
     total = 0
     for actor, (dot, count) in slots.items():
         note = notes.get(actor)
         if note is None:
             total += count
-        elif note[0] < dot:  # Else the delete has seen this slot, or a later one.
+        elif note[0] < dot:
+            # Otherwise the delete has seen this version of the slot or a later one, so the slot
+            # adds nothing.
             total += count - note[1]
     return total
 
 
 def is_cleared(record: bytes) -> bool:
-    """Return whether the record is that of a counter which was deleted and shows nothing."""
+    """Return whether the record is a counter that was deleted and whose value is zero."""
     if not record_flags(record, 0) & HAS_TOMBSTONE:
         return False
     _, notes = _parts(record)
@@ -118,7 +127,7 @@ def is_cleared(record: bytes) -> bool:
 
 
 def as_one_value(record: bytes) -> bytes:
-    """Return a record with the sum as its one value, for readers."""
+    """Return the record as readers receive it, with the sum as its only value."""
     latest = max(split_values(record))[:DOT_BYTES]
     gone = is_cleared(record)
     data = b"" if gone else b"%d" % total_of(record)
@@ -128,7 +137,7 @@ def as_one_value(record: bytes) -> bytes:
 
 
 def _parts(record: bytes) -> tuple[Slots, Slots]:
-    """Return the slots, and what deletes have noted of them."""
+    """Return the current slots of a record, and the slots in its delete markers."""
     slots: Slots = {}
     notes: Slots = {}
     for value in map(Value, split_values(record)):
@@ -137,7 +146,7 @@ def _parts(record: bytes) -> tuple[Slots, Slots]:
 
 
 def _slots_of(value: Value) -> Slots:
-    """Return the slots in one value, or those that a delete has noted."""
+    """Decode the slots in one value or delete marker."""
     data = value.data
     found: Slots = {}
     start = 0
@@ -151,12 +160,12 @@ def _slots_of(value: Value) -> Slots:
 
 
 def _packed(slots: Slots) -> bytes:
-    """Return slots as they stand in the data of a value."""
+    """Encode slots for the data of a value."""
     return b"".join([slots[actor][0] + _pack_sum(slots[actor][1]) for actor in sorted(slots)])
 
 
 def _take_latest(known: Slots, more: Slots) -> None:
-    """Merge slots into ``known``: each actor keeps the one with the latest dot."""
+    """Merge ``more`` into ``slots``, keeping the slot with the latest dot for each actor."""
     for actor, slot in more.items():
         held = known.get(actor)
         if held is None or held[0] < slot[0]:

@@ -1,15 +1,17 @@
-"""Elements: what a value is in tables whose records merge by themselves.
+"""The set and map CRDTs: the encoding of values in set and map tables.
 
-A record is an add-wins set of values: each has its dot, and the record knows all dots that it has
-seen. So where a value is one *element*, replicas merge sets and maps without knowing it. A write
-only replaces the values that have the same *name*, and a remove takes only what has been seen:
+Every record is already an add-wins set of values: each value has a dot, and the record knows all
+dots that it has seen. If each value holds one *element*, the ordinary merge of records therefore
+merges sets and maps correctly. A write replaces only the values that have the same *name*, and a
+removal affects only the values that it has seen:
 
-- ``set``: a value is an element, and its own name.
-- ``map``: a value is a field: ``u16 name length | name | data``. Of several under one name, which
-  were written at the same time, readers take the latest.
+- ``set``: each value is an element, and its content is also its name.
+- ``map``: each value is a field, encoded as ``u16 name length | name | data``. If concurrent
+  writes leave several values with the same name, readers use the latest one.
 
-What a client sends is a *change*: one value for each element, encoded as in a record, whose dot,
-times and put id are zero. A tombstone removes the element of that name.
+A client sends a *change*, which has one value for each element. The values are encoded as in a
+record, but with zeros for the dot, the timestamps and the put id. A tombstone removes the element
+with that name.
 """
 
 from bisect import bisect
@@ -40,7 +42,8 @@ from kvorum.model.records.version_vector import DOT_BYTES, Seen, next_dot
 MAP: Final = Resolution.MAP
 NO_DOT: Final = bytes(DOT_BYTES)
 NAME_BYTES_MAX: Final = 0xFFFF
-CONTENT_AT: Final = 48  # what follows dot, times and put id, which the coordinator sets
+# The offset in a value after the dot, timestamps and put id, all of which the coordinator sets.
+CONTENT_AT: Final = 48
 FLAGS_AT: Final = 52
 TYPE_LENGTH_AT: Final = 53
 
@@ -50,12 +53,12 @@ _pack_times: Final = Struct("<QQ").pack
 
 
 def pack_field(name: bytes, data: bytes) -> bytes:
-    """Return the bytes of a map's field. ``name`` has at most ``NAME_BYTES_MAX`` bytes."""
+    """Encode a map field. ``name`` must have at most ``NAME_BYTES_MAX`` bytes."""
     return _pack_length(len(name)) + name + data
 
 
 def unpack_field(field: bytes) -> tuple[bytes, bytes]:
-    """Return name and data of a map's field. Raises ``RecordInvalid`` if it is none."""
+    """Decode a map field into name and data. Raises ``RecordInvalid`` if it is truncated."""
     if len(field) < 2 or len(field) < 2 + _unpack_length(field, 0)[0]:
         raise RecordInvalid("a field of a map is cut short")
     end = 2 + int(_unpack_length(field, 0)[0])
@@ -63,17 +66,19 @@ def unpack_field(field: bytes) -> tuple[bytes, bytes]:
 
 
 def written(content_type: bytes, data: bytes) -> bytes:
-    """Return the part of a change that writes an element."""
+    """Encode the part of a change that writes an element."""
     return pack_value(NO_DOT, 0, 0, NO_PUT_ID, False, content_type, data)
 
 
 def removed(content_type: bytes, data: bytes) -> bytes:
-    """Return the part of a change that removes an element; of a field ``data`` is only the name."""
+    """Encode the part of a change that removes an element. For a map, ``data`` has
+    only the name.
+    """
     return pack_value(NO_DOT, 0, 0, NO_PUT_ID, True, content_type, data)
 
 
 def name_of(value: bytes, resolution: Resolution) -> bytes:
-    """Return what an encoded value replaces: all values of the same name."""
+    """Return the name of an encoded value. A write replaces all values with the same name."""
     if resolution is not MAP:
         return value[CONTENT_AT:]
     start = VALUE_HEAD_BYTES + value[TYPE_LENGTH_AT]
@@ -81,9 +86,10 @@ def name_of(value: bytes, resolution: Resolution) -> bytes:
 
 
 def decode_change(change: bytes, resolution: Resolution) -> dict[bytes, bytes]:
-    """Return the elements of a change by name, as their values end; empty ones are removed.
+    """Decode a change into a dict from element name to the encoded value from ``CONTENT_AT`` on.
 
-    Raises ``RecordInvalid``. Of two parts with one name the later counts.
+    Elements to be removed map to empty bytes. If a name occurs twice, the later occurrence wins.
+    Raises ``RecordInvalid`` if the change is malformed.
     """
     found: dict[bytes, bytes] = {}
     position = 0
@@ -118,12 +124,14 @@ def changed(
     put_id: bytes,
     wall: int,
 ) -> tuple[bytes, bytes]:
-    """Return ``record`` after a change, and the last dot that it has used; ``dot`` is the first.
+    """Apply a change to ``record``, using dots from ``dot`` on. Return the record and the last dot.
 
-    ``read`` is what replicas held of the key before, if it was read. It is merged as a whole: who
-    knows of a write must know what that write has removed, or would bring it back. A record expires
-    as a whole, with its last value. So if it has expired, nothing of it is left beside the new
-    elements.
+    ``read`` is the record that was read from replicas beforehand, if any. It is merged completely,
+    because a record that knows of a write must also know what that write removed. Otherwise removed
+    elements would reappear.
+
+    A record expires as a whole, when its last value does. If it has expired, only the new elements
+    remain.
     """
     if read and read != record:
         record = merge(record, read) if record else read
@@ -143,7 +151,8 @@ def changed(
         and not record_flags(record, 0)
         and not any([name in record for name in elements])  # noqa: C419 (for mypyc)
     ):
-        # The usual add: as no name occurs in the record's bytes, nothing is replaced.
+        # Fast path for a plain add: none of the names occurs in the record's bytes, so no value is
+        # replaced.
         return extended_by(record, *seen.encode(), new), last
     values = [
         value for value in _present(record, wall) if name_of(value, resolution) not in elements
@@ -158,7 +167,7 @@ def changed(
 
 
 def _present(record: bytes, wall: int) -> list[bytes]:
-    """Return the encoded values of a record that readers see: none if it has expired."""
+    """Return the encoded values that readers see, which are none if the record has expired."""
     if not record or (record_flags(record, 0) & EXPIRES and not holds_value(record, 0, wall)):
         return []
     values = split_values(record)

@@ -1,15 +1,16 @@
-"""The hint: a record that a fallback keeps for owners that did not answer.
+"""The hint: a record that a fallback node stores for owners that did not respond.
 
     u8 format | u8 w | u8 disks | u8 number of owners | u64 created | owners u16 each, sorted |
-    copy                                                              (little-endian)
+    stored record                                                     (little-endian)
 
-There is one hint for each key; further puts are merged into it. It names the owners that do not
-have it yet, and the time of its first put. ``w`` and ``disks`` are the largest that any of its puts
-asked for, because eviction must keep the promise made to each writer. A hint is separate from the
-node's own record of the key, if it has one, and has a local actor of its own.
+A node has at most one hint for each key, and merges further puts into it. The hint lists the owners
+that have not received it yet, and the time of its first put. ``w`` and ``disks`` are the highest
+values that any of its puts requested, because evicting the hint must not break the guarantee given
+to any writer. A hint is separate from the node's own record of the key, if there is one, and has
+its own local actor.
 
-``joined`` is commutative, associative and idempotent, except for the local actor, which is taken
-from the first argument. So hints may arrive in any order, and twice.
+``merge_hints`` is commutative, associative and idempotent, except for the local actor, which is
+taken from the first argument. Hints may therefore arrive in any order, and more than once.
 """
 
 from struct import Struct
@@ -29,11 +30,13 @@ _owner: Final = Struct("<H")
 
 
 class OtherKey(ValueError):
-    """Two entries under one engine key have different partition keys, so one of them is damaged."""
+    """Two stored records have the same engine key but different partition keys, so
+    one is damaged.
+    """
 
 
 class Hint:
-    """One hint, decoded."""
+    """A decoded hint."""
 
     __slots__ = ("copy", "created", "disks", "owners", "w")
 
@@ -41,19 +44,19 @@ class Hint:
         self, w: int, disks: int, created: int, owners: tuple[int, ...], copy: bytes
     ) -> None:
         self.w = w
-        self.disks = disks  # acks from a disk that were asked for
-        self.created = created  # wall clock, microseconds
-        self.owners = owners  # the owners that do not have it yet, ascending
+        self.disks = disks  # The number of on-disk acknowledgments that was requested.
+        self.created = created  # The wall clock time of the first put, in microseconds.
+        self.owners = owners  # The owners that have not received the hint yet, in ascending order.
         self.copy = copy
 
     def encode(self) -> bytes:
-        """Return the hint as it is stored."""
+        """Encode the hint for storage."""
         head = _pack_head(FORMAT, self.w, self.disks, len(self.owners), self.created)
         return b"".join([head, *map(_owner.pack, self.owners), self.copy])
 
 
 def decode_hint(encoded: bytes) -> Hint:
-    """Decode a hint of this node's store; its format is not checked."""
+    """Decode a hint from this node's store, without validating it."""
     _, w, disks, count, created = _unpack_head(encoded, 0)
     end = HINT_HEAD_BYTES + 2 * count
     owners = tuple(
@@ -63,12 +66,12 @@ def decode_hint(encoded: bytes) -> Hint:
 
 
 def hinted_copy(encoded: bytes) -> bytes:
-    """Return the stored entry in an encoded hint."""
+    """Return the stored record inside an encoded hint."""
     return encoded[HINT_HEAD_BYTES + 2 * encoded[3] :]
 
 
 def joined(held: Hint, received: Hint) -> Hint:
-    """Return both hints merged, with the local actor of ``held``. Raises ``OtherKey``."""
+    """Merge two hints, keeping the local actor of ``local``. Raises ``PartitionKeyMismatch``."""
     return Hint(
         max(held.w, received.w),
         max(held.disks, received.disks),
@@ -79,7 +82,10 @@ def joined(held: Hint, received: Hint) -> Hint:
 
 
 def joined_copy(held: bytes, received: bytes) -> bytes:
-    """Return both entries merged, with the local actor of ``held``. Raises ``OtherKey``."""
+    """Merge two stored records, keeping the local actor of ``local``.
+
+    Raises ``PartitionKeyMismatch`` if their partition keys differ.
+    """
     offset = record_offset(received)
     if record_offset(held) != offset or held[HEAD_BYTES:offset] != received[HEAD_BYTES:offset]:
         raise OtherKey("two keys under one keyed hash")
