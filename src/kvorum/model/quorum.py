@@ -172,13 +172,13 @@ def shortage_text(able: int, diskless: int, w: int, disk_needed: int) -> str:
     """
     if able.bit_count() < w:
         return (
-            f"w={w} nodes must take this write, but only {able.bit_count()} that may count "
+            f"this write needs w={w} nodes, but only {able.bit_count()} of its replicas "
             "are believed alive; nothing was written"
         )
     if (able & ~diskless).bit_count() < disk_needed:
         return (
-            f"{disk_needed} of w={w} copies must reach a disk, but only "
-            f"{(able & ~diskless).bit_count()} of the {able.bit_count()} nodes alive keep data "
-            "on one; nothing was written"
+            f"{disk_needed} of w={w} replicas must reach a disk, but only "
+            f"{(able & ~diskless).bit_count()} of the {able.bit_count()} available nodes store "
+            "data on disk; nothing was written"
         )
     return ""

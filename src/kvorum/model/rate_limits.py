@@ -51,7 +51,10 @@ def limit_problem(kind: str, limit: int) -> str:
     if kind in LIMITS and 0 <= limit <= RATE_MAX:
         return ""
     name = kind.removeprefix("@")
-    return f"limit {name}={limit}: must be of {' or '.join(LIMIT_NAMES)}, from 0 to {RATE_MAX}"
+    return (
+        f"limit {name}={limit}: the name must be {' or '.join(LIMIT_NAMES)}, "
+        f"and the value from 0 to {RATE_MAX}"
+    )
 
 
 def limit_pairs(limits: Mapping[str, int]) -> list[tuple[str, int]]:

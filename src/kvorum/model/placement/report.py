@@ -51,8 +51,8 @@ def uneven_zones(members: Sequence[Member]) -> str:
         return ""
     named = ", ".join(without) if len(without) <= NAMES_MAX else f"{len(without)} nodes"
     return (
-        f"no zone: {named}. Together they count as one zone, and copies are spread evenly over "
-        "zones, so some nodes get more than their share. Give all nodes a zone, or none"
+        f"no zone: {named}. Nodes without a zone count as one zone, and replicas are spread evenly "
+        "over zones, so some nodes get more than their share. Give all nodes a zone, or none"
     )
 
 

@@ -25,7 +25,7 @@ def check_plan(
     staying = [member for member in members if member.id not in gone]
     copies = min(n, len(staying))
     if len(planned) != len(present):
-        return f"the plan has {len(planned)} partitions, the ring {len(present)}"
+        return f"the plan has {len(planned)} partitions, but the ring has {len(present)}"
     index = {member.id: at for at, member in enumerate(staying)}
     rule = ZoneRule(staying, n)
     held = [0] * len(staying)
@@ -34,7 +34,7 @@ def check_plan(
         wrong = _check_lists(after, index, copies, min(LISTED_FALLBACKS, len(staying) - copies))
         owners = [index[owner] for owner in after.owners if owner in index]
         if not wrong and rule.crowded(owners):
-            wrong = "its owners stand in fewer zones than they could"
+            wrong = "its owners span fewer zones than they could"
         if wrong:
             return f"partition {partition}: {wrong}"
         for owner in owners:
@@ -48,7 +48,7 @@ def check_plan(
             return f"{member.name} would own {has} partitions, but its fair share is {share}"
     least = least_moves(members, n, present, gone)
     if moved > 2 * (least + max(0, forced)):
-        return f"{moved} copies would move, but {least} moves are enough for fair shares"
+        return f"{moved} replicas would move, but {least} moves are enough for fair shares"
     return ""
 
 
@@ -58,7 +58,7 @@ def _check_lists(placed: Placed, index: dict[int, int], copies: int, fallbacks: 
     """
     for member in placed.owners + placed.fallbacks:
         if member not in index:
-            return f"member {member} leaves, is lost or unknown, but is to hold a copy"
+            return f"member {member} is leaving, lost or unknown, but would hold a replica"
     if len(placed.owners) != copies:
         return f"has {len(placed.owners)} owners instead of {copies}"
     if len(dict.fromkeys(placed.owners + placed.fallbacks)) != copies + len(placed.fallbacks):

@@ -105,11 +105,13 @@ def check_context(engine_key: bytes, context: bytes) -> None:
     """Raise ``ContextInvalid`` unless ``context`` is undamaged and belongs to this key."""
     if context == ABSENT:
         raise ContextInvalid(
-            "only an atomic table can refuse a put because the key has a value; create one with "
-            "resolution atomic"
+            "a put that requires the key to be absent only works on an atomic table; create a table "
+            "with resolution atomic"
         )
     if len(context) < HEAD_BYTES + CHECKSUM_BYTES:
-        raise ContextInvalid("the context is cut short; pass on what a get or put returned")
+        raise ContextInvalid(
+            "the context is truncated; pass the context from a get or put unchanged"
+        )
     form, zero, entry_count, run_count, more, digest, _ = _unpack_head(context, 0)
     if form != FORMAT:
         raise ContextInvalid(f"context format {form} is unknown here (known: {FORMAT})")
@@ -120,9 +122,9 @@ def check_context(engine_key: bytes, context: bytes) -> None:
         or more
         or crc32(context[:end]) != _unpack_checksum(context, end)[0]
     ):
-        raise ContextInvalid("the context is damaged; pass on what a get or put returned")
+        raise ContextInvalid("the context is damaged; pass the context from a get or put unchanged")
     if not is_canonical(context, HEAD_BYTES, entry_count, run_count):
-        raise ContextInvalid("the context is damaged; pass on what a get or put returned")
+        raise ContextInvalid("the context is damaged; pass the context from a get or put unchanged")
     if digest != key_digest(engine_key):
         raise ContextInvalid("the context belongs to another key or table")
 

@@ -54,7 +54,7 @@ def amount_of(change: bytes) -> int:
     amount = int(change) if change.lstrip(b"-").isdigit() and len(change) <= 20 else SUM_MAX + 1
     if abs(amount) > SUM_MAX:
         shown = change[:40].decode("utf-8", "backslashreplace")
-        raise ValueError(f"{shown!r}: a counter takes a whole number of at most 63 bits")
+        raise ValueError(f"{shown!r}: a counter increment must be an integer of at most 63 bits")
     return amount
 
 

@@ -60,7 +60,7 @@ def pack_field(name: bytes, data: bytes) -> bytes:
 def unpack_field(field: bytes) -> tuple[bytes, bytes]:
     """Decode a map field into name and data. Raises ``RecordInvalid`` if it is truncated."""
     if len(field) < 2 or len(field) < 2 + _unpack_length(field, 0)[0]:
-        raise RecordInvalid("a field of a map is cut short")
+        raise RecordInvalid("a map field is truncated")
     end = 2 + int(_unpack_length(field, 0)[0])
     return field[2:end], field[end:]
 
@@ -95,12 +95,12 @@ def decode_change(change: bytes, resolution: Resolution) -> dict[bytes, bytes]:
     position = 0
     while position < len(change):
         if position + VALUE_HEAD_BYTES > len(change):
-            raise RecordInvalid("a change is cut short")
+            raise RecordInvalid("a set or map change is truncated")
         length, flags, type_length = unpack_value_lengths(change, position)
         end = position + VALUE_HEAD_BYTES + length + type_length
         value = change[position:end]
         if end > len(change) or flags & ~TOMBSTONE or value[54:56] != b"\0\0":
-            raise RecordInvalid("a change is cut short, or has what no element has")
+            raise RecordInvalid("a set or map change is truncated or has invalid flags")
         if resolution is MAP:
             unpack_field(value[VALUE_HEAD_BYTES + type_length :])
         if flags & TOMBSTONE:
@@ -109,7 +109,7 @@ def decode_change(change: bytes, resolution: Resolution) -> dict[bytes, bytes]:
             found[name_of(value, resolution)] = value[CONTENT_AT:]
         position = end
     if not found:
-        raise RecordInvalid("a change names no element")
+        raise RecordInvalid("a set or map change contains no elements")
     return found
 
 

@@ -88,7 +88,7 @@ def joined_copy(held: bytes, received: bytes) -> bytes:
     """
     offset = record_offset(received)
     if record_offset(held) != offset or held[HEAD_BYTES:offset] != received[HEAD_BYTES:offset]:
-        raise OtherKey("two keys under one keyed hash")
+        raise OtherKey("two different partition keys have the same engine key")
     if supersedes_at(held, offset, received, offset):
         return held
     if supersedes_at(received, offset, held, offset):
