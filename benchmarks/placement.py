@@ -15,8 +15,8 @@ from rich.console import Console
 from benchmarks.harness.results import append, show
 from kvorum.evaluate import partitioning_strategies
 from kvorum.model.cluster.topology import Member
-from kvorum.model.placement.rebalance import Placed, least_moves, rebalance
-from kvorum.model.placement.report import judge_placement
+from kvorum.model.placement.rebalance import PartitionPlacement, least_moves, rebalance
+from kvorum.model.placement.report import evaluate_placement
 from kvorum.model.placement.validate import check_plan
 
 N: Final = 3
@@ -53,7 +53,7 @@ def some_members(count: int, zones: Sequence[str], weights: Sequence[int]) -> li
     ]
 
 
-def moved(before: Sequence[Placed], after: Sequence[Placed]) -> int:
+def moved(before: Sequence[PartitionPlacement], after: Sequence[PartitionPlacement]) -> int:
     """Return the number of partition replicas that move to a new owner."""
     return sum(
         len([owner for owner in new.owners if owner not in old.owners])
@@ -64,7 +64,9 @@ def moved(before: Sequence[Placed], after: Sequence[Placed]) -> int:
 def grow(name: str, plan: Plan) -> list[dict[str, Any]]:
     """Return a row for each cluster size, with the number of moves since the previous row."""
     zones, weights = SHAPES[name]
-    present = rebalance(some_members(N, zones, weights), N, [Placed(())] * plan.partitions)
+    present = rebalance(
+        some_members(N, zones, weights), N, [PartitionPlacement(())] * plan.partitions
+    )
     rows = []
     moves = least = 0
     for count in range(N + 1, plan.counts[-1] + 1):
@@ -75,7 +77,7 @@ def grow(name: str, plan: Plan) -> list[dict[str, Any]]:
         least += least_moves(members, N, present)
         present = planned
         if count in plan.counts:
-            report = judge_placement(members, present, N)
+            report = evaluate_placement(members, present, N)
             rows.append(
                 {
                     "figure": "growth",
@@ -93,7 +95,9 @@ def grow(name: str, plan: Plan) -> list[dict[str, Any]]:
 
 def join_large(members: int, partitions: int) -> dict[str, Any]:
     """Plan one join into a large cluster."""
-    present = rebalance(some_members(members - 1, ("",), (1,)), N, [Placed(())] * partitions)
+    present = rebalance(
+        some_members(members - 1, ("",), (1,)), N, [PartitionPlacement(())] * partitions
+    )
     cpu = time.process_time()
     planned = rebalance(some_members(members, ("",), (1,)), N, present)
     cpu = time.process_time() - cpu

@@ -31,7 +31,7 @@ from kvorum.model.cluster.topology import (
     encode_topology,
     make_topology,
 )
-from kvorum.model.placement.rebalance import Placed, rebalance
+from kvorum.model.placement.rebalance import PartitionPlacement, rebalance
 from kvorum.model.placement.validate import check_plan
 from kvorum.protocol.topology import sync
 from kvorum.protocol.topology.diff import make_change
@@ -70,7 +70,7 @@ def established_topology(members: int, partitions: int) -> Topology:
         for member in some_members(members, ("x", "y", "z"), (1,))
     ]
     founding = make_topology(tuple(member_list), N, 1, bytes(range(ENTROPY_BYTES)))
-    placed = rebalance(member_list, N, [Placed(())] * partitions)
+    placed = rebalance(member_list, N, [PartitionPlacement(())] * partitions)
     entries = tuple(
         PartitionEntry(placement.owners, fallbacks=placement.fallbacks) for placement in placed
     )
@@ -82,7 +82,9 @@ def plan_join(topology: Topology) -> tuple[Topology, Topology]:
     number = topology.members[-1].id + 1
     newcomer = Member(number, f"m{number}", "10.1.0.1", number, "x")
     joined = successor_of(topology, 1, [*topology.members, newcomer])
-    present = [Placed(entry.owners, entry.fallbacks or ()) for entry in joined.partitions]
+    present = [
+        PartitionPlacement(entry.owners, entry.fallbacks or ()) for entry in joined.partitions
+    ]
     targets = rebalance(joined.members, N, present)
     assert not check_plan(joined.members, N, present, targets)
     steps = MoveTransitions({}, (), ())

@@ -11,8 +11,8 @@ from typing import Final
 
 from benchmarks.harness.micro_case import Repeat, case, repeated
 from kvorum.model.key_hashing import engine_key
-from kvorum.model.merkle import LEAVES, Trees
-from kvorum.model.records.causal_context import check_context, context_of_record, same_seen
+from kvorum.model.merkle import LEAVES, MerkleTrees
+from kvorum.model.records.causal_context import check_context, context_of_record, has_same_dots
 from kvorum.model.records.merge import merge, seen_of, update
 from kvorum.model.records.record import first_record, pack_value, supersedes
 from kvorum.model.records.stored_record import NO_OWN, pack_copy, record_of
@@ -98,7 +98,7 @@ def context_checks() -> Iterator[Repeat]:
     def repeat(calls: int) -> None:
         for _ in range(calls):
             check_context(KEY, CONTEXT)
-            same_seen(CONTEXT, WRITTEN)
+            has_same_dots(CONTEXT, WRITTEN)
 
     yield repeat
 
@@ -116,12 +116,12 @@ def records_of_copies() -> Iterator[Repeat]:
 @case("model", "Merkle tree, update one record")
 def tree_changes() -> Iterator[Repeat]:
     newer = pack_copy(NO_OWN, PARTITION_KEY, NEWER)
-    yield repeated(Trees().change, KEY, COPY, newer)
+    yield repeated(MerkleTrees().change, KEY, COPY, newer)
 
 
 @case("model", "Merkle tree, digest of all leaves")
 def tree_digests() -> Iterator[Repeat]:
-    yield repeated(Trees().digest, [(0, LEAVES)])
+    yield repeated(MerkleTrees().digest, [(0, LEAVES)])
 
 
 @case("wire", "read a frame, 64 per buffer", BATCH)

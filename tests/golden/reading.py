@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 
 from kvorum.model.cluster.topology import decode_topology
-from kvorum.model.records.causal_context import check_context, context_clock, context_seen
+from kvorum.model.records.causal_context import check_context, context_clock, context_dots
 from kvorum.model.records.hint import decode_hint
 from kvorum.model.records.merge import seen_of
 from kvorum.model.records.record import Value, check_record, head_of, split_values
@@ -181,7 +181,7 @@ def read_record(record: bytes) -> Said:
 
 def read_context(context: bytes) -> Said:
     check_context(KEY, context)
-    return {"clock": context_clock(context), "seen": read_seen(context_seen(context))}
+    return {"clock": context_clock(context), "seen": read_seen(context_dots(context))}
 
 
 def read_copy(copy: bytes) -> Said:

@@ -9,8 +9,8 @@ from kvorum.model.records.crdt_counter import (
     SUM_MAX,
     amount_of,
     as_one_value,
-    cleared,
-    counted,
+    clear_counter,
+    increment_counter,
     total_of,
 )
 from kvorum.model.records.merge import merge
@@ -52,7 +52,7 @@ class Copy:
 
 @pytest.fixture(autouse=True)
 def _few_values(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(crdt_counter, "VALUES_USUAL", 2)
+    monkeypatch.setattr(crdt_counter, "UNPACKED_VALUES_MAX", 2)
 
 
 @given(st.lists(ADDS | DELETES | MERGES | CRASHES, max_size=40))
@@ -62,10 +62,10 @@ def test_a_counter_is_the_sum_of_what_no_delete_has_seen(steps: list[tuple[str, 
     for number, (what, store, other) in enumerate(steps):
         copy = copies[store]
         if what == "add":
-            copy.record = counted(copy.record, other, copy.next_dot(), number)
+            copy.record = increment_counter(copy.record, other, copy.next_dot(), number)
             copy.adds[number] = other
         elif what == "delete":
-            copy.record = cleared(copy.record, copies[other].record, copy.next_dot(), number)
+            copy.record = clear_counter(copy.record, copies[other].record, copy.next_dot(), number)
             copy.deleted |= copy.adds.keys() | copies[other].adds.keys()
         elif what == "merge":
             copy.merge(copies[other])
@@ -88,7 +88,7 @@ def test_a_counter_is_the_sum_of_what_no_delete_has_seen(steps: list[tuple[str, 
 def test_the_slots_of_many_stores_take_little_room() -> None:
     record = b""
     for store in range(300):
-        record = counted(record, 1, make_dot(make_actor(b"%08d" % store, 1), 1), 0)
+        record = increment_counter(record, 1, make_dot(make_actor(b"%08d" % store, 1), 1), 0)
     assert total_of(record) == 300
     assert len(split_values(record)) <= 3
     assert len(record) < 300 * 50

@@ -8,12 +8,12 @@ from hypothesis import strategies as st
 
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.crdt_set_map import (
-    changed,
+    apply_element_change,
     decode_change,
+    encode_element_removal,
+    encode_element_write,
     pack_field,
-    removed,
     unpack_field,
-    written,
 )
 from kvorum.model.records.merge import merge, shown_values
 from kvorum.model.records.record import NO_PUT_ID, Value, check_record, split_values, supersedes
@@ -80,10 +80,14 @@ class Copy:
 
 def part_of(resolution: Resolution, name: bytes, value: bytes | None) -> bytes:
     if resolution is Resolution.SET:
-        return removed(b"text", name) if value is None else written(b"text", name)
+        return (
+            encode_element_removal(b"text", name)
+            if value is None
+            else encode_element_write(b"text", name)
+        )
     if value is None:
-        return removed(b"", pack_field(name, b""))
-    return written(b"text", pack_field(name, value))
+        return encode_element_removal(b"", pack_field(name, b""))
+    return encode_element_write(b"text", pack_field(name, value))
 
 
 def shown(resolution: Resolution, record: bytes, now: int = 0) -> dict[bytes, bytes]:
@@ -133,7 +137,7 @@ def test_each_replica_shows_what_was_written_but_for_what_its_writers_replaced(
             read.merge(copies[source])
         change = b"".join(part_of(resolution, *part) for part in parts.items())
         now = next(clock)
-        made, dot = changed(
+        made, dot = apply_element_change(
             copy.record,
             read.record,
             resolution,
@@ -171,7 +175,9 @@ def test_each_replica_shows_what_was_written_but_for_what_its_writers_replaced(
 def test_a_node_that_has_missed_a_remove_does_not_undo_it_with_its_next_change() -> None:
     def change(record: bytes, read: bytes, name: bytes, value: bytes | None, dot: bytes) -> bytes:
         elements = decode_change(part_of(Resolution.SET, name, value), Resolution.SET)
-        return changed(record, read, Resolution.SET, elements, dot, 1, 0, NO_PUT_ID, 1)[0]
+        return apply_element_change(
+            record, read, Resolution.SET, elements, dot, 1, 0, NO_PUT_ID, 1
+        )[0]
 
     here, there = (make_actor(b"store 0%d" % replica, 1) for replica in (1, 2))
     held = change(b"", b"", b"cup", b"", make_dot(here, 1))

@@ -8,7 +8,7 @@ seen the same and kept different values, need not obey any law.)
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.model.records.hint import Hint, decode_hint, joined
+from kvorum.model.records.hint import Hint, decode_hint, merge_hints
 from kvorum.model.records.merge import merge
 from kvorum.model.records.record import check_record, supersedes
 from kvorum.model.records.stored_record import NO_OWN, own_dot, pack_copy, record_of
@@ -44,26 +44,26 @@ def test_a_hint_is_read_back_as_it_was_written(hints: list[Hint]) -> None:
 @given(some_hints(2))
 def test_the_order_of_two_hints_does_not_matter(hints: list[Hint]) -> None:
     one, other = hints
-    assert joined(one, other).encode() == joined(other, one).encode()
+    assert merge_hints(one, other).encode() == merge_hints(other, one).encode()
 
 
 @given(some_hints(3))
 def test_how_three_hints_are_paired_does_not_matter(hints: list[Hint]) -> None:
     a, b, c = hints
-    assert joined(joined(a, b), c).encode() == joined(a, joined(b, c)).encode()
+    assert merge_hints(merge_hints(a, b), c).encode() == merge_hints(a, merge_hints(b, c)).encode()
 
 
 @given(some_hints(2))
 def test_a_hint_that_comes_twice_changes_nothing_the_second_time(hints: list[Hint]) -> None:
     one, other = hints
-    both = joined(one, other)
-    assert joined(both, other).encode() == joined(both, one).encode() == both.encode()
+    both = merge_hints(one, other)
+    assert merge_hints(both, other).encode() == merge_hints(both, one).encode() == both.encode()
 
 
 @given(some_hints(2))
 def test_no_promise_and_no_write_is_made_less(hints: list[Hint]) -> None:
     one, other = hints
-    both = joined(one, other)
+    both = merge_hints(one, other)
     record = record_of(both.copy)
     check_record(record)
     for each in (one, other):
@@ -79,4 +79,4 @@ def test_no_promise_and_no_write_is_made_less(hints: list[Hint]) -> None:
 def test_the_own_actor_stays_whatever_comes(hints: list[Hint], own: bytes) -> None:
     one, other = hints
     one.copy = pack_copy(own, b"alice", record_of(one.copy))
-    assert own_dot(joined(one, other).copy) == own
+    assert own_dot(merge_hints(one, other).copy) == own

@@ -14,7 +14,7 @@ from kvorum.model.cluster.topology import (
 )
 from kvorum.model.placement.legacy_fallbacks import walk_fallbacks
 from kvorum.model.placement.rebalance import first_placement
-from kvorum.model.placement.report import judge_placement
+from kvorum.model.placement.report import evaluate_placement
 from tests.support.members import ENTROPY, some_topology
 
 
@@ -50,7 +50,7 @@ def test_owners_are_distinct_in_spread_zones_and_hold_their_fair_share(
         assert max(held) <= min(
             [count + 1 for count, free in zip(held, spare, strict=True) if free], default=n
         )
-    report = judge_placement(members, placement, n)
+    report = evaluate_placement(members, placement, n)
     assert report.zone_violations == 0
     # Whole replicas, rounded once among zones and once within each.
     assert all(abs(share.replicas - share.fair) < 2 for share in report.shares)

@@ -4,7 +4,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvorum.model.cluster.topology import Member
-from kvorum.model.placement.rebalance import Placed, least_moves, rebalance
+from kvorum.model.placement.rebalance import PartitionPlacement, least_moves, rebalance
 from kvorum.model.placement.validate import check_plan
 
 
@@ -12,11 +12,15 @@ class Change:
     """A cluster that is placed, and who is there next."""
 
     def __init__(
-        self, n: int, present: list[Placed], members: list[Member], gone: tuple[int, ...]
+        self,
+        n: int,
+        present: list[PartitionPlacement],
+        members: list[Member],
+        gone: tuple[int, ...],
     ) -> None:
         self.n, self.present, self.members, self.gone = n, present, members, gone
 
-    def plan(self, present: list[Placed]) -> list[Placed]:
+    def plan(self, present: list[PartitionPlacement]) -> list[PartitionPlacement]:
         return rebalance(self.members, self.n, present, self.gone)
 
 
@@ -30,7 +34,7 @@ def changes(draw: st.DrawFn) -> Change:
     """Draw a cluster, then joins, leaves, and other zones and weights, all at once."""
     n, count = draw(st.integers(1, 4)), draw(st.integers(1, 8))
     members = [a_member(draw, at) for at in range(1, count + 1)]
-    empty = [Placed(())] * (1 << draw(st.integers(0, 6)))
+    empty = [PartitionPlacement(())] * (1 << draw(st.integers(0, 6)))
     present = rebalance(members, n, empty)
     again = [a_member(draw, each.id) if draw(st.booleans()) else each for each in members]
     again += [a_member(draw, count + more) for more in range(1, draw(st.integers(0, 3)) + 1)]

@@ -9,12 +9,12 @@ from hypothesis import strategies as st
 from kvorum.model.records.causal_context import (
     ContextInvalid,
     check_context,
+    context_dots,
     context_of_dot,
+    context_of_dots,
     context_of_record,
-    context_of_seen,
-    context_seen,
+    has_same_dots,
     has_seen,
-    same_seen,
 )
 from kvorum.model.records.merge import (
     alive,
@@ -246,16 +246,16 @@ def test_a_context_after_a_put_claims_nothing_unseen(record: bytes, known: list[
 
 @given(dot_lists, st.integers(0, 2**64 - 1))
 def test_a_context_carries_its_set(known: list[bytes], clock: int) -> None:
-    context = context_of_seen(KEY, seen_of_dots(known), clock)
+    context = context_of_dots(KEY, seen_of_dots(known), clock)
     check_context(KEY, context)
-    assert dots_of(context_seen(context)) == set(known)
+    assert dots_of(context_dots(context)) == set(known)
     with pytest.raises(ContextInvalid, match="another key"):
         check_context(KEY + b"!", context)
 
 
 @given(dot_lists, st.data())
 def test_a_mangled_context_is_refused(known: list[bytes], data: st.DataObject) -> None:
-    context = context_of_seen(KEY, seen_of_dots(known), 7)
+    context = context_of_dots(KEY, seen_of_dots(known), 7)
     position = data.draw(st.integers(0, len(context) - 1))
     changed = data.draw(st.integers(0, 255).filter(lambda byte: byte != context[position]))
     with pytest.raises(ContextInvalid):
@@ -270,8 +270,8 @@ def test_a_garbage_context_is_refused(garbage: bytes) -> None:
 
 @given(records, dot_lists)
 def test_seeing_the_same_is_having_equal_sets(record: bytes, known: list[bytes]) -> None:
-    context = context_of_seen(KEY, seen_of_dots(known), 3)
-    assert same_seen(context, record) == (set(known) == dots_of(seen_of(record)))
+    context = context_of_dots(KEY, seen_of_dots(known), 3)
+    assert has_same_dots(context, record) == (set(known) == dots_of(seen_of(record)))
 
 
 @given(st.lists(lww_values, min_size=1, max_size=6))
@@ -367,7 +367,7 @@ def test_the_shortcut_of_the_last_writer_is_the_slow_path(
                 said.data,
             )
             held = pack_copy(last, partition_key, record)
-            context = context_of_seen(bytes(33), seen, 0)
+            context = context_of_dots(bytes(33), seen, 0)
             made = rewritten(held, partition_key, context, *write)
             if made is None:
                 assert seen.runs != everything.runs or head_of(record)[3]
@@ -425,7 +425,7 @@ def test_the_shortcut_of_a_replica_is_the_merge(
 def test_a_record_has_seen_a_context_if_it_has_seen_each_of_its_dots(
     record: bytes, wanted: list[bytes]
 ) -> None:
-    context = context_of_seen(KEY, seen_of_dots(wanted), 1)
+    context = context_of_dots(KEY, seen_of_dots(wanted), 1)
     assert has_seen(record, context) == (set(wanted) <= dots_of(seen_of(record)))
 
 
@@ -438,7 +438,7 @@ def test_a_merged_record_has_seen_what_either_has_and_no_record_has_seen_only_no
         context = context_of_record(KEY, each, 1)
         assert has_seen(merged, context)
         assert not has_seen(b"", context)
-    assert has_seen(b"", context_of_seen(KEY, Seen(), 0))
+    assert has_seen(b"", context_of_dots(KEY, Seen(), 0))
 
 
 @given(lww_values, lww_values)
@@ -454,4 +454,4 @@ def test_a_last_write_has_seen_all_that_is_not_later(left: bytes, right: bytes) 
 def test_the_context_of_one_write_is_that_of_its_dot(only: bytes) -> None:
     context = context_of_dot(KEY, only, 7)
     check_context(KEY, context)
-    assert context == context_of_seen(KEY, seen_of_dots([only]), 7)
+    assert context == context_of_dots(KEY, seen_of_dots([only]), 7)

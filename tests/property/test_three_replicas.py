@@ -17,7 +17,7 @@ from hypothesis.stateful import (
     rule,
 )
 
-from kvorum.model.records.causal_context import context_seen
+from kvorum.model.records.causal_context import context_dots
 from kvorum.model.records.merge import alive, merge, seen_of
 from kvorum.model.records.record import Value, supersedes
 from tests.support.fakes.replicas import OneReplica
@@ -166,7 +166,7 @@ class ThreeReplicas(RuleBasedStateMachine):
     def contexts_claim_what_was_seen(self) -> None:
         for encoded, known in self.contexts:
             if encoded:
-                assert {self.dots[each] for each in dots_of(context_seen(encoded))} == known
+                assert {self.dots[each] for each in dots_of(context_dots(encoded))} == known
 
     @invariant()
     def no_unseen_write_is_lost_and_none_comes_back(self) -> None:

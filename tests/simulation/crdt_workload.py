@@ -146,7 +146,7 @@ class Run:
     @contextmanager
     def recording(self) -> Iterator[None]:
         """Have nodes tell what each change has seen."""
-        made = version_writer.changed
+        made = version_writer.apply_element_change
         answer = GetCoordinator.on_quorum
 
         def _answer(read: GetCoordinator) -> None:
@@ -187,7 +187,7 @@ class Run:
             return result, last
 
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(version_writer, "changed", changed)
+            patch.setattr(version_writer, "apply_element_change", changed)
             patch.setattr(GetCoordinator, "on_quorum", _answer)
             yield
 

@@ -9,7 +9,7 @@ from msgspec import structs
 
 from kvorum.model.cluster.topology import PartitionEntry
 from kvorum.model.key_hashing import SPACE_HINTS
-from kvorum.model.placement.legacy_fallbacks import written_down
+from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
 from kvorum.model.records.hint import Hint
 from kvorum.model.records.merge import alive, seen_of
 from kvorum.model.records.reapable import without_actors
@@ -105,7 +105,7 @@ def test_who_was_asked_as_an_owner_counts_while_it_hands_over(now: str) -> None:
     ring = stage.world.ring = stage.world.ring.copy(0)
     number = ring.partition_of_engine_key(key)
     owners, newcomer = ring.owners(number), ring.fallbacks(number)[0]
-    entries = list(written_down(ring.topology))
+    entries = list(entries_with_fallbacks(ring.topology))
     entries[number] = PartitionEntry((newcomer,), epoch=2, **{now: owners})
     ring.apply_topology(
         structs.replace(ring.topology, format=2, epoch=2, partitions=tuple(entries))

@@ -18,7 +18,7 @@ from kvorum.features.rebalancing.next_topology import Planner
 from kvorum.features.rebalancing.progress_reporter import ProgressReporter
 from kvorum.features.rebalancing.transitions import MoveTransitions
 from kvorum.model.cluster.topology import encode_topology
-from kvorum.model.placement.rebalance import Placed
+from kvorum.model.placement.rebalance import PartitionPlacement
 from kvorum.protocol.reconfiguration import Reconfiguration
 from kvorum.protocol.replicas.catch_up import LATEST_EPOCH, CatchUp
 from kvorum.protocol.replicas.partition_state import Partition, Partitions, ReplicaRole
@@ -196,7 +196,7 @@ def a_former_fallback_has_a_hint(stage: Stage) -> None:
     stage.play("cut b", "put a k=1", "pass 3s")
     entry = stage.world.ring.topology.partitions[mover.partition]
     made = MoveTransitions({}, (), ()).next_entry(
-        mover.partition, entry, Placed((1, 2)), entry.epoch + 1
+        mover.partition, entry, PartitionPlacement((1, 2)), entry.epoch + 1
     )
     mover.decide(fallbacks=made.fallbacks, keepers=made.keepers)
     stage.play("pass 1s", "heal", "pass 3s")

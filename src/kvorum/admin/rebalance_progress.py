@@ -14,20 +14,20 @@ from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.features.rebalancing.transitions import gone_members
 from kvorum.model.cluster.regions import views_of
 from kvorum.model.cluster.topology import Topology
-from kvorum.model.placement.legacy_fallbacks import written_down
-from kvorum.model.placement.rebalance import Placed, rebalance
-from kvorum.model.placement.report import PlacementReport, joined_report, judge_placement
+from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
+from kvorum.model.placement.rebalance import PartitionPlacement, rebalance
+from kvorum.model.placement.report import PlacementReport, combine_reports, evaluate_placement
 from kvorum.wire.messages import StatusAnswer
 
 # The records per second that a node typically receives: half of what its budget allows.
 TYPICAL_RECORDS_PER_SECOND: Final = 15_000
 
 
-def present_placement(topology: Topology) -> list[Placed]:
+def present_placement(topology: Topology) -> list[PartitionPlacement]:
     """Return each partition's owners, or its future owners if it is being moved."""
     return [
-        Placed(entry.next_owners or entry.owners, entry.fallbacks or ())
-        for entry in written_down(topology)
+        PartitionPlacement(entry.next_owners or entry.owners, entry.fallbacks or ())
+        for entry in entries_with_fallbacks(topology)
     ]
 
 
@@ -37,11 +37,13 @@ def evaluate_topology(topology: Topology) -> PlacementReport:
     for view in views_of(topology):
         placement = present_placement(view)
         copies = max(len(placed.owners) for placed in placement)
-        reports.append(judge_placement(view.members, placement, copies))
-    return joined_report(reports)
+        reports.append(evaluate_placement(view.members, placement, copies))
+    return combine_reports(reports)
 
 
-def transfers_by_member(topology: Topology, planned: Sequence[Placed]) -> dict[int, int]:
+def transfers_by_member(
+    topology: Topology, planned: Sequence[PartitionPlacement]
+) -> dict[int, int]:
     """Return the number of replicas that each member receives under a planned placement."""
     incoming: dict[int, int] = {}
     for entry, placed in zip(topology.partitions, planned, strict=True):

@@ -15,7 +15,7 @@ from kvorum.evaluate import partitioning_strategies
 from kvorum.evaluate.plot import Axis, Panel, draw, low_axis
 from kvorum.evaluate.report import SEED, Section, percent
 from kvorum.model.cluster.topology import Member
-from kvorum.model.placement.rebalance import Placed, rebalance
+from kvorum.model.placement.rebalance import PartitionPlacement, rebalance
 
 NODES: Final = 30
 PARTITIONS: Final = 1024
@@ -30,7 +30,7 @@ TOLERANCE: Final = 0.15  # allowed deviation from the mean load, as in the paper
 def count_unbalanced(random: Random, load: float, windows: int) -> float:
     """Return the fraction of nodes whose load deviates from the mean by more than ``TOLERANCE``."""
     members = [Member(number, f"m{number}", "", number) for number in range(1, NODES + 1)]
-    placed = rebalance(members, partitioning_strategies.N, [Placed(())] * PARTITIONS)
+    placed = rebalance(members, partitioning_strategies.N, [PartitionPlacement(())] * PARTITIONS)
     owners = [placed[random.randrange(PARTITIONS)].owners for _ in range(KEYS)]
     weights = list(accumulate((rank + 1) ** -EXPONENT for rank in range(KEYS)))
     unbalanced = 0

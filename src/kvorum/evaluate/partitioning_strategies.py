@@ -22,7 +22,7 @@ from typing import Any, Final, NamedTuple
 
 from kvorum.evaluate.plot import Panel, draw, log_axis, share_axis
 from kvorum.model.cluster.topology import Member
-from kvorum.model.placement.rebalance import LISTED_FALLBACKS, Placed, rebalance
+from kvorum.model.placement.rebalance import LISTED_FALLBACKS, PartitionPlacement, rebalance
 
 N: Final = 3
 WAYS: Final = ("1: random tokens", "2: equal partitions", "3: equal shares", "kvorum")
@@ -102,7 +102,7 @@ def by_plan(members: int, partitions: int) -> float:
     """Return the efficiency of kvorum's placement."""
     member_list = [Member(number + 1, f"m{number}", "", number) for number in range(members)]
     loads = [0.0] * members
-    for placed in rebalance(member_list, N, [Placed(())] * partitions):
+    for placed in rebalance(member_list, N, [PartitionPlacement(())] * partitions):
         for owner in placed.owners:
             loads[owner - 1] += 1
     return efficiency(loads)

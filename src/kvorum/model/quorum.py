@@ -109,10 +109,10 @@ def put_verdict(
     """
     if count_bits(acked) >= w and count_bits(acked & on_disk) >= disk_needed:
         return ENOUGH
-    hopeful = acked | pending
-    if count_bits(hopeful) < w:
+    possible = acked | pending
+    if count_bits(possible) < w:
         return NEVER
-    if count_bits(hopeful & (on_disk | ~diskless)) < disk_needed:
+    if count_bits(possible & (on_disk | ~diskless)) < disk_needed:
         return NEVER
     return NOT_YET
 
@@ -135,26 +135,26 @@ def moving_verdict(
     the write on disk can stand in for a diskless member.
     """
     verdict = ENOUGH
-    hopeful = acked | pending
+    possible = acked | pending
     for members in sets:
         needed = min(w, members.bit_count())
         disks = min(disk_needed, needed)
         if (
-            _taken(members, acked, missed if sloppy else 0) >= needed
-            and _taken(members, acked & on_disk, missed | diskless if sloppy else 0) >= disks
+            _count_acks(members, acked, missed if sloppy else 0) >= needed
+            and _count_acks(members, acked & on_disk, missed | diskless if sloppy else 0) >= disks
         ):
             continue
         replaced = members if sloppy else 0
         if (
-            _taken(members, hopeful, replaced) < needed
-            or _taken(members, hopeful & (on_disk | ~diskless), replaced) < disks
+            _count_acks(members, possible, replaced) < needed
+            or _count_acks(members, possible & (on_disk | ~diskless), replaced) < disks
         ):
             return NEVER
         verdict = NOT_YET
     return verdict
 
 
-def _taken(members: int, having: int, missed: int) -> int:
+def _count_acks(members: int, having: int, missed: int) -> int:
     """Count the acknowledgments toward the quorum of ``members``.
 
     Each member in ``having`` counts. In addition, each other node in ``having`` can stand in for
@@ -164,21 +164,21 @@ def _taken(members: int, having: int, missed: int) -> int:
     return (members & having).bit_count() + min(absent, (having & ~members).bit_count())
 
 
-def shortage_text(able: int, diskless: int, w: int, disk_needed: int) -> str:
+def shortage_text(available: int, diskless: int, w: int, disk_needed: int) -> str:
     """Return the error for a put that has too few available nodes, or an empty string.
 
     ``available`` is the mask of nodes that can count toward the quorum and are believed to be
     alive.
     """
-    if able.bit_count() < w:
+    if available.bit_count() < w:
         return (
-            f"this write needs w={w} nodes, but only {able.bit_count()} of its replicas "
+            f"this write needs w={w} nodes, but only {available.bit_count()} of its replicas "
             "are believed alive; nothing was written"
         )
-    if (able & ~diskless).bit_count() < disk_needed:
+    if (available & ~diskless).bit_count() < disk_needed:
         return (
             f"{disk_needed} of w={w} replicas must reach a disk, but only "
-            f"{(able & ~diskless).bit_count()} of the {able.bit_count()} available nodes store "
+            f"{(available & ~diskless).bit_count()} of the {available.bit_count()} available nodes store "
             "data on disk; nothing was written"
         )
     return ""

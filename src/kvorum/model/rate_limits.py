@@ -46,7 +46,7 @@ def table_of(subject: str) -> bytes:
     return bytes.fromhex(subject[1:]) if TABLE_SUBJECT.fullmatch(subject) else b""
 
 
-def limit_problem(kind: str, limit: int) -> str:
+def limit_error(kind: str, limit: int) -> str:
     """Return why a limit is invalid, or an empty string if it is valid."""
     if kind in LIMITS and 0 <= limit <= RATE_MAX:
         return ""
@@ -59,11 +59,11 @@ def limit_problem(kind: str, limit: int) -> str:
 
 def limit_pairs(limits: Mapping[str, int]) -> list[tuple[str, int]]:
     """Convert limits to their form in messages. Raises ``ValueError`` if a limit is invalid."""
-    found = [(LIMIT_NAMES.get(name, name), limit) for name, limit in limits.items()]
-    for kind, limit in found:
-        if problem := limit_problem(kind, limit):
+    pairs = [(LIMIT_NAMES.get(name, name), limit) for name, limit in limits.items()]
+    for kind, limit in pairs:
+        if problem := limit_error(kind, limit):
             raise ValueError(problem)
-    return found
+    return pairs
 
 
 def limit_text(kind: str, limit: int) -> str:
@@ -81,16 +81,16 @@ def limits_text(limits: Mapping[str, int]) -> str:
     return " and ".join(limit_text(LIMIT_NAMES[name], limit) for name, limit in limits.items())
 
 
-class Allowance:
+class TokenBucket:
     """A token bucket for one limit on one node.
 
     ``left`` is in millionths of a request or byte, and is negative after the limit was overdrawn.
     """
 
-    __slots__ = ("_at", "left")
+    __slots__ = ("_refilled_at", "left")
 
     def __init__(self, now: int) -> None:
-        self._at = now - SECOND
+        self._refilled_at = now - SECOND
         self.left = 0
 
     def wait(self, now: int, limit: int, wanted: int) -> int:
@@ -98,6 +98,6 @@ class Allowance:
 
         The bucket holds at most one second's worth of tokens.
         """
-        self.left = left = min(self.left + (now - self._at) * limit, limit * SECOND)
-        self._at = now
+        self.left = left = min(self.left + (now - self._refilled_at) * limit, limit * SECOND)
+        self._refilled_at = now
         return 0 if left >= wanted else (wanted - left) // limit + 1

@@ -17,7 +17,12 @@ from typing import Final
 from kvorum.errors import BadRequest, Overloaded
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS, partition_range
 from kvorum.model.keyspace import KEY_ASIDE, SPACE_ASIDE
-from kvorum.model.records.hint import OtherKey, decode_hint, joined, joined_copy
+from kvorum.model.records.hint import (
+    PartitionKeyMismatch,
+    decode_hint,
+    merge_hints,
+    merge_stored_records,
+)
 from kvorum.model.records.record import record_digest
 from kvorum.model.records.stored_record import partition_key_of, record_of
 from kvorum.overrides import override
@@ -196,9 +201,9 @@ def _merge_stale(key: bytes, before: bytes, held: bytes) -> bytes:
     """Merge two set-aside records, or two set-aside hints, of the same key."""
     try:
         if key[:1] == SPACE_RECORDS:
-            return joined_copy(before, held)
-        return joined(decode_hint(before), decode_hint(held)).encode()
-    except OtherKey:
+            return merge_stored_records(before, held)
+        return merge_hints(decode_hint(before), decode_hint(held)).encode()
+    except PartitionKeyMismatch:
         return held  # One of the two is damaged. Keep the newer one.
 
 

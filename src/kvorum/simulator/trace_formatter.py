@@ -14,7 +14,7 @@ from kvorum.client.results import Found
 from kvorum.features.atomic.raft.append_entries import decode_append_entries
 from kvorum.model.cluster.member_status import MemberStatus, MemberStatusTable, is_newer_status
 from kvorum.model.key_hashing import engine_key
-from kvorum.model.records.causal_context import context_seen
+from kvorum.model.records.causal_context import context_dots
 from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import record_of
 from kvorum.model.records.version_vector import make_dot
@@ -260,7 +260,7 @@ class TraceFormatter:
         if not isinstance(message, AfterQuery):
             return ""
         name = self._learn(message.table_id, message.partition_key, message.sort_key)
-        actors = context_seen(message.context).runs
+        actors = context_dots(message.context).runs
         dots = [self.dot(make_dot(actor, runs[-1][1])) for actor, runs in actors.items()]
         return f"Get {name} after {', '.join(dots)}"
 

@@ -21,7 +21,7 @@ from kvorum.features.tombstones.reap_rounds import ReapRound, ReapRounds
 from kvorum.model.cluster import member_status
 from kvorum.model.cluster.member_status import MemberState, MemberStatus
 from kvorum.model.key_hashing import POSITION_OFFSET
-from kvorum.model.merkle import Trees, leaf_of
+from kvorum.model.merkle import MerkleTrees, leaf_of
 from kvorum.model.quorum import ENOUGH
 from kvorum.model.records import merge as siblings
 from kvorum.model.records.record import EXPIRES, Value, split_values
@@ -402,7 +402,7 @@ def forgets_the_tree_in_a_merge(patch: Patch) -> None:
 
 @convicted_of("unhealed")
 def believes_its_leaves_after_a_crash(patch: Patch) -> None:
-    patch.setattr(Trees, "mark_all_stale", lambda trees: None)
+    patch.setattr(MerkleTrees, "mark_all_stale", lambda trees: None)
 
 
 @convicted_of("unhealed")

@@ -19,13 +19,13 @@ from tests.simulation.mistakes.core import Patch
 
 def _changes_by(patch: Patch, spoil: Callable[..., bytes]) -> None:
     """Have the record that a change makes of this node's own spoilt before it is stored."""
-    honest = version_writer.changed
+    honest = version_writer.apply_element_change
 
     def changed(record: bytes, read: bytes, *given: Any) -> tuple[bytes, bytes]:
         made, last = honest(record, b"", *given)
         return spoil(record, read, made), last
 
-    patch.setattr(version_writer, "changed", changed)
+    patch.setattr(version_writer, "apply_element_change", changed)
 
 
 def drops_the_other_elements(patch: Patch) -> None:
@@ -68,7 +68,7 @@ def continues_every_slot(patch: Patch) -> None:
         slot = pack_value(dot, clock, 0, NO_PUT_ID, False, b"", data)
         return merge.update(record or None, found, slot)
 
-    patch.setattr(version_writer, "counted", counted)
+    patch.setattr(version_writer, "increment_counter", counted)
 
 
 def repeats_changes_elsewhere(patch: Patch) -> None:
@@ -88,14 +88,16 @@ def forgets_the_slots_that_it_deletes(patch: Patch) -> None:
         note = pack_value(dot, clock, 0, NO_PUT_ID, True, b"", b"")
         return merge.update(record or None, seen, note)
 
-    patch.setattr(version_writer, "cleared", cleared)
+    patch.setattr(version_writer, "clear_counter", cleared)
 
 
 def writes_fields_without_reading_them(patch: Patch) -> None:
     """A write of a field loses to one before it, of which its node had not heard."""
-    honest = version_writer.changed
+    honest = version_writer.apply_element_change
     patch.setattr(
-        version_writer, "changed", lambda record, read, *given: honest(record, b"", *given)
+        version_writer,
+        "apply_element_change",
+        lambda record, read, *given: honest(record, b"", *given),
     )
     patch.setattr(
         VersionWriter, "_tick_lww", lambda self, floor, read: self.clock.tick(self._env.wall)

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from kvorum.config import NodeConfig
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.quorum import RequestSettings, Resolution
-from kvorum.model.records.causal_context import check_context, context_of_record, context_of_seen
+from kvorum.model.records.causal_context import check_context, context_of_dots, context_of_record
 from kvorum.model.records.hybrid_clock import HybridClock
 from kvorum.model.records.merge import context_after_put, seen_of
 from kvorum.model.records.record import LWW as LWW_RECORD
@@ -205,7 +205,7 @@ class OneReplica:
         assert outcome == MINTED, self.refusal
         check_record(self.version.record)
         after = context_after_put(self.version.record, self.version.dot)
-        return self.version.dot, context_of_seen(KEY, after, self.version.clock)
+        return self.version.dot, context_of_dots(KEY, after, self.version.clock)
 
     def read(self) -> bytes:
         """The context of a get here; empty where there is nothing."""

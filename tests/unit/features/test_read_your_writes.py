@@ -7,7 +7,7 @@ from kvorum.client.arguments import BYTES
 from kvorum.errors import BAD_CONTEXT, BAD_REQUEST, OVERLOADED, QUORUM_NOT_MET, UNKNOWN_TABLE
 from kvorum.features.read_your_writes import ReadYourWrites
 from kvorum.model.cluster.peer_selection import on_demand_members
-from kvorum.model.records.causal_context import ABSENT, context_of_seen
+from kvorum.model.records.causal_context import ABSENT, context_of_dots
 from kvorum.model.records.version_vector import Seen
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.wire.batch_client import OK
@@ -243,7 +243,7 @@ def test_a_forged_context_costs_two_rounds() -> None:
     one = OneNode().connect()
     seen = Seen()
     seen.add(b"nobody's one" + b"\0\0\0\5")
-    one.question(query(context_of_seen(one.key(), seen, 0)))
+    one.question(query(context_of_dots(one.key(), seen, 0)))
     for _ in range(2):
         for member in one.others:
             one.answers(member, OK)
@@ -255,7 +255,7 @@ def test_a_member_that_refuses_connections_is_tried_once_in_a_round() -> None:
     one = OneNode().connect(2)
     seen = Seen()
     seen.add(b"nobody's one" + b"\0\0\0\5")
-    one.question(query(context_of_seen(one.key(), seen, 0)))
+    one.question(query(context_of_dots(one.key(), seen, 0)))
     one.answers(2, OK)
     assert one.client.take() == []
     one.advance(SECOND)
@@ -269,7 +269,7 @@ def asking_far(*connected: int) -> OneNode:
     one.node.catch_up.on_synced(2, [*everything], whole=everything)
     seen = Seen()
     seen.add(dot(8, 1))
-    one.question(query(context_of_seen(one.key(), seen, 0)))
+    one.question(query(context_of_dots(one.key(), seen, 0)))
     assert not one.asked(2)
     one.answers(3, OK)
     assert one.asked(2)
@@ -299,7 +299,7 @@ def test_members_of_another_region_that_are_on_call_are_connected_for_the_next_r
     seen.add(dot(8, 1))
     for member in near:
         one.env.link_to(member)
-    one.connect(*near).question(query(context_of_seen(one.key(key), seen, 0), key=key))
+    one.connect(*near).question(query(context_of_dots(one.key(key), seen, 0), key=key))
     for _ in range(4):  # In each round some are asked after the others.
         for member in near:
             one.accepts(member)

@@ -25,7 +25,7 @@ from kvorum.model.cluster.topology import (
     encode_topology,
     make_topology,
 )
-from kvorum.model.placement.report import PlacementReport, uneven_zones
+from kvorum.model.placement.report import PlacementReport, uneven_zones_warning
 from kvorum.model.quorum import DurabilityName
 
 DEFAULT_QUORUM: Final = 2
@@ -167,7 +167,7 @@ def show(file: Path, topology: Topology, report: PlacementReport) -> None:
         f"{' in each region' if has_regions else ''}, {topology.ring_size} partitions; balance "
         f"{report.efficiency:.2f}, after the loss of any one node {report.after_loss:.2f}"
     )
-    if text := uneven_zones(topology.members):
+    if text := uneven_zones_warning(topology.members):
         out.note(text)
     if report.zone_violations:
         out.note(

@@ -51,9 +51,9 @@ from kvorum.model.cluster.topology_history import is_step
 from kvorum.model.placement.rebalance import rebalance
 from kvorum.model.placement.report import (
     PlacementReport,
-    joined_report,
-    judge_placement,
-    uneven_zones,
+    combine_reports,
+    evaluate_placement,
+    uneven_zones_warning,
 )
 from kvorum.retry import insist
 
@@ -311,10 +311,10 @@ def plan(
         moves |= transfers_by_member(view, planned)
         copies += sum(len(placed.owners) for placed in planned)
         replication_factor = max(len(placed.owners) for placed in planned)
-        reports.append(judge_placement(view.members, planned, replication_factor))
+        reports.append(evaluate_placement(view.members, planned, replication_factor))
     seconds = seconds_to_move(moves, statuses)
     size = average_per_replica(statuses, "used_bytes")
-    now, then = evaluate_topology(topology), joined_report(reports)
+    now, then = evaluate_topology(topology), combine_reports(reports)
     moved = sum(moves.values())
     out.json(
         {
@@ -332,7 +332,7 @@ def plan(
         f"balance {now.efficiency:.2f} now, {then.efficiency:.2f} afterward, "
         f"{then.after_loss:.2f} after the loss of any one node"
     )
-    if text := uneven_zones(members):
+    if text := uneven_zones_warning(members):
         out.note(text)
 
 

@@ -29,7 +29,7 @@ from kvorum.model.cluster.topology import (
     decode_topology,
     encode_topology,
 )
-from kvorum.model.placement.report import uneven_zones
+from kvorum.model.placement.report import uneven_zones_warning
 from kvorum.retry import AGAIN_SECONDS, insist
 from kvorum.server.disk.datadir import STORE_FOLDER, TOPOLOGY_FILE, cannot_use, has_data
 from kvorum.server.disk.filesystem import DiskFolder
@@ -221,7 +221,7 @@ def _join_as_new_member(
     owned = sum(answer.member in entry.owners for entry in topology.partitions)
     copies = owned or planned_transfers(topology).get(answer.member, 0)
     seconds = seconds_to_move({answer.member: copies}, statuses)
-    uneven = uneven_zones(topology.members)
+    uneven = uneven_zones_warning(topology.members)
     where = "" if len(topology.regions) == 1 else f", in region {region}"
     lines = []
     if region not in known:

@@ -46,10 +46,10 @@ from kvorum.errors import BadRequest
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.crdt_set_map import (
     NAME_BYTES_MAX,
+    encode_element_removal,
+    encode_element_write,
     pack_field,
-    removed,
     unpack_field,
-    written,
 )
 from kvorum.overrides import override
 
@@ -243,8 +243,10 @@ class AnyElements(Generic[V]):
 def set_change(values: Codec[V], add: Iterable[V], remove: Iterable[V]) -> bytes:
     """Encode a change of a set. Raises ``BadRequest`` if an element cannot be encoded."""
     kind = _element_content_type(values)
-    parts = [removed(kind, values.encoded(element)) for element in remove]
-    return b"".join(parts + [written(kind, values.encoded(element)) for element in add])
+    parts = [encode_element_removal(kind, values.encoded(element)) for element in remove]
+    return b"".join(
+        parts + [encode_element_write(kind, values.encoded(element)) for element in add]
+    )
 
 
 def _element_content_type(values: Codec[Any]) -> bytes:
@@ -270,9 +272,11 @@ def map_change(values: Codec[V], write: Mapping[str, V], remove: Iterable[str]) 
     if isinstance(remove, str):
         raise BadRequest(f"remove must be a list of field names, not the single name {remove!r}")
     kind = _element_content_type(values)
-    parts = [removed(b"", pack_field(_name_bytes(name), b"")) for name in remove]
+    parts = [encode_element_removal(b"", pack_field(_name_bytes(name), b"")) for name in remove]
     for name, value in write.items():
-        parts.append(written(kind, pack_field(_name_bytes(name), values.encoded(value))))
+        parts.append(
+            encode_element_write(kind, pack_field(_name_bytes(name), values.encoded(value)))
+        )
     return b"".join(parts)
 
 

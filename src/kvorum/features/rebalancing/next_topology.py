@@ -21,8 +21,8 @@ from kvorum.features.rebalancing.transitions import MoveTransitions, gone_member
 from kvorum.model.cluster.member_status import MemberState
 from kvorum.model.cluster.regions import view_of
 from kvorum.model.cluster.topology import Member, PartitionEntry, Topology
-from kvorum.model.placement.legacy_fallbacks import written_down
-from kvorum.model.placement.rebalance import Placed, rebalance
+from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
+from kvorum.model.placement.rebalance import PartitionPlacement, rebalance
 from kvorum.model.placement.validate import check_plan
 from kvorum.protocol.core import Core
 
@@ -53,20 +53,21 @@ class Targets:
         self.inputs = (without_disks(topology), dead)
         # If the computed placement violates a rule, the reason. The partitions then stay in place.
         self.refused = ""
-        self.placed: list[Placed] = []
+        self.placed: list[PartitionPlacement] = []
         for region in topology.regions:
             self.placed += self._place(view_of(topology, region), dead)
         self.open = [
             number
-            for number, entry in enumerate(written_down(topology))
+            for number, entry in enumerate(entries_with_fallbacks(topology))
             if not is_at_target(entry, self.placed[number])
         ]
 
-    def _place(self, topology: Topology, dead: tuple[int, ...]) -> list[Placed]:
+    def _place(self, topology: Topology, dead: tuple[int, ...]) -> list[PartitionPlacement]:
         """Return the target placement of one region's partitions."""
-        entries = written_down(topology)
+        entries = entries_with_fallbacks(topology)
         present = [
-            Placed(entry.next_owners or entry.owners, entry.fallbacks or ()) for entry in entries
+            PartitionPlacement(entry.next_owners or entry.owners, entry.fallbacks or ())
+            for entry in entries
         ]
         copies = [(*entry.owners, *entry.others, *entry.keepers) for entry in entries]
         gone = gone_members(topology, dead)
@@ -76,7 +77,7 @@ class Targets:
         return present if refused else placed
 
 
-def is_at_target(entry: PartitionEntry, target: Placed) -> bool:
+def is_at_target(entry: PartitionEntry, target: PartitionPlacement) -> bool:
     """Return whether a partition has reached its target and its move has completely finished."""
     return (
         entry.owners == target.owners
@@ -195,7 +196,7 @@ class Planner:
         topology = core.ring.topology
         lost = [member.id for member in topology.members if member.state == "lost"]
         steps = MoveTransitions(self._controller.reports, lost, core.members.gone, dead)
-        entries = list(written_down(topology))
+        entries = list(entries_with_fallbacks(topology))
         changes = 0
         for visited in range(len(queue)):
             if visited and visited % VISITS_MAX == 0:

@@ -44,8 +44,8 @@ from kvorum.model.cluster.topology import (
     regions_of,
     topology_hash,
 )
-from kvorum.model.placement.legacy_fallbacks import written_down
-from kvorum.model.placement.rebalance import Placed
+from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
+from kvorum.model.placement.rebalance import PartitionPlacement
 
 # Number of voters in a cluster with at least three members. Smaller clusters have one.
 VOTERS: Final = 3
@@ -79,7 +79,7 @@ class MoveTransitions:
         self._absent = absent
 
     def next_entry(
-        self, number: int, entry: PartitionEntry, target: Placed, epoch: int
+        self, number: int, entry: PartitionEntry, target: PartitionPlacement, epoch: int
     ) -> PartitionEntry:
         """Return the partition's next assignment, or the same object if it must wait."""
         result = self._step(number, self._without_lost(entry, target), target)
@@ -125,7 +125,7 @@ class MoveTransitions:
     def _has_entered(self, entry: PartitionEntry, member: int) -> bool:
         return self._epochs.get(member, 0) >= entry.epoch
 
-    def _without_lost(self, entry: PartitionEntry, target: Placed) -> PartitionEntry:
+    def _without_lost(self, entry: PartitionEntry, target: PartitionPlacement) -> PartitionEntry:
         """Return the assignment without the members that were declared lost."""
         lost = self._lost
         if not lost or not any(node in lost for node in holders(entry)):
@@ -141,7 +141,9 @@ class MoveTransitions:
             keepers=_without(entry.keepers, lost),
         )
 
-    def _step(self, number: int, entry: PartitionEntry, target: Placed) -> PartitionEntry:
+    def _step(
+        self, number: int, entry: PartitionEntry, target: PartitionPlacement
+    ) -> PartitionEntry:
         owners = entry.owners
         if entry.last_owners:
             both = owners + entry.last_owners
@@ -270,7 +272,7 @@ def successor_of(
     A leaving or lost member is removed as soon as no assignment refers to it. ``absent`` members
     are not chosen as voters for the following epoch if there are enough others.
     """
-    entries = written_down(topology) if partitions is None else partitions
+    entries = entries_with_fallbacks(topology) if partitions is None else partitions
     next_members = tuple(topology.members if members is None else members)
     home = _primary_region_after(topology, next_members)
     entries = apply_region_changes(
@@ -369,7 +371,7 @@ def transition_error(before: Topology, after: Topology) -> str:
     if not _is_valid_primary_region(before, after):
         return "the new primary region has not received the Raft logs of the atomic tables yet"
     entries = apply_region_changes(
-        written_down(before), before.members, after.members, home, after.epoch
+        entries_with_fallbacks(before), before.members, after.members, home, after.epoch
     )
     for number in changed_entries(entries, after.partitions):
         reason = _assignment_error(entries[number], after.partitions[number], after.epoch, lost)

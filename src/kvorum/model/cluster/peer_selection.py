@@ -21,7 +21,7 @@ from xxhash import xxh3_64_intdigest
 
 from kvorum.model.cluster.regions import holders
 from kvorum.model.cluster.topology import Topology
-from kvorum.model.placement.legacy_fallbacks import written_down
+from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
 
 CIRCLES: Final = 3
 
@@ -34,7 +34,7 @@ def on_demand_members(topology: Topology, me: int, mesh_members_max: int) -> dic
     if len(topology.members) <= mesh_members_max:
         return {}
     neighbors = {me: None}
-    entries, size = written_down(topology), topology.ring_size
+    entries, size = entries_with_fallbacks(topology), topology.ring_size
     for number, entry in enumerate(entries):
         if (
             me in entry.owners

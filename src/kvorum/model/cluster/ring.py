@@ -17,7 +17,7 @@ from kvorum.model.cluster.topology import (
     changed_entries,
 )
 from kvorum.model.key_hashing import partition_of_key, partition_range, partition_shift
-from kvorum.model.placement.legacy_fallbacks import written_down
+from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
 
 
 class Ring:
@@ -109,7 +109,7 @@ class Ring:
 
     def _rebuild_lookups(self) -> None:
         is_format_1 = self.topology.format == FOUNDING_FORMAT
-        entries = written_down(self.topology) if is_format_1 else self.entries
+        entries = entries_with_fallbacks(self.topology) if is_format_1 else self.entries
         self._epochs = [entry.epoch for entry in entries]
         self._owners = [entry.owners for entry in entries]
         self._write_replicas: dict[

@@ -15,15 +15,17 @@ from collections.abc import Sequence
 from itertools import accumulate, chain
 from typing import Final
 
-from kvorum.model.placement.target_shares import draw
+from kvorum.model.placement.target_shares import hash_pair
 
-FINE: Final = 1 << 10  # The fixed-point representation of one replica in this module.
+FIXED_POINT_ONE: Final = 1 << 10  # The fixed-point representation of one replica in this module.
 # How far a member may exceed its fair load after the loss of another, in thousandths.
-_SLACK: Final = 20
-_DRAWN: Final = 12  # The number of members that are sampled as candidates for a position in a list.
+_SLACK_PERMILLE: Final = 20
+_SAMPLE_SIZE: Final = (
+    12  # The number of members that are sampled as candidates for a position in a list.
+)
 
 
-class Fallbacks:
+class FallbackPlanner:
     """Chooses the fallback nodes for one plan. Members and zones are represented by indexes.
 
     ``fair`` has each member's fair share as a fixed-point number, and ``load`` has the number of
@@ -32,8 +34,17 @@ class Fallbacks:
     """
 
     __slots__ = (
-        "_after_loss", "_fair", "_in_zone", "_load", "_members", "_owners", "_scale", "_stands_in",
-        "_wanted", "_zone_of", "lists",
+        "_after_loss",
+        "_cumulative_shares",
+        "_fair",
+        "_in_zone",
+        "_load",
+        "_members",
+        "_owners",
+        "_takeover_counts",
+        "_wanted",
+        "_zone_of",
+        "lists",
     )  # fmt: skip
 
     def __init__(
@@ -56,11 +67,12 @@ class Fallbacks:
         total = sum(fair)
         # For each member, the fixed-point factor by which the others' load may grow if it is lost.
         self._after_loss = [
-            total * FINE * (1000 + _SLACK) // (1000 * max(1, total - each)) for each in fair
+            total * FIXED_POINT_ONE * (1000 + _SLACK_PERMILLE) // (1000 * max(1, total - share))
+            for share in fair
         ]
-        self._scale = list(accumulate([max(1, each) for each in fair]))
+        self._cumulative_shares = list(accumulate([max(1, share) for share in fair]))
         # The number of partitions for each pair of owner and first fallback.
-        self._stands_in: dict[int, int] = {}
+        self._takeover_counts: dict[int, int] = {}
         self._wanted = wanted
         self.lists = lists
 
@@ -80,56 +92,64 @@ class Fallbacks:
         """Remove owners from a partition's fallback list, and bring the list to the required
         length.
         """
-        listed = [each for each in self.lists[partition] if each not in owners][: self._wanted]
+        listed = [member for member in self.lists[partition] if member not in owners][
+            : self._wanted
+        ]
         while len(listed) < self._wanted:
             listed.append(self._pick(partition, [*owners, *listed]))
         self.lists[partition] = listed
 
-    def _pick(self, partition: int, taken: list[int]) -> int:
+    def _pick(self, partition: int, chosen: list[int]) -> int:
         """Return a member to append to the preference list ``chosen``, from a least-used zone."""
-        closed = self._closed(taken)
-        for member in self._draw(partition):
-            if self._zone_of[member] not in closed and member not in taken:
+        closed = self._closed_zones(chosen)
+        for member in self._sample(partition):
+            if self._zone_of[member] not in closed and member not in chosen:
                 return member
-        chance = draw(partition, len(taken))
+        hashed = hash_pair(partition, len(chosen))
         zones = len(self._in_zone)
-        order = chain(range(chance % zones, zones), range(chance % zones))
+        order = chain(range(hashed % zones, zones), range(hashed % zones))
         members = self._in_zone[next(zone for zone in order if zone not in closed)]
-        start = chance % len(members)
+        start = hashed % len(members)
         # A zone that is not closed always has a member that is not in the list yet.
-        return next(each for each in members[start:] + members[:start] if each not in taken)
+        return next(
+            candidate for candidate in members[start:] + members[:start] if candidate not in chosen
+        )
 
-    def _draw(self, partition: int) -> list[int]:
+    def _sample(self, partition: int) -> list[int]:
         """Return a deterministic sample of members for a partition, weighted by their shares."""
-        if self._members <= _DRAWN:
+        if self._members <= _SAMPLE_SIZE:
             return list(range(self._members))
-        total = self._scale[-1]
+        total = self._cumulative_shares[-1]
         return [
-            bisect_right(self._scale, draw(partition << 4 | attempt, 0) * total >> 32)
-            for attempt in range(_DRAWN)
+            bisect_right(
+                self._cumulative_shares, hash_pair(partition << 4 | attempt, 0) * total >> 32
+            )
+            for attempt in range(_SAMPLE_SIZE)
         ]
 
-    def _closed(self, taken: Sequence[int]) -> list[int]:
+    def _closed_zones(self, chosen: Sequence[int]) -> list[int]:
         """Return the zones that have no unused member, or are overrepresented in ``chosen``."""
-        held: dict[int, int] = {}
-        for member in taken:
+        zone_counts: dict[int, int] = {}
+        for member in chosen:
             zone = self._zone_of[member]
-            held[zone] = held.get(zone, 0) + 1
-        if len(held) < len(self._in_zone):
-            return list(held)
-        least = min([count for zone, count in held.items() if count < len(self._in_zone[zone])])
+            zone_counts[zone] = zone_counts.get(zone, 0) + 1
+        if len(zone_counts) < len(self._in_zone):
+            return list(zone_counts)
+        least = min(
+            [count for zone, count in zone_counts.items() if count < len(self._in_zone[zone])]
+        )
         return [
             zone
-            for zone, count in held.items()
+            for zone, count in zone_counts.items()
             if count > least or count == len(self._in_zone[zone])
         ]
 
     def _count(self, owners: Sequence[int], first: int, change: int) -> None:
         for owner in owners:
             pair = owner * self._members + first
-            self._stands_in[pair] = self._stands_in.get(pair, 0) + change
+            self._takeover_counts[pair] = self._takeover_counts.get(pair, 0) + change
 
-    def _excess(self, owners: Sequence[int], member: int) -> int:
+    def _overload_cost(self, owners: Sequence[int], member: int) -> int:
         """Return the overload cost of making ``member`` the first fallback of these owners.
 
         The partition must not be counted for the member yet. Every step that picks a lower cost
@@ -139,10 +159,14 @@ class Fallbacks:
         excess = 0
         load, fair = self._load[member], self._fair[member]
         for owner in owners:
-            taken_over = self._stands_in.get(owner * self._members + member, 0)
-            beyond = load + taken_over - fair * self._after_loss[owner] // (FINE * FINE)
-            if beyond > 0:
-                excess += 2 * beyond - 1
+            taken_over = self._takeover_counts.get(owner * self._members + member, 0)
+            overload = (
+                load
+                + taken_over
+                - fair * self._after_loss[owner] // (FIXED_POINT_ONE * FIXED_POINT_ONE)
+            )
+            if overload > 0:
+                excess += 2 * overload - 1
         return excess
 
     def _improve(self, partition: int, owners: Sequence[int]) -> bool:
@@ -152,16 +176,16 @@ class Fallbacks:
         listed = self.lists[partition]
         first = listed[0]
         self._count(owners, first, -1)
-        closed = self._closed(owners)
-        price = best = (self._excess(owners, first), self._zone_of[first] in closed)
+        closed = self._closed_zones(owners)
+        cost = best = (self._overload_cost(owners, first), self._zone_of[first] in closed)
         chosen = first
         if best > (0, False):
-            others = [*listed[1:], *self._draw(partition), self._pick(partition, [*owners])]
-            for member in others:
+            candidates = [*listed[1:], *self._sample(partition), self._pick(partition, [*owners])]
+            for member in candidates:
                 if member not in owners:
-                    price = (self._excess(owners, member), self._zone_of[member] in closed)
-                    if price < best:
-                        best, chosen = price, member
+                    cost = (self._overload_cost(owners, member), self._zone_of[member] in closed)
+                    if cost < best:
+                        best, chosen = cost, member
         self._count(owners, chosen, 1)
         if chosen == first:
             return False

@@ -8,7 +8,7 @@ from kvorum.model.cluster.topology import FOUNDING_FORMAT, Member, PartitionEntr
 from kvorum.model.placement.rebalance import LISTED_FALLBACKS
 
 
-def written_down(topology: Topology) -> tuple[PartitionEntry, ...]:
+def entries_with_fallbacks(topology: Topology) -> tuple[PartitionEntry, ...]:
     """Return the assignments with explicit fallback nodes, deriving these for format 1."""
     entries = topology.partitions
     if topology.format > FOUNDING_FORMAT:
@@ -36,36 +36,36 @@ def walk_fallbacks(
     in the zones that are least represented in the preference list so far. (Dynamo paper, section
     4.3.)
     """
-    taken = dict.fromkeys(owners[partition])
+    chosen = dict.fromkeys(owners[partition])
     in_zone: dict[str, int] = dict.fromkeys(zone_of.values(), 0)
     free = dict(in_zone)  # For each zone, the number of members that are not in the list yet.
     for member, zone in zone_of.items():
-        if member in taken:
+        if member in chosen:
             in_zone[zone] += 1
         else:
             free[zone] += 1
     fallbacks: list[int] = []
     count = len(owners)
-    while len(fallbacks) < limit and len(taken) < len(zone_of):
+    while len(fallbacks) < limit and len(chosen) < len(zone_of):
         least = min(in_zone[zone] for zone in in_zone if free[zone])
-        found = 0
+        next_fallback = 0
         for step in range(1, count):
             for member in owners[(partition + step) % count]:
                 zone = zone_of[member]
-                if member not in taken and in_zone[zone] == least:
-                    found = member
+                if member not in chosen and in_zone[zone] == least:
+                    next_fallback = member
                     break
-            if found:
+            if next_fallback:
                 break
         # No remaining member of these zones owns a partition, so take the one with the lowest id.
-        if not found:
-            found = min(
+        if not next_fallback:
+            next_fallback = min(
                 member
                 for member, zone in zone_of.items()
-                if member not in taken and in_zone[zone] == least
+                if member not in chosen and in_zone[zone] == least
             )
-        taken[found] = None
-        fallbacks.append(found)
-        in_zone[zone_of[found]] += 1
-        free[zone_of[found]] -= 1
+        chosen[next_fallback] = None
+        fallbacks.append(next_fallback)
+        in_zone[zone_of[next_fallback]] += 1
+        free[zone_of[next_fallback]] -= 1
     return fallbacks

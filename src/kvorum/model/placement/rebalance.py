@@ -21,20 +21,20 @@ from collections.abc import Collection, Iterable, Sequence
 from itertools import accumulate, chain
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from kvorum.model.placement.fallbacks import FINE, Fallbacks
-from kvorum.model.placement.target_shares import ZoneRule, draw, fair_shares
+from kvorum.model.placement.fallbacks import FIXED_POINT_ONE, FallbackPlanner
+from kvorum.model.placement.target_shares import ZoneRule, fair_shares, hash_pair
 
 if TYPE_CHECKING:
     from kvorum.model.cluster.topology import Member
 
 LISTED_FALLBACKS: Final = 3  # The number of fallback nodes of each partition.
 # A member or zone counts as large if it owns more than 1/_LARGE_DIVISOR of the partitions.
-_LARGE: Final = 4
+_LARGE_DIVISOR: Final = 4
 # How many members are sampled by share before the search continues in index order.
-_DRAWS: Final = 8
+_SAMPLE_ATTEMPTS: Final = 8
 
 
-class Placed(NamedTuple):
+class PartitionPlacement(NamedTuple):
     """The owners and fallback nodes of one partition."""
 
     owners: tuple[int, ...]  # Member ids, in preference order.
@@ -44,10 +44,10 @@ class Placed(NamedTuple):
 def rebalance(
     members: "Sequence[Member]",
     n: int,
-    present: Sequence[Placed],
+    present: Sequence[PartitionPlacement],
     gone: Collection[int] = (),
     copies: Sequence[Sequence[int]] = (),
-) -> list[Placed]:
+) -> list[PartitionPlacement]:
     """Return the next placement of every partition.
 
     Members in ``gone`` are leaving or lost, and get no partitions. For a moving partition,
@@ -58,35 +58,41 @@ def rebalance(
     staying = _staying(members, gone)
     assert staying, "a cluster cannot lose all its members"
     ids = [member.id for member in staying]
-    index = {member: at for at, member in enumerate(ids)}
+    index = {member: position for position, member in enumerate(ids)}
     owners = [[index.get(owner, -1) for owner in placed.owners] for placed in present]
-    kept = [[index[each] for each in some if each in index] for some in copies]
-    mover = _Mover(staying, n, owners, kept)
+    previous_holders = [
+        [index[each] for each in member_list if each in index] for member_list in copies
+    ]
+    mover = _OwnerPlanner(staying, n, owners, previous_holders)
     mover.move()
     # For a new cluster, ``first_placement`` balances the first owners instead.
     if present[0].owners:
-        _share_firsts(mover.owners, mover.targets)
-    wanted = min(LISTED_FALLBACKS, max(0, len(ids) - n))
+        _balance_first_owners(mover.owners, mover.targets)
+    fallback_count = min(LISTED_FALLBACKS, max(0, len(ids) - n))
     lists = [[index[each] for each in placed.fallbacks if each in index] for placed in present]
-    if wanted:
-        fair = fair_shares(staying, n, len(present) * FINE)
-        Fallbacks(mover.rule.of, mover.owners, mover.targets, fair, lists, wanted).choose()
+    if fallback_count:
+        fair = fair_shares(staying, n, len(present) * FIXED_POINT_ONE)
+        FallbackPlanner(
+            mover.rule.zone_of, mover.owners, mover.targets, fair, lists, fallback_count
+        ).choose()
     else:
         lists = [[] for _ in present]
     return [
-        Placed(tuple([ids[owner] for owner in some]), tuple([ids[each] for each in others]))
-        for some, others in zip(mover.owners, lists, strict=True)
+        PartitionPlacement(
+            tuple([ids[owner] for owner in member_list]), tuple([ids[each] for each in fallbacks])
+        )
+        for member_list, fallbacks in zip(mover.owners, lists, strict=True)
     ]
 
 
-def _share_firsts(placed: list[list[int]], held: list[int]) -> None:
+def _balance_first_owners(placed: list[list[int]], replica_counts: list[int]) -> None:
     """Reorder owners so that first owners exceed their share by at most a quarter, if possible.
 
     ``replica_counts`` has the number of replicas of each member. No data moves.
     """
-    total = max(1, sum(held))
-    fair = [max(1, len(placed) * each // total) for each in held]
-    firsts = [0] * len(held)
+    total = max(1, sum(replica_counts))
+    fair = [max(1, len(placed) * count // total) for count in replica_counts]
+    firsts = [0] * len(replica_counts)
     for owners in placed:
         firsts[owners[0]] += 1
     changed = True
@@ -96,84 +102,110 @@ def _share_firsts(placed: list[list[int]], held: list[int]) -> None:
             first = owners[0]
             if 4 * firsts[first] <= 5 * fair[first] + 4:
                 continue
-            at = min(
-                range(len(owners)), key=lambda at: (firsts[owners[at]] << 32) // fair[owners[at]]
+            position = min(
+                range(len(owners)),
+                key=lambda position: (firsts[owners[position]] << 32) // fair[owners[position]],
             )
-            other = owners[at]
+            other = owners[position]
             if firsts[other] < fair[other]:
-                owners[0], owners[at] = other, first
+                owners[0], owners[position] = other, first
                 firsts[first] -= 1
                 firsts[other] += 1
                 changed = True
 
 
-def first_placement(members: "Sequence[Member]", n: int, partitions: int) -> list[Placed]:
+def first_placement(
+    members: "Sequence[Member]", n: int, partitions: int
+) -> list[PartitionPlacement]:
     """Return the placement of the partitions of a new cluster.
 
     Every member is the first owner of its share of partitions, because most requests go to the
     first owner.
     """
-    placements = rebalance(members, n, [Placed(())] * partitions)
-    held = dict.fromkeys([member.id for member in members], 0)
+    placements = rebalance(members, n, [PartitionPlacement(())] * partitions)
+    replica_counts = dict.fromkeys([member.id for member in members], 0)
     for placed in placements:
         for owner in placed.owners:
-            held[owner] += 1
-    firsts = dict.fromkeys(held, 0)
+            replica_counts[owner] += 1
+    firsts = dict.fromkeys(replica_counts, 0)
     # A second pass revises the early choices, which were made before the later ones were known.
-    for is_again in (False, True):
+    for is_second_pass in (False, True):
         for number, placed in enumerate(placements):
             owners = placed.owners
-            firsts[owners[0]] -= is_again
-            loads = [(firsts[owner] + is_again << 32) // held[owner] for owner in owners]
-            at = loads.index(min(loads))
-            firsts[owners[at]] += 1
-            placements[number] = placed._replace(owners=owners[at:] + owners[:at])
+            firsts[owners[0]] -= is_second_pass
+            loads = [
+                (firsts[owner] + is_second_pass << 32) // replica_counts[owner] for owner in owners
+            ]
+            position = loads.index(min(loads))
+            firsts[owners[position]] += 1
+            placements[number] = placed._replace(owners=owners[position:] + owners[:position])
     return placements
 
 
 def least_moves(
-    members: "Sequence[Member]", n: int, present: Sequence[Placed], gone: Collection[int] = ()
+    members: "Sequence[Member]",
+    n: int,
+    present: Sequence[PartitionPlacement],
+    gone: Collection[int] = (),
 ) -> int:
     """Return the minimum number of replicas that must move for all members to have a fair share."""
     staying = _staying(members, gone)
-    held = dict.fromkeys([member.id for member in staying], 0)
+    replica_counts = dict.fromkeys([member.id for member in staying], 0)
     for placed in present:
         for owner in placed.owners:
-            if owner in held:
-                held[owner] += 1
-    targets = fair_shares(staying, n, len(present), list(held.values()))
-    return sum([max(0, want - has) for want, has in zip(targets, held.values(), strict=True)])
+            if owner in replica_counts:
+                replica_counts[owner] += 1
+    targets = fair_shares(staying, n, len(present), list(replica_counts.values()))
+    return sum(
+        [
+            max(0, target - count)
+            for target, count in zip(targets, replica_counts.values(), strict=True)
+        ]
+    )
 
 
 def _staying(members: "Sequence[Member]", gone: Collection[int]) -> "list[Member]":
     """Return the members that are not in ``gone``, sorted by id."""
-    return sorted([each for each in members if each.id not in gone], key=lambda each: each.id)
+    return sorted(
+        [member for member in members if member.id not in gone], key=lambda member: member.id
+    )
 
 
-def _from(ordered: list[int], start: int) -> Iterable[int]:
+def _rotated(ordered: list[int], start: int) -> Iterable[int]:
     """Iterate over a sorted list, beginning at the first value >= ``start`` and wrapping around."""
-    at = bisect_left(ordered, start)
-    return chain(ordered[at:], ordered[:at]) if at else ordered
+    position = bisect_left(ordered, start)
+    return chain(ordered[position:], ordered[:position]) if position else ordered
 
 
-class _Mover:
+class _OwnerPlanner:
     """Reassigns owners until every member has its share. Members are represented by indexes."""
 
     __slots__ = (
-        "_copies", "_large_members", "_large_zones", "_needy", "_needy_zones", "_owned", "_scale",
-        "_wanted", "_zone_lacking", "lacking", "owners", "rule", "targets",
+        "_copies",
+        "_cumulative_targets",
+        "_large_members",
+        "_large_zones",
+        "_needy",
+        "_needy_zones",
+        "_owned",
+        "_wanted",
+        "_zone_lacking",
+        "lacking",
+        "owners",
+        "rule",
+        "targets",
     )  # fmt: skip
 
     def __init__(
         self, members: "Sequence[Member]", n: int, owners: list[list[int]], copies: list[list[int]]
     ) -> None:
         # The extra element, at index -1, counts owners that are gone.
-        held = [0] * (len(members) + 1)
-        for some in owners:
-            for owner in some:
-                held[owner] += 1
-        held.pop()
-        self.targets = fair_shares(members, n, len(owners), held)
+        replica_counts = [0] * (len(members) + 1)
+        for partition_owners in owners:
+            for owner in partition_owners:
+                replica_counts[owner] += 1
+        replica_counts.pop()
+        self.targets = fair_shares(members, n, len(owners), replica_counts)
         self.rule = ZoneRule(members, n)
         self.owners = owners
         # The partitions of each member. Only filled when chains of moves are needed.
@@ -182,97 +214,109 @@ class _Mover:
         # For each partition, the members that still have its data. Empty if unknown.
         self._copies = copies
         # How many replicas each member lacks. Negative if the member has too many.
-        self.lacking = [want - has for want, has in zip(self.targets, held, strict=True)]
-        self._scale = list(accumulate(self.targets))
-        zones = max(self.rule.of) + 1
+        self.lacking = [
+            target - count for target, count in zip(self.targets, replica_counts, strict=True)
+        ]
+        self._cumulative_targets = list(accumulate(self.targets))
+        zones = max(self.rule.zone_of) + 1
         # For each zone, the members that lack replicas.
         self._needy: list[list[int]] = [[] for _ in range(zones)]
         self._needy_zones: list[int] = []
         self._zone_lacking = [0] * zones
-        large = len(owners) // _LARGE
-        self._large_members = [member for member, want in enumerate(self.targets) if want > large]
+        large = len(owners) // _LARGE_DIVISOR
+        self._large_members = [
+            member for member, target in enumerate(self.targets) if target > large
+        ]
         in_zones = [0] * zones
-        for member, want in enumerate(self.targets):
-            in_zones[self.rule.of[member]] += want
-        self._large_zones = [zone for zone, want in enumerate(in_zones) if want > large]
+        for member, target in enumerate(self.targets):
+            in_zones[self.rule.zone_of[member]] += target
+        self._large_zones = [zone for zone, target in enumerate(in_zones) if target > large]
 
     def move(self) -> None:
         """Give every partition its full number of owners, and every member its share."""
-        incomplete = [at for at, some in enumerate(self.owners) if self._clear(at, some)]
+        incomplete = [
+            number
+            for number, members in enumerate(self.owners)
+            if self._vacate_slots(number, members)
+        ]
         for member, lacking in enumerate(self.lacking):
-            self._zone_lacking[self.rule.of[member]] += lacking
+            self._zone_lacking[self.rule.zone_of[member]] += lacking
             if lacking > 0:
-                self._needy[self.rule.of[member]].append(member)
-        self._needy_zones = [zone for zone, some in enumerate(self._needy) if some]
+                self._needy[self.rule.zone_of[member]].append(member)
+        self._needy_zones = [zone for zone, members in enumerate(self._needy) if members]
         for done, partition in enumerate(incomplete):
-            self._complete(partition, len(incomplete) - done)
+            self._fill_slots(partition, len(incomplete) - done)
         if self._needy_zones:
-            self._level()
+            self._move_directly()
         if self._needy_zones:
             for partition, owners in enumerate(self.owners):
                 for owner in owners:
                     self._owned[owner][partition] = None
-            while self._needy_zones and self._pass_along():
+            while self._needy_zones and self._move_along_chains():
                 pass
 
-    def _clear(self, partition: int, owners: list[int]) -> bool:
+    def _vacate_slots(self, partition: int, owners: list[int]) -> bool:
         """Vacate the slots of owners that break the zone rule. Return whether the list needs work.
 
         A vacant slot is marked with -1, so that a new owner takes the position of the one it
         replaces.
         """
-        there = [owner for owner in owners if owner >= 0]
-        while crowded := self.rule.crowded(there):
-            crowded.sort(key=lambda owner: draw(partition, owner))
-            leaves = next((each for each in crowded if self.lacking[each] < 0), crowded[0])
-            there.remove(leaves)
-            owners[owners.index(leaves)] = -1
-            self.lacking[leaves] += 1
-        return len(there) < self._wanted or len(owners) != len(there)
+        remaining_owners = [owner for owner in owners if owner >= 0]
+        while crowded := self.rule.crowded(remaining_owners):
+            crowded.sort(key=lambda owner: hash_pair(partition, owner))
+            removed = next(
+                (candidate for candidate in crowded if self.lacking[candidate] < 0), crowded[0]
+            )
+            remaining_owners.remove(removed)
+            owners[owners.index(removed)] = -1
+            self.lacking[removed] += 1
+        return len(remaining_owners) < self._wanted or len(owners) != len(remaining_owners)
 
-    def _complete(self, partition: int, left: int) -> None:
+    def _fill_slots(self, partition: int, remaining: int) -> None:
         """Fill the vacant owner slots of a partition, preferring members that lack replicas.
 
         ``remaining`` is the number of partitions that still have vacant slots, including this one.
         """
         owners = self.owners[partition]
-        there = [owner for owner in owners if owner >= 0]
-        while len(there) < self._wanted:
-            taker = self._urgent(there, left)
-            if taker < 0:
-                taker = self._taker(partition, there, len(there))
-            if taker < 0:
-                taker = self._anybody(partition, there)
-            self._give(taker)
-            there.append(taker)
+        chosen = [owner for owner in owners if owner >= 0]
+        while len(chosen) < self._wanted:
+            receiver = self._pick_urgent_receiver(chosen, remaining)
+            if receiver < 0:
+                receiver = self._pick_receiver(partition, chosen, len(chosen))
+            if receiver < 0:
+                receiver = self._pick_any_receiver(partition, chosen)
+            self._count_received(receiver)
+            chosen.append(receiver)
             if -1 in owners:
-                owners[owners.index(-1)] = taker
+                owners[owners.index(-1)] = receiver
             else:
-                owners.append(taker)
+                owners.append(receiver)
         while -1 in owners:
             owners.remove(-1)
 
-    def _urgent(self, others: list[int], left: int) -> int:
+    def _pick_urgent_receiver(self, others: list[int], remaining: int) -> int:
         """Return a member that must join ``others`` for it or its zone to reach its share, or -1.
 
         Only large zones and members are checked, because small ones rarely get into this situation.
         """
         closed = self.rule.closed(others)
         for zone in self._large_zones:
-            if self._zone_lacking[zone] >= left and zone not in closed:
-                for member in _from(self._needy[zone], draw(left, zone) % len(self.lacking)):
+            if self._zone_lacking[zone] >= remaining and zone not in closed:
+                for member in _rotated(
+                    self._needy[zone], hash_pair(remaining, zone) % len(self.lacking)
+                ):
                     if member not in others:
                         return member
         for member in self._large_members:
             if (
-                self.lacking[member] >= left
+                self.lacking[member] >= remaining
                 and member not in others
-                and self.rule.of[member] not in closed
+                and self.rule.zone_of[member] not in closed
             ):
                 return member
         return -1
 
-    def _level(self) -> None:
+    def _move_directly(self) -> None:
         """Move replicas directly from members that have too many to members that have too few."""
         owned: dict[int, list[int]] = {
             member: [] for member, lacking in enumerate(self.lacking) if lacking < 0
@@ -282,70 +326,76 @@ class _Mover:
                 if owner in owned:
                     owned[owner].append(partition)
         for giver, partitions in owned.items():
-            drawn = {partition: draw(partition, giver) for partition in partitions}
-            partitions.sort(key=drawn.__getitem__)
+            hashes = {partition: hash_pair(partition, giver) for partition in partitions}
+            partitions.sort(key=hashes.__getitem__)
             for partition in partitions:
                 if self.lacking[giver] == 0 or not self._needy_zones:
                     break
                 owners = self.owners[partition]
                 others = [owner for owner in owners if owner != giver]
-                taker = self._taker(partition, others, giver, self.rule.of[giver])
-                if taker >= 0:
-                    owners[owners.index(giver)] = taker
-                    self._release(giver)
-                    self._give(taker)
+                receiver = self._pick_receiver(partition, others, giver, self.rule.zone_of[giver])
+                if receiver >= 0:
+                    owners[owners.index(giver)] = receiver
+                    self._count_released(giver)
+                    self._count_received(receiver)
 
-    def _release(self, giver: int) -> None:
+    def _count_released(self, giver: int) -> None:
         """Update the counts after a member that had too many replicas gave one away."""
         self.lacking[giver] += 1
-        self._zone_lacking[self.rule.of[giver]] += 1
+        self._zone_lacking[self.rule.zone_of[giver]] += 1
 
-    def _give(self, taker: int) -> None:
+    def _count_received(self, receiver: int) -> None:
         """Update the counts after a member received a replica."""
-        zone = self.rule.of[taker]
+        zone = self.rule.zone_of[receiver]
         self._zone_lacking[zone] -= 1
-        self.lacking[taker] -= 1
-        if self.lacking[taker] == 0:
-            self._needy[zone].remove(taker)
+        self.lacking[receiver] -= 1
+        if self.lacking[receiver] == 0:
+            self._needy[zone].remove(receiver)
             if not self._needy[zone]:
                 self._needy_zones.remove(zone)
 
-    def _taker(self, partition: int, others: list[int], salt: int, home: int = -1) -> int:
+    def _pick_receiver(
+        self, partition: int, others: list[int], salt: int, source_zone: int = -1
+    ) -> int:
         """Return a member that lacks replicas and may join the owners ``others``, or -1.
 
         A replica leaves ``source_zone`` only if that zone has too many, and moves only to a zone
         that has too few.
         """
-        zone_of, lacking, zone_lacking = self.rule.of, self.lacking, self._zone_lacking
-        stays = home >= 0 and zone_lacking[home] >= 0
+        zone_of, lacking, zone_lacking = self.rule.zone_of, self.lacking, self._zone_lacking
+        must_stay_in_zone = source_zone >= 0 and zone_lacking[source_zone] >= 0
         closed = self.rule.closed(others)
 
         def is_open(zone: int) -> bool:
-            return zone == home or (not stays and zone_lacking[zone] > 0 and zone not in closed)
+            return zone == source_zone or (
+                not must_stay_in_zone and zone_lacking[zone] > 0 and zone not in closed
+            )
 
         for member in self._copies[partition] if self._copies else ():
             if lacking[member] > 0 and member not in others and is_open(zone_of[member]):
                 return member
-        drawn = 0
-        for attempt in range(_DRAWS):
-            chance = draw(partition << 4 | attempt, salt)
-            drawn = bisect_right(self._scale, chance * self._scale[-1] >> 32)
-            if lacking[drawn] > 0 and drawn not in others and is_open(zone_of[drawn]):
-                return drawn
-        return self._next_needy(drawn, others, list(filter(is_open, self._needy_zones)))
+        sampled = 0
+        for attempt in range(_SAMPLE_ATTEMPTS):
+            hashed = hash_pair(partition << 4 | attempt, salt)
+            sampled = bisect_right(
+                self._cumulative_targets, hashed * self._cumulative_targets[-1] >> 32
+            )
+            if lacking[sampled] > 0 and sampled not in others and is_open(zone_of[sampled]):
+                return sampled
+        return self._next_needy(sampled, others, list(filter(is_open, self._needy_zones)))
 
     def _next_needy(self, start: int, others: list[int], zones: list[int]) -> int:
         """Return the next member in ``zones`` that lacks replicas and is not in ``others``, or -1.
 
         The search begins at the member ``start`` and wraps around.
         """
-        for zone in _from(zones, self.rule.of[start]):
-            for member in _from(self._needy[zone], start):
+        for zone in _rotated(zones, self.rule.zone_of[start]):
+            for member in _rotated(self._needy[zone], start):
                 if member not in others:
                     return member
         return -1
 
-    def _anybody(self, partition: int, others: list[int]) -> int:
+    def _pick_any_receiver(self, partition: int, others: list[int]) -> int:
         """Return the member that lacks the most replicas among those that may join ``others``.
 
         This is the last resort, so the member may already have its full share.
@@ -354,37 +404,37 @@ class _Mover:
         return min(
             [
                 member
-                for member, zone in enumerate(self.rule.of)
+                for member, zone in enumerate(self.rule.zone_of)
                 if zone not in closed and member not in others
             ],
-            key=lambda member: (-self.lacking[member], draw(partition, member)),
+            key=lambda member: (-self.lacking[member], hash_pair(partition, member)),
         )
 
-    def _pass_along(self) -> bool:
+    def _move_along_chains(self) -> bool:
         """Move replicas from members with too many to members with too few through chains of moves.
 
         Each intermediate member of a chain receives one partition and gives away another. Returns
         whether any chain was found.
         """
-        brought = False
+        found_chain = False
         # Members from which no chain reaches a member that lacks replicas.
-        hopeless: dict[int, None] = {}
+        dead_ends: dict[int, None] = {}
         for start in range(len(self.lacking)):
-            while self.lacking[start] < 0 and start not in hopeless and self._needy_zones:
-                came = {start: (-1, -1)}
-                if self._search(start, came, hopeless):
-                    brought = True
+            while self.lacking[start] < 0 and start not in dead_ends and self._needy_zones:
+                predecessors = {start: (-1, -1)}
+                if self._search_chain(start, predecessors, dead_ends):
+                    found_chain = True
                 else:
-                    hopeless.update(dict.fromkeys(came))
-        return brought
+                    dead_ends.update(dict.fromkeys(predecessors))
+        return found_chain
 
-    def _search(
-        self, start: int, came: dict[int, tuple[int, int]], hopeless: dict[int, None]
+    def _search_chain(
+        self, start: int, predecessors: dict[int, tuple[int, int]], dead_ends: dict[int, None]
     ) -> bool:
         """Find the shortest chain from ``start`` and apply it. Return whether one exists."""
         unseen: dict[int, list[int]] = {}  # The unvisited members of each zone.
-        for member, zone in enumerate(self.rule.of):
-            if member != start and member not in hopeless:
+        for member, zone in enumerate(self.rule.zone_of):
+            if member != start and member not in dead_ends:
                 unseen.setdefault(zone, []).append(member)
         queue = [start]
         for giver in queue:  # Breadth-first search: the queue grows during the iteration.
@@ -392,29 +442,31 @@ class _Mover:
                 others = [owner for owner in self.owners[partition] if owner != giver]
                 closed = self.rule.closed(others)
                 zones = [zone for zone in self._needy_zones if zone not in closed]
-                taker = self._next_needy(giver, others, zones)
-                if taker >= 0:
-                    came[taker] = (partition, giver)
-                    self._follow(came, taker)
+                receiver = self._next_needy(giver, others, zones)
+                if receiver >= 0:
+                    predecessors[receiver] = (partition, giver)
+                    self._apply_chain(predecessors, receiver)
                     return True
                 for zone in [zone for zone in unseen if zone not in closed]:
-                    for member in [each for each in unseen[zone] if each not in others]:
-                        came[member] = (partition, giver)
+                    for member in [
+                        candidate for candidate in unseen[zone] if candidate not in others
+                    ]:
+                        predecessors[member] = (partition, giver)
                         queue.append(member)
-                    unseen[zone] = [each for each in unseen[zone] if each in others]
+                    unseen[zone] = [candidate for candidate in unseen[zone] if candidate in others]
                     if not unseen[zone]:
                         del unseen[zone]
         return False
 
-    def _follow(self, came: dict[int, tuple[int, int]], taker: int) -> None:
+    def _apply_chain(self, predecessors: dict[int, tuple[int, int]], receiver: int) -> None:
         """Apply a chain of moves, in which every member gives one partition to the next member."""
-        self._give(taker)
-        partition, giver = came[taker]
+        self._count_received(receiver)
+        partition, giver = predecessors[receiver]
         while giver >= 0:
             owners = self.owners[partition]
-            owners[owners.index(giver)] = taker
+            owners[owners.index(giver)] = receiver
             del self._owned[giver][partition]
-            self._owned[taker][partition] = None
-            taker = giver
-            partition, giver = came[taker]
-        self._release(taker)
+            self._owned[receiver][partition] = None
+            receiver = giver
+            partition, giver = predecessors[receiver]
+        self._count_released(receiver)

@@ -11,8 +11,8 @@ from typing import Final
 import msgspec
 
 from kvorum.model.cluster.topology import Member
-from kvorum.model.placement.fallbacks import FINE
-from kvorum.model.placement.rebalance import Placed
+from kvorum.model.placement.fallbacks import FIXED_POINT_ONE
+from kvorum.model.placement.rebalance import PartitionPlacement
 from kvorum.model.placement.target_shares import ZoneRule, fair_shares
 
 NAMES_MAX: Final = 4  # The maximum number of node names that a warning lists.
@@ -44,24 +44,30 @@ class PlacementReport(msgspec.Struct, frozen=True):
     replica_sets: int  # The number of distinct sets of owners.
 
 
-def uneven_zones(members: Sequence[Member]) -> str:
+def uneven_zones_warning(members: Sequence[Member]) -> str:
     """Return a warning if only some members have a zone, and an empty string otherwise."""
-    without = [member.name for member in members if not member.zone]
-    if len(without) in (0, len(members)):
+    zoneless = [member.name for member in members if not member.zone]
+    if len(zoneless) in (0, len(members)):
         return ""
-    named = ", ".join(without) if len(without) <= NAMES_MAX else f"{len(without)} nodes"
+    names = ", ".join(zoneless) if len(zoneless) <= NAMES_MAX else f"{len(zoneless)} nodes"
     return (
-        f"no zone: {named}. Nodes without a zone count as one zone, and replicas are spread evenly "
+        f"no zone: {names}. Nodes without a zone count as one zone, and replicas are spread evenly "
         "over zones, so some nodes get more than their share. Give all nodes a zone, or none"
     )
 
 
-def judge_placement(
-    members: Sequence[Member], placement: Sequence[Placed], n: int
+def evaluate_placement(
+    members: Sequence[Member], placement: Sequence[PartitionPlacement], n: int
 ) -> PlacementReport:
     """Measure a placement's balance, also after the loss of any one member, and its zone spread."""
     ordered = sorted(members, key=lambda member: member.id)
-    fair = dict(zip((member.id for member in ordered), _fair(ordered, n, placement), strict=True))
+    fair = dict(
+        zip(
+            (member.id for member in ordered),
+            _fractional_shares(ordered, n, placement),
+            strict=True,
+        )
+    )
     replicas = dict.fromkeys(fair, 0)
     firsts = dict.fromkeys(fair, 0)
     peers: dict[int, dict[int, None]] = {member.id: {} for member in ordered}
@@ -71,7 +77,7 @@ def judge_placement(
             replicas[owner] += 1
             peers[owner].update(dict.fromkeys(owners))
     rule = ZoneRule(ordered, n)
-    index = {member.id: at for at, member in enumerate(ordered)}
+    index = {member.id: position for position, member in enumerate(ordered)}
     after_loss, worst_lost = _worst_loss(ordered, placement, replicas, n)
     return PlacementReport(
         shares=tuple(
@@ -98,7 +104,7 @@ def judge_placement(
     )
 
 
-def joined_report(reports: Sequence[PlacementReport]) -> PlacementReport:
+def combine_reports(reports: Sequence[PlacementReport]) -> PlacementReport:
     """Combine the reports of several regions, taking the worst efficiencies and
     adding the counts.
     """
@@ -116,23 +122,28 @@ def joined_report(reports: Sequence[PlacementReport]) -> PlacementReport:
     )
 
 
-def _fair(members: Sequence[Member], n: int, placement: Sequence[Placed]) -> list[float]:
+def _fractional_shares(
+    members: Sequence[Member], n: int, placement: Sequence[PartitionPlacement]
+) -> list[float]:
     """Return fractional fair shares, computed for a ring with many more partitions
     and scaled down.
     """
-    shares = fair_shares(members, n, len(placement) * FINE)
-    return [max(share, 1) / FINE for share in shares]
+    shares = fair_shares(members, n, len(placement) * FIXED_POINT_ONE)
+    return [max(share, 1) / FIXED_POINT_ONE for share in shares]
 
 
 def _efficiency(load: dict[int, int], fair: dict[int, float]) -> float:
     """Return the fair load divided by the highest load, with loads relative to fair shares."""
     factor = sum(load.values()) / sum(fair.values())
-    highest = max(held / (fair[member] * factor) for member, held in load.items())
+    highest = max(count / (fair[member] * factor) for member, count in load.items())
     return 1 / highest
 
 
 def _worst_loss(
-    members: Sequence[Member], placement: Sequence[Placed], replicas: dict[int, int], n: int
+    members: Sequence[Member],
+    placement: Sequence[PartitionPlacement],
+    replicas: dict[int, int],
+    n: int,
 ) -> tuple[float, int]:
     """Return the lowest efficiency after the loss of one member, and the id of that member.
 
@@ -147,8 +158,14 @@ def _worst_loss(
     worst = 1.0
     worst_lost = 0
     for lost in members:
-        left = [member for member in members if member.id != lost.id]
-        fair = dict(zip((member.id for member in left), _fair(left, n, placement), strict=True))
+        survivors = [member for member in members if member.id != lost.id]
+        fair = dict(
+            zip(
+                (member.id for member in survivors),
+                _fractional_shares(survivors, n, placement),
+                strict=True,
+            )
+        )
         load = {member: replicas[member] + gained[lost.id].get(member, 0) for member in fair}
         efficiency = _efficiency(load, fair)
         if efficiency < worst:

@@ -37,9 +37,12 @@ def share_zones(members: "Sequence[Member]", n: int) -> tuple[list[ZoneShare], i
     for index, member in enumerate(members):
         by_zone.setdefault(member.zone, []).append(index)
     level = 0
-    while level < n and sum(min(level + 1, len(each)) for each in by_zone.values()) <= n:
+    while (
+        level < n
+        and sum(min(level + 1, len(zone_members)) for zone_members in by_zone.values()) <= n
+    ):
         level += 1
-    lows = {zone: min(level, len(each)) for zone, each in by_zone.items()}
+    lows = {zone: min(level, len(zone_members)) for zone, zone_members in by_zone.items()}
     remainder = min(n, len(members)) - sum(lows.values())
     most = level + 1 if remainder else level
     shares = [
@@ -55,35 +58,37 @@ class ZoneRule:
     Members and zones are represented by indexes.
     """
 
-    __slots__ = ("_few", "_high", "_low", "_remainder", "of")
+    __slots__ = ("_has_few_zones", "_high", "_low", "_remainder", "zone_of")
 
     def __init__(self, members: "Sequence[Member]", n: int) -> None:
         shares, self._remainder = share_zones(members, n)
-        self.of = [0] * len(members)  # The zone of each member.
+        self.zone_of = [0] * len(members)  # The zone of each member.
         for zone, share in enumerate(shares):
             for member in share.members:
-                self.of[member] = zone
+                self.zone_of[member] = zone
         self._low = [share.low for share in shares]
         self._high = [share.high for share in shares]
         # With more than ``n`` zones, no zone ever has two owners of a partition.
-        self._few = len(shares) <= n
+        self._has_few_zones = len(shares) <= n
 
     def crowded(self, owners: Sequence[int]) -> list[int]:
         """Return the owners in overrepresented zones, at least one of which must be removed.
 
         The result is empty if the list can be completed without removing an owner.
         """
-        of = self.of
-        held: dict[int, int] = {}
+        zone_of = self.zone_of
+        zone_counts: dict[int, int] = {}
         for owner in owners:
-            held[of[owner]] = held.get(of[owner], 0) + 1
+            zone_counts[zone_of[owner]] = zone_counts.get(zone_of[owner], 0) + 1
         extra = 0
-        for zone, count in held.items():
+        for zone, count in zone_counts.items():
             if count > self._high[zone]:
-                return [owner for owner in owners if of[owner] == zone]
+                return [owner for owner in owners if zone_of[owner] == zone]
             extra += max(0, count - self._low[zone])
         if extra > self._remainder:
-            return [owner for owner in owners if held[of[owner]] > self._low[of[owner]]]
+            return [
+                owner for owner in owners if zone_counts[zone_of[owner]] > self._low[zone_of[owner]]
+            ]
         return []
 
     def closed(self, owners: Sequence[int]) -> list[int]:
@@ -91,14 +96,16 @@ class ZoneRule:
 
         The list of owners must be incomplete, and must not have overrepresented zones.
         """
-        if not self._few:
-            return [self.of[owner] for owner in owners]
-        held = [0] * len(self._low)
+        if not self._has_few_zones:
+            return [self.zone_of[owner] for owner in owners]
+        zone_counts = [0] * len(self._low)
         for owner in owners:
-            held[self.of[owner]] += 1
-        extra = sum([max(0, count - low) for count, low in zip(held, self._low, strict=True)])
-        most = self._high if extra < self._remainder else self._low
-        return [zone for zone, count in enumerate(held) if count >= most[zone]]
+            zone_counts[self.zone_of[owner]] += 1
+        extra = sum(
+            [max(0, count - low) for count, low in zip(zone_counts, self._low, strict=True)]
+        )
+        limits = self._high if extra < self._remainder else self._low
+        return [zone for zone, count in enumerate(zone_counts) if count >= limits[zone]]
 
 
 def fair_shares(
@@ -120,17 +127,21 @@ def fair_shares(
         """Return the load of each zone when every member holds ``level`` per unit of weight."""
         filled = []
         for share in shares:
-            wish = sum(min(partitions * UNIT, level * weights[m]) for m in share.members)
-            wish = max(wish, share.low * partitions * UNIT)
-            filled.append(min(wish, share.high * partitions * UNIT))
+            zone_load = sum(min(partitions * UNIT, level * weights[m]) for m in share.members)
+            zone_load = max(zone_load, share.low * partitions * UNIT)
+            filled.append(min(zone_load, share.high * partitions * UNIT))
         return filled
 
     highest = partitions * UNIT
-    by_zone = filled_to(_lowest(lambda level: sum(filled_to(level)) >= replicas * UNIT, highest))
+    by_zone = filled_to(
+        _lowest_level(lambda level: sum(filled_to(level)) >= replicas * UNIT, highest)
+    )
     in_zones = [sum([held[m] for m in share.members]) for share in shares]
-    whole = _round_to(by_zone, replicas, [share.high * partitions for share in shares], in_zones)
+    zone_targets = _round_to(
+        by_zone, replicas, [share.high * partitions for share in shares], in_zones
+    )
     targets = [0] * len(members)
-    for share, in_zone in zip(shares, whole, strict=True):
+    for share, in_zone in zip(shares, zone_targets, strict=True):
         own_weights = [weights[m] for m in share.members]
         within = _share_within(own_weights, in_zone, partitions, [held[m] for m in share.members])
         for member, target in zip(share.members, within, strict=True):
@@ -147,11 +158,11 @@ def _share_within(
     def wishes(level: int) -> list[int]:
         return [min(cap, level * weight) for weight in weights]
 
-    level = _lowest(lambda level: sum(wishes(level)) >= replicas * UNIT, cap)
+    level = _lowest_level(lambda level: sum(wishes(level)) >= replicas * UNIT, cap)
     return _round_to(wishes(level), replicas, [partitions] * len(weights), held)
 
 
-def _lowest(enough: Callable[[int], bool], high: int) -> int:
+def _lowest_level(enough: Callable[[int], bool], high: int) -> int:
     """Return the lowest level that satisfies ``enough``, by binary search.
 
     ``high`` must satisfy it.
@@ -167,7 +178,7 @@ def _lowest(enough: Callable[[int], bool], high: int) -> int:
 
 
 def _round_to(
-    wishes: Sequence[int], total: int, caps: Sequence[int], held: Sequence[int]
+    exact_shares: Sequence[int], total: int, caps: Sequence[int], held: Sequence[int]
 ) -> list[int]:
     """Round fixed-point shares to integer replica counts that add up to ``total``.
 
@@ -175,25 +186,25 @@ def _round_to(
     fraction. The exact shares exceed ``total`` by less than one replica, so rounding all of them
     down never gives too many.
     """
-    whole = [wish // UNIT for wish in wishes]
-    missing = total - sum(whole)
+    rounded = [share // UNIT for share in exact_shares]
+    missing = total - sum(rounded)
 
     def urgency(i: int) -> tuple[bool, bool, int, int]:
-        rest = wishes[i] % UNIT
-        return rest == 0, held[i] <= whole[i], -rest, i
+        fraction = exact_shares[i] % UNIT
+        return fraction == 0, held[i] <= rounded[i], -fraction, i
 
-    order = sorted(range(len(wishes)), key=urgency)
+    order = sorted(range(len(exact_shares)), key=urgency)
     while missing > 0:
         for i in order:
-            if missing > 0 and whole[i] < caps[i]:
-                whole[i] += 1
+            if missing > 0 and rounded[i] < caps[i]:
+                rounded[i] += 1
                 missing -= 1
-    return whole
+    return rounded
 
 
-def draw(one: int, other: int) -> int:
+def hash_pair(first: int, second: int) -> int:
     """Return a deterministic, pseudo-random 32-bit hash of two integers."""
-    x = (one * 0x9E3779B1 + other * 0x85EBCA6B + 0x27D4EB2F) & 0xFFFFFFFF
+    x = (first * 0x9E3779B1 + second * 0x85EBCA6B + 0x27D4EB2F) & 0xFFFFFFFF
     x = ((x ^ x >> 15) * 0x2C1B3C6D) & 0xFFFFFFFF
     x = ((x ^ x >> 12) * 0x297A2D39) & 0xFFFFFFFF
     return x ^ x >> 15

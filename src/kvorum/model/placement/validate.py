@@ -3,7 +3,7 @@
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING
 
-from kvorum.model.placement.rebalance import LISTED_FALLBACKS, Placed, least_moves
+from kvorum.model.placement.rebalance import LISTED_FALLBACKS, PartitionPlacement, least_moves
 from kvorum.model.placement.target_shares import ZoneRule, fair_shares
 
 if TYPE_CHECKING:
@@ -13,8 +13,8 @@ if TYPE_CHECKING:
 def check_plan(
     members: "Sequence[Member]",
     n: int,
-    present: Sequence[Placed],
-    planned: Sequence[Placed],
+    present: Sequence[PartitionPlacement],
+    planned: Sequence[PartitionPlacement],
     gone: Collection[int] = (),
 ) -> str:
     """Return a description of the first rule that a plan breaks, or an empty string if it is valid.
@@ -23,46 +23,50 @@ def check_plan(
     call.
     """
     staying = [member for member in members if member.id not in gone]
-    copies = min(n, len(staying))
+    owner_count = min(n, len(staying))
     if len(planned) != len(present):
         return f"the plan has {len(planned)} partitions, but the ring has {len(present)}"
-    index = {member.id: at for at, member in enumerate(staying)}
+    index = {member.id: position for position, member in enumerate(staying)}
     rule = ZoneRule(staying, n)
-    held = [0] * len(staying)
+    replica_counts = [0] * len(staying)
     moved = forced = 0
     for partition, (before, after) in enumerate(zip(present, planned, strict=True)):
-        wrong = _check_lists(after, index, copies, min(LISTED_FALLBACKS, len(staying) - copies))
+        error = _check_lists(
+            after, index, owner_count, min(LISTED_FALLBACKS, len(staying) - owner_count)
+        )
         owners = [index[owner] for owner in after.owners if owner in index]
-        if not wrong and rule.crowded(owners):
-            wrong = "its owners span fewer zones than they could"
-        if wrong:
-            return f"partition {partition}: {wrong}"
+        if not error and rule.crowded(owners):
+            error = "its owners span fewer zones than they could"
+        if error:
+            return f"partition {partition}: {error}"
         for owner in owners:
-            held[owner] += 1
+            replica_counts[owner] += 1
         moved += len([owner for owner in after.owners if owner not in before.owners])
-        kept = [index[owner] for owner in before.owners if owner in index]
-        forced += copies - len(kept) + len(rule.crowded(kept))
-    fair = fair_shares(staying, n, len(present), held)
-    for member, has, share in zip(staying, held, fair, strict=True):
-        if abs(has - share) > 1:
-            return f"{member.name} would own {has} partitions, but its fair share is {share}"
+        remaining_owners = [index[owner] for owner in before.owners if owner in index]
+        forced += owner_count - len(remaining_owners) + len(rule.crowded(remaining_owners))
+    fair = fair_shares(staying, n, len(present), replica_counts)
+    for member, count, share in zip(staying, replica_counts, fair, strict=True):
+        if abs(count - share) > 1:
+            return f"{member.name} would own {count} partitions, but its fair share is {share}"
     least = least_moves(members, n, present, gone)
     if moved > 2 * (least + max(0, forced)):
         return f"{moved} replicas would move, but {least} moves are enough for fair shares"
     return ""
 
 
-def _check_lists(placed: Placed, index: dict[int, int], copies: int, fallbacks: int) -> str:
+def _check_lists(
+    placed: PartitionPlacement, index: dict[int, int], owner_count: int, fallback_count: int
+) -> str:
     """Return an error if the owner or fallback list of a partition is invalid, else an empty
     string.
     """
     for member in placed.owners + placed.fallbacks:
         if member not in index:
             return f"member {member} is leaving, lost or unknown, but would hold a replica"
-    if len(placed.owners) != copies:
-        return f"has {len(placed.owners)} owners instead of {copies}"
-    if len(dict.fromkeys(placed.owners + placed.fallbacks)) != copies + len(placed.fallbacks):
+    if len(placed.owners) != owner_count:
+        return f"has {len(placed.owners)} owners instead of {owner_count}"
+    if len(dict.fromkeys(placed.owners + placed.fallbacks)) != owner_count + len(placed.fallbacks):
         return "names a member twice"
-    if len(placed.fallbacks) != fallbacks:
-        return f"has {len(placed.fallbacks)} fallbacks instead of {fallbacks}"
+    if len(placed.fallbacks) != fallback_count:
+        return f"has {len(placed.fallbacks)} fallbacks instead of {fallback_count}"
     return ""

@@ -40,7 +40,7 @@ ABSENT: Final = b"absent"
 FIRST_COUNTER: Final = b"\0\0\0\1"
 # The CRC-32 of any byte string that ends with the little-endian CRC-32 of the preceding bytes. No
 # other last four bytes give this result.
-CRC_OF_WHOLE: Final = 0x2144DF1C
+CRC_RESIDUE: Final = 0x2144DF1C
 
 _head: Final = Struct("<BBHHH12sQ")
 _pack_head: Final = _head.pack
@@ -63,26 +63,26 @@ def key_digest(engine_key: bytes) -> bytes:
     return engine_key[SECOND_HASH_OFFSET:SORT_KEY_OFFSET] + _pack_checksum(sort_key_sum)
 
 
-def context_of_record(engine_key: bytes, data: bytes, clock: int, at: int = 0) -> bytes:
+def context_of_record(engine_key: bytes, data: bytes, clock: int, offset: int = 0) -> bytes:
     """Return the context for a get, which covers all dots of the record at ``offset``."""
     # The counts of entries and runs have the same offset in record and context headers.
-    counts = read_i64_le(data, at) & 0xFFFF_FFFF_0000
-    start = at + RECORD_HEAD_BYTES
+    counts = read_i64_le(data, offset) & 0xFFFF_FFFF_0000
+    start = offset + RECORD_HEAD_BYTES
     end = start + ENTRY_BYTES * (counts >> 16 & 0xFFFF) + RUN_BYTES * (counts >> 32)
-    made = BytesWriter()
-    write_i64_le(made, FORMAT | counts)
+    writer = BytesWriter()
+    write_i64_le(writer, FORMAT | counts)
     if len(engine_key) == SORT_KEY_OFFSET:
-        write_i64_le(made, read_i64_le(engine_key, SECOND_HASH_OFFSET))
-        made.write(NO_SORT_KEY)
+        write_i64_le(writer, read_i64_le(engine_key, SECOND_HASH_OFFSET))
+        writer.write(NO_SORT_KEY)
     else:
-        made.write(key_digest(engine_key))
-    write_i64_le(made, clock)
-    made.write(data[start:end])
-    write_u32(made, _crc32(made.getvalue()))
-    return made.getvalue()
+        writer.write(key_digest(engine_key))
+    write_i64_le(writer, clock)
+    writer.write(data[start:end])
+    write_u32(writer, _crc32(writer.getvalue()))
+    return writer.getvalue()
 
 
-def context_of_seen(engine_key: bytes, seen: Seen, clock: int) -> bytes:
+def context_of_dots(engine_key: bytes, seen: Seen, clock: int) -> bytes:
     """Return the context for a set of dots."""
     entry_count, run_count, encoded = seen.encode()
     digest = key_digest(engine_key)
@@ -112,14 +112,14 @@ def check_context(engine_key: bytes, context: bytes) -> None:
         raise ContextInvalid(
             "the context is truncated; pass the context from a get or put unchanged"
         )
-    form, zero, entry_count, run_count, more, digest, _ = _unpack_head(context, 0)
-    if form != FORMAT:
-        raise ContextInvalid(f"context format {form} is unknown here (known: {FORMAT})")
+    format_version, zero, entry_count, run_count, padding, digest, _ = _unpack_head(context, 0)
+    if format_version != FORMAT:
+        raise ContextInvalid(f"context format {format_version} is unknown here (known: {FORMAT})")
     end = HEAD_BYTES + ENTRY_BYTES * entry_count + RUN_BYTES * run_count
     if (
         len(context) != end + CHECKSUM_BYTES
         or zero
-        or more
+        or padding
         or crc32(context[:end]) != _unpack_checksum(context, end)[0]
     ):
         raise ContextInvalid("the context is damaged; pass the context from a get or put unchanged")
@@ -129,9 +129,9 @@ def check_context(engine_key: bytes, context: bytes) -> None:
         raise ContextInvalid("the context belongs to another key or table")
 
 
-def is_whole(context: bytes) -> bool:
+def has_valid_checksum(context: bytes) -> bool:
     """Return whether the checksum of a context is correct."""
-    return _crc32(context) == CRC_OF_WHOLE
+    return _crc32(context) == CRC_RESIDUE
 
 
 def context_clock(context: bytes) -> int:
@@ -140,7 +140,7 @@ def context_clock(context: bytes) -> int:
     return clock
 
 
-def context_seen(context: bytes) -> Seen:
+def context_dots(context: bytes) -> Seen:
     """Return the set of dots in the context."""
     _, _, entry_count, run_count, _, _, _ = _unpack_head(context, 0)
     return Seen.decode(context, HEAD_BYTES, entry_count, run_count)
@@ -163,7 +163,7 @@ def has_seen(record: bytes, context: bytes) -> bool:
     )
 
 
-def same_seen(context: bytes, record: bytes) -> bool:
+def has_same_dots(context: bytes, record: bytes) -> bool:
     """Return whether a context and a record have the same dots, as in a read-modify-write."""
     if context[2:6] != record[2:6]:
         return False

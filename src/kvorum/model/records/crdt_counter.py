@@ -40,7 +40,7 @@ SUM_MAX: Final = (1 << 63) - 1
 SUM_BYTES: Final = 8
 SLOT_BYTES: Final = DOT_BYTES + SUM_BYTES
 # If a record has more values, the next increment packs all slots into a single value.
-VALUES_USUAL: Final = 16
+UNPACKED_VALUES_MAX: Final = 16
 CONTENT_TYPE: Final = b"application/json"  # The content type with which readers receive the sum.
 
 Slots = dict[bytes, tuple[bytes, int]]  # Maps each actor to the dot and the sum of its slot.
@@ -58,7 +58,7 @@ def amount_of(change: bytes) -> int:
     return amount
 
 
-def counted(record: bytes, amount: int, dot: bytes, clock: int) -> bytes:
+def increment_counter(record: bytes, amount: int, dot: bytes, clock: int) -> bytes:
     """Return ``record`` after an increment by the store whose next dot is ``dot``.
 
     Raises ``ValueError`` if the sum in the slot would overflow.
@@ -66,55 +66,57 @@ def counted(record: bytes, amount: int, dot: bytes, clock: int) -> bytes:
     actor = dot[:ACTOR_BYTES]
     values = split_values(record) if record else []
     slots: Slots = {}
-    taken: Slots = {}  # The slots of the replaced values, which the new value must carry.
+    carried: Slots = {}  # The slots of the replaced values, which the new value must carry.
     replaced = Seen()
     for value in map(Value, values):
         if not value.tombstone:
-            found = _slots_of(value)
-            _take_latest(slots, found)
-            if value.dot.startswith(actor) or len(values) > VALUES_USUAL:
-                _take_latest(taken, found)
+            value_slots = _slots_of(value)
+            _merge_slots(slots, value_slots)
+            if value.dot.startswith(actor) or len(values) > UNPACKED_VALUES_MAX:
+                _merge_slots(carried, value_slots)
                 replaced.add(value.dot)
-    taken.pop(actor, None)
+    carried.pop(actor, None)
     amount += slots.get(actor, (dot, 0))[1]
     if abs(amount) > SUM_MAX:
         raise ValueError("the counter would exceed 63 bits")
-    slot = pack_value(dot, clock, 0, NO_PUT_ID, False, b"", _pack_sum(amount) + _packed(taken))
+    slot = pack_value(
+        dot, clock, 0, NO_PUT_ID, False, b"", _pack_sum(amount) + _pack_slots(carried)
+    )
     return update(record or None, replaced, slot)
 
 
-def cleared(record: bytes, read: bytes, dot: bytes, clock: int) -> bytes:
+def clear_counter(record: bytes, read: bytes, dot: bytes, clock: int) -> bytes:
     """Return ``record`` after a delete. ``read`` is the record that the delete read
     from replicas.
     """
     seen: Slots = {}
     replaced = Seen()
-    for each in (record, read):
-        if each:
-            slots, notes = _parts(each)
-            _take_latest(seen, slots)
-            _take_latest(seen, notes)
-            for value in map(Value, split_values(each)):
+    for source in (record, read):
+        if source:
+            slots, deleted = _decode_slots(source)
+            _merge_slots(seen, slots)
+            _merge_slots(seen, deleted)
+            for value in map(Value, split_values(source)):
                 if value.tombstone:
                     replaced.add(value.dot)
     # The marker needs data even if there are no slots, or it would look like an ordinary tombstone.
-    data = _packed(seen or {dot[:ACTOR_BYTES]: (dot, 0)})
-    note = pack_value(dot, clock, 0, NO_PUT_ID, True, b"", data)
-    return update(record or None, replaced, note)
+    data = _pack_slots(seen or {dot[:ACTOR_BYTES]: (dot, 0)})
+    marker = pack_value(dot, clock, 0, NO_PUT_ID, True, b"", data)
+    return update(record or None, replaced, marker)
 
 
 def total_of(record: bytes) -> int:
     """Return the current value of the counter."""
-    slots, notes = _parts(record)
+    slots, deleted = _decode_slots(record)
     total = 0
     for actor, (dot, count) in slots.items():
-        note = notes.get(actor)
-        if note is None:
+        deleted_slot = deleted.get(actor)
+        if deleted_slot is None:
             total += count
-        elif note[0] < dot:
+        elif deleted_slot[0] < dot:
             # Otherwise the delete has seen this version of the slot or a later one, so the slot
             # adds nothing.
-            total += count - note[1]
+            total += count - deleted_slot[1]
     return total
 
 
@@ -122,51 +124,51 @@ def is_cleared(record: bytes) -> bool:
     """Return whether the record is a counter that was deleted and whose value is zero."""
     if not record_flags(record, 0) & HAS_TOMBSTONE:
         return False
-    _, notes = _parts(record)
-    return bool(notes) and total_of(record) == 0
+    _, deleted = _decode_slots(record)
+    return bool(deleted) and total_of(record) == 0
 
 
 def as_one_value(record: bytes) -> bytes:
     """Return the record as readers receive it, with the sum as its only value."""
     latest = max(split_values(record))[:DOT_BYTES]
-    gone = is_cleared(record)
-    data = b"" if gone else b"%d" % total_of(record)
-    kind = b"" if gone else CONTENT_TYPE
-    value = pack_value(latest, highest_clock(record), 0, NO_PUT_ID, gone, kind, data)
+    is_deleted = is_cleared(record)
+    data = b"" if is_deleted else b"%d" % total_of(record)
+    content_type = b"" if is_deleted else CONTENT_TYPE
+    value = pack_value(latest, highest_clock(record), 0, NO_PUT_ID, is_deleted, content_type, data)
     return assemble(0, 0, 0, b"", [value])
 
 
-def _parts(record: bytes) -> tuple[Slots, Slots]:
+def _decode_slots(record: bytes) -> tuple[Slots, Slots]:
     """Return the current slots of a record, and the slots in its delete markers."""
     slots: Slots = {}
-    notes: Slots = {}
+    deleted: Slots = {}
     for value in map(Value, split_values(record)):
-        _take_latest(notes if value.tombstone else slots, _slots_of(value))
-    return slots, notes
+        _merge_slots(deleted if value.tombstone else slots, _slots_of(value))
+    return slots, deleted
 
 
 def _slots_of(value: Value) -> Slots:
     """Decode the slots in one value or delete marker."""
     data = value.data
-    found: Slots = {}
+    slots: Slots = {}
     start = 0
     if not value.tombstone and len(data) >= SUM_BYTES:
-        found[value.dot[:ACTOR_BYTES]] = value.dot, int(_unpack_sum(data, 0)[0])
+        slots[value.dot[:ACTOR_BYTES]] = value.dot, int(_unpack_sum(data, 0)[0])
         start = SUM_BYTES
     for position in range(start, len(data) - SLOT_BYTES + 1, SLOT_BYTES):
         dot = data[position : position + DOT_BYTES]
-        found[dot[:ACTOR_BYTES]] = dot, int(_unpack_sum(data, position + DOT_BYTES)[0])
-    return found
+        slots[dot[:ACTOR_BYTES]] = dot, int(_unpack_sum(data, position + DOT_BYTES)[0])
+    return slots
 
 
-def _packed(slots: Slots) -> bytes:
+def _pack_slots(slots: Slots) -> bytes:
     """Encode slots for the data of a value."""
     return b"".join([slots[actor][0] + _pack_sum(slots[actor][1]) for actor in sorted(slots)])
 
 
-def _take_latest(known: Slots, more: Slots) -> None:
+def _merge_slots(slots: Slots, more: Slots) -> None:
     """Merge ``more`` into ``slots``, keeping the slot with the latest dot for each actor."""
     for actor, slot in more.items():
-        held = known.get(actor)
-        if held is None or held[0] < slot[0]:
-            known[actor] = slot
+        current = slots.get(actor)
+        if current is None or current[0] < slot[0]:
+            slots[actor] = slot

@@ -65,12 +65,12 @@ def unpack_field(field: bytes) -> tuple[bytes, bytes]:
     return field[2:end], field[end:]
 
 
-def written(content_type: bytes, data: bytes) -> bytes:
+def encode_element_write(content_type: bytes, data: bytes) -> bytes:
     """Encode the part of a change that writes an element."""
     return pack_value(NO_DOT, 0, 0, NO_PUT_ID, False, content_type, data)
 
 
-def removed(content_type: bytes, data: bytes) -> bytes:
+def encode_element_removal(content_type: bytes, data: bytes) -> bytes:
     """Encode the part of a change that removes an element. For a map, ``data`` has
     only the name.
     """
@@ -91,7 +91,7 @@ def decode_change(change: bytes, resolution: Resolution) -> dict[bytes, bytes]:
     Elements to be removed map to empty bytes. If a name occurs twice, the later occurrence wins.
     Raises ``RecordInvalid`` if the change is malformed.
     """
-    found: dict[bytes, bytes] = {}
+    elements: dict[bytes, bytes] = {}
     position = 0
     while position < len(change):
         if position + VALUE_HEAD_BYTES > len(change):
@@ -104,16 +104,16 @@ def decode_change(change: bytes, resolution: Resolution) -> dict[bytes, bytes]:
         if resolution is MAP:
             unpack_field(value[VALUE_HEAD_BYTES + type_length :])
         if flags & TOMBSTONE:
-            found[name_of(value[:FLAGS_AT] + b"\0" + value[TYPE_LENGTH_AT:], resolution)] = b""
+            elements[name_of(value[:FLAGS_AT] + b"\0" + value[TYPE_LENGTH_AT:], resolution)] = b""
         else:
-            found[name_of(value, resolution)] = value[CONTENT_AT:]
+            elements[name_of(value, resolution)] = value[CONTENT_AT:]
         position = end
-    if not found:
+    if not elements:
         raise RecordInvalid("a set or map change contains no elements")
-    return found
+    return elements
 
 
-def changed(
+def apply_element_change(
     record: bytes,
     read: bytes,
     resolution: Resolution,
@@ -155,18 +155,20 @@ def changed(
         # replaced.
         return extended_by(record, *seen.encode(), new), last
     values = [
-        value for value in _present(record, wall) if name_of(value, resolution) not in elements
+        value
+        for value in _visible_values(record, wall)
+        if name_of(value, resolution) not in elements
     ]
     if not new:
         seen.add(dot)
         if not values:
             new.append(pack_value(dot, clock, 0, put_id, True, b"", b""))
-    place = bisect(values, dot)
-    values[place:place] = new
+    position = bisect(values, dot)
+    values[position:position] = new
     return assemble(0, *seen.encode(), values), last
 
 
-def _present(record: bytes, wall: int) -> list[bytes]:
+def _visible_values(record: bytes, wall: int) -> list[bytes]:
     """Return the encoded values that readers see, which are none if the record has expired."""
     if not record or (record_flags(record, 0) & EXPIRES and not holds_value(record, 0, wall)):
         return []

@@ -29,7 +29,7 @@ HINT_HEAD_BYTES: Final = _head.size
 _owner: Final = Struct("<H")
 
 
-class OtherKey(ValueError):
+class PartitionKeyMismatch(ValueError):
     """Two stored records have the same engine key but different partition keys, so
     one is damaged.
     """
@@ -60,41 +60,42 @@ def decode_hint(encoded: bytes) -> Hint:
     _, w, disks, count, created = _unpack_head(encoded, 0)
     end = HINT_HEAD_BYTES + 2 * count
     owners = tuple(
-        int.from_bytes(encoded[at : at + 2], "little") for at in range(HINT_HEAD_BYTES, end, 2)
+        int.from_bytes(encoded[offset : offset + 2], "little")
+        for offset in range(HINT_HEAD_BYTES, end, 2)
     )
     return Hint(w, disks, created, owners, encoded[end:])
 
 
-def hinted_copy(encoded: bytes) -> bytes:
+def stored_record_of_hint(encoded: bytes) -> bytes:
     """Return the stored record inside an encoded hint."""
     return encoded[HINT_HEAD_BYTES + 2 * encoded[3] :]
 
 
-def joined(held: Hint, received: Hint) -> Hint:
+def merge_hints(local: Hint, received: Hint) -> Hint:
     """Merge two hints, keeping the local actor of ``local``. Raises ``PartitionKeyMismatch``."""
     return Hint(
-        max(held.w, received.w),
-        max(held.disks, received.disks),
-        min(held.created, received.created),
-        tuple(sorted({*held.owners, *received.owners})),
-        joined_copy(held.copy, received.copy),
+        max(local.w, received.w),
+        max(local.disks, received.disks),
+        min(local.created, received.created),
+        tuple(sorted({*local.owners, *received.owners})),
+        merge_stored_records(local.copy, received.copy),
     )
 
 
-def joined_copy(held: bytes, received: bytes) -> bytes:
+def merge_stored_records(local: bytes, received: bytes) -> bytes:
     """Merge two stored records, keeping the local actor of ``local``.
 
     Raises ``PartitionKeyMismatch`` if their partition keys differ.
     """
     offset = record_offset(received)
-    if record_offset(held) != offset or held[HEAD_BYTES:offset] != received[HEAD_BYTES:offset]:
-        raise OtherKey("two different partition keys have the same engine key")
-    if supersedes_at(held, offset, received, offset):
-        return held
-    if supersedes_at(received, offset, held, offset):
-        own = own_dot(held)
-        return received if own == NO_OWN else with_own(received, own)
-    return held[:offset] + merge(held[offset:], received[offset:])
+    if record_offset(local) != offset or local[HEAD_BYTES:offset] != received[HEAD_BYTES:offset]:
+        raise PartitionKeyMismatch("two different partition keys have the same engine key")
+    if supersedes_at(local, offset, received, offset):
+        return local
+    if supersedes_at(received, offset, local, offset):
+        local_dot = own_dot(local)
+        return received if local_dot == NO_OWN else with_own(received, local_dot)
+    return local[:offset] + merge(local[offset:], received[offset:])
 
 
 assert HINT_HEAD_BYTES == 12

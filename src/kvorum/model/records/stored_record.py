@@ -28,7 +28,7 @@ from librt.strings import (
 from mypy_extensions import i64
 
 from kvorum.model.binary import Unpack, write_u32
-from kvorum.model.records.causal_context import CHECKSUM_BYTES, is_whole
+from kvorum.model.records.causal_context import CHECKSUM_BYTES, has_valid_checksum
 from kvorum.model.records.causal_context import HEAD_BYTES as CONTEXT_HEAD_BYTES
 from kvorum.model.records.record import (
     EXPIRES,
@@ -213,7 +213,7 @@ def rewritten(
         write_i64_le(made, first)
         write_i64_be(made, last)
         start += ENTRY_BYTES
-    if not is_there or not is_whole(context):
+    if not is_there or not has_valid_checksum(context):
         return None
     write_i64_le(made, own_first)
     write_i64_be(made, own_last + 1)

@@ -33,7 +33,7 @@ from collections.abc import Callable, Generator
 from typing import Final, TypeAlias, TypeVar
 
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_RECORDS, table_id_of
-from kvorum.model.merkle import LEAVES, Trees, entry_hash, leaf_of, leaf_start, spans_of
+from kvorum.model.merkle import LEAVES, MerkleTrees, entry_hash, leaf_of, leaf_start, spans_of
 from kvorum.protocol.anti_entropy.repair_batch import RepairBatch
 from kvorum.protocol.background_scheduler import (
     BYTES_SHIFT,
@@ -131,7 +131,7 @@ class ReplicaReader:
         self.background = background
         self.env = shared.env
         self._scanner = Scanner(shared.store)
-        self.trees: Trees = records.trees
+        self.trees: MerkleTrees = records.trees
         self.block_shift = min(shared.ring.shift, BLOCK_SHIFT)
 
     def partition_of(self, leaf: int) -> int:

@@ -18,7 +18,7 @@ from typing import Final
 from kvorum.errors import OVERLOADED as REFUSED
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS, partition_range
 from kvorum.model.keyspace import BEYOND_HINTS
-from kvorum.model.records.hint import Hint, OtherKey, decode_hint, joined
+from kvorum.model.records.hint import Hint, PartitionKeyMismatch, decode_hint, merge_hints
 from kvorum.model.records.record import RecordInvalid
 from kvorum.model.records.stored_record import (
     HEAD_BYTES,
@@ -236,8 +236,8 @@ class Hints:
             if local_dot != NO_OWN:
                 self._version_writer.check_received(local_dot, copy[record_offset(copy) :])
             try:
-                hint = joined(existing, hint)
-            except OtherKey:
+                hint = merge_hints(existing, hint)
+            except PartitionKeyMismatch:
                 shared.env.report("key_mismatch", engine_key=key.hex())
                 self.refusal = "this key cannot be stored, because another key has the same hash"
                 return NOT_ASSIGNED

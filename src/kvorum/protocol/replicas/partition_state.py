@@ -479,7 +479,7 @@ class Partitions:
     def on_synced(self, partition: Partition, member: int, is_whole: bool = False) -> None:
         """Record an anti-entropy run with a member that began under the current assignment.
 
-        ``is_whole`` says that the member's replica was complete and not catching up at that time.
+        ``has_valid_checksum`` says that the member's replica was complete and not catching up at that time.
         """
         if member in partition.unsynced_owners:
             partition.unsynced_owners = tuple(

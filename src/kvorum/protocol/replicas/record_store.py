@@ -27,8 +27,8 @@ from typing import Final
 from mypy_extensions import i64
 
 from kvorum.model.key_hashing import SPACE_HINTS, partition_range
-from kvorum.model.merkle import LEAVES, Trees
-from kvorum.model.records.hint import hinted_copy
+from kvorum.model.merkle import LEAVES, MerkleTrees
+from kvorum.model.records.hint import stored_record_of_hint
 from kvorum.model.records.merge import without_data
 from kvorum.model.records.reapable import NEVER, gone_at, is_gone
 from kvorum.model.records.record import (
@@ -93,7 +93,7 @@ class RecordStore:
         self._clocks = clocks
         self._store = store
         self._max_clock_skew = shared.config.max_clock_skew_ms * 1000
-        self.trees = Trees()
+        self.trees = MerkleTrees()
         self.table_stats = TableStatsIndex()
         self._partitions = ring.partitions
         self._actors_usual: i64 = ring.n
@@ -120,7 +120,7 @@ class RecordStore:
         if it is damaged.
         """
         stored = self._store.get(SPACE_HINTS + key[1:])
-        return hinted_copy(stored) if stored else stored
+        return stored_record_of_hint(stored) if stored else stored
 
     def write(self, key: bytes, held: bytes | None, copy: bytes) -> None:
         """Replace the stored record ``held`` by ``copy``. ``held`` must be the
@@ -166,8 +166,8 @@ class RecordStore:
         low, high = partition_range(partition, shift)
         self._store.drop_range(low, high)
         first, end = partition << shift, partition + 1 << shift
-        if leaves := self.trees.filled(first, end):
-            self.table_stats.drop(leaves, self.trees.filled(0, LEAVES))
+        if leaves := self.trees.count_nonempty(first, end):
+            self.table_stats.drop(leaves, self.trees.count_nonempty(0, LEAVES))
         self.trees.clear(first, end)
         for by_partition in (self.unreaped, self.many_actors, self.due, self.data_due):
             by_partition.pop(partition, None)

@@ -15,7 +15,7 @@ The same scan rebuilds the table statistics if they are unknown (``table_stats.p
 from typing import Final
 
 from kvorum.model.key_hashing import SPACE_RECORDS
-from kvorum.model.merkle import LEAF_BYTES, LEAVES, NO_LEAF, Trees, leaf_of, leaf_start
+from kvorum.model.merkle import LEAF_BYTES, LEAVES, NO_LEAF, MerkleTrees, leaf_of, leaf_start
 from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import RECORD_READ, BackgroundScheduler, Task
 from kvorum.protocol.replicas.record_store import RecordStore
@@ -63,7 +63,7 @@ class Scrub(Task):
         self._quarantines = 0  # Number of quarantined records at the last check.
         self._scrub_at = 0  # The next leaf for the periodic scrub.
         self._scanner = Scanner(store)
-        self.trees: Trees = records.trees
+        self.trees: MerkleTrees = records.trees
         if len(leaves) == LEAVES * LEAF_BYTES:
             self.trees.load(leaves)
         elif store.start_count > 1 and not store.volatile:
@@ -140,7 +140,7 @@ class Scrub(Task):
             self.check_quarantine()
             scanner.stop()
             return scanner.cost
-        wrong = trees.scanned(rows, scanner.at) + inventory.scanned(rows, start, scanner.at)
+        wrong = trees.add_scanned(rows, scanner.at) + inventory.scanned(rows, start, scanner.at)
         if wrong:
             shared.env.counters.leaves_mended += wrong
             shared.env.report("leaves_mended", count=wrong, first_leaf=first)

@@ -36,16 +36,16 @@ from kvorum.model.records.causal_context import (
     ContextInvalid,
     check_context,
     context_clock,
+    context_dots,
     context_of_dot,
+    context_of_dots,
     context_of_record,
-    context_of_seen,
-    context_seen,
-    is_whole,
-    same_seen,
+    has_same_dots,
+    has_valid_checksum,
 )
 from kvorum.model.records.causal_context import HEAD_BYTES as CONTEXT_HEAD_BYTES
-from kvorum.model.records.crdt_counter import amount_of, cleared, counted
-from kvorum.model.records.crdt_set_map import changed, decode_change
+from kvorum.model.records.crdt_counter import amount_of, clear_counter, increment_counter
+from kvorum.model.records.crdt_set_map import apply_element_change, decode_change
 from kvorum.model.records.hybrid_clock import HybridClock
 from kvorum.model.records.merge import (
     context_after_put,
@@ -160,7 +160,7 @@ class CreatedVersion:
             return context_of_record(key, new_record, self.clock, at), 0
         record = new_record[at:]
         seen = context_after_put(record, self.dot)
-        return context_of_seen(key, seen, self.clock), count_siblings(record, self.dot, wall)
+        return context_of_dots(key, seen, self.clock), count_siblings(record, self.dot, wall)
 
     def release(self, key: bytes, wall: int) -> None:
         """Free the record of a completed put. It is read from the store if it must
@@ -288,7 +288,7 @@ class VersionWriter:
         flags = (HAS_TOMBSTONE if put.is_delete else 0) | (EXPIRES if expiry else 0)
         seen = context[CONTEXT_HEAD_BYTES:-CHECKSUM_BYTES]
         copy = extended(held, put.partition_key, seen, flags, value)
-        if copy is None or not is_whole(context):
+        if copy is None or not has_valid_checksum(context):
             return None
         store.next_stamp()
         return copy
@@ -460,7 +460,7 @@ class VersionWriter:
             clock = put.after + 1 if put.after else self.clock.last
         else:
             clock = self.plain_clock.tick(wall)
-        new_record, dot = changed(
+        new_record, dot = apply_element_change(
             record,
             read,
             table.resolution,
@@ -486,9 +486,9 @@ class VersionWriter:
         clock = self.plain_clock.tick(self._env.wall)
         try:
             if put.is_delete:
-                new_record = cleared(record, read, dot, clock)
+                new_record = clear_counter(record, read, dot, clock)
             else:
-                new_record = counted(record, amount_of(put.value), dot, clock)
+                new_record = increment_counter(record, amount_of(put.value), dot, clock)
         except ValueError as error:
             raise NotWritten(BAD_REQUEST, str(error)) from error
         self._check_elements(record, new_record, table)
@@ -515,7 +515,7 @@ class VersionWriter:
         """
         known = 0
         if record:
-            if same_seen(context, record):
+            if has_same_dots(context, record):
                 return
             _, _, entries, runs, _ = head_of(record)
             known = entries + runs
@@ -586,9 +586,9 @@ class VersionWriter:
         """
         if record and entry_counter(record, actor) > counter:
             return True
-        if not context or (record and same_seen(context, record)):
+        if not context or (record and has_same_dots(context, record)):
             return False
-        runs = context_seen(context).runs.get(actor)
+        runs = context_dots(context).runs.get(actor)
         return runs is not None and runs[-1][1] > counter
 
     def _with_siblings(self, record: bytes, context: bytes, encoded: bytes) -> bytes:
@@ -596,8 +596,8 @@ class VersionWriter:
         if not record:
             if not context and encoded[ACTOR_BYTES:16] == b"\0\0\0\x01":
                 return first_record(encoded)
-            return update(None, context_seen(context) if context else None, encoded)
-        seen: Seen | None = context_seen(context) if context else None
+            return update(None, context_dots(context) if context else None, encoded)
+        seen: Seen | None = context_dots(context) if context else None
         seen, encoded = take_place_of_equals(record, seen, encoded)
         return update(record, seen, encoded)
 

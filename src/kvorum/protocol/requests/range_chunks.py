@@ -20,7 +20,7 @@ from kvorum.model.key_hashing import (
     TABLE_ID_OFFSET,
 )
 from kvorum.model.merkle import entry_hash
-from kvorum.model.records.hint import hinted_copy
+from kvorum.model.records.hint import stored_record_of_hint
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.environment import Environment
 from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
@@ -84,7 +84,7 @@ class ChunkReader:
         low, high = (walk.end, end) if reverse else (start, walk.at)
         damaged = self._store.buffer.holds_damaged(low, high)
         if hinted:
-            rows = [(SPACE_RECORDS + key[1:], hinted_copy(hint)) for key, hint in rows]
+            rows = [(SPACE_RECORDS + key[1:], stored_record_of_hint(hint)) for key, hint in rows]
             low, high = _to_record_space(low), _to_record_space(high)
         return RangeChunk(low, high, dict(rows), damaged)
 

@@ -12,7 +12,7 @@ from typing import Any
 
 from kvorum.errors import THROTTLED, Throttled
 from kvorum.model.key_hashing import TABLE_ID_BYTES
-from kvorum.model.rate_limits import BYTES, REQUESTS, SECOND, Allowance, limit_text
+from kvorum.model.rate_limits import BYTES, REQUESTS, SECOND, TokenBucket, limit_text
 from kvorum.overrides import override
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.outcomes import count_refusal
@@ -76,7 +76,7 @@ class RateLimiter:
         self._shared = shared
         self._tables = tables
         # Keyed by subject (a user or a table) and kind of limit.
-        self._buckets: dict[tuple[str, str], Allowance] = {}
+        self._buckets: dict[tuple[str, str], TokenBucket] = {}
         self._gate: Gate | None = None
         # The tables that have a limit. While this is empty, callers can skip ``admit``.
         self.limited_tables = tables.users.limited_tables
@@ -119,10 +119,10 @@ class RateLimiter:
         self.count_bytes(subject, size)
         return True
 
-    def _bucket(self, subject: str, kind: str) -> Allowance:
+    def _bucket(self, subject: str, kind: str) -> TokenBucket:
         bucket = self._buckets.get((subject, kind))
         if bucket is None:
-            bucket = self._buckets[subject, kind] = Allowance(self._shared.env.now)
+            bucket = self._buckets[subject, kind] = TokenBucket(self._shared.env.now)
         return bucket
 
     def is_counted(self, message: Any) -> bool:

@@ -19,7 +19,7 @@ from kvorum.model.cluster.regions import primary_region_of, region_name
 from kvorum.model.key_hashing import blake2b
 from kvorum.model.keyspace import SPACE_SWEPT, SPACE_TABLES, SPACE_USERS
 from kvorum.model.quorum import FIRST_RESOLUTIONS, Durability, Resolution
-from kvorum.model.rate_limits import limit_problem, limit_text, subject_of
+from kvorum.model.rate_limits import limit_error, limit_text, subject_of
 from kvorum.model.tables import (
     DEFAULT_TABLE,
     DEFAULT_TABLE_ID,
@@ -522,7 +522,7 @@ class Tables:
         """
         limits: list[Register] = []
         for kind, limit in wanted:
-            if problem := limit_problem(kind, limit):
+            if problem := limit_error(kind, limit):
                 raise BadRequest(problem)
             subject = subject_of(table_id)
             version = self.next_version(self.users.right(subject, kind))

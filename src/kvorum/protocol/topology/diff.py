@@ -28,7 +28,7 @@ from kvorum.model.cluster.topology import (
     topology_hash,
 )
 from kvorum.model.cluster.topology_history import NOTES_MAX
-from kvorum.model.placement.legacy_fallbacks import written_down
+from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
 from kvorum.wire.messages.gossip import AssignmentDelta, PromotionDelta, TopologyDelta
 
 # Cache of the latest results. Nodes that share a process apply the same diff to the same topology.
@@ -99,7 +99,7 @@ def _changed(before: Topology, change: TopologyDelta) -> Topology:
     }
     members.update((member.id, member) for member in change.members)
     new_members = tuple(members.values())
-    entries = list(rearrange_regions(written_down(before), before.members, new_members))
+    entries = list(rearrange_regions(entries_with_fallbacks(before), before.members, new_members))
     for row in change.entries:
         entry = PartitionEntry(
             row.owners,

@@ -6,7 +6,7 @@ The check inspects the stores directly, because a client read would trigger read
 from typing import TYPE_CHECKING
 
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
-from kvorum.model.merkle import Trees
+from kvorum.model.merkle import MerkleTrees
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.replicas.table_stats import TableStatsIndex
 from kvorum.simulator.checks.history import History
@@ -61,7 +61,7 @@ def _pending_repairs(world: "World", machine: "Machine", process: "Process") -> 
     if trees.stale_count:
         problems.append(f"{machine.name} has {trees.stale_count} Merkle tree leaves to recompute")
     else:
-        counted, inventory, found_all = Trees(), TableStatsIndex(), True
+        counted, inventory, found_all = MerkleTrees(), TableStatsIndex(), True
         start = SPACE_RECORDS
         while rows := process.store.scan(start, SPACE_HINTS, 1 << 30):
             for key, stored in rows:

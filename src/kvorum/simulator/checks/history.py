@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.keyspace import SPACE_GENERATIONS
-from kvorum.model.records.causal_context import context_seen
-from kvorum.model.records.hint import Hint, decode_hint, hinted_copy
+from kvorum.model.records.causal_context import context_dots
+from kvorum.model.records.hint import Hint, decode_hint, stored_record_of_hint
 from kvorum.model.records.merge import alive, lacks_data, seen_of
 from kvorum.model.records.record import LWW, Value, order_of, record_flags, split_values, supersedes
 from kvorum.model.records.stored_record import record_of
@@ -523,7 +523,7 @@ class History(OutcomeObserver):
                     past &= ~known.bit
             mint.past = past
         elif write.context:
-            mint.past = history.mask_of(context_seen(write.context)) & ~mint.bit
+            mint.past = history.mask_of(context_dots(write.context)) & ~mint.bit
         history.superseded |= mint.past
         if old:
             live_values = alive(record)
@@ -554,7 +554,7 @@ class History(OutcomeObserver):
         if stored and self.covers(record_of(stored), mint):
             return True
         hint = process.stored(SPACE_HINTS + mint.write.key[1:])
-        return bool(hint) and self.covers(record_of(hinted_copy(hint or b"")), mint)
+        return bool(hint) and self.covers(record_of(stored_record_of_hint(hint or b"")), mint)
 
     def position_of(self, process: "Process", mint: WrittenVersion) -> int:
         """Return the write-ahead log position at which this node's copy of a write is durable.
@@ -568,7 +568,7 @@ class History(OutcomeObserver):
         hint = process.stored(SPACE_HINTS + mint.write.key[1:])
         records = [record_of(stored)] if stored else []
         if hint:
-            records.append(record_of(hinted_copy(hint)))
+            records.append(record_of(stored_record_of_hint(hint)))
         return max(
             (
                 process.dot_positions.get(dot, -1)

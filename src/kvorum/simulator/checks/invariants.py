@@ -78,7 +78,7 @@ from typing import TYPE_CHECKING, Final
 from kvorum.client.results import Found, Sibling, Stored
 from kvorum.errors import KvorumError, OutcomeUnknown, Overloaded, Throttled, TooManySiblings
 from kvorum.model.cluster.ring import Ring
-from kvorum.model.records.causal_context import context_clock, context_seen
+from kvorum.model.records.causal_context import context_clock, context_dots
 from kvorum.model.records.merge import alive, seen_of
 from kvorum.model.records.reapable import gone_at
 from kvorum.model.records.record import Value, order_of, split_values
@@ -304,7 +304,7 @@ class InvariantChecker:
         history.acked.append(write)
         if history.lww:
             return
-        claimed = history.mask_of(context_seen(stored.context))
+        claimed = history.mask_of(context_dots(stored.context))
         own = 0
         for version in write.mints:
             own |= version.bit | version.past
@@ -335,7 +335,7 @@ class InvariantChecker:
         if history.lww:
             self._check_lww_get(history, name, started_at, found, siblings)
             return
-        known = history.mask_of(context_seen(found.context))
+        known = history.mask_of(context_dots(found.context))
         covered = known | history.reaped_before(started_at, self._world.read_behind(found))
         reaped = history.reaped_since(started_at)
         if table.name in self.drop_begun:

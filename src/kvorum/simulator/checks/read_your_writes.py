@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING
 
 from kvorum.client.results import Found
-from kvorum.model.records.causal_context import context_clock, context_seen
+from kvorum.model.records.causal_context import context_clock, context_dots
 from kvorum.simulator.checks.key_history import KeyHistory, WrittenVersion
 
 if TYPE_CHECKING:
@@ -40,5 +40,5 @@ def _missing(
     if history.lww:
         times = range(context_clock(shown) + 1, context_clock(after) + 1)
         return [mint for mint in history.mints if mint.order[0] in times and not mint.bit & reaped]
-    missing = history.mask_of(context_seen(after)) & ~history.mask_of(context_seen(shown)) & ~reaped
+    missing = history.mask_of(context_dots(after)) & ~history.mask_of(context_dots(shown)) & ~reaped
     return [mint for mint in history.mints if mint.bit & missing]

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from kvorum.client.ops.requests import Request
 from kvorum.errors import Conflict, Refused
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
-from kvorum.model.records.hint import hinted_copy
+from kvorum.model.records.hint import stored_record_of_hint
 from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import record_of
 
@@ -38,7 +38,7 @@ class RefusedWriteChecker:
             if key.startswith(SPACE_RECORDS):
                 self._on_record(process, record_of(stored))
             elif key.startswith(SPACE_HINTS):
-                self._on_record(process, record_of(hinted_copy(stored)))
+                self._on_record(process, record_of(stored_record_of_hint(stored)))
 
         store.put = watched
 

@@ -12,7 +12,7 @@ from kvorum.backup.repository import Backup, find_backup
 from kvorum.backup.restore import Restore
 from kvorum.client.sync_client import Client
 from kvorum.errors import Conflict
-from kvorum.model.records.causal_context import context_clock, context_seen
+from kvorum.model.records.causal_context import context_clock, context_dots
 from kvorum.testing import Cluster
 from tests.support.command_line import Terminal, lead_commands_to
 
@@ -61,7 +61,7 @@ def contents(client: Client, name: str) -> dict[object, object]:
     """Return of each key of a table all that a client can learn: contexts as what they cover."""
     found: dict[object, object] = {}
     for row in client.table(name).records():
-        seen = context_seen(row.found.context).runs, context_clock(row.found.context)
+        seen = context_dots(row.found.context).runs, context_clock(row.found.context)
         found[row.key, row.sort_key] = (row.found.siblings, seen)
     return found
 

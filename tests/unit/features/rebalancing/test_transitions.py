@@ -12,15 +12,15 @@ from kvorum.features.rebalancing.transitions import (
     RECOVERY_EPOCH_JUMP,
     MoveTransitions,
     choose_voters,
+    entries_with_fallbacks,
     gone_members,
     next_member_id,
     recovered,
     successor_of,
     transition_error,
-    written_down,
 )
 from kvorum.model.cluster.topology import Member, PartitionEntry, Topology, Word
-from kvorum.model.placement.rebalance import Placed, rebalance
+from kvorum.model.placement.rebalance import PartitionPlacement, rebalance
 from tests.support.members import some_members, some_topology
 
 change = msgspec.structs.replace
@@ -28,7 +28,7 @@ change = msgspec.structs.replace
 
 def after(before: Topology, **changes: Any) -> Topology:
     """The next epoch, in which the entry of the only partition is another."""
-    (entry,) = written_down(before)
+    (entry,) = entries_with_fallbacks(before)
     return successor_of(before, 1, partitions=(change(entry, epoch=before.epoch + 1, **changes),))
 
 
@@ -89,7 +89,7 @@ def test_a_keeper_and_a_lost_member_may_go() -> None:
 
 # The steps of one partition.
 
-TARGET = Placed((1, 2, 4), (5, 3))
+TARGET = PartitionPlacement((1, 2, 4), (5, 3))
 
 
 def says(topology: Topology, ready: str, epoch: int = 0, dead: int = 0) -> dict[int, Word]:
@@ -161,7 +161,10 @@ def test_every_partition_arrives_by_steps_that_voters_allow(
 ) -> None:
     (topology, members), random = drawn, Random(seed)
     gone = [each.id for each in members if each.state]
-    present = [Placed(each.owners, each.fallbacks or ()) for each in written_down(topology)]
+    present = [
+        PartitionPlacement(each.owners, each.fallbacks or ())
+        for each in entries_with_fallbacks(topology)
+    ]
     targets = rebalance(members, topology.n, present, gone)
     every = list(range(len(present)))
     for attempt in range(12):
@@ -176,12 +179,14 @@ def test_every_partition_arrives_by_steps_that_voters_allow(
         steps = MoveTransitions(words, (), ())
         entries = tuple(
             steps.next_entry(number, entry, targets[number], topology.epoch + 1)
-            for number, entry in enumerate(written_down(topology))
+            for number, entry in enumerate(entries_with_fallbacks(topology))
         )
         made = successor_of(topology, 1, members if attempt == 0 else None, entries)
         assert transition_error(topology, made) == ""
         topology = made
-    assert [Placed(each.owners, each.fallbacks or ()) for each in topology.partitions] == targets
+    assert [
+        PartitionPlacement(each.owners, each.fallbacks or ()) for each in topology.partitions
+    ] == targets
     assert not any(each.others or each.keepers for each in topology.partitions)
     assert [each.id for each in topology.members] == [each.id for each in members if not each.state]
 

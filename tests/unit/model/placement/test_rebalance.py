@@ -5,8 +5,13 @@ from itertools import pairwise
 
 import pytest
 
-from kvorum.model.placement.rebalance import Placed, first_placement, least_moves, rebalance
-from kvorum.model.placement.report import judge_placement
+from kvorum.model.placement.rebalance import (
+    PartitionPlacement,
+    first_placement,
+    least_moves,
+    rebalance,
+)
+from kvorum.model.placement.report import evaluate_placement
 from kvorum.model.placement.validate import check_plan
 from tests.support.members import some_members
 
@@ -14,7 +19,7 @@ PARTITIONS = 1024
 THREE = ("x", "y", "z")
 
 
-def moves(before: Sequence[Placed], after: Sequence[Placed]) -> int:
+def moves(before: Sequence[PartitionPlacement], after: Sequence[PartitionPlacement]) -> int:
     return sum(
         len(set(new.owners) - set(old.owners)) for old, new in zip(before, after, strict=True)
     )
@@ -28,7 +33,7 @@ def test_a_new_cluster_is_balanced_also_after_any_one_loss(
     count: int, zones: Sequence[str], after_loss: float
 ) -> None:
     members = some_members(count, zones)
-    report = judge_placement(members, first_placement(members, 3, PARTITIONS), 3)
+    report = evaluate_placement(members, first_placement(members, 3, PARTITIONS), 3)
     assert report.efficiency >= 0.99
     assert report.first_efficiency >= 0.94
     assert report.after_loss >= after_loss
@@ -37,14 +42,14 @@ def test_a_new_cluster_is_balanced_also_after_any_one_loss(
 
 def test_a_member_too_heavy_to_be_fair_to_holds_everything_once() -> None:
     members = some_members(4, weights=(1000, 1, 1, 1))
-    report = judge_placement(members, first_placement(members, 2, 64), 2)
+    report = evaluate_placement(members, first_placement(members, 2, 64), 2)
     assert report.shares[0].replicas == 64
     assert sorted(share.replicas for share in report.shares[1:]) == [21, 21, 22]
 
 
 def test_a_bad_placement_is_judged_bad() -> None:
     members = some_members(4, zones=("x", "x", "y", "y"))
-    report = judge_placement(members, [Placed((1, 2), (3, 4))] * 4, 2)
+    report = evaluate_placement(members, [PartitionPlacement((1, 2), (3, 4))] * 4, 2)
     assert report.zone_violations == 4
     assert report.efficiency == pytest.approx(0.5)
     assert report.first_efficiency == pytest.approx(0.25)
@@ -60,7 +65,7 @@ def test_each_join_from_3_to_31_members_moves_exactly_the_share_of_the_newcomer(
         assert moves(present, planned) == 3 * PARTITIONS // after, (before, after)
         assert check_plan(members[:after], 3, present, planned) == ""
         present = planned
-    report = judge_placement(members, present, 3)
+    report = evaluate_placement(members, present, 3)
     assert report.efficiency > 0.96
     assert report.after_loss > 0.93
 
@@ -74,7 +79,7 @@ def test_a_leaver_and_a_newcomer_at_once_move_no_more_than_the_replicas_of_both(
     planned = rebalance(members, 3, present, gone=(1,))
     assert check_plan(members, 3, present, planned, gone=(1,)) == ""
     assert moves(present, planned) == least_moves(members, 3, present, gone=(1,))
-    assert judge_placement(members[1:], planned, 3).zone_violations == 0
+    assert evaluate_placement(members[1:], planned, 3).zone_violations == 0
 
 
 def test_a_copy_that_is_still_there_is_used_again() -> None:
@@ -86,11 +91,11 @@ def test_a_copy_that_is_still_there_is_used_again() -> None:
     assert moves(present, back) == 0
 
 
-Mistake = Callable[[list[Placed]], list[Placed]]
+Mistake = Callable[[list[PartitionPlacement]], list[PartitionPlacement]]
 
 
 def change_first(owners: tuple[int, ...], fallbacks: tuple[int, ...]) -> Mistake:
-    return lambda planned: [Placed(owners, fallbacks), *planned[1:]]
+    return lambda planned: [PartitionPlacement(owners, fallbacks), *planned[1:]]
 
 
 @pytest.mark.parametrize(
@@ -121,7 +126,7 @@ def test_the_judge_convicts_moves_that_nobody_needs() -> None:
 
 def test_a_copy_that_is_still_there_is_not_used_where_its_zone_would_get_too_much() -> None:
     members = some_members(5, zones=("x", "w", "w", "y", "x"), weights=(2, 1000, 2, 1, 2))
-    present = [Placed(owners) for owners in ((3, 2), (1, 2), (3, 1), (3, 1))]
+    present = [PartitionPlacement(owners) for owners in ((3, 2), (1, 2), (3, 1), (3, 1))]
     copies = [(3, 2), (1, 2, 3), (3, 1, 2), (3, 1, 2)]
     planned = rebalance(members, 2, present, copies=copies)
     assert check_plan(members, 2, present, planned) == ""

@@ -9,9 +9,9 @@ from kvorum.model.records.causal_context import (
     ContextInvalid,
     check_context,
     context_clock,
+    context_dots,
+    context_of_dots,
     context_of_record,
-    context_of_seen,
-    context_seen,
 )
 from kvorum.model.records.record import lww_record
 from tests.support.records import HASH_KEY, TABLE_ID, dot, record_of_dots, seen_of_dots, value
@@ -30,7 +30,7 @@ def summed(body: bytes) -> bytes:
 def test_an_lww_context_is_its_clock() -> None:
     context = context_of_record(KEY, lww_record(value(dot(1, 1), clock=5)), 5)
     check_context(KEY, context)
-    assert context_seen(context).runs == {}
+    assert context_dots(context).runs == {}
     assert context_clock(context) == 5
 
 
@@ -47,7 +47,7 @@ def test_bytes_behind_a_context_are_refused(extra: bytes) -> None:
         summed(CONTEXT[:1] + b"\1" + CONTEXT[2:-4]),
         summed(CONTEXT[:6] + b"\1\0" + CONTEXT[8:-4]),
         summed(CONTEXT[:28] + CONTEXT[44:60] + CONTEXT[28:44] + CONTEXT[60:-4]),
-        summed(context_of_seen(KEY, seen_of_dots([dot(1, 1)]), 0)[:-8] + b"\0\0\0\0"),
+        summed(context_of_dots(KEY, seen_of_dots([dot(1, 1)]), 0)[:-8] + b"\0\0\0\0"),
     ],
     ids=["newer format", "second byte", "seventh byte", "not sorted", "counter 0"],
 )

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.model.records.hint import Hint, OtherKey, joined
+from kvorum.model.records.hint import Hint, PartitionKeyMismatch, merge_hints
 from kvorum.model.records.merge import seen_of, update
 from kvorum.model.records.record import first_record, pack_value
 from kvorum.model.records.stored_record import NO_OWN, pack_copy
@@ -26,11 +26,11 @@ def hint(record: bytes, *owners: int, own: bytes = NO_OWN, key: bytes = b"alice"
 def test_the_largest_promise_the_oldest_age_and_all_owners_are_kept() -> None:
     one = Hint(3, 1, 500, (2, 7), pack_copy(NO_OWN, b"alice", FIRST))
     other = Hint(1, 2, 400, (3,), pack_copy(NO_OWN, b"alice", FIRST))
-    both = joined(one, other)
+    both = merge_hints(one, other)
     assert (both.w, both.disks, both.created, both.owners) == (3, 2, 400, (2, 3, 7))
 
 
 @pytest.mark.parametrize("key", [b"alicf", b"alic", b"alice2"])
 def test_copies_of_different_keys_are_never_merged(key: bytes) -> None:
-    with pytest.raises(OtherKey):
-        joined(hint(FIRST, 2), hint(SECOND, 2, key=key))
+    with pytest.raises(PartitionKeyMismatch):
+        merge_hints(hint(FIRST, 2), hint(SECOND, 2, key=key))

@@ -5,7 +5,7 @@ from typing import Final
 import pytest
 
 from kvorum.model.key_hashing import SPACE_HINTS
-from kvorum.model.merkle import LEAVES, Trees, leaf_start
+from kvorum.model.merkle import LEAVES, MerkleTrees, leaf_start
 from kvorum.model.records.stored_record import NO_OWN, pack_copy, record_of
 from kvorum.protocol.anti_entropy.merkle_diff import (
     BASE_ROUND_TRIP_US,
@@ -80,7 +80,7 @@ class Story:
         self.went_on += 1
 
     @property
-    def trees(self) -> Trees:
+    def trees(self) -> MerkleTrees:
         return self.one.node.records.trees
 
     def hold(self, *keys: bytes) -> "Story":

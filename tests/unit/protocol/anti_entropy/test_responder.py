@@ -3,7 +3,7 @@
 import pytest
 
 from kvorum.model.key_hashing import SPACE_HINTS
-from kvorum.model.merkle import LEAVES, Trees, entry_hash, leaf_of, leaf_start
+from kvorum.model.merkle import LEAVES, MerkleTrees, entry_hash, leaf_of, leaf_start
 from kvorum.protocol.anti_entropy.merkle_diff import LEAVES_MAX, SIZE_FACTOR_MAX, pack_hashes
 from kvorum.protocol.anti_entropy.sessions import AntiEntropy
 from kvorum.storage.engine import EngineFailed
@@ -40,7 +40,7 @@ class Story:
         self.keys = sorted([*self.keys, self.one.hold(name)])
 
     @property
-    def trees(self) -> Trees:
+    def trees(self) -> MerkleTrees:
         return self.one.node.records.trees
 
     @property

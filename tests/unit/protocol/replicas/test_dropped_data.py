@@ -5,7 +5,12 @@ from collections.abc import Callable
 import pytest
 
 from kvorum.model.quorum import Resolution
-from kvorum.model.records.crdt_set_map import changed, decode_change, pack_field, written
+from kvorum.model.records.crdt_set_map import (
+    apply_element_change,
+    decode_change,
+    encode_element_write,
+    pack_field,
+)
 from kvorum.model.records.merge import lacks_data, without_data
 from kvorum.model.records.record import Value, first_record, lww_record, pack_value, split_values
 from kvorum.model.records.stored_record import NO_OWN, pack_copy, record_of
@@ -19,8 +24,8 @@ MAP = Resolution.MAP
 def a_session(one: OneNode, *names: bytes, before: bytes = b"", expiry: int = 1) -> bytes:
     """The record of a map with these fields, which one node after the other has written."""
     for number, name in enumerate(names, start=len(before and split_values(before)) + 1):
-        change = decode_change(written(b"", pack_field(name, b"1")), MAP)
-        before, _ = changed(
+        change = decode_change(encode_element_write(b"", pack_field(name, b"1")), MAP)
+        before, _ = apply_element_change(
             before, b"", MAP, change, dot(number, 1), 1, expiry, dot(number, 1), wall=0
         )
     return before

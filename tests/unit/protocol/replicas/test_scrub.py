@@ -4,7 +4,7 @@ import pytest
 
 from kvorum.config import NodeConfig
 from kvorum.model.key_hashing import SPACE_HINTS
-from kvorum.model.merkle import LEAF_BYTES, LEAVES, Trees, leaf_of
+from kvorum.model.merkle import LEAF_BYTES, LEAVES, MerkleTrees, leaf_of
 from kvorum.model.records.record import first_record
 from kvorum.protocol.background_scheduler import STEP_UNITS_MAX
 from kvorum.protocol.replicas.scrub import STEP_LEAVES, Scrub
@@ -26,7 +26,7 @@ class Story:
         self.leaves = bytes(self.trees.encoded(0, LEAVES))
 
     @property
-    def trees(self) -> Trees:
+    def trees(self) -> MerkleTrees:
         return self.one.node.records.trees
 
     @property

@@ -8,7 +8,7 @@ import pytest
 
 from kvorum.config import NodeConfig
 from kvorum.errors import BAD_CONTEXT, BAD_REQUEST, OVERLOADED, TOO_LARGE, TOO_MANY_SIBLINGS
-from kvorum.model.records.causal_context import context_of_seen
+from kvorum.model.records.causal_context import context_of_dots
 from kvorum.model.records.merge import merge, shown_values
 from kvorum.model.records.record import REPEATABLE, head_of, highest_clock, lww_record
 from kvorum.model.records.stored_record import own_dot, with_own
@@ -91,7 +91,7 @@ def test_last_write_wins_draws_above_what_is_here_and_what_the_writer_has_seen()
     replica.environment.wall -= 500
     mint(replica, table=LWW)
     assert replica.version.clock == wall + 1
-    ahead = context_of_seen(KEY, Seen(), wall + 9_000)
+    ahead = context_of_dots(KEY, Seen(), wall + 9_000)
     mint(replica, ahead, LWW)
     assert replica.version.clock == wall + 9_001
     assert highest_clock(replica.version.record) == wall + 9_001
@@ -101,9 +101,9 @@ def test_a_time_far_ahead_is_not_let_in() -> None:
     replica = OneReplica([], table=LWW)
     clock = replica.minter.clock
     limit = replica.environment.wall + clock.max_clock_skew + clock.lease_span
-    assert mint(replica, context_of_seen(KEY, Seen(), limit + 1), LWW) == BAD_CONTEXT
+    assert mint(replica, context_of_dots(KEY, Seen(), limit + 1), LWW) == BAD_CONTEXT
     assert "too far ahead" in replica.refusal
-    assert mint(replica, context_of_seen(KEY, Seen(), limit), LWW) == MINTED
+    assert mint(replica, context_of_dots(KEY, Seen(), limit), LWW) == MINTED
 
 
 def test_a_key_written_far_ahead_is_not_followed_there() -> None:
@@ -173,7 +173,7 @@ def forged(store: int, runs: int) -> bytes:
     """A context with a checksum that fits and this many gaps."""
     seen = Seen()
     seen.runs[actor(store)] = [(2 * each, 2 * each) for each in range(1, runs + 1)]
-    return context_of_seen(KEY, seen, 0)
+    return context_of_dots(KEY, seen, 0)
 
 
 def test_forged_contexts_are_refused_before_a_record_is_full() -> None:
