@@ -1,1 +1,1 @@
-"""Backups of a running cluster, as files: taking them, checking them, and bringing them back."""
+"""File-based backups of a running cluster: creation, verification, retention and restore."""

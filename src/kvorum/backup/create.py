@@ -1,4 +1,4 @@
-"""Makes a backup of a whole cluster: every partition, then the tables, then the manifest."""
+"""Creates a backup of a cluster: first all partitions, then table settings, then the manifest."""
 
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -29,13 +29,14 @@ def make_backup(
     progress: Progress = lambda percent, records: None,
     now: Clock = now_in_utc,
 ) -> tuple[Path, Manifest]:
-    """Back up the cluster; return the path of the manifest, and what it says.
+    """Back up the cluster, and return the path of the manifest and the manifest itself.
 
-    What earlier backups in ``folder`` have, also an interrupted one, is not copied again. If this
-    one is interrupted, nothing is lost but the manifest. For ``takes_short`` see ``Copier``.
+    Data that an earlier backup in ``folder`` already contains is not copied again, even if that
+    backup was interrupted. With ``allow_incomplete``, the backup also accepts partitions for which
+    no majority of the owners responds.
 
-    Raises ``CommandFailed``, ``SettingsInvalid`` for a folder that cannot hold backups, and
-    ``OSError``.
+    Raises ``CommandFailed`` if the data cannot be read from the cluster, ``SettingsInvalid`` if the
+    folder cannot be used for backups, and ``OSError`` if it cannot be written.
     """
     started_at = _second(now())
     statuses = answers_in(client.statuses()).values()
@@ -52,9 +53,10 @@ def make_backup(
         contents = [content for copy in copies for content in copy.contents]
         used = sorted({content.file for content in contents})
         if file.number not in used:
-            file.path.unlink()  # Nothing has changed.
+            file.path.unlink()  # Nothing has changed since the previous backup.
         topology = client.topology
-        # At last, so that a table made meanwhile is there, and a dropped one is not.
+        # Read the tables last, so that the backup includes tables that were created while it ran,
+        # and omits those that were dropped.
         tables = client.tables()
         users = read_users(client, [each.member for each in statuses])
         lacking = {region_name(region) for copy in copies for region in copy.lacking}
@@ -63,7 +65,8 @@ def make_backup(
             format=FORMAT,
             cluster=cluster,
             started_at=started_at,
-            finished_at=_second(now() + timedelta(microseconds=999_999)),  # It had ended by then.
+            # Round up to a full second, so that the backup has certainly ended by this time.
+            finished_at=_second(now() + timedelta(microseconds=999_999)),
             software=software,
             n=topology.n,
             partitions=topology.ring_size,
@@ -75,7 +78,7 @@ def make_backup(
             partitions_moving=sum(copy.is_moving for copy in copies),
             tables=[{"name": one.name, "id": one.table_id.hex(), **one.options} for one in tables],
             files=[names[number] for number in used],
-            index="",  # as ``finish`` writes it
+            index="",  # Set by ``BackupRepository.finish``.
             missing_regions=sorted(lacking) if has_regions else [],
             table_limits={one.table_id.hex(): one.limits for one in tables if one.limits},
             users=users,
@@ -85,9 +88,9 @@ def make_backup(
 
 
 def tell_nodes(client: Client, manifest: Manifest, every: timedelta | None) -> None:
-    """Tell all nodes that a backup has ended, and how often there is to be one, if that is known.
+    """Notify all nodes that a backup has finished, and of the backup interval if it is known.
 
-    Raises the error of a node if none of them takes it.
+    If no node accepts the notification, raises the error of the first node.
     """
     ended = round(manifest.ended.timestamp())
     seconds = round(every.total_seconds()) if every is not None else 0
@@ -106,16 +109,21 @@ def tell_nodes(client: Client, manifest: Manifest, every: timedelta | None) -> N
 
 
 def clock_lead(client: Client, now: Clock) -> timedelta:
-    """Return how far the local clock is ahead of a node's; zero if the node is too old to say."""
+    """Return how far the local clock is ahead of a node's clock.
+
+    Returns zero if the node runs an earlier release that does not report its time.
+    """
     wall = client._run(ControlRequest(HashesQuery(0, []), HashesAnswer)).wall
     return now() - datetime.fromtimestamp(wall / 1_000_000, UTC) if wall else timedelta()
 
 
 @contextmanager
 def _begun(target: Target) -> Iterator[Path]:
-    """Yield the data file of a backup. What earlier attempts have left goes if the disk is full.
+    """Yield the path of the new backup's data file.
 
-    Much of it may be outdated, and then it would take the room of what is needed for ever.
+    If the file was inherited from an interrupted backup and the disk fills up, the file is deleted.
+    Much of it may be outdated, and it would otherwise occupy the space that every later attempt
+    needs.
     """
     data = target.begin()
     is_old = data.exists()
@@ -136,7 +144,7 @@ def _copy_all(
     progress: Progress,
     least_w: int,
 ) -> list[PartitionCopy]:
-    """Copy into ``file`` all that the last backup does not have; close both."""
+    """Copy the leaves that the previous backup lacks into ``file``, and then close both."""
 
     def read(content: Content) -> Iterator[Row]:
         if last is None or content.file == file.number:

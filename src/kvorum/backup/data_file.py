@@ -1,14 +1,17 @@
-"""The data file of a backup: the records of one leaf after the other.
+"""The data file of a backup, which stores records grouped by Merkle tree leaf.
 
-A **content** is what a leaf of the hash trees held at some moment, under the hash that owners have
-for it (``model/merkle.py``). So a backup can tell what it has already: in a file of an earlier one,
-or of one that was interrupted. Contents are written in frames of a bounded size:
+A **leaf snapshot** consists of the records that one leaf held at some moment. It is identified by
+the same hash that the owners compute for the leaf (``model/merkle.py``). By comparing hashes, a
+backup can tell which leaves are already stored in the file of an earlier or interrupted backup.
 
-    frame  "KVLF" | u16 leaf | u16 flags | u32 rows | u32 length of the rows |
-           u64 hash of the content up to here | u64 XXH3 of all before and of the rows | row ...
-    row    u16 length of the engine key | u16 of the partition key | u32 of the record | all three
+Each snapshot is written as one or more frames of bounded size:
 
-Numbers are little-endian. Flags are 1 for the first frame of a content, and 2 for the last one.
+    frame  "KVLF" | u16 leaf | u16 flags | u32 row count | u32 length of the rows |
+           u64 hash of the snapshot so far | u64 XXH3 of the preceding fields and the rows | row ...
+    row    u16 engine key length | u16 partition key length | u32 record length |
+           engine key | partition key | record
+
+Numbers are little-endian. Flag 1 marks the first frame of a snapshot, and flag 2 marks the last.
 """
 
 import os
@@ -28,8 +31,9 @@ from kvorum.model.records.stored_record import record_offset
 from kvorum.operating_system import sync_file
 
 MAGIC: Final = b"KVLF"
-FRAME_BYTES: Final = 1 << 20  # a frame takes no further row beyond this
-FRAME_BYTES_MAX: Final = 1 << 30  # with a row of any size; a longer one is damaged
+FRAME_BYTES: Final = 1 << 20  # A frame is written as soon as its rows reach this size.
+# Upper bound for a frame, even with a very large row. A longer length indicates corruption.
+FRAME_BYTES_MAX: Final = 1 << 30
 FIRST: Final = 1
 LAST: Final = 2
 NO_LEAF: Final = -1
@@ -41,25 +45,25 @@ HEAD_BYTES: Final = _start.size + _checksum.size
 
 
 class BackupDamaged(KvorumError):
-    """A file of a backup is not as it was written; the text says which and where."""
+    """A backup file is missing or corrupt. The message names the file and the position."""
 
 
 class Row(NamedTuple):
-    """One record of a backup, with all its dots."""
+    """One record in a backup, including all of its version metadata."""
 
-    engine_key: bytes  # in the cluster that it comes from
+    engine_key: bytes  # The record's key in the cluster that was backed up.
     partition_key: bytes
     record: bytes
 
 
 class Content(NamedTuple):
-    """The place of one leaf's records."""
+    """The location and hash of one leaf's records in a data file."""
 
     leaf: int
-    file: int  # number of the data file in the backup
+    file: int  # Index into the backup's list of data files.
     rows: int
     offset: int
-    size: int  # bytes in the file
+    size: int  # Size in the file, in bytes.
     hash: int
 
 
@@ -77,29 +81,31 @@ class _Frame(NamedTuple):
 
 
 class DataFile:
-    """One data file. Only that of the backup being made is written to."""
+    """One data file. Its contents never change once its backup has finished."""
 
     def __init__(self, path: Path, number: int, writes: bool = False) -> None:
         self.path = path
         self.number = number
-        self.size = 0  # of what is written, or taken up
+        self.size = 0  # Bytes written so far, including those recovered from an interrupted backup.
         mode = "rb" if not writes else "r+b" if path.exists() else "x+b"
         self._stream = open_private(path, mode)
-        self._has_read = True  # so that the stream does not stand where it is to write
-        # The content being written.
+        # Whether a read has moved the file position, so that the next write must seek first.
+        self._has_read = True
+        # State of the leaf snapshot that is being written.
         self._leaf = NO_LEAF
         self._begun = 0
         self._count = 0
         self._hash = 0
-        self._rows: list[bytes] = []  # of the next frame
+        self._rows: list[bytes] = []  # Encoded rows of the next frame.
         self._row_bytes = 0
 
     # Writing.
 
     def add(self, rows: Iterable[tuple[bytes, bytes]]) -> list[Content]:
-        """Write entries as nodes store them, in the order of their keys.
+        """Append stored records, which must be sorted by engine key.
 
-        Returns the contents that are complete now; ``finish`` returns the last one.
+        Returns the leaf snapshots that are now complete. Call ``finish`` to complete the last
+        snapshot.
         """
         done: list[Content] = []
         for key, copy in rows:
@@ -118,7 +124,7 @@ class DataFile:
         return done
 
     def finish(self) -> list[Content]:
-        """End the content being written, and return it if there is one."""
+        """Complete the current leaf snapshot and return it. The list is empty if there is none."""
         if self._leaf == NO_LEAF:
             return []
         self._write(LAST)
@@ -128,7 +134,7 @@ class DataFile:
         return [content]
 
     def give_up(self) -> None:
-        """Leave the content being written without an end, so that nobody takes it for whole."""
+        """Abandon the current leaf snapshot. Readers ignore it, because it has no final frame."""
         self._leaf, self._count, self._hash = NO_LEAF, 0, 0
         self._rows.clear()
         self._row_bytes = 0
@@ -150,20 +156,20 @@ class DataFile:
         self.size += HEAD_BYTES + len(frame.body)
 
     def copy(self, content: Content, source: "DataFile") -> None:
-        """Write a content of another file as it is. Raises ``BackupDamaged``."""
+        """Copy a leaf snapshot unchanged from another file. Raises ``BackupDamaged``."""
         for frame in source._frames(content):
             self._append(frame)
 
     def sync(self) -> None:
-        """Return when all that was written is on the disk."""
+        """Flush the file and sync it to disk."""
         self._stream.flush()
         sync_file(self._stream.fileno())
 
     def take_up(self) -> list[Content]:
-        """Return the contents that an interrupted backup has left, and go on behind them."""
+        """Return the leaf snapshots of an interrupted backup, and prepare to append after them."""
         found: list[Content] = []
         begun = count = 0
-        # A damaged frame is where the interruption came, or what had not reached the disk by then.
+        # A corrupt frame marks the point of interruption, or data that never reached the disk.
         with suppress(BackupDamaged):
             while (frame := self._frame(self.size)) is not None:
                 if frame.flags & FIRST:
@@ -179,7 +185,7 @@ class DataFile:
     # Reading.
 
     def rows(self, content: Content) -> Iterator[Row]:
-        """Yield the records of a content. Raises ``BackupDamaged``."""
+        """Yield the records of a leaf snapshot. Raises ``BackupDamaged``."""
         found = 0
         for frame in self._frames(content):
             for row in _rows_of(frame.body):
@@ -198,13 +204,13 @@ class DataFile:
             yield frame
 
     def contents(self) -> Iterator[Content]:
-        """Yield the contents of the file by the heads of their frames alone.
+        """Yield the file's leaf snapshots by scanning only the frame headers.
 
-        Behind a damaged head this goes on with the next frame that is whole.
+        After a corrupt header, the scan resumes at the next intact frame.
         """
         size = self._stream.seek(0, os.SEEK_END)
         offset = last = begun = count = 0
-        leaf = NO_LEAF  # of the content whose first frame has come
+        leaf = NO_LEAF  # The leaf whose first frame was seen most recently.
         while offset < size:
             self._has_read = True
             self._stream.seek(offset)
@@ -215,7 +221,7 @@ class DataFile:
             )
             end = offset + HEAD_BYTES + length
             if end > size:
-                # The head before may be the damaged one, and have led here.
+                # Search from the previous header, because its length field may be the corrupt one.
                 offset = last = self._whole_frame(last + 1, size)
                 leaf = NO_LEAF
                 continue
@@ -227,7 +233,7 @@ class DataFile:
                 yield Content(leaf, self.number, count, begun, end - begun, its_hash)
 
     def _whole_frame(self, offset: int, size: int) -> int:
-        """Return where the next frame begins that is not damaged, or ``size``."""
+        """Return the offset of the next intact frame, or ``size`` if there is none."""
         while offset < size:
             self._stream.seek(offset)
             piece = self._stream.read(FRAME_BYTES)
@@ -259,7 +265,7 @@ class DataFile:
         raise BackupDamaged(f"{self.path}: damaged at byte {offset}")
 
     def close(self) -> None:
-        """Close the file; what cannot be written any more was not part of a finished backup."""
+        """Close the file. Errors are ignored, because a finished backup has already been synced."""
         with suppress(OSError):
             self._stream.close()
 

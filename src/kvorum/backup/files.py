@@ -28,9 +28,9 @@ UNSUPPORTED: Final = (errno.EINVAL, errno.ENOSYS, errno.ENOTSUP, errno.EOPNOTSUP
 
 
 def own_files(folder: Path, suffix: str) -> list[Path]:
-    """Return the files that are named like a backup followed by ``suffix``, the oldest first.
+    """Return the files that are named like a backup followed by ``suffix``, oldest first.
 
-    All other files belong to somebody else, and are never read, renamed or removed.
+    Other files were not written by kvorum, and are never read, renamed or removed.
     """
     names = sorted(path.name for path in folder.iterdir() if path.name.endswith(suffix))
     return [folder / name for name in names if BACKUP_NAME.fullmatch(name.removesuffix(suffix))]
@@ -73,8 +73,8 @@ def _give_to_folder_owner(descriptor: int, folder: Path) -> None:
     Otherwise one backup made with sudo would leave files that the backup service cannot read.
     """
     if user_id() == 0:
-        # Some shares do not let root change owners. The file is valid all the same, and a user who
-        # cannot read it later is told its name and owner.
+        # Some network shares do not let root change owners. The file is still valid, and if a user
+        # cannot read it later, the error message names the file and its owner.
         with suppress(OSError):
             owner = folder.stat()
             if owner.st_uid != 0:
@@ -82,7 +82,7 @@ def _give_to_folder_owner(descriptor: int, folder: Path) -> None:
 
 
 def sync_folder(path: Path) -> None:
-    """Make the names in a folder durable, if its file system can do that."""
+    """Sync a folder's directory entries to disk, if its file system supports that."""
     try:
         sync_directory(path)
     except OSError as error:
@@ -100,7 +100,7 @@ def describe_error(error: OSError, folder: Path) -> str:
     path = Path(error.filename) if isinstance(error.filename, str | Path) else folder
     text = f"{path}: {error.strerror or error}"
     if IS_POSIX and isinstance(error, PermissionError):
-        with suppress(OSError):  # If the owner is unknown, the plain message has to do.
+        with suppress(OSError):  # If the owner cannot be determined, return the plain message.
             owner = path.stat().st_uid
             if owner != user_id():
                 text += (

@@ -1,11 +1,13 @@
-"""The index of a backup: where the content of each leaf is.
+"""The index of a backup, which maps each leaf to the location of its snapshot.
 
-    TIME.index    every content, for a backup as it was made
-    older/TIME    the same for one that has been **thinned**: what differs from the next backup
+    TIME.index    the full index, as written when the backup was created
+    older/TIME    the index of a **thinned** backup: only its differences from the next backup
 
-Of hourly backups nearly all contents are the same, and whole indexes would soon take more space
-than what has changed. So those of older backups are read from the newest one backwards, whose file
-in ``older`` has every content. None of them needs an older one, or any other file of the next one.
+Hourly backups share nearly all their leaf snapshots, so full indexes would soon take more space
+than the changed data. Older backups therefore store reverse deltas. To read such an index, start
+from the newest backup, whose file in ``older`` lists every leaf, and apply the deltas backward. A
+backup never depends on the index of an older backup, and it needs no file of a later backup other
+than the one in ``older``.
 """
 
 import zlib
@@ -27,28 +29,28 @@ _entry = Struct("<HHIQQQ")
 
 
 class Place(NamedTuple):
-    """A content, and the data file that has it by name; ``content.file`` says nothing."""
+    """A leaf snapshot and the name of its data file. The file number in the snapshot is unused."""
 
     file: str
     content: Content
 
 
-Places = dict[int, Place]  # by leaf
+Places = dict[int, Place]  # Keyed by leaf.
 
 
 class Difference(msgspec.Struct, array_like=True):
-    """A file in ``older``, which is compressed and has a checksum."""
+    """The contents of a file in ``older``. It is stored compressed, with a checksum."""
 
-    next: str  # name of the backup from which this one differs; empty: here is every content
-    files: list[str]  # by their number in ``changed``
-    changed: bytes  # entries as in an index: what the next backup has not, or otherwise
-    gone: list[int]  # leaves that only the next backup has
+    next: str  # Name of the backup to which this delta applies. Empty if the file lists every leaf.
+    files: list[str]  # Names of the data files, indexed by the file numbers in ``changed``.
+    changed: bytes  # Index entries for the leaves that are absent or different in the next backup.
+    gone: list[int]  # Leaves that exist only in the next backup.
 
     def places(self) -> Places:
         return _places(self.changed, self.files)
 
     def names(self) -> set[tuple[int, int]]:
-        """Return leaf and hash of what the next backup has not."""
+        """Return the (leaf, hash) pairs of the snapshots that the next backup does not contain."""
         return {(entry[0], entry[-1]) for entry in _entry.iter_unpack(self.changed)}
 
 
@@ -65,7 +67,7 @@ def _places(entries: bytes, files: list[str]) -> Places:
 
 
 def numbered(places: Iterable[Place]) -> tuple[list[str], list[Content]]:
-    """Return the names of data files, and the contents with the numbers of these."""
+    """Number the data files; return their names, and the snapshots with those file numbers."""
     numbers: dict[str, int] = {}
     contents = [
         place.content._replace(file=numbers.setdefault(place.file, len(numbers)))
@@ -75,7 +77,7 @@ def numbered(places: Iterable[Place]) -> tuple[list[str], list[Content]]:
 
 
 def read_places(path: Path, manifest: Manifest) -> Places:
-    """Return the contents of the backup with this manifest. Raises ``BackupDamaged``."""
+    """Return the locations of all leaf snapshots of a backup. Raises ``BackupDamaged``."""
     if manifest.format == FORMAT:
         index = path.with_suffix(".index")
         try:
@@ -83,7 +85,7 @@ def read_places(path: Path, manifest: Manifest) -> Places:
         except FileNotFoundError:
             if read_manifest(path).format == FORMAT:
                 raise BackupDamaged(f"{index}: missing") from None
-            # It has just been thinned.
+            # Otherwise the backup was thinned after its manifest was read, so use the deltas below.
         else:
             if xxh3_128_hexdigest(entries) != manifest.index:
                 raise BackupDamaged(f"{index}: damaged")
@@ -105,7 +107,7 @@ def read_difference(path: Path) -> Difference:
 
 
 def read_checked(path: Path) -> bytes:
-    """Read a file that ``checked`` has packed. Raises ``BackupDamaged``."""
+    """Read a file that was encoded by ``compress_with_checksum``. Raises ``BackupDamaged``."""
     try:
         data = path.read_bytes()
     except FileNotFoundError:
@@ -116,13 +118,13 @@ def read_checked(path: Path) -> bytes:
 
 
 def checked(data: bytes) -> bytes:
-    """Return data compressed, behind a checksum."""
+    """Compress data and prefix it with a checksum."""
     packed = zlib.compress(data)
     return xxh3_128_digest(packed) + packed
 
 
 def pack_difference(places: Places, following: Places, name: str) -> bytes:
-    """Return the file in ``older`` of a backup before the one called ``name``."""
+    """Encode the delta between a backup and the following backup, which is called ``name``."""
     hashes = {leaf: place.content.hash for leaf, place in following.items()}
     changed = [place for leaf, place in places.items() if place.content.hash != hashes.get(leaf)]
     files, contents = numbered(changed)

@@ -1,4 +1,4 @@
-"""The manifest of a backup: what it is, and what may be missing in it."""
+"""The manifest of a backup, which describes what it contains and what may be missing."""
 
 from datetime import datetime
 from pathlib import Path
@@ -11,9 +11,9 @@ from kvorum.backup.data_file import BackupDamaged
 from kvorum.errors import SettingsInvalid
 from kvorum.model.users import Register
 
-FORMAT: Final = 1  # of each new backup
+FORMAT: Final = 1  # The format of a newly created backup.
 FORMAT_THINNED: Final = (
-    2  # its index says only what differs from the next backup (``index_file.py``)
+    2  # The format of a backup whose index was replaced by a delta (see ``index_file.py``).
 )
 
 
@@ -30,7 +30,7 @@ class SavedUsers(msgspec.Struct):
 
 
 class Manifest(msgspec.Struct):
-    """The description of a backup in its own folder."""
+    """The description of one backup, stored as JSON. The field names are part of the format."""
 
     format: int
     cluster: str
@@ -39,22 +39,26 @@ class Manifest(msgspec.Struct):
     software: str
     n: int
     partitions: int
-    records: int  # deletes included
-    bytes: int  # of all contents
-    copied_bytes: int  # of those that this backup has added
-    # What may be missing, or not of one moment.
-    hints: int  # writes that waited for owners that were away, when the backup began
-    partitions_short: int  # so many owners were away that they may have a write alone
-    partitions_moving: int  # written too fast for a state of one moment
+    records: int  # Number of records, including tombstones.
+    bytes: int  # Total size of all leaf snapshots.
+    copied_bytes: int  # Size of the leaf snapshots that this backup added to the folder.
+    # The next three fields describe data that may be missing or not from a single point in time.
+    hints: int  # Hinted writes that were waiting for unavailable owners when the backup started.
+    # Partitions with so many unavailable owners that an acknowledged write may be missing.
+    partitions_short: int
+    # Partitions that were written too often to be captured at a single point in time.
+    partitions_moving: int
     tables: list[BackupTable]
-    files: list[str]  # data files by their number in the index; format 2: none
-    index: str  # checksum of the index; format 2: empty
-    checksum: str = ""  # Covers the fields above, which are all that earlier releases know.
+    # Names of the data files, indexed by the file numbers in the index. Empty in format 2.
+    files: list[str]
+    index: str  # Checksum of the index file. Empty in format 2.
+    # Checksum of the fields above, which are the only fields that earlier releases know.
+    checksum: str = ""
     # The regions that could not be read. Their partitions also count in ``partitions_short``.
     missing_regions: list[str] = []
-    table_limits: dict[str, dict[str, int]] = {}  # By table id.
+    table_limits: dict[str, dict[str, int]] = {}  # Rate limits, keyed by table id.
     users: SavedUsers | None = None  # None in the backups of earlier releases.
-    full_checksum: str = ""  # Covers all other fields, including those of future releases.
+    full_checksum: str = ""  # Checksum of all other fields, including those of future releases.
 
     def sum(self) -> str:
         """Return the value that ``checksum`` should have."""

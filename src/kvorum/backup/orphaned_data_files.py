@@ -1,8 +1,10 @@
-"""Data files of backups that are gone, for the contents that later ones still need.
+"""Data files of removed backups that contain leaf snapshots which later backups still need.
 
-``TIME.old`` is such a file, or several of them copied into one (``retention.py``). Backups are never
-rewritten for that: a content is found in whatever old file has it, by its leaf and its hash.
-``TIME.places`` lists the contents of the old file. Without it they are found by their frames.
+Such a file is named ``TIME.old``. It may also be the result of compacting several of them
+(``retention.py``). The remaining backups are not rewritten when their data moves. Instead, a
+snapshot is looked up by its leaf and hash in all orphaned files.
+
+``TIME.places`` is the index of an orphaned file. If it is missing, the file's frames are scanned.
 """
 
 from collections.abc import Iterable
@@ -20,18 +22,18 @@ OPEN_MAX: Final = 4
 
 
 class OldFiles:
-    """The old files of a folder. Only a few are open at a time, because there can be thousands."""
+    """The orphaned data files of a folder. Few are kept open, because there can be thousands."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self.paths: list[Path] = []  # Indexed by ``Content.file``, the oldest first.
+        self.paths: list[Path] = []  # Indexed by ``LeafSnapshot.file``, oldest first.
         self._known: set[Path] = set()
         self._open: dict[int, DataFile] = {}  # The least recently used file comes first.
-        # By leaf and hash. If several files have a content, this is its place in the newest one.
+        # Keyed by leaf and hash. If several files contain a snapshot, the newest file is used.
         self.contents: dict[tuple[int, int], Content] = {}
 
     def find(self, content: Content) -> tuple[DataFile, Content] | None:
-        """Return the file that has the same content, and the content's place in that file."""
+        """Return the file that contains the same leaf snapshot, and the location in that file."""
         named = content.leaf, content.hash
         while True:
             if named not in self.contents:
@@ -42,7 +44,7 @@ class OldFiles:
             try:
                 return self.file(found.file), found
             except FileNotFoundError:
-                # Pruning has removed the file, after copying the needed contents into a new one.
+                # Pruning has removed the file, after copying the needed snapshots into a new file.
                 del self.contents[named]
 
     def file(self, number: int) -> DataFile:
@@ -58,10 +60,10 @@ class OldFiles:
     def look(self) -> None:
         """Index the files that have appeared since the last call."""
         while not all(map(self._index, own_files(self._folder, SUFFIX))):
-            pass  # A file has just been removed, and its needed contents are in a newer one.
+            pass  # A file was just compacted into a newer file, so list the folder again.
 
     def _index(self, path: Path) -> bool:
-        """Add the contents of a file, unless it is known; return False if it no longer exists."""
+        """Index a file unless it is already indexed. Returns False if it no longer exists."""
         if path not in self._known:
             try:
                 file = DataFile(path, len(self.paths))

@@ -1,17 +1,20 @@
-"""Copies the records of a running cluster, some partitions at a time.
+"""Copies the records of a running cluster, one group of partitions at a time.
 
-The client asks all owners of a partition for the hashes of its leaves, and reads the leaves that it
-does not have under these hashes. Then it asks again. If no hash has changed, and all these records
-are there, the owners held just them between the two answers: so the copy is of one moment, although
-writes went on. Where the owners differ their records are merged, as by a get. A majority of them
-must answer, so that no acknowledged write is missing.
+The client requests the Merkle leaf hashes of a partition from all its owners, and reads the leaves
+for which it has no snapshot with that hash. Then it requests the hashes again. If no hash has
+changed and all leaves have been copied, the owners held exactly these records between the two
+responses. The result is therefore a point-in-time copy, although writes continued. If the owners
+differ, their records are merged, as in a get. A majority of the owners must respond, so that no
+acknowledged write is missed.
 
-The owners in all regions are asked, because a write that one region has acknowledged may not have
-reached the others. Records are read from another region only where they differ from those in the
-client's region. If another region does not answer, the backup goes on and reports that region.
+The owners in all regions are queried, because a write that one region has acknowledged may not have
+reached the others. Records are read from a remote region only if they differ from those in the
+client's region. If a remote region does not respond, the backup continues and reports that region
+as missing.
 
-A partition that is written all the time may not stand still for two answers. After some rounds its
-copy is taken as it is: each record is whole, but they may be of different moments.
+A partition that is written continuously may never return the same hashes twice in a row. After
+``ROUNDS_MAX`` rounds its copy is accepted anyway: each record is intact, but different records may
+be from different points in time.
 """
 
 import heapq
@@ -33,29 +36,34 @@ from kvorum.model.records.stored_record import NO_OWN, pack_copy
 from kvorum.retry import Patience
 from kvorum.wire.messages.backup import CopyAnswer, CopyQuery, HashesAnswer, HashesQuery
 
-GROUP: Final = 64  # partitions that are copied together
+GROUP: Final = 64  # Number of partitions that are copied together.
 ROUNDS_MAX: Final = 16
-HASHES_TIMEOUT: Final = 3_000_000  # microseconds, for an answer that needs no reading
-PATIENCE_SECONDS: Final = 60.0  # for a majority of the owners
+# Timeout for a hash request, which a node can serve without reading records.
+HASHES_TIMEOUT: Final = 3_000_000
+PATIENCE_SECONDS: Final = 60.0  # How long to wait for a majority of the owners.
 PAUSE_SECONDS: Final = 0.2
-REMOTE_ATTEMPTS: Final = 3  # After so many attempts, the backup goes on without another region.
-AWAY_SECONDS: Final = 30.0  # for so long who has not answered is not waited for again
+# After this many attempts, the backup continues without an unresponsive remote region.
+REMOTE_ATTEMPTS: Final = 3
+AWAY_SECONDS: Final = 30.0  # How long a node that did not respond is skipped.
 
-Hashes = dict[int, dict[int, bytes]]  # by partition and owner, of all its leaves
-Latest = dict[int, dict[int, Content]]  # by leaf and member: what that has given last
-Progress = Callable[[int, int], None]  # of the partitions so many percent; records copied
+# The packed hashes of all leaves, keyed by partition and then by owner.
+Hashes = dict[int, dict[int, bytes]]
+# The most recently read snapshot, keyed by leaf and then by member.
+Latest = dict[int, dict[int, Content]]
+# Called with the percentage of partitions finished and the number of records copied.
+Progress = Callable[[int, int], None]
 
 
 class PartitionCopy(NamedTuple):
-    """The records that were copied of one partition."""
+    """The result of copying one partition."""
 
     contents: list[Content]
     lacking: list[str]  # The regions whose acknowledged writes may be missing.
-    is_moving: bool  # it is not of one moment
+    is_moving: bool  # Whether the partition changed too often for a point-in-time copy.
 
 
 class Copier:
-    """Copies partitions into one data file, but for what earlier files have."""
+    """Copies partitions into one data file, skipping the leaves that earlier files contain."""
 
     def __init__(
         self,
@@ -67,26 +75,28 @@ class Copier:
         progress: Progress,
         least_w: int,
     ) -> None:
-        """``read`` returns the records of a known content.
+        """Create a copier. ``read`` returns the records of a leaf snapshot in ``known``.
 
-        With ``takes_short``, a single owner is enough where no majority answers. ``least_w`` is the
-        smallest number of replicas after which any table acknowledges a write.
+        With ``allow_incomplete``, a single owner is enough if no majority responds. ``min_w`` is
+        the smallest write quorum of any table.
         """
         self._least_w = least_w
         # The client's own region, as the topology names it.
         self._region = client._entered().routes.region or ""
-        self._given_up: set[str] = set()  # Other regions that are no longer waited for.
+        self._given_up: set[str] = set()  # Remote regions that the backup no longer waits for.
         self._client = client
         self._file = file
         self._known = {(content.leaf, content.hash): content for content in known}
         self._read = read
         self._takes_short = takes_short
-        self._leaves = LEAVES // client.topology.ring_size  # of each partition
-        self._away: dict[int, float] = {}  # until when a member is not waited for
-        self._problem = "they are catching up"  # or the last error
+        self._leaves = LEAVES // client.topology.ring_size  # Number of leaves per partition.
+        # For each unresponsive member, the monotonic time until which it is skipped.
+        self._away: dict[int, float] = {}
+        # The reason to report on failure; replaced by the most recent error.
+        self._problem = "they are catching up"
         self._progress = progress
-        self._percent = 0  # of the partitions that are done
-        self._records = 0  # read so far
+        self._percent = 0  # Percentage of the partitions that are finished.
+        self._records = 0  # Number of records read so far.
 
     def copy_all(self) -> list[PartitionCopy]:
         """Copy all partitions. Raises ``CommandFailed``."""
@@ -141,7 +151,7 @@ class Copier:
         return {each: entries_of(topology, each)[partition].owners for each in topology.regions}
 
     def _lacking(self, partition: int, current: set[int]) -> list[str]:
-        """Return the regions in which only owners outside ``current`` may have some write."""
+        """Return the regions where a write may exist only on owners that are not in ``current``."""
         return [
             region
             for region, owners in self._owners(partition).items()
@@ -162,9 +172,9 @@ class Copier:
         return sorted(regions - set(topology.regions))
 
     def _hashes(self, partitions: Iterable[int]) -> tuple[Hashes, dict[int, set[int]]]:
-        """Return the hashes of all owners that answer, and the owners that are not catching up.
+        """Return the hashes of all responding owners, and the owners that are not catching up.
 
-        Raises ``CommandFailed`` if no majority answers in the client's region.
+        Raises ``CommandFailed`` if no majority responds in the client's region.
         """
         patience = Patience(PATIENCE_SECONDS)
         attempts = 0
@@ -195,7 +205,7 @@ class Copier:
     def _ask_owners(
         self, partitions: Iterable[int], is_retry: bool
     ) -> tuple[Hashes, dict[int, set[int]]]:
-        """Ask the owners once. Only a retry waits for owners that have recently been silent."""
+        """Request the hashes once. Recently unresponsive owners are included only in a retry."""
         now = monotonic()
         asked: dict[int, list[int]] = {}
         for partition in partitions:
@@ -229,7 +239,7 @@ class Copier:
                 yield member, answer
 
     def _note(self, member: int, error: KvorumError) -> None:
-        """Note why a member has not answered; raise what no other member will answer either."""
+        """Record why a member did not respond. Re-raise the error if it is not transient."""
         if not isinstance(error, PASSING):
             raise error
         self._problem = str(error)
@@ -239,11 +249,11 @@ class Copier:
     def _note_missing(
         self, partition: int, owners: dict[int, bytes], missing: dict[int, list[int]]
     ) -> bool:
-        """Note which leaves to read from which member; return whether none is missing."""
+        """Add the leaves to read from each member to ``missing``; return True if there are none."""
         complete = True
         first = partition * self._leaves
         claimed: dict[tuple[int, int], None] = {}
-        # Owners in the client's region are preferred, and each is asked for an equal share.
+        # Prefer owners in the client's region, and spread the partitions evenly among them.
         near = self._owners(partition).get(self._region, ())
         members = sorted(
             owners, key=lambda member: (member not in near, (member + partition) % (len(near) or 1))
@@ -260,11 +270,11 @@ class Copier:
         return complete
 
     def _copy_leaves(self, member: int, leaves: list[int], latest: Latest) -> bool:
-        """Read some leaves from a member; return False if that fails and they are still missing."""
+        """Copy leaves from a member. Returns False if a request fails."""
         start = b""
         while True:
             ask = ControlRequest(CopyQuery(0, leaves, start), CopyAnswer, target=member)
-            ask.repeatable = False  # Asked again, the member would only have more to read.
+            ask.repeatable = False  # Resending a slow request would only add to the node's load.
             try:
                 answer: CopyAnswer = self._client._run(ask)
             except KvorumError as error:
@@ -284,13 +294,14 @@ class Copier:
                 return True
 
     def _contents(self, partition: int, owners: dict[int, bytes], latest: Latest) -> list[Content]:
-        """Return the contents of the partition's leaves, merged where the owners differ."""
+        """Return the snapshots of a partition's leaves, merged where the owners differ."""
         contents: list[Content] = []
         versions = [unpack(f"<{self._leaves}Q", hashes) for hashes in set(owners.values())]
         for leaf, hashes in enumerate(zip(*versions, strict=True), partition * self._leaves):
             wanted = {each: self._known.get((leaf, each)) for each in hashes if each}
             if None in wanted.values():
-                # It changes too fast. Together these have all that was written before the copy.
+                # The leaf changes faster than it can be copied. Use the latest snapshot from each
+                # owner, because together they contain all writes from before the backup.
                 found = latest.get(leaf, {})
                 if not found:
                     raise CommandFailed(
@@ -304,7 +315,7 @@ class Copier:
         return contents
 
     def _merged(self, contents: list[Content]) -> Content:
-        """Return the one content, or write all of them merged."""
+        """Merge snapshots of the same leaf into a new one. A single snapshot is returned as is."""
         if len(contents) == 1:
             return contents[0]
         by_key = attrgetter("engine_key")

@@ -1,13 +1,13 @@
-"""The folder in which the backups of one cluster stand.
+"""The folder that holds the backups of one cluster.
 
-    kvorum-backup.json     says what the folder is, and of which cluster; locked by who writes
-    TIME.data              records that the backup begun at that time has copied (``data_file.py``)
-    TIME.index             which content of which data file each leaf has, in this backup
-    TIME.json              the manifest; it is written last, so a backup without it is unfinished
+    kvorum-backup.json   identifies the folder and its cluster; the writer locks this file
+    TIME.data            the records copied by the backup that started at TIME (``data_file.py``)
+    TIME.index           the location of each leaf's snapshot in this backup
+    TIME.json            the manifest; it is written last, so a backup without it is unfinished
 
-A backup copies only what no earlier one in the folder has, and names the files that it needs. Once
-it is finished its data never changes. What becomes of it when backups are removed after some time
-stands in ``retention.py``. Files with other names are ignored.
+Backups are incremental: a backup copies only the leaves that the previous one lacks, and lists the
+earlier files that it needs. The data of a finished backup never changes. ``retention.py`` describes
+what happens to the data when backups expire. Files with other names are ignored.
 """
 
 import os
@@ -32,18 +32,20 @@ from kvorum.model.records.record import RecordInvalid, check_record
 from kvorum.operating_system import sync_file
 
 MARKER: Final = "kvorum-backup.json"
-CLAIM: Final = "kvorum-backup.service"  # locked by the service that makes backups here, if any
+# Locked by the scheduler that writes backups to this folder, if there is one.
+CLAIM: Final = "kvorum-backup.service"
 LOCK: Final = "kvorum-backup.lock"  # Replaces the lock on the marker where flock is unsupported.
-# Names that file servers and desktops put into folders that are otherwise empty. The same goes for
-# all names that begin with one of the prefixes, such as .snapshot, @eaDir and #recycle.
+# Names that file servers and desktop systems create in otherwise empty folders. Names that begin
+# with one of the prefixes are also ignored, such as .snapshot, @eaDir and #recycle.
 SYSTEM_NAMES: Final = ("lost+found", "system volume information", "thumbs.db", "desktop.ini")
 SYSTEM_PREFIXES: Final = (".", "@", "#", "$", "~snap")
 
-NAME: Final = "%Y%m%dT%H%M%S.%fZ"  # with milliseconds
+# Format of a backup's name. The fraction has three digits (milliseconds).
+NAME: Final = "%Y%m%dT%H%M%S.%fZ"
 MILLISECOND: Final = timedelta(milliseconds=1)
 
 
-Clock = Callable[[], datetime]  # returns the time in UTC
+Clock = Callable[[], datetime]  # Returns the current time in UTC.
 
 
 def now_in_utc() -> datetime:
@@ -51,36 +53,39 @@ def now_in_utc() -> datetime:
 
 
 PROBLEMS_MAX = 10
-OPEN_MAX: Final = 8  # Data files that one backup keeps open. They are read one after the other.
+# Maximum number of data files that a backup keeps open. They are read sequentially.
+OPEN_MAX: Final = 8
 
 
 class Marker(msgspec.Struct):
     """The contents of ``kvorum-backup.json``."""
 
     format: int
-    cluster: str  # its id in hexadecimal
+    cluster: str  # The cluster id in hexadecimal.
 
 
 class Backup:
-    """A finished backup, to be read. As long as it is open it is not removed."""
+    """A finished backup that is open for reading. Pruning does not remove an open backup."""
 
     def __init__(self, path: Path) -> None:
         """Open the backup whose manifest is ``path``. Raises ``BackupDamaged``."""
         self.path = path
         self._lock = path.open("rb")
         try:
-            try_lock(self._lock, shared=True)  # A backup can be read without the lock, too.
+            # If the lock cannot be taken, read the backup anyway.
+            try_lock(self._lock, shared=True)
             self.manifest = read_manifest(path)
             places = read_places(path, self.manifest)
             self.files, self.contents = numbered(places.values())
         except BaseException:
             self._lock.close()
             raise
-        self._open: dict[int, DataFile | None] = {}  # None: it has gone
+        # Open files by number. None means that the file no longer exists under its original name.
+        self._open: dict[int, DataFile | None] = {}
         self._old = OldFiles(path.parent)
 
     def rows(self, content: Content) -> Iterator[Row]:
-        """Yield the records of a content. Raises ``BackupDamaged``."""
+        """Yield the records of a leaf snapshot. Raises ``BackupDamaged``."""
         file = self._file(content.file)
         if file is None:
             found = self._old.find(content)
@@ -99,13 +104,14 @@ class Backup:
                 file = DataFile(self.path.with_name(self.files[number]), number)
             except FileNotFoundError:
                 file = None
-        self._open[number] = file  # The last one is that used last.
+        # Reinsert the file, so that the dict stays in least-recently-used order.
+        self._open[number] = file
         return file
 
     def present(self) -> list[Content]:
-        """Return the contents whose data files are there, as long as they must be.
+        """Return the leaf snapshots whose data files are readable and not truncated.
 
-        ``files`` then names those too which others have taken the place of.
+        If a snapshot has moved to an orphaned file, the name of that file is appended to ``files``.
         """
         paths = [self.path.with_name(name) for name in self.files]
         sizes = [path.stat().st_size if os.access(path, os.R_OK) else -1 for path in paths]
@@ -124,7 +130,7 @@ class Backup:
         try:
             return self._old.find(content)
         except PermissionError:
-            return None  # The new backup copies the content again.
+            return None  # The new backup will copy the leaf again.
 
     def close(self) -> None:
         for file in self._open.values():
@@ -160,7 +166,8 @@ def find_backup(source: Path, at: datetime | str | None = None) -> Path:
         return named
     ends = []
     for path in found:
-        # What is damaged could not be restored, and what is missing has just been removed.
+        # Skip a backup whose manifest is damaged (it cannot be restored) or missing (it was just
+        # removed).
         with suppress(BackupDamaged, FileNotFoundError):
             ends.append((read_manifest(path).ended, path))
     if not ends:
@@ -173,7 +180,7 @@ def find_backup(source: Path, at: datetime | str | None = None) -> Path:
 
 
 def backups_in(folder: Path) -> list[Path]:
-    """Return the manifests in a folder, the oldest first."""
+    """Return the paths of the manifests in a folder, oldest first."""
     if not folder.is_dir():
         raise SettingsInvalid(f"{folder}: {'not a' if folder.exists() else 'no such'} folder")
     found = _manifests(folder)
@@ -187,7 +194,7 @@ def _manifests(folder: Path) -> list[Path]:
 
 
 def readable_manifests(paths: Iterable[Path]) -> Iterator[tuple[Path, Manifest]]:
-    """Yield the manifests that can be read; skip damaged, forbidden and just removed ones."""
+    """Yield the readable manifests, skipping damaged, inaccessible and deleted files."""
     for path in paths:
         try:
             manifest = read_manifest(path)
@@ -215,10 +222,12 @@ def check_place(path: Path) -> None:
 
 
 class Target:
-    """The folder that a new backup goes into, locked against others."""
+    """A backup folder that is open for writing, and locked against other writers."""
 
     def __init__(self, path: Path, cluster: str, now: Clock = now_in_utc) -> None:
-        """Create or open the folder. Raises ``SettingsInvalid`` if it is something else."""
+        """Create or open the folder. Raises ``SettingsInvalid`` if it is in use for
+        something else.
+        """
         self.path = path
         self.now = now
         marker = path / MARKER
@@ -238,7 +247,9 @@ class Target:
             raise
 
     def _check_cluster(self, cluster: str) -> None:
-        """Refuse the folder of another cluster, and write the marker if it is missing."""
+        """Reject a folder that belongs to another cluster, and write the marker if
+        it is missing.
+        """
         self._marker.seek(0)
         if held := self._marker.read():
             try:
@@ -265,11 +276,13 @@ class Target:
             try:
                 return Backup(path)
             except (BackupDamaged, PermissionError):
-                continue  # The new backup then copies more than would be necessary.
+                continue  # Fall back to an older backup, at the cost of copying more data.
         return None
 
     def begin(self) -> Path:
-        """Return the data file for a new backup, which may be that of an interrupted one."""
+        """Return the data file path for a new backup, reusing an interrupted
+        backup's file if any.
+        """
         finished = max((path.stem for path in _manifests(self.path)), default="")
         left = [
             path
@@ -280,7 +293,7 @@ class Target:
         return left[-1].rename(data) if left else data
 
     def new_name(self) -> str:
-        """Return the name of what is made now: the time, and behind all names that are there."""
+        """Return a name based on the current time that sorts after all existing names."""
         moment = self.now()
         for path in self.path.iterdir():
             with suppress(ValueError):
@@ -290,7 +303,7 @@ class Target:
         return f"{moment:%Y%m%dT%H%M%S.%f}"[:-3] + "Z"
 
     def finish(self, data: Path, manifest: Manifest, contents: list[Content]) -> Path:
-        """Write index and manifest of a backup whose records are on the disk."""
+        """Write the index and the manifest of a backup whose data file has been synced."""
         index = pack_index(contents)
         manifest.index = xxh3_128_hexdigest(index)
         path = data.with_suffix(".json")
@@ -299,9 +312,10 @@ class Target:
         return path
 
     def write(self, path: Path, data: bytes) -> None:
-        """Write a whole file, which is there only when it is on the disk."""
+        """Write a file atomically and durably."""
         part = path.with_name(f"{path.name}.part")
-        part.unlink(missing_ok=True)  # An interrupted run may have left it, as another user.
+        # An interrupted run may have left this file, possibly owned by another user.
+        part.unlink(missing_ok=True)
         with open_private(part, "xb") as stream:
             stream.write(data)
             stream.flush()
@@ -310,7 +324,7 @@ class Target:
         self.sync(path.parent)
 
     def sync(self, path: Path | None = None) -> None:
-        """Return when the names of all files in the folder, or in ``path``, are on the disk."""
+        """Sync the directory entries of the backup folder, or of the folder ``path``."""
         sync_folder(path or self.path)
 
     def close(self) -> None:
@@ -320,15 +334,15 @@ class Target:
 
 
 class Checked(NamedTuple):
-    """The result of a check."""
+    """The result of verifying a backup."""
 
-    records: int  # that can be restored
-    damaged: int  # of 65,536 parts, those with records that cannot
-    problems: list[str]  # the first ones
+    records: int  # Number of records that can be restored.
+    damaged: int  # Number of leaves, out of 65,536, that contain unreadable records.
+    problems: list[str]  # The first ``PROBLEMS_MAX`` error messages.
 
 
 def check_backup(backup: Backup, progress: Callable[[int], None] = lambda records: None) -> Checked:
-    """Read all records of a backup."""
+    """Verify a backup by reading and validating all its records."""
     records = damaged = 0
     problems: list[str] = []
     for content in sorted(backup.contents, key=lambda content: (content.file, content.offset)):

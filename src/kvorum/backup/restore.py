@@ -1,13 +1,14 @@
-"""Brings a backup back: into an empty cluster, or one table beside those that are there.
+"""Restores a whole backup into an empty cluster, or one table next to the existing tables.
 
-Each record is written as it was, with all its dots (``VersionWriter.restore_record`` says why none of them can be
-used again). That is only right where nothing newer is known of the key: a value that was deleted
-since, and whose tombstone is forgotten, would be back. So records go only into tables that this
-restore has made, under a name of their own until all are there. The table ``default`` cannot be
-made anew; it is restored only if the cluster is empty.
+Each record is written unchanged, with all its dots (``VersionWriter.restore_record`` explains why
+these dots cannot be reused). This is correct only if the cluster has no newer history for the key.
+Otherwise a value that was deleted after the backup, and whose tombstone has been reaped, would
+reappear. Records are therefore written only to tables that the restore has created, and these
+tables have temporary names until they are complete. The table ``default`` cannot be recreated, so
+it is restored only into an empty cluster.
 
-Writing a record twice changes nothing. So an interrupted restore simply begins again: it finds its
-tables by their names, which follow from the backup.
+Writing a record is idempotent, so an interrupted restore simply starts over. It finds its tables
+again because their temporary names are derived from the backup.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -37,8 +38,8 @@ from kvorum.wire.messages.backup import HashesAnswer, HashesQuery
 
 BATCH_ROWS: Final = 2_000
 BATCH_BYTES: Final = 8 << 20
-PART_BYTES: Final = 1 << 20  # a record beyond this is written one sibling at a time
-PATIENCE_SECONDS: Final = 60.0  # without any progress
+PART_BYTES: Final = 1 << 20  # A record larger than this is written one sibling at a time.
+PATIENCE_SECONDS: Final = 60.0  # The restore fails after this long without progress.
 PAUSE_SECONDS: Final = 0.2
 
 
@@ -47,23 +48,25 @@ class Restored(NamedTuple):
 
     tables: list[str]
     records: int
-    damaged: list[str]  # parts of the backup that could not be read
+    damaged: list[str]  # Error messages for the parts of the backup that could not be read.
 
 
 class Restore:
-    """One backup on its way into one cluster."""
+    """Restores one backup into one cluster."""
 
     def __init__(
         self, client: Client, backup: Backup, progress: Callable[[int], None] = lambda records: None
     ) -> None:
-        """``progress`` is called with the number of records that are written."""
+        """Prepare the restore. ``progress`` is called with the number of records written so far."""
         self._client = client
         self._backup = backup
         self._progress = progress
         self._written = 0
-        self.users = RestoredUsers([], [])  # Only a restore of the whole backup brings users back.
+        # Users are restored only with the whole backup, not with a single table.
+        self.users = RestoredUsers([], [])
         self._damaged: list[str] = []
-        # Where no node has a disk, no write would satisfy a table that wants one.
+        # If all nodes run in memory, a table that requires disk durability would reject every
+        # write.
         answers = answers_in(client.statuses()).values()
         self._is_volatile = bool(answers) and all(each.volatile for each in answers)
 
@@ -78,18 +81,21 @@ class Restore:
                     "the cluster is not empty. A whole backup goes into a new cluster; one table "
                     "goes beside what is there, with --table NAME --as NEW_NAME"
                 )
-            client.create_table(marker)  # While it is there, this restore is unfinished.
-        targets: dict[str, str] = {}  # the names that tables have while they are filled, by id
-        names: dict[str, str] = {}  # the final ones, by the former
+            # This empty table exists for as long as the restore is unfinished.
+            client.create_table(marker)
+        # Maps each table id in the backup to the name of the table that receives its records.
+        targets: dict[str, str] = {}
+        names: dict[str, str] = {}  # Maps temporary table names to final names.
         for table in self._backup.manifest.tables:
             name = table["name"]
             if name == DEFAULT_TABLE:
                 changes: dict[str, Any] = {**self._options(table)}
-                del changes["resolution"]  # It can never be changed.
+                del changes["resolution"]  # A table's conflict resolution mode cannot be changed.
                 client.set_table(DEFAULT_TABLE, **changes)
                 targets[table["id"]] = DEFAULT_TABLE
                 continue
-            # Two tables have one name if they were made on both sides of a cut.
+            # Two tables can have the same name if they were created on both sides of a network
+            # partition.
             if name in names.values():
                 name += f".{table['id']}"
             if name in there:
@@ -97,7 +103,7 @@ class Restore:
                     raise SettingsInvalid(
                         f"table {name!r} was made while the restore was interrupted: drop it first"
                     )
-                continue  # The restore was interrupted when it was nearly done.
+                continue  # An interrupted restore has already completed and renamed this table.
             working = targets[table["id"]] = self._create(table, name)
             names[working] = name
         self._write(targets)
@@ -117,7 +123,7 @@ class Restore:
         return self._restored(sorted(table.name for table in client.tables()))
 
     def run_table(self, name: str, new_name: str = "") -> Restored:
-        """Restore one table, given by name or id, as a new one."""
+        """Restore one table, specified by name or id, as a new table."""
         tables = self._backup.manifest.tables
         found = [table for table in tables if name in (table["name"], table["id"])]
         if len(found) != 1:
@@ -145,12 +151,14 @@ class Restore:
     # Tables.
 
     def _working_name(self, name: str) -> str:
-        """Return the name of a table while it is restored; the same each time."""
+        """Return the temporary name of a table, which is the same in every attempt
+        to restore it.
+        """
         named = f"{self._backup.manifest.checksum} {name}".encode()
         return f"{name[:90]}.restoring-{blake2b(named, digest_size=8).hexdigest()}".lstrip(".")
 
     def _is_empty(self) -> bool:
-        """Return whether no node holds any record, not even of a delete."""
+        """Return whether no node stores any record, not even a tombstone."""
         patience = Patience(PATIENCE_SECONDS)
         left = [
             (each, owned)
@@ -174,13 +182,13 @@ class Restore:
         return True
 
     def _create(self, table: BackupTable, name: str) -> str:
-        """Create a table with the settings of the backup; return the name that it has for now."""
+        """Create a table with the settings from the backup, and return its temporary name."""
         working = self._working_name(name)
         self._client.create_table(working, **self._options(table))
         return working
 
     def _options(self, table: BackupTable) -> TableOptions:
-        """Return the settings of a table as this cluster can have them."""
+        """Return the settings of a table, adjusted to what this cluster supports."""
         n = self._client.topology.n
         options = {name: table[name] for name in table if name not in ("name", "id")}
         options |= {"r": min(table["r"], n), "w": min(table["w"], n)}
@@ -191,7 +199,7 @@ class Restore:
         return cast(TableOptions, options)
 
     def _set_limits(self, targets: dict[str, str]) -> None:
-        """Restore the rate limits of tables. Set earlier, they would slow the restore down."""
+        """Restore the tables' rate limits. Setting them earlier would slow down the restore."""
         for table_id, name in targets.items():
             if limits := self._backup.manifest.table_limits.get(table_id):
                 self._client.set_table(name, limits=limits)
@@ -209,7 +217,7 @@ class Restore:
     # Records.
 
     def _write(self, targets: dict[str, str]) -> None:
-        """Write all records of some tables. ``targets`` has the table to write to, by id."""
+        """Write the records of the tables in ``targets``, which maps table ids to destinations."""
         batch: list[tuple[str, Row]] = []
         size = 0
         for table, row in self._rows(targets):
@@ -221,7 +229,7 @@ class Restore:
         self._write_batch(batch)
 
     def _rows(self, targets: dict[str, str]) -> Iterator[tuple[str, Row]]:
-        """Yield the records to write, in the order in which they stand in the files."""
+        """Yield the records to write in file order, so that the files are read sequentially."""
         by_id = {bytes.fromhex(table_id): name for table_id, name in targets.items()}
         contents = sorted(self._backup.contents, key=lambda each: (each.file, each.offset))
         for content in contents:
@@ -234,7 +242,9 @@ class Restore:
                 self._damaged.append(str(error))
 
     def _write_batch(self, batch: list[tuple[str, Row]]) -> None:
-        """Write some records; those that fail again and again, as long as any succeed."""
+        """Write a batch of records, retrying transient failures for as long as
+        there is progress.
+        """
         patience = Patience(PATIENCE_SECONDS)
         left = [(table, row, part) for table, row in batch for part in parts_of(row.record)]
         while left:
@@ -272,9 +282,10 @@ def _put(table: str, row: Row, record: bytes) -> Put[Any]:
 
 
 def parts_of(record: bytes) -> Iterable[bytes]:
-    """Return a record as it can be written: a large one in parts, which merge into it again.
+    """Split a large record into one record per sibling; return a small record unchanged.
 
-    Each part has one of the values, and has seen all that the record has but the other values.
+    The causal context of each part is that of the original without the dots of the other siblings,
+    so merging the parts yields the original record.
     """
     if len(record) <= PART_BYTES:
         return [record]

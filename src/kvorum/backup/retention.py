@@ -1,15 +1,17 @@
-"""Removes backups that are no longer wanted, and frees the disk space that only they needed.
+"""Removes expired backups, and frees the disk space that only they needed.
 
-Every backup that is listed is whole at each moment, also after a crash in between:
+The steps are ordered so that every listed backup remains restorable at all times, even after a
+crash:
 
-1. The manifests of the expired backups are removed, the oldest first.
-2. Their data files are renamed to ``TIME.old``, where the remaining backups find the contents that
-   they need (``orphaned_data_files.py``). Their indexes are removed.
-3. Old files that nobody needs go. Of one that is needed little the rest is copied into a new file
-   first. If there are many, the smallest ones become one.
-4. All backups but the newest are thinned (``index_file.py``).
+1. Remove the manifests of the expired backups, oldest first.
+2. Rename their data files to ``TIME.old``, where the remaining backups find the leaf snapshots
+   that they need (``orphaned_data_files.py``). Remove their indexes.
+3. Remove the orphaned files that no backup needs. If only part of a file is needed, copy that
+   part into a new file first. If there are many files, merge the smallest ones.
+4. Replace the indexes of all backups but the newest by deltas (``index_file.py``).
 
-The next call does what an interrupted one has left. The folder must be locked (``Target``).
+If a call is interrupted, the next call finishes its work. The caller must hold the folder's lock
+(``BackupRepository``).
 """
 
 from contextlib import closing
@@ -38,7 +40,8 @@ from kvorum.backup.repository import Target, backups_in
 from kvorum.operating_system import IS_POSIX
 
 OLD_FILES_MAX: Final = 32
-LEAST_NEEDED: Final = 0.75  # of an old file; if less is, that is copied
+# An orphaned file is compacted if less than this fraction of it is still needed.
+LEAST_NEEDED: Final = 0.75
 
 
 class _Found(NamedTuple):
@@ -73,9 +76,9 @@ def remove_older(target: Target, keep: timedelta) -> int:
 
 
 def _expired(found: list[_Found], now: datetime, keep: timedelta) -> list[Path]:
-    """Return the oldest backups, up to the first one that has to stay.
+    """Return the oldest backups, up to the first one that must be kept.
 
-    Names give the order in which backups were made, whatever the clock said. A backup that is dated
+    Names give the order in which backups were made, regardless of the clock. A backup that is dated
     in the future was made with a wrong clock, and counts as being as old as its successor.
     """
     ages: list[timedelta] = []
@@ -111,7 +114,11 @@ def _remove_unless_read(manifest: Path) -> bool:
 
 
 def _rename_data(target: Target, kept: list[_Found]) -> None:
-    """Make old files of those that no kept backup has written; a newer one is unfinished."""
+    """Rename the data files of removed backups to ``TIME.old``.
+
+    A data file that is newer than all kept backups belongs to an unfinished backup, and is left
+    alone.
+    """
     names = {path.stem for path, _ in kept}
     for data in own_files(target.path, ".data"):
         if data.stem not in names and data.stem < kept[-1].path.stem:
@@ -120,7 +127,7 @@ def _rename_data(target: Target, kept: list[_Found]) -> None:
 
 
 def _thin(target: Target, kept: list[_Found]) -> None:
-    """Let the indexes of all backups but the newest say only what differs from the next one."""
+    """Replace the index of each backup but the newest by a delta against the next backup."""
     older = target.path / OLDER
     newest = kept[-1]
     following: Places | None = read_places(*newest)
@@ -140,7 +147,7 @@ def _thin(target: Target, kept: list[_Found]) -> None:
 
 
 def _clear(folder: Path, kept: list[_Found]) -> None:
-    """Remove what an interrupted call or backup has left, and indexes of backups that are gone."""
+    """Remove the temporary files of interrupted runs, and the indexes of removed backups."""
     older = folder / OLDER
     make_subfolder(older)
     whole = {path.stem for path, manifest in kept if manifest.format == FORMAT}
@@ -161,7 +168,7 @@ def _clear(folder: Path, kept: list[_Found]) -> None:
 
 
 def _needed(old: OldFiles, folder: Path, kept: list[_Found]) -> list[list[Content]]:
-    """Return what backups need of each old file."""
+    """Return, for each orphaned file, the leaf snapshots that the kept backups still need."""
     names: set[tuple[int, int]] = set()
     for path in own_files(folder / OLDER, ""):
         names |= old.contents.keys() & read_difference(path).names()
@@ -177,7 +184,7 @@ def _needed(old: OldFiles, folder: Path, kept: list[_Found]) -> list[list[Conten
 
 
 def _free(target: Target, old: OldFiles, needed: list[list[Content]]) -> None:
-    """Remove old files, and copy what is needed of them into a new one before."""
+    """Remove sparsely used orphaned files, after copying their needed snapshots to a new file."""
     go: list[int] = []
     stay: list[tuple[int, int]] = []
     for number, path in enumerate(old.paths):
@@ -197,7 +204,7 @@ def _free(target: Target, old: OldFiles, needed: list[list[Content]]) -> None:
 
 
 def _list(target: Target, old: OldFiles) -> None:
-    """Write an index for each old file that has none, so that readers need not scan the file."""
+    """Write the missing indexes of orphaned files, so that readers need not scan the files."""
     for number, file in enumerate(old.paths):
         path = file.with_suffix(PLACES)
         if file.exists() and not path.exists():
@@ -208,10 +215,11 @@ def _list(target: Target, old: OldFiles) -> None:
 def _copy(
     target: Target, old: OldFiles, numbers: list[int], needed: list[list[Content]]
 ) -> list[int]:
-    """Copy the needed contents of some old files into a new one; return the fully copied files."""
+    """Copy the needed snapshots of orphaned files to a new file; return the fully copied files."""
     path = target.path / f"{target.new_name()}{SUFFIX}"
     part = path.with_name(f"{path.name}.part")
-    damaged: set[int] = set()  # files that stay, as nothing else has what is damaged there
+    # Files with a corrupt snapshot are kept, because no other file contains that data.
+    damaged: set[int] = set()
     with closing(DataFile(part, 0, writes=True)) as new:
         for number in numbers:
             for content in needed[number]:

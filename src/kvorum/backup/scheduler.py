@@ -1,4 +1,4 @@
-"""Makes backups again and again, until somebody interrupts it."""
+"""Creates backups at a fixed interval until the process is interrupted."""
 
 import os.path
 from collections.abc import Callable
@@ -12,20 +12,23 @@ from kvorum.backup.locks import Locked, try_lock
 from kvorum.backup.repository import CLAIM, Clock, backups_in, check_place, readable_manifests
 from kvorum.errors import BadRequest, CommandFailed, InUse, KvorumError, NotAllowed, SettingsInvalid
 
-LOOK_EVERY: Final = timedelta(seconds=30)  # at the clock, which may jump or sleep
-FIRST_PAUSE: Final = timedelta(seconds=10)  # after a failure, and twice as long after the next one
+# How often to check the clock while waiting, because it may jump or the machine may be suspended.
+LOOK_EVERY: Final = timedelta(seconds=30)
+# Delay before the first retry. It doubles after each further failure.
+FIRST_PAUSE: Final = timedelta(seconds=10)
 LONGEST_PAUSE: Final = timedelta(minutes=10)
 
 
 class Service:
-    """Backups of one folder, one every so often."""
+    """Schedules periodic backups into one folder."""
 
     def __init__(
         self, folder: Path, every: timedelta, now: Clock, pause: Callable[[float], None]
     ) -> None:
-        """Claim the folder. Raises ``InUse`` if another service has it, and ``SettingsInvalid``.
+        """Claim the folder. ``pause`` sleeps for a given number of seconds.
 
-        ``pause`` is given seconds.
+        Raises ``InUse`` if another scheduler has claimed the folder, and ``SettingsInvalid`` if it
+        cannot be used for backups.
         """
         self._folder = folder
         self._every = every
@@ -36,7 +39,9 @@ class Service:
         self._claim = self._take_claim()
 
     def _take_claim(self) -> BinaryIO:
-        """Lock the claim file. Without file locks, ``Target`` still keeps two services apart."""
+        """Lock the claim file. Without ``flock``, ``BackupRepository`` still excludes other
+        writers.
+        """
         claim = open_private(self._folder / CLAIM, "ab")
         if try_lock(claim) is Locked.BY_ANOTHER:
             claim.close()
@@ -68,10 +73,10 @@ class Service:
     def run(
         self, attempt: Callable[[], object], tell: Callable[[KvorumError, datetime], None]
     ) -> NoReturn:
-        """Call ``attempt`` whenever a backup is due: one, however many there should have been.
+        """Call ``attempt`` whenever a backup is due. Missed backups are not made up for.
 
-        ``tell`` is given a failure that may pass, and when the next attempt is made. Others are
-        raised.
+        After a transient failure, ``on_failure`` is called with the error and the time of the next
+        attempt. Other errors are raised.
         """
         due = self._first()
         wait = FIRST_PAUSE
