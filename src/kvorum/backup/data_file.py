@@ -192,14 +192,16 @@ class DataFile:
                 found ^= xxh3_64_intdigest(b"".join(row))
                 yield row
         if found != content.hash:
-            raise BackupDamaged(f"{self.path}: at byte {content.offset} records are missing")
+            raise BackupDamaged(
+                f"{self.path}: records are missing from the block at byte {content.offset}"
+            )
 
     def _frames(self, content: Content) -> Iterator[_Frame]:
         offset, end = content.offset, content.offset + content.size
         while offset < end:
             frame = self._frame(offset)
             if frame is None or frame.leaf != content.leaf:
-                raise BackupDamaged(f"{self.path}: at byte {offset} other records stand")
+                raise BackupDamaged(f"{self.path}: the expected records are not at byte {offset}")
             offset += HEAD_BYTES + len(frame.body)
             yield frame
 

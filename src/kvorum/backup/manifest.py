@@ -103,11 +103,16 @@ def read_manifest(path: Path) -> Manifest:
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise BackupDamaged(f"{path}: {error}") from None
     if manifest.format > FORMAT_THINNED:
-        text = f"{path}: format {manifest.format} is unknown here (known: {FORMAT_THINNED})"
-        raise SettingsInvalid(f"{text}; a newer kvorum reads it")
+        text = (
+            f"{path}: this release cannot read backup format {manifest.format} (it supports "
+            f"up to {FORMAT_THINNED})"
+        )
+        raise SettingsInvalid(f"{text}; use a newer kvorum")
     has_later_fields = bool(fields.keys() - _FIRST_FIELDS)
     if manifest.sum() != manifest.checksum or (
         has_later_fields and _full_sum(fields) != manifest.full_checksum
     ):
-        raise BackupDamaged(f"{path}: the manifest has been changed")
+        raise BackupDamaged(
+            f"{path}: the manifest has been changed or damaged; its checksum does not match"
+        )
     return manifest

@@ -195,8 +195,9 @@ class Copier:
             elif attempts > 1 and patience.is_over():
                 raise CommandFailed(
                     f"{unheard[short[0]]} of the {len(entries[short[0]].owners)} owners of "
-                    f"partition {short[0]} cannot say what it holds ({self._problem}). Start them "
-                    "and run the same command again, or take what there is with --incomplete"
+                    f"partition {short[0]} are unavailable ({self._problem}), so the backup "
+                    "could miss acknowledged writes. Start them and run the same command again, "
+                    "or back up the available data with --incomplete"
                 )
             if attempts > 1:
                 sleep(PAUSE_SECONDS)
@@ -305,8 +306,8 @@ class Copier:
                 found = latest.get(leaf, {})
                 if not found:
                     raise CommandFailed(
-                        f"no owner gives the records of partition {partition} ({self._problem}); "
-                        "run the same command again"
+                        f"the records of partition {partition} could not be read from any owner "
+                        f"({self._problem}); run the same command again"
                     )
                 wanted |= {content.hash: content for content in found.values()}
             held = [content for content in wanted.values() if content is not None]

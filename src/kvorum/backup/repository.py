@@ -150,12 +150,12 @@ def find_backup(source: Path, at: datetime | str | None = None) -> Path:
     if source.is_file() and source.suffix == ".json" and source.name != MARKER:
         if at is not None and at != source.stem:
             raise SettingsInvalid(
-                f"{source}: this is one backup; to choose by time name its folder"
+                f"{source}: this is a single backup; to select a backup by time, specify its folder"
             )
         return source
     found = backups_in(source)
     if not found:
-        raise SettingsInvalid(f"{source}: no backup has been finished here")
+        raise SettingsInvalid(f"{source}: this folder contains no finished backup")
     if at is None:
         return found[-1]
     if isinstance(at, str):
@@ -175,7 +175,10 @@ def find_backup(source: Path, at: datetime | str | None = None) -> Path:
     ended = [each for each in ends if each[0] <= at]
     if not ended:
         first = min(ends)[0].astimezone().isoformat(" ", "seconds")
-        raise SettingsInvalid(f"{source}: the first of {len(ends):,} backups ended {first}")
+        raise SettingsInvalid(
+            f"{source}: no backup had finished by that time; the first of {len(ends):,} "
+            f"backups ended {first}"
+        )
     return max(ended)[1]
 
 
@@ -216,8 +219,8 @@ def check_place(path: Path) -> None:
         is_system = name.lower() in SYSTEM_NAMES or name.startswith(SYSTEM_PREFIXES)
         if not is_system and name not in (CLAIM, LOCK):
             raise SettingsInvalid(
-                f"{path}: has other files, such as {name}, and no backups; "
-                "name an empty or a new folder"
+                f"{path}: this folder has other files, such as {name}, and no backups; specify "
+                "an empty or a new folder"
             )
 
 
@@ -263,7 +266,8 @@ class Target:
             owner = next((manifest.cluster for _, manifest in manifests), cluster)
         if owner != cluster:
             raise SettingsInvalid(
-                f"{self.path}: has backups of another cluster, {owner}; name a new folder"
+                f"{self.path}: this folder has backups of another cluster, {owner}; specify a "
+                "new folder"
             )
         if not held:
             self._marker.write(msgspec.json.encode(Marker(FORMAT, cluster)) + b"\n")

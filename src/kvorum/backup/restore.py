@@ -78,8 +78,9 @@ class Restore:
         if marker not in there:
             if len(there) > 1 or not self._is_empty():
                 raise SettingsInvalid(
-                    "the cluster is not empty. A whole backup goes into a new cluster; one table "
-                    "goes beside what is there, with --table NAME --as NEW_NAME"
+                    "the cluster is not empty. Restore a whole backup into a new cluster, or "
+                    "restore one table next to the existing tables with --table NAME --as "
+                    "NEW_NAME"
                 )
             # This empty table exists for as long as the restore is unfinished.
             client.create_table(marker)
@@ -101,7 +102,9 @@ class Restore:
             if name in there:
                 if self._working_name(name) in there:
                     raise SettingsInvalid(
-                        f"table {name!r} was made while the restore was interrupted: drop it first"
+                        f"table {name!r} was created while the restore was interrupted, and the "
+                        "backup has a table of the same name: drop it first, which deletes its "
+                        "data, and then run the same command again"
                     )
                 continue  # An interrupted restore has already completed and renamed this table.
             working = targets[table["id"]] = self._create(table, name)
@@ -128,16 +131,19 @@ class Restore:
         found = [table for table in tables if name in (table["name"], table["id"])]
         if len(found) != 1:
             names = ", ".join(f"{table['name']} ({table['id']})" for table in tables)
-            raise SettingsInvalid(f"--table {name}: the backup has these tables: {names}")
+            raise SettingsInvalid(
+                f"--table {name}: this does not identify exactly one table; the backup has "
+                f"these tables: {names}"
+            )
         new_name = new_name or found[0]["name"]
         if TABLE_NAME.fullmatch(new_name) is None:
             raise SettingsInvalid(
-                f"--as {new_name!r}: a table's name has up to 128 letters of the English alphabet, "
-                "digits, and _ . -"
+                f"--as {new_name!r}: a table name consists of up to 128 ASCII letters, digits, "
+                "and the characters _ . -"
             )
         if any(table.name == new_name for table in self._client.tables()):
             raise SettingsInvalid(
-                f"there is a table {new_name!r}; give the restored one another name with --as"
+                f"table {new_name!r} already exists; give the restored table another name with --as"
             )
         working = self._create(found[0], new_name)
         self._write({found[0]["id"]: working})
@@ -176,7 +182,11 @@ class Restore:
             if answer.partitions == owned:
                 left.pop(0)
             elif patience.is_over():
-                raise CommandFailed(f"node {member.name} does not know yet whether it has records")
+                raise CommandFailed(
+                    f"cannot verify that the cluster is empty, because node {member.name} "
+                    "does not know yet whether it has records. Run the same command again "
+                    "later"
+                )
             else:
                 sleep(PAUSE_SECONDS)
         return True
@@ -210,8 +220,9 @@ class Restore:
         )
         if answer.tables[0].name != new_name:
             raise CommandFailed(
-                f"all records are in table {name!r}, but the node that was asked is too old to "
-                "rename it: upgrade all nodes, and run the same command again"
+                f"all records were restored into table {name!r}, but the node that handled the "
+                "request is too old to rename it: upgrade all nodes, and run the same command "
+                "again"
             )
 
     # Records.
@@ -260,8 +271,8 @@ class Restore:
                     raise CommandFailed(f"the record of {key!r} cannot be written: {result}")
             if failed and patience.is_over(len(failed)):
                 raise CommandFailed(
-                    f"{problem}. {self._written:,} records had been written; run the same command "
-                    "again when the cluster is well"
+                    f"{problem}. {self._written:,} records had been written; run the same "
+                    "command again when the cluster is healthy"
                 )
             left = failed
             if left:

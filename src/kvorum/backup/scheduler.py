@@ -45,7 +45,9 @@ class Service:
         claim = open_private(self._folder / CLAIM, "ab")
         if try_lock(claim) is Locked.BY_ANOTHER:
             claim.close()
-            raise InUse(f"{self._folder}: another service makes backups there")
+            raise InUse(
+                f"{self._folder}: another service is already writing backups to this folder"
+            )
         return claim
 
     def _check_folder(self) -> None:
@@ -54,7 +56,9 @@ class Service:
             return
         try:
             if not self._backups():
-                raise CommandFailed(f"{self._folder}: has gone; is its disk mounted?")
+                raise CommandFailed(
+                    f"{self._folder}: the backup folder has disappeared; is its disk mounted?"
+                )
             claim = self._take_claim()
         except OSError as error:
             raise CommandFailed(describe_error(error, self._folder)) from None
