@@ -20,7 +20,7 @@ from rich.console import Console
 import kvorum
 from benchmarks.harness.results import append, show
 from kvorum.backup.create import make_backup
-from kvorum.backup.repository import Backup, Target, backups_in
+from kvorum.backup.repository import Backup, BackupRepository, backups_in
 from kvorum.backup.restore import Restore
 from kvorum.backup.retention import remove_older
 from kvorum.model.records.record import alive_values
@@ -93,7 +93,7 @@ class BackupHistory:
         while keys:
             self._change(keys.pop())
         began = time.process_time()
-        with closing(Target(self.folder, manifest.cluster, now)) as target:
+        with closing(BackupRepository(self.folder, manifest.cluster, now)) as target:
             remove_older(target, plan.kept_hours * HOUR)
         return time.process_time() - began
 

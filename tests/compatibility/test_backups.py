@@ -8,7 +8,7 @@ import pytest
 
 from kvorum.backup.create import make_backup
 from kvorum.backup.manifest import read_manifest
-from kvorum.backup.repository import MARKER, Backup, Target, backups_in, check_backup
+from kvorum.backup.repository import MARKER, Backup, BackupRepository, backups_in, check_backup
 from kvorum.backup.restore import Restore
 from kvorum.backup.retention import remove_older
 from kvorum.testing import Cluster
@@ -56,7 +56,7 @@ def test_stored_folder_accepts_new_backups_and_pruning(name: str, tmp_path: Path
         tomorrow = last.ended + timedelta(days=1)
         make_backup(client, folder, "a test", now=lambda: tomorrow)
     for keep, removed in ((timedelta(days=2), 0), (timedelta(hours=1), len(stored))):
-        with closing(Target(folder, cluster_id, lambda: tomorrow)) as target:
+        with closing(BackupRepository(folder, cluster_id, lambda: tomorrow)) as target:
             assert remove_older(target, keep) == removed
         for path in backups_in(folder):
             with closing(Backup(path)) as backup:

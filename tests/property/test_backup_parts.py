@@ -13,7 +13,7 @@ from tests.support.records import records
 def test_the_parts_of_a_record_merge_into_it_again(record: bytes) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(restore, "PART_BYTES", 0)
-        first, *others = restore.parts_of(record)
+        first, *others = restore.split_record(record)
     assert len(others) == head_of(record)[4] - 1
     for other in others:
         check_record(other)

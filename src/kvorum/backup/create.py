@@ -7,11 +7,16 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from kvorum.backup.data_file import Content, DataFile, Row
+from kvorum.backup.data_file import BackupRow, DataFile, LeafSnapshot
 from kvorum.backup.files import is_full
 from kvorum.backup.manifest import FORMAT, Manifest
-from kvorum.backup.partition_copier import HASHES_TIMEOUT, Copier, PartitionCopy, Progress
-from kvorum.backup.repository import Backup, Clock, Target, now_in_utc
+from kvorum.backup.partition_copier import (
+    HASHES_TIMEOUT_US,
+    PartitionBackup,
+    PartitionCopier,
+    Progress,
+)
+from kvorum.backup.repository import Backup, BackupRepository, Clock, now_in_utc
 from kvorum.backup.users import read_users
 from kvorum.client.inspection_results import answers_in
 from kvorum.client.ops.control_requests import ControlRequest
@@ -38,18 +43,18 @@ def make_backup(
     Raises ``CommandFailed`` if the data cannot be read from the cluster, ``SettingsInvalid`` if the
     folder cannot be used for backups, and ``OSError`` if it cannot be written.
     """
-    started_at = _second(now())
+    started_at = _format_timestamp(now())
     statuses = answers_in(client.statuses()).values()
     hints = sum(each.hints for each in statuses)
-    least_w = min(table.w for table in client.tables())
+    min_w = min(table.w for table in client.tables())
     cluster = client.topology.cluster_id.hex()
-    with closing(Target(folder, cluster, now)) as target, _begun(target) as data:
-        last = target.last()
-        known = last.present() if last is not None else []
-        names = [*last.files] if last is not None else []
+    with closing(BackupRepository(folder, cluster, now)) as target, _new_data_file(target) as data:
+        previous = target.latest_backup()
+        known = previous.reusable_snapshots() if previous is not None else []
+        names = [*previous.files] if previous is not None else []
         file = DataFile(data, len(names), writes=True)
         names.append(file.path.name)
-        copies = _copy_all(client, file, last, known, takes_short, progress, least_w)
+        copies = _copy_all(client, file, previous, known, takes_short, progress, min_w)
         contents = [content for copy in copies for content in copy.contents]
         used = sorted({content.file for content in contents})
         if file.number not in used:
@@ -66,7 +71,7 @@ def make_backup(
             cluster=cluster,
             started_at=started_at,
             # Round up to a full second, so that the backup has certainly ended by this time.
-            finished_at=_second(now() + timedelta(microseconds=999_999)),
+            finished_at=_format_timestamp(now() + timedelta(microseconds=999_999)),
             software=software,
             n=topology.n,
             partitions=topology.ring_size,
@@ -87,7 +92,7 @@ def make_backup(
         return target.finish(file.path, manifest, renumbered), manifest
 
 
-def tell_nodes(client: Client, manifest: Manifest, every: timedelta | None) -> None:
+def notify_nodes(client: Client, manifest: Manifest, every: timedelta | None) -> None:
     """Notify all nodes that a backup has finished, and of the backup interval if it is known.
 
     If no node accepts the notification, raises the error of the first node.
@@ -97,14 +102,14 @@ def tell_nodes(client: Client, manifest: Manifest, every: timedelta | None) -> N
     query = HashesQuery(0, [], ended, seconds)
     if not manifest.is_complete:
         query = HashesQuery(0, [], 0, seconds, ended, manifest.missing_regions)
-    asks = []
+    requests = []
     for member in client.topology.members:
-        ask = ControlRequest(replace(query), HashesAnswer, target=member.id)
-        ask.timeout = HASHES_TIMEOUT
-        asks.append(ask)
-    answers: list[HashesAnswer | KvorumError] = client._run_many([*asks], True)
-    errors = [answer for answer in answers if isinstance(answer, KvorumError)]
-    if len(errors) == len(answers):
+        request = ControlRequest(replace(query), HashesAnswer, target=member.id)
+        request.timeout = HASHES_TIMEOUT_US
+        requests.append(request)
+    responses: list[HashesAnswer | KvorumError] = client._run_many([*requests], True)
+    errors = [response for response in responses if isinstance(response, KvorumError)]
+    if len(errors) == len(responses):
         raise errors[0]
 
 
@@ -118,7 +123,7 @@ def clock_lead(client: Client, now: Clock) -> timedelta:
 
 
 @contextmanager
-def _begun(target: Target) -> Iterator[Path]:
+def _new_data_file(target: BackupRepository) -> Iterator[Path]:
     """Yield the path of the new backup's data file.
 
     If the file was inherited from an interrupted backup and the disk fills up, the file is deleted.
@@ -126,11 +131,11 @@ def _begun(target: Target) -> Iterator[Path]:
     needs.
     """
     data = target.begin()
-    is_old = data.exists()
+    is_inherited = data.exists()
     try:
         yield data
     except OSError as error:
-        if is_old and is_full(error):
+        if is_inherited and is_full(error):
             data.unlink(missing_ok=True)
         raise
 
@@ -138,30 +143,30 @@ def _begun(target: Target) -> Iterator[Path]:
 def _copy_all(
     client: Client,
     file: DataFile,
-    last: Backup | None,
-    known: list[Content],
-    takes_short: bool,
+    previous: Backup | None,
+    known: list[LeafSnapshot],
+    allow_incomplete: bool,
     progress: Progress,
-    least_w: int,
-) -> list[PartitionCopy]:
+    min_w: int,
+) -> list[PartitionBackup]:
     """Copy the leaves that the previous backup lacks into ``file``, and then close both."""
 
-    def read(content: Content) -> Iterator[Row]:
-        if last is None or content.file == file.number:
+    def read(content: LeafSnapshot) -> Iterator[BackupRow]:
+        if previous is None or content.file == file.number:
             return file.rows(content)
-        return last.rows(content)
+        return previous.rows(content)
 
     try:
-        copies = Copier(
-            client, file, [*known, *file.take_up()], read, takes_short, progress, least_w
+        copies = PartitionCopier(
+            client, file, [*known, *file.recover()], read, allow_incomplete, progress, min_w
         ).copy_all()
         file.sync()
         return copies
     finally:
         file.close()
-        if last is not None:
-            last.close()
+        if previous is not None:
+            previous.close()
 
 
-def _second(moment: datetime) -> str:
+def _format_timestamp(moment: datetime) -> str:
     return f"{moment:%Y-%m-%dT%H:%M:%SZ}"

@@ -48,7 +48,7 @@ class BackupDamaged(KvorumError):
     """A backup file is missing or corrupt. The message names the file and the position."""
 
 
-class Row(NamedTuple):
+class BackupRow(NamedTuple):
     """One record in a backup, including all of its version metadata."""
 
     engine_key: bytes  # The record's key in the cluster that was backed up.
@@ -56,7 +56,7 @@ class Row(NamedTuple):
     record: bytes
 
 
-class Content(NamedTuple):
+class LeafSnapshot(NamedTuple):
     """The location and hash of one leaf's records in a data file."""
 
     leaf: int
@@ -90,10 +90,10 @@ class DataFile:
         mode = "rb" if not writes else "r+b" if path.exists() else "x+b"
         self._stream = open_private(path, mode)
         # Whether a read has moved the file position, so that the next write must seek first.
-        self._has_read = True
+        self._needs_seek = True
         # State of the leaf snapshot that is being written.
         self._leaf = NO_LEAF
-        self._begun = 0
+        self._leaf_offset = 0
         self._count = 0
         self._hash = 0
         self._rows: list[bytes] = []  # Encoded rows of the next frame.
@@ -101,39 +101,41 @@ class DataFile:
 
     # Writing.
 
-    def add(self, rows: Iterable[tuple[bytes, bytes]]) -> list[Content]:
+    def add(self, rows: Iterable[tuple[bytes, bytes]]) -> list[LeafSnapshot]:
         """Append stored records, which must be sorted by engine key.
 
         Returns the leaf snapshots that are now complete. Call ``finish`` to complete the last
         snapshot.
         """
-        done: list[Content] = []
-        for key, copy in rows:
+        completed: list[LeafSnapshot] = []
+        for key, stored in rows:
             if leaf_of(key) != self._leaf:
-                done += self.finish()
+                completed += self.finish()
                 self._leaf = leaf_of(key)
-                self._begun = self.size
-            key_length = record_offset(copy) - COPY_HEAD_BYTES
-            head = _row.pack(len(key), key_length, len(copy) - COPY_HEAD_BYTES - key_length)
-            named = key + copy[COPY_HEAD_BYTES:]
-            self._hash ^= xxh3_64_intdigest(named)
-            self._rows += (head, named)
-            self._row_bytes += len(head) + len(named)
+                self._leaf_offset = self.size
+            key_length = record_offset(stored) - COPY_HEAD_BYTES
+            head = _row.pack(len(key), key_length, len(stored) - COPY_HEAD_BYTES - key_length)
+            row_bytes = key + stored[COPY_HEAD_BYTES:]
+            self._hash ^= xxh3_64_intdigest(row_bytes)
+            self._rows += (head, row_bytes)
+            self._row_bytes += len(head) + len(row_bytes)
             if self._row_bytes >= FRAME_BYTES:
                 self._write(0)
-        return done
+        return completed
 
-    def finish(self) -> list[Content]:
+    def finish(self) -> list[LeafSnapshot]:
         """Complete the current leaf snapshot and return it. The list is empty if there is none."""
         if self._leaf == NO_LEAF:
             return []
         self._write(LAST)
-        size = self.size - self._begun
-        content = Content(self._leaf, self.number, self._count, self._begun, size, self._hash)
-        self.give_up()
-        return [content]
+        size = self.size - self._leaf_offset
+        snapshot = LeafSnapshot(
+            self._leaf, self.number, self._count, self._leaf_offset, size, self._hash
+        )
+        self.abandon_leaf()
+        return [snapshot]
 
-    def give_up(self) -> None:
+    def abandon_leaf(self) -> None:
         """Abandon the current leaf snapshot. Readers ignore it, because it has no final frame."""
         self._leaf, self._count, self._hash = NO_LEAF, 0, 0
         self._rows.clear()
@@ -142,22 +144,22 @@ class DataFile:
     def _write(self, flags: int) -> None:
         body = b"".join(self._rows)
         count = len(self._rows) // 2
-        flags |= FIRST if self._begun == self.size else 0
+        flags |= FIRST if self._leaf_offset == self.size else 0
         self._append(_Frame(self._leaf, flags, count, self._hash, body))
         self._count += count
         self._rows.clear()
         self._row_bytes = 0
 
     def _append(self, frame: _Frame) -> None:
-        if self._has_read:
+        if self._needs_seek:
             self._stream.seek(self.size)
-            self._has_read = False
+            self._needs_seek = False
         self._stream.write(frame.pack())
         self.size += HEAD_BYTES + len(frame.body)
 
-    def copy(self, content: Content, source: "DataFile") -> None:
+    def copy(self, snapshot: LeafSnapshot, source: "DataFile") -> None:
         """Copy a leaf snapshot unchanged from another file. Raises ``BackupDamaged``."""
-        for frame in source._frames(content):
+        for frame in source._frames(snapshot):
             self._append(frame)
 
     def sync(self) -> None:
@@ -165,85 +167,87 @@ class DataFile:
         self._stream.flush()
         sync_file(self._stream.fileno())
 
-    def take_up(self) -> list[Content]:
+    def recover(self) -> list[LeafSnapshot]:
         """Return the leaf snapshots of an interrupted backup, and prepare to append after them."""
-        found: list[Content] = []
-        begun = count = 0
+        snapshots: list[LeafSnapshot] = []
+        start = count = 0
         # A corrupt frame marks the point of interruption, or data that never reached the disk.
         with suppress(BackupDamaged):
             while (frame := self._frame(self.size)) is not None:
                 if frame.flags & FIRST:
-                    begun, count = self.size, 0
+                    start, count = self.size, 0
                 count += frame.rows
                 self.size += HEAD_BYTES + len(frame.body)
                 if frame.flags & LAST:
-                    size = self.size - begun
-                    found.append(Content(frame.leaf, self.number, count, begun, size, frame.hash))
+                    size = self.size - start
+                    snapshots.append(
+                        LeafSnapshot(frame.leaf, self.number, count, start, size, frame.hash)
+                    )
         self._stream.truncate(self.size)
-        return found
+        return snapshots
 
     # Reading.
 
-    def rows(self, content: Content) -> Iterator[Row]:
+    def rows(self, snapshot: LeafSnapshot) -> Iterator[BackupRow]:
         """Yield the records of a leaf snapshot. Raises ``BackupDamaged``."""
-        found = 0
-        for frame in self._frames(content):
+        actual_hash = 0
+        for frame in self._frames(snapshot):
             for row in _rows_of(frame.body):
-                found ^= xxh3_64_intdigest(b"".join(row))
+                actual_hash ^= xxh3_64_intdigest(b"".join(row))
                 yield row
-        if found != content.hash:
+        if actual_hash != snapshot.hash:
             raise BackupDamaged(
-                f"{self.path}: records are missing from the block at byte {content.offset}"
+                f"{self.path}: records are missing from the block at byte {snapshot.offset}"
             )
 
-    def _frames(self, content: Content) -> Iterator[_Frame]:
-        offset, end = content.offset, content.offset + content.size
+    def _frames(self, snapshot: LeafSnapshot) -> Iterator[_Frame]:
+        offset, end = snapshot.offset, snapshot.offset + snapshot.size
         while offset < end:
             frame = self._frame(offset)
-            if frame is None or frame.leaf != content.leaf:
+            if frame is None or frame.leaf != snapshot.leaf:
                 raise BackupDamaged(f"{self.path}: the expected records are not at byte {offset}")
             offset += HEAD_BYTES + len(frame.body)
             yield frame
 
-    def contents(self) -> Iterator[Content]:
+    def scan_snapshots(self) -> Iterator[LeafSnapshot]:
         """Yield the file's leaf snapshots by scanning only the frame headers.
 
         After a corrupt header, the scan resumes at the next intact frame.
         """
         size = self._stream.seek(0, os.SEEK_END)
-        offset = last = begun = count = 0
+        offset = previous_offset = start = count = 0
         leaf = NO_LEAF  # The leaf whose first frame was seen most recently.
         while offset < size:
-            self._has_read = True
+            self._needs_seek = True
             self._stream.seek(offset)
             head = self._stream.read(HEAD_BYTES)
             is_head = len(head) == HEAD_BYTES and head.startswith(MAGIC)
-            _, its_leaf, flags, rows, length, its_hash = (
+            _, frame_leaf, flags, rows, length, frame_hash = (
                 _start.unpack_from(head) if is_head else (b"", 0, 0, 0, size, 0)
             )
             end = offset + HEAD_BYTES + length
             if end > size:
                 # Search from the previous header, because its length field may be the corrupt one.
-                offset = last = self._whole_frame(last + 1, size)
+                offset = previous_offset = self._next_intact_frame(previous_offset + 1, size)
                 leaf = NO_LEAF
                 continue
             if flags & FIRST:
-                leaf, begun, count = its_leaf, offset, 0
+                leaf, start, count = frame_leaf, offset, 0
             count += rows
-            offset, last = end, offset
-            if flags & LAST and leaf == its_leaf:
-                yield Content(leaf, self.number, count, begun, end - begun, its_hash)
+            offset, previous_offset = end, offset
+            if flags & LAST and leaf == frame_leaf:
+                yield LeafSnapshot(leaf, self.number, count, start, end - start, frame_hash)
 
-    def _whole_frame(self, offset: int, size: int) -> int:
+    def _next_intact_frame(self, offset: int, size: int) -> int:
         """Return the offset of the next intact frame, or ``size`` if there is none."""
         while offset < size:
             self._stream.seek(offset)
-            piece = self._stream.read(FRAME_BYTES)
-            place = piece.find(MAGIC)
-            if place < 0:
-                offset += max(len(piece) - len(MAGIC) + 1, 1)
+            chunk = self._stream.read(FRAME_BYTES)
+            magic_offset = chunk.find(MAGIC)
+            if magic_offset < 0:
+                offset += max(len(chunk) - len(MAGIC) + 1, 1)
                 continue
-            offset += place
+            offset += magic_offset
             with suppress(BackupDamaged):
                 self._frame(offset)
                 return offset
@@ -252,7 +256,7 @@ class DataFile:
 
     def _frame(self, offset: int) -> _Frame | None:
         """Return the frame at ``offset``, or None at the end of the file."""
-        self._has_read = True
+        self._needs_seek = True
         self._stream.seek(offset)
         head = self._stream.read(HEAD_BYTES)
         if not head:
@@ -272,7 +276,7 @@ class DataFile:
             self._stream.close()
 
 
-def _rows_of(body: bytes) -> Iterator[Row]:
+def _rows_of(body: bytes) -> Iterator[BackupRow]:
     position = 0
     while position < len(body):
         key_length, partition_key_length, record_length = _row.unpack_from(body, position)
@@ -280,7 +284,7 @@ def _rows_of(body: bytes) -> Iterator[Row]:
         partition_key_at = key_at + key_length
         record_at = partition_key_at + partition_key_length
         position = record_at + record_length
-        yield Row(
+        yield BackupRow(
             body[key_at:partition_key_at],
             body[partition_key_at:record_at],
             body[record_at:position],

@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 import msgspec
 from xxhash import xxh3_128_digest, xxh3_128_hexdigest
 
-from kvorum.backup.data_file import BackupDamaged, Content
+from kvorum.backup.data_file import BackupDamaged, LeafSnapshot
 from kvorum.backup.manifest import FORMAT, Manifest, read_manifest
 
 OLDER: Final = "older"
@@ -28,17 +28,17 @@ CHECKSUM_BYTES: Final = 16
 _entry = Struct("<HHIQQQ")
 
 
-class Place(NamedTuple):
+class LeafLocation(NamedTuple):
     """A leaf snapshot and the name of its data file. The file number in the snapshot is unused."""
 
     file: str
-    content: Content
+    content: LeafSnapshot
 
 
-Places = dict[int, Place]  # Keyed by leaf.
+LeafLocations = dict[int, LeafLocation]  # Keyed by leaf.
 
 
-class Difference(msgspec.Struct, array_like=True):
+class IndexDelta(msgspec.Struct, array_like=True):
     """The contents of a file in ``older``. It is stored compressed, with a checksum."""
 
     next: str  # Name of the backup to which this delta applies. Empty if the file lists every leaf.
@@ -46,37 +46,40 @@ class Difference(msgspec.Struct, array_like=True):
     changed: bytes  # Index entries for the leaves that are absent or different in the next backup.
     gone: list[int]  # Leaves that exist only in the next backup.
 
-    def places(self) -> Places:
-        return _places(self.changed, self.files)
+    def locations(self) -> LeafLocations:
+        return _locations(self.changed, self.files)
 
-    def names(self) -> set[tuple[int, int]]:
+    def snapshot_ids(self) -> set[tuple[int, int]]:
         """Return the (leaf, hash) pairs of the snapshots that the next backup does not contain."""
         return {(entry[0], entry[-1]) for entry in _entry.iter_unpack(self.changed)}
 
 
-def pack_index(contents: Iterable[Content]) -> bytes:
-    return b"".join([_entry.pack(*content) for content in contents])
+def pack_index(snapshots: Iterable[LeafSnapshot]) -> bytes:
+    return b"".join([_entry.pack(*snapshot) for snapshot in snapshots])
 
 
-def unpack_index(entries: bytes) -> list[Content]:
-    return [Content(*each) for each in _entry.iter_unpack(entries)]
+def unpack_index(entries: bytes) -> list[LeafSnapshot]:
+    return [LeafSnapshot(*fields) for fields in _entry.iter_unpack(entries)]
 
 
-def _places(entries: bytes, files: list[str]) -> Places:
-    return {each.leaf: Place(files[each.file], each) for each in unpack_index(entries)}
+def _locations(entries: bytes, files: list[str]) -> LeafLocations:
+    return {
+        snapshot.leaf: LeafLocation(files[snapshot.file], snapshot)
+        for snapshot in unpack_index(entries)
+    }
 
 
-def numbered(places: Iterable[Place]) -> tuple[list[str], list[Content]]:
+def number_files(locations: Iterable[LeafLocation]) -> tuple[list[str], list[LeafSnapshot]]:
     """Number the data files; return their names, and the snapshots with those file numbers."""
     numbers: dict[str, int] = {}
-    contents = [
-        place.content._replace(file=numbers.setdefault(place.file, len(numbers)))
-        for place in places
+    snapshots = [
+        location.content._replace(file=numbers.setdefault(location.file, len(numbers)))
+        for location in locations
     ]
-    return [*numbers], contents
+    return [*numbers], snapshots
 
 
-def read_places(path: Path, manifest: Manifest) -> Places:
+def read_locations(path: Path, manifest: Manifest) -> LeafLocations:
     """Return the locations of all leaf snapshots of a backup. Raises ``BackupDamaged``."""
     if manifest.format == FORMAT:
         index = path.with_suffix(".index")
@@ -89,21 +92,21 @@ def read_places(path: Path, manifest: Manifest) -> Places:
         else:
             if xxh3_128_hexdigest(entries) != manifest.index:
                 raise BackupDamaged(f"{index}: damaged")
-            return _places(entries, manifest.files)
-    differences = [read_difference(path.parent / OLDER / path.stem)]
-    while differences[-1].next:
-        differences.append(read_difference(path.parent / OLDER / differences[-1].next))
-    places: Places = {}
-    for difference in reversed(differences):
-        for leaf in difference.gone:
-            places.pop(leaf, None)
-        places |= difference.places()
-    return places
+            return _locations(entries, manifest.files)
+    deltas = [read_delta(path.parent / OLDER / path.stem)]
+    while deltas[-1].next:
+        deltas.append(read_delta(path.parent / OLDER / deltas[-1].next))
+    locations: LeafLocations = {}
+    for delta in reversed(deltas):
+        for leaf in delta.gone:
+            locations.pop(leaf, None)
+        locations |= delta.locations()
+    return locations
 
 
-def read_difference(path: Path) -> Difference:
+def read_delta(path: Path) -> IndexDelta:
     """Read a file in ``older``. Raises ``BackupDamaged``."""
-    return msgspec.msgpack.decode(read_checked(path), type=Difference)
+    return msgspec.msgpack.decode(read_checked(path), type=IndexDelta)
 
 
 def read_checked(path: Path) -> bytes:
@@ -117,16 +120,22 @@ def read_checked(path: Path) -> bytes:
     return zlib.decompress(data[CHECKSUM_BYTES:])
 
 
-def checked(data: bytes) -> bytes:
+def compress_with_checksum(data: bytes) -> bytes:
     """Compress data and prefix it with a checksum."""
     packed = zlib.compress(data)
     return xxh3_128_digest(packed) + packed
 
 
-def pack_difference(places: Places, following: Places, name: str) -> bytes:
+def pack_delta(locations: LeafLocations, following: LeafLocations, name: str) -> bytes:
     """Encode the delta between a backup and the following backup, which is called ``name``."""
-    hashes = {leaf: place.content.hash for leaf, place in following.items()}
-    changed = [place for leaf, place in places.items() if place.content.hash != hashes.get(leaf)]
-    files, contents = numbered(changed)
-    gone = [leaf for leaf in following if leaf not in places]
-    return checked(msgspec.msgpack.encode(Difference(name, files, pack_index(contents), gone)))
+    hashes = {leaf: location.content.hash for leaf, location in following.items()}
+    changed = [
+        location
+        for leaf, location in locations.items()
+        if location.content.hash != hashes.get(leaf)
+    ]
+    files, snapshots = number_files(changed)
+    gone = [leaf for leaf in following if leaf not in locations]
+    return compress_with_checksum(
+        msgspec.msgpack.encode(IndexDelta(name, files, pack_index(snapshots), gone))
+    )

@@ -12,16 +12,16 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final
 
-from kvorum.backup.data_file import BackupDamaged, Content, DataFile
+from kvorum.backup.data_file import BackupDamaged, DataFile, LeafSnapshot
 from kvorum.backup.files import own_files
 from kvorum.backup.index_file import read_checked, unpack_index
 
 SUFFIX: Final = ".old"
-PLACES: Final = ".places"
+INDEX_SUFFIX: Final = ".places"
 OPEN_MAX: Final = 4
 
 
-class OldFiles:
+class OrphanedDataFiles:
     """The orphaned data files of a folder. Few are kept open, because there can be thousands."""
 
     def __init__(self, folder: Path) -> None:
@@ -30,22 +30,22 @@ class OldFiles:
         self._known: set[Path] = set()
         self._open: dict[int, DataFile] = {}  # The least recently used file comes first.
         # Keyed by leaf and hash. If several files contain a snapshot, the newest file is used.
-        self.contents: dict[tuple[int, int], Content] = {}
+        self.contents: dict[tuple[int, int], LeafSnapshot] = {}
 
-    def find(self, content: Content) -> tuple[DataFile, Content] | None:
+    def find(self, snapshot: LeafSnapshot) -> tuple[DataFile, LeafSnapshot] | None:
         """Return the file that contains the same leaf snapshot, and the location in that file."""
-        named = content.leaf, content.hash
+        snapshot_id = snapshot.leaf, snapshot.hash
         while True:
-            if named not in self.contents:
-                self.look()
-            found = self.contents.get(named)
-            if found is None:
+            if snapshot_id not in self.contents:
+                self.refresh()
+            location = self.contents.get(snapshot_id)
+            if location is None:
                 return None
             try:
-                return self.file(found.file), found
+                return self.file(location.file), location
             except FileNotFoundError:
                 # Pruning has removed the file, after copying the needed snapshots into a new file.
-                del self.contents[named]
+                del self.contents[snapshot_id]
 
     def file(self, number: int) -> DataFile:
         """Return an open file. Later calls may close it."""
@@ -57,7 +57,7 @@ class OldFiles:
         self._open[number] = file
         return file
 
-    def look(self) -> None:
+    def refresh(self) -> None:
         """Index the files that have appeared since the last call."""
         while not all(map(self._index, own_files(self._folder, SUFFIX))):
             pass  # A file was just compacted into a newer file, so list the folder again.
@@ -72,8 +72,10 @@ class OldFiles:
             with closing(file):
                 self._known.add(path)
                 self.paths.append(path)
-                for content in _contents_of(file):
-                    self.contents[content.leaf, content.hash] = content._replace(file=file.number)
+                for snapshot in _snapshots_of(file):
+                    self.contents[snapshot.leaf, snapshot.hash] = snapshot._replace(
+                        file=file.number
+                    )
         return True
 
     def close(self) -> None:
@@ -85,8 +87,8 @@ class OldFiles:
         self.contents.clear()
 
 
-def _contents_of(file: DataFile) -> Iterable[Content]:
+def _snapshots_of(file: DataFile) -> Iterable[LeafSnapshot]:
     try:
-        return unpack_index(read_checked(file.path.with_suffix(PLACES)))
+        return unpack_index(read_checked(file.path.with_suffix(INDEX_SUFFIX)))
     except BackupDamaged:
-        return file.contents()
+        return file.scan_snapshots()

@@ -21,12 +21,12 @@ from typing import BinaryIO, Final, NamedTuple
 import msgspec
 from xxhash import xxh3_128_hexdigest
 
-from kvorum.backup.data_file import BackupDamaged, Content, DataFile, Row
+from kvorum.backup.data_file import BackupDamaged, BackupRow, DataFile, LeafSnapshot
 from kvorum.backup.files import BACKUP_NAME, open_private, own_files, sync_folder
-from kvorum.backup.index_file import numbered, pack_index, read_places
+from kvorum.backup.index_file import number_files, pack_index, read_locations
 from kvorum.backup.locks import Locked, LockFile, try_lock
 from kvorum.backup.manifest import FORMAT, Manifest, pack_manifest, read_manifest
-from kvorum.backup.orphaned_data_files import OldFiles
+from kvorum.backup.orphaned_data_files import OrphanedDataFiles
 from kvorum.errors import InUse, SettingsInvalid
 from kvorum.model.records.record import RecordInvalid, check_record
 from kvorum.operating_system import sync_file
@@ -41,7 +41,7 @@ SYSTEM_NAMES: Final = ("lost+found", "system volume information", "thumbs.db", "
 SYSTEM_PREFIXES: Final = (".", "@", "#", "$", "~snap")
 
 # Format of a backup's name. The fraction has three digits (milliseconds).
-NAME: Final = "%Y%m%dT%H%M%S.%fZ"
+NAME_FORMAT: Final = "%Y%m%dT%H%M%S.%fZ"
 MILLISECOND: Final = timedelta(milliseconds=1)
 
 
@@ -75,24 +75,24 @@ class Backup:
             # If the lock cannot be taken, read the backup anyway.
             try_lock(self._lock, shared=True)
             self.manifest = read_manifest(path)
-            places = read_places(path, self.manifest)
-            self.files, self.contents = numbered(places.values())
+            locations = read_locations(path, self.manifest)
+            self.files, self.contents = number_files(locations.values())
         except BaseException:
             self._lock.close()
             raise
         # Open files by number. None means that the file no longer exists under its original name.
         self._open: dict[int, DataFile | None] = {}
-        self._old = OldFiles(path.parent)
+        self._orphans = OrphanedDataFiles(path.parent)
 
-    def rows(self, content: Content) -> Iterator[Row]:
+    def rows(self, snapshot: LeafSnapshot) -> Iterator[BackupRow]:
         """Yield the records of a leaf snapshot. Raises ``BackupDamaged``."""
-        file = self._file(content.file)
+        file = self._file(snapshot.file)
         if file is None:
-            found = self._old.find(content)
-            if found is None:
-                raise BackupDamaged(f"{self.path.with_name(self.files[content.file])}: missing")
-            file, content = found
-        return file.rows(content)
+            orphaned = self._orphans.find(snapshot)
+            if orphaned is None:
+                raise BackupDamaged(f"{self.path.with_name(self.files[snapshot.file])}: missing")
+            file, snapshot = orphaned
+        return file.rows(snapshot)
 
     def _file(self, number: int) -> DataFile | None:
         if number in self._open:
@@ -108,27 +108,31 @@ class Backup:
         self._open[number] = file
         return file
 
-    def present(self) -> list[Content]:
+    def reusable_snapshots(self) -> list[LeafSnapshot]:
         """Return the leaf snapshots whose data files are readable and not truncated.
 
         If a snapshot has moved to an orphaned file, the name of that file is appended to ``files``.
         """
         paths = [self.path.with_name(name) for name in self.files]
         sizes = [path.stat().st_size if os.access(path, os.R_OK) else -1 for path in paths]
-        contents = [each for each in self.contents if each.offset + each.size <= sizes[each.file]]
+        snapshots = [
+            snapshot
+            for snapshot in self.contents
+            if snapshot.offset + snapshot.size <= sizes[snapshot.file]
+        ]
         numbers: dict[str, int] = {}
         for content in self.contents:
-            if sizes[content.file] < 0 and (found := self._find_readable(content)) is not None:
-                file, place = found
+            if sizes[content.file] < 0 and (orphaned := self._find_readable(content)) is not None:
+                file, location = orphaned
                 number = numbers.setdefault(file.path.name, len(self.files))
                 if number == len(self.files):
                     self.files.append(file.path.name)
-                contents.append(place._replace(file=number))
-        return contents
+                snapshots.append(location._replace(file=number))
+        return snapshots
 
-    def _find_readable(self, content: Content) -> tuple[DataFile, Content] | None:
+    def _find_readable(self, snapshot: LeafSnapshot) -> tuple[DataFile, LeafSnapshot] | None:
         try:
-            return self._old.find(content)
+            return self._orphans.find(snapshot)
         except PermissionError:
             return None  # The new backup will copy the leaf again.
 
@@ -137,7 +141,7 @@ class Backup:
             if file is not None:
                 file.close()
         self._open.clear()
-        self._old.close()
+        self._orphans.close()
         self._lock.close()
 
 
@@ -153,26 +157,26 @@ def find_backup(source: Path, at: datetime | str | None = None) -> Path:
                 f"{source}: this is a single backup; to select a backup by time, specify its folder"
             )
         return source
-    found = backups_in(source)
-    if not found:
+    manifests = backups_in(source)
+    if not manifests:
         raise SettingsInvalid(f"{source}: this folder contains no finished backup")
     if at is None:
-        return found[-1]
+        return manifests[-1]
     if isinstance(at, str):
-        if (named := source / f"{at}.json") not in found:
+        if (named := source / f"{at}.json") not in manifests:
             raise SettingsInvalid(
                 f"{source}: there is no backup named {at}. kvorum backup list shows the names"
             )
         return named
     ends = []
-    for path in found:
+    for path in manifests:
         # Skip a backup whose manifest is damaged (it cannot be restored) or missing (it was just
         # removed).
         with suppress(BackupDamaged, FileNotFoundError):
             ends.append((read_manifest(path).ended, path))
     if not ends:
         raise BackupDamaged(f"{source}: the manifests of all backups are damaged")
-    ended = [each for each in ends if each[0] <= at]
+    ended = [end for end in ends if end[0] <= at]
     if not ended:
         first = min(ends)[0].astimezone().isoformat(" ", "seconds")
         raise SettingsInvalid(
@@ -186,10 +190,10 @@ def backups_in(folder: Path) -> list[Path]:
     """Return the paths of the manifests in a folder, oldest first."""
     if not folder.is_dir():
         raise SettingsInvalid(f"{folder}: {'not a' if folder.exists() else 'no such'} folder")
-    found = _manifests(folder)
-    if not found and not (folder / MARKER).exists():
+    manifests = _manifests(folder)
+    if not manifests and not (folder / MARKER).exists():
         raise SettingsInvalid(f"{folder}: this folder contains no kvorum backups")
-    return found
+    return manifests
 
 
 def _manifests(folder: Path) -> list[Path]:
@@ -206,13 +210,13 @@ def readable_manifests(paths: Iterable[Path]) -> Iterator[tuple[Path, Manifest]]
         yield path, manifest
 
 
-def check_place(path: Path) -> None:
+def check_backup_folder(path: Path) -> None:
     """Raise ``SettingsInvalid`` unless the path is new, an empty folder or a backup folder."""
     if not path.exists():
         return
     if not path.is_dir():
         raise SettingsInvalid(f"{path}: not a folder")
-    names = sorted(each.name for each in path.iterdir())
+    names = sorted(child.name for child in path.iterdir())
     if MARKER in names or any(BACKUP_NAME.match(name) for name in names):
         return
     for name in names:
@@ -224,7 +228,7 @@ def check_place(path: Path) -> None:
             )
 
 
-class Target:
+class BackupRepository:
     """A backup folder that is open for writing, and locked against other writers."""
 
     def __init__(self, path: Path, cluster: str, now: Clock = now_in_utc) -> None:
@@ -234,7 +238,7 @@ class Target:
         self.path = path
         self.now = now
         marker = path / MARKER
-        check_place(path)
+        check_backup_folder(path)
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._marker: BinaryIO = open_private(marker, "a+b")
         self._lock_file: LockFile | None = None
@@ -254,9 +258,9 @@ class Target:
         it is missing.
         """
         self._marker.seek(0)
-        if held := self._marker.read():
+        if marker_bytes := self._marker.read():
             try:
-                owner = msgspec.json.decode(held, type=Marker).cluster
+                owner = msgspec.json.decode(marker_bytes, type=Marker).cluster
             except msgspec.DecodeError as error:
                 raise SettingsInvalid(
                     f"{self.path / MARKER}: {error}. Remove this file; the next backup rewrites it"
@@ -269,12 +273,12 @@ class Target:
                 f"{self.path}: this folder has backups of another cluster, {owner}; specify a "
                 "new folder"
             )
-        if not held:
+        if not marker_bytes:
             self._marker.write(msgspec.json.encode(Marker(FORMAT, cluster)) + b"\n")
             self._marker.flush()
             sync_file(self._marker.fileno())
 
-    def last(self) -> Backup | None:
+    def latest_backup(self) -> Backup | None:
         """Return the newest finished backup that can be read."""
         for path in reversed(_manifests(self.path)):
             try:
@@ -288,13 +292,13 @@ class Target:
         backup's file if any.
         """
         finished = max((path.stem for path in _manifests(self.path)), default="")
-        left = [
+        unfinished = [
             path
             for path in own_files(self.path, ".data")
             if path.stem > finished and os.access(path, os.R_OK | os.W_OK)
         ]
         data = self.path / f"{self.new_name()}.data"
-        return left[-1].rename(data) if left else data
+        return unfinished[-1].rename(data) if unfinished else data
 
     def new_name(self) -> str:
         """Return a name based on the current time that sorts after all existing names."""
@@ -302,13 +306,14 @@ class Target:
         for path in self.path.iterdir():
             with suppress(ValueError):
                 moment = max(
-                    moment, datetime.strptime(path.stem, NAME).replace(tzinfo=UTC) + MILLISECOND
+                    moment,
+                    datetime.strptime(path.stem, NAME_FORMAT).replace(tzinfo=UTC) + MILLISECOND,
                 )
         return f"{moment:%Y%m%dT%H%M%S.%f}"[:-3] + "Z"
 
-    def finish(self, data: Path, manifest: Manifest, contents: list[Content]) -> Path:
+    def finish(self, data: Path, manifest: Manifest, snapshots: list[LeafSnapshot]) -> Path:
         """Write the index and the manifest of a backup whose data file has been synced."""
-        index = pack_index(contents)
+        index = pack_index(snapshots)
         manifest.index = xxh3_128_hexdigest(index)
         path = data.with_suffix(".json")
         self.write(data.with_suffix(".index"), index)
@@ -337,7 +342,7 @@ class Target:
             self._lock_file.close()
 
 
-class Checked(NamedTuple):
+class VerificationResult(NamedTuple):
     """The result of verifying a backup."""
 
     records: int  # Number of records that can be restored.
@@ -345,14 +350,16 @@ class Checked(NamedTuple):
     problems: list[str]  # The first ``PROBLEMS_MAX`` error messages.
 
 
-def check_backup(backup: Backup, progress: Callable[[int], None] = lambda records: None) -> Checked:
+def check_backup(
+    backup: Backup, progress: Callable[[int], None] = lambda records: None
+) -> VerificationResult:
     """Verify a backup by reading and validating all its records."""
     records = damaged = 0
     problems: list[str] = []
-    for content in sorted(backup.contents, key=lambda content: (content.file, content.offset)):
+    for snapshot in sorted(backup.contents, key=lambda snapshot: (snapshot.file, snapshot.offset)):
         try:
             count = 0
-            for row in backup.rows(content):
+            for row in backup.rows(snapshot):
                 check_record(row.record)
                 count += 1
         except (BackupDamaged, RecordInvalid, StructError, IndexError) as error:
@@ -362,4 +369,4 @@ def check_backup(backup: Backup, progress: Callable[[int], None] = lambda record
         else:
             records += count
             progress(records)
-    return Checked(records, damaged, problems)
+    return VerificationResult(records, damaged, problems)

@@ -16,7 +16,7 @@ from hashlib import blake2b
 from time import sleep
 from typing import Any, Final, NamedTuple, cast
 
-from kvorum.backup.data_file import BackupDamaged, Row
+from kvorum.backup.data_file import BackupDamaged, BackupRow
 from kvorum.backup.manifest import BackupTable
 from kvorum.backup.repository import Backup
 from kvorum.backup.users import RestoredUsers, restore_users
@@ -39,7 +39,7 @@ from kvorum.wire.messages.backup import HashesAnswer, HashesQuery
 BATCH_ROWS: Final = 2_000
 BATCH_BYTES: Final = 8 << 20
 PART_BYTES: Final = 1 << 20  # A record larger than this is written one sibling at a time.
-PATIENCE_SECONDS: Final = 60.0  # The restore fails after this long without progress.
+PROGRESS_TIMEOUT_SECONDS: Final = 60.0  # The restore fails after this long without progress.
 PAUSE_SECONDS: Final = 0.2
 
 
@@ -67,16 +67,16 @@ class Restore:
         self._damaged: list[str] = []
         # If all nodes run in memory, a table that requires disk durability would reject every
         # write.
-        answers = answers_in(client.statuses()).values()
-        self._is_volatile = bool(answers) and all(each.volatile for each in answers)
+        statuses = answers_in(client.statuses()).values()
+        self._is_volatile = bool(statuses) and all(status.volatile for status in statuses)
 
     def run(self) -> Restored:
         """Restore every table into an empty cluster."""
         client = self._client
-        marker = self._working_name("")
-        there = {table.name: table for table in client.tables()}
-        if marker not in there:
-            if len(there) > 1 or not self._is_empty():
+        marker = self._temporary_name("")
+        existing = {table.name: table for table in client.tables()}
+        if marker not in existing:
+            if len(existing) > 1 or not self._is_empty():
                 raise SettingsInvalid(
                     "the cluster is not empty. Restore a whole backup into a new cluster, or "
                     "restore one table next to the existing tables with --table NAME --as "
@@ -99,20 +99,20 @@ class Restore:
             # partition.
             if name in names.values():
                 name += f".{table['id']}"
-            if name in there:
-                if self._working_name(name) in there:
+            if name in existing:
+                if self._temporary_name(name) in existing:
                     raise SettingsInvalid(
                         f"table {name!r} was created while the restore was interrupted, and the "
                         "backup has a table of the same name: drop it first, which deletes its "
                         "data, and then run the same command again"
                     )
                 continue  # An interrupted restore has already completed and renamed this table.
-            working = targets[table["id"]] = self._create(table, name)
-            names[working] = name
+            temporary_name = targets[table["id"]] = self._create(table, name)
+            names[temporary_name] = name
         self._write(targets)
         self._set_limits(targets)
-        for working, name in names.items():
-            self._rename(working, name)
+        for temporary_name, name in names.items():
+            self._rename(temporary_name, name)
         try:
             # Users come last, so that no application can log in before its data is there.
             self.users = restore_users(client, self._backup)
@@ -128,14 +128,14 @@ class Restore:
     def run_table(self, name: str, new_name: str = "") -> Restored:
         """Restore one table, specified by name or id, as a new table."""
         tables = self._backup.manifest.tables
-        found = [table for table in tables if name in (table["name"], table["id"])]
-        if len(found) != 1:
+        matches = [table for table in tables if name in (table["name"], table["id"])]
+        if len(matches) != 1:
             names = ", ".join(f"{table['name']} ({table['id']})" for table in tables)
             raise SettingsInvalid(
                 f"--table {name}: this does not identify exactly one table; the backup has "
                 f"these tables: {names}"
             )
-        new_name = new_name or found[0]["name"]
+        new_name = new_name or matches[0]["name"]
         if TABLE_NAME.fullmatch(new_name) is None:
             raise SettingsInvalid(
                 f"--as {new_name!r}: a table name consists of up to 128 ASCII letters, digits, "
@@ -145,10 +145,10 @@ class Restore:
             raise SettingsInvalid(
                 f"table {new_name!r} already exists; give the restored table another name with --as"
             )
-        working = self._create(found[0], new_name)
-        self._write({found[0]["id"]: working})
-        self._set_limits({found[0]["id"]: working})
-        self._rename(working, new_name)
+        temporary_name = self._create(matches[0], new_name)
+        self._write({matches[0]["id"]: temporary_name})
+        self._set_limits({matches[0]["id"]: temporary_name})
+        self._rename(temporary_name, new_name)
         return self._restored([new_name])
 
     def _restored(self, tables: list[str]) -> Restored:
@@ -156,7 +156,7 @@ class Restore:
 
     # Tables.
 
-    def _working_name(self, name: str) -> str:
+    def _temporary_name(self, name: str) -> str:
         """Return the temporary name of a table, which is the same in every attempt
         to restore it.
         """
@@ -165,23 +165,23 @@ class Restore:
 
     def _is_empty(self) -> bool:
         """Return whether no node stores any record, not even a tombstone."""
-        patience = Patience(PATIENCE_SECONDS)
-        left = [
-            (each, owned)
+        timeout = Patience(PROGRESS_TIMEOUT_SECONDS)
+        remaining = [
+            (candidate, owned)
             for view in views_of(self._client.topology)
-            for each in view.members
-            if (owned := _owned(view, each))
+            for candidate in view.members
+            if (owned := _owned(view, candidate))
         ]
-        while left:
-            member, owned = left[0]
-            answer = self._client._run(
+        while remaining:
+            member, owned = remaining[0]
+            response = self._client._run(
                 ControlRequest(HashesQuery(0, owned), HashesAnswer, target=member.id)
             )
-            if any(answer.hashes):
+            if any(response.hashes):
                 return False
-            if answer.partitions == owned:
-                left.pop(0)
-            elif patience.is_over():
+            if response.partitions == owned:
+                remaining.pop(0)
+            elif timeout.is_over():
                 raise CommandFailed(
                     f"cannot verify that the cluster is empty, because node {member.name} "
                     "does not know yet whether it has records. Run the same command again "
@@ -193,9 +193,9 @@ class Restore:
 
     def _create(self, table: BackupTable, name: str) -> str:
         """Create a table with the settings from the backup, and return its temporary name."""
-        working = self._working_name(name)
-        self._client.create_table(working, **self._options(table))
-        return working
+        temporary_name = self._temporary_name(name)
+        self._client.create_table(temporary_name, **self._options(table))
+        return temporary_name
 
     def _options(self, table: BackupTable) -> TableOptions:
         """Return the settings of a table, adjusted to what this cluster supports."""
@@ -215,10 +215,10 @@ class Restore:
                 self._client.set_table(name, limits=limits)
 
     def _rename(self, name: str, new_name: str) -> None:
-        answer = self._client._run(
+        response = self._client._run(
             ControlRequest(TableSet(0, name, new_name=new_name), TableAnswer)
         )
-        if answer.tables[0].name != new_name:
+        if response.tables[0].name != new_name:
             raise CommandFailed(
                 f"all records were restored into table {name!r}, but the node that handled the "
                 "request is too old to rename it: upgrade all nodes, and run the same command "
@@ -229,7 +229,7 @@ class Restore:
 
     def _write(self, targets: dict[str, str]) -> None:
         """Write the records of the tables in ``targets``, which maps table ids to destinations."""
-        batch: list[tuple[str, Row]] = []
+        batch: list[tuple[str, BackupRow]] = []
         size = 0
         for table, row in self._rows(targets):
             batch.append((table, row))
@@ -239,11 +239,13 @@ class Restore:
                 batch, size = [], 0
         self._write_batch(batch)
 
-    def _rows(self, targets: dict[str, str]) -> Iterator[tuple[str, Row]]:
+    def _rows(self, targets: dict[str, str]) -> Iterator[tuple[str, BackupRow]]:
         """Yield the records to write in file order, so that the files are read sequentially."""
         by_id = {bytes.fromhex(table_id): name for table_id, name in targets.items()}
-        contents = sorted(self._backup.contents, key=lambda each: (each.file, each.offset))
-        for content in contents:
+        snapshots = sorted(
+            self._backup.contents, key=lambda snapshot: (snapshot.file, snapshot.offset)
+        )
+        for content in snapshots:
             try:
                 for row in self._backup.rows(content):
                     table = by_id.get(row.engine_key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET])
@@ -252,30 +254,32 @@ class Restore:
             except BackupDamaged as error:
                 self._damaged.append(str(error))
 
-    def _write_batch(self, batch: list[tuple[str, Row]]) -> None:
+    def _write_batch(self, batch: list[tuple[str, BackupRow]]) -> None:
         """Write a batch of records, retrying transient failures for as long as
         there is progress.
         """
-        patience = Patience(PATIENCE_SECONDS)
-        left = [(table, row, part) for table, row in batch for part in parts_of(row.record)]
-        while left:
-            results: list[Any] = self._client._run_many([_put(*each) for each in left], True)
+        timeout = Patience(PROGRESS_TIMEOUT_SECONDS)
+        remaining = [
+            (table, row, part) for table, row in batch for part in split_record(row.record)
+        ]
+        while remaining:
+            results: list[Any] = self._client._run_many([_put(*write) for write in remaining], True)
             failed = []
-            problem = None
-            for each, result in zip(left, results, strict=True):
+            last_error = None
+            for write, result in zip(remaining, results, strict=True):
                 if isinstance(result, PASSING):
-                    failed.append(each)
-                    problem = result
+                    failed.append(write)
+                    last_error = result
                 elif isinstance(result, KvorumError):
-                    key = each[1].partition_key
+                    key = write[1].partition_key
                     raise CommandFailed(f"the record of {key!r} cannot be written: {result}")
-            if failed and patience.is_over(len(failed)):
+            if failed and timeout.is_over(len(failed)):
                 raise CommandFailed(
-                    f"{problem}. {self._written:,} records had been written; run the same "
+                    f"{last_error}. {self._written:,} records had been written; run the same "
                     "command again when the cluster is healthy"
                 )
-            left = failed
-            if left:
+            remaining = failed
+            if remaining:
                 sleep(PAUSE_SECONDS)
         self._written += len(batch)
         self._progress(self._written)
@@ -286,13 +290,13 @@ def _owned(topology: Topology, member: Member) -> list[int]:
     return [partition for partition, entry in entries if member.id in entry.owners]
 
 
-def _put(table: str, row: Row, record: bytes) -> Put[Any]:
+def _put(table: str, row: BackupRow, record: bytes) -> Put[Any]:
     sort_key = row.engine_key[SORT_KEY_OFFSET:]
     flags = TOMBSTONE | WHOLE_RECORD
     return Put(table, row.partition_key, sort_key, record, b"", flags, PutOptions(retry=True))
 
 
-def parts_of(record: bytes) -> Iterable[bytes]:
+def split_record(record: bytes) -> Iterable[bytes]:
     """Split a large record into one record per sibling; return a small record unchanged.
 
     The causal context of each part is that of the original without the dots of the other siblings,

@@ -22,60 +22,60 @@ from typing import BinaryIO, Final, NamedTuple
 
 import msgspec
 
-from kvorum.backup.data_file import BackupDamaged, Content, DataFile
+from kvorum.backup.data_file import BackupDamaged, DataFile, LeafSnapshot
 from kvorum.backup.files import make_subfolder, own_files
 from kvorum.backup.index_file import (
     OLDER,
-    Places,
-    checked,
-    pack_difference,
+    LeafLocations,
+    compress_with_checksum,
+    pack_delta,
     pack_index,
-    read_difference,
-    read_places,
+    read_delta,
+    read_locations,
 )
 from kvorum.backup.locks import Locked, try_lock
 from kvorum.backup.manifest import FORMAT, FORMAT_THINNED, Manifest, pack_manifest, read_manifest
-from kvorum.backup.orphaned_data_files import PLACES, SUFFIX, OldFiles
-from kvorum.backup.repository import Target, backups_in
+from kvorum.backup.orphaned_data_files import INDEX_SUFFIX, SUFFIX, OrphanedDataFiles
+from kvorum.backup.repository import BackupRepository, backups_in
 from kvorum.operating_system import IS_POSIX
 
-OLD_FILES_MAX: Final = 32
+ORPHANED_FILES_MAX: Final = 32
 # An orphaned file is compacted if less than this fraction of it is still needed.
-LEAST_NEEDED: Final = 0.75
+MIN_LIVE_FRACTION: Final = 0.75
 
 
-class _Found(NamedTuple):
+class _ListedBackup(NamedTuple):
     path: Path
     manifest: Manifest
 
 
-def remove_older(target: Target, keep: timedelta) -> int:
+def remove_older(repository: BackupRepository, keep: timedelta) -> int:
     """Remove the backups that ended more than ``keep`` ago; return how many were removed.
 
     The newest complete backup always stays, and so do all later ones. Raises ``BackupDamaged`` or
     ``OSError`` if a backup cannot be read, because it is then unknown which files it needs.
     """
-    found = [_Found(path, read_manifest(path)) for path in backups_in(target.path)]
-    if not found:
+    backups = [_ListedBackup(path, read_manifest(path)) for path in backups_in(repository.path)]
+    if not backups:
         return 0
     removed = 0
-    for path in _expired(found, target.now(), keep):
+    for path in _expired(backups, repository.now(), keep):
         if not _remove_unless_read(path):
             break
         removed += 1
-    target.sync()
-    kept = found[removed:]
-    _rename_data(target, kept)
-    _clear(target.path, kept)
-    with closing(OldFiles(target.path)) as old:
-        old.look()
-        _free(target, old, _needed(old, target.path, kept))
-        _list(target, old)
-    _thin(target, kept)
+    repository.sync()
+    kept = backups[removed:]
+    _orphan_data_files(repository, kept)
+    _remove_leftovers(repository.path, kept)
+    with closing(OrphanedDataFiles(repository.path)) as orphans:
+        orphans.refresh()
+        _compact(repository, orphans, _needed(orphans, repository.path, kept))
+        _write_orphan_indexes(repository, orphans)
+    _thin(repository, kept)
     return removed
 
 
-def _expired(found: list[_Found], now: datetime, keep: timedelta) -> list[Path]:
+def _expired(backups: list[_ListedBackup], now: datetime, keep: timedelta) -> list[Path]:
     """Return the oldest backups, up to the first one that must be kept.
 
     Names give the order in which backups were made, regardless of the clock. A backup that is dated
@@ -83,17 +83,17 @@ def _expired(found: list[_Found], now: datetime, keep: timedelta) -> list[Path]:
     """
     ages: list[timedelta] = []
     age = timedelta()
-    for one in reversed(found):
-        if one.manifest.ended <= now:
-            age = now - one.manifest.ended
+    for backup in reversed(backups):
+        if backup.manifest.ended <= now:
+            age = now - backup.manifest.ended
         ages.append(age)
     ages.reverse()
-    complete = [number for number, one in enumerate(found) if one.manifest.is_complete]
+    complete = [number for number, backup in enumerate(backups) if backup.manifest.is_complete]
     expired: list[Path] = []
     for number in range(complete[-1] if complete else 0):
         if ages[number] < keep:
             break
-        expired.append(found[number].path)
+        expired.append(backups[number].path)
     return expired
 
 
@@ -113,124 +113,135 @@ def _remove_unless_read(manifest: Path) -> bool:
     return True
 
 
-def _rename_data(target: Target, kept: list[_Found]) -> None:
+def _orphan_data_files(repository: BackupRepository, kept: list[_ListedBackup]) -> None:
     """Rename the data files of removed backups to ``TIME.old``.
 
     A data file that is newer than all kept backups belongs to an unfinished backup, and is left
     alone.
     """
     names = {path.stem for path, _ in kept}
-    for data in own_files(target.path, ".data"):
+    for data in own_files(repository.path, ".data"):
         if data.stem not in names and data.stem < kept[-1].path.stem:
             data.rename(data.with_suffix(SUFFIX))
-    target.sync()
+    repository.sync()
 
 
-def _thin(target: Target, kept: list[_Found]) -> None:
+def _thin(repository: BackupRepository, kept: list[_ListedBackup]) -> None:
     """Replace the index of each backup but the newest by a delta against the next backup."""
-    older = target.path / OLDER
+    older = repository.path / OLDER
     newest = kept[-1]
-    following: Places | None = read_places(*newest)
-    target.write(older / newest.path.stem, pack_difference(following or {}, {}, ""))
+    following: LeafLocations | None = read_locations(*newest)
+    repository.write(older / newest.path.stem, pack_delta(following or {}, {}, ""))
     for (path, manifest), after in reversed([*pairwise(kept)]):
         if manifest.format != FORMAT:
             following = None
             continue
         if following is None:
-            following = read_places(*after)
-        places = read_places(path, manifest)
-        target.write(older / path.stem, pack_difference(places, following, after.path.stem))
+            following = read_locations(*after)
+        locations = read_locations(path, manifest)
+        repository.write(older / path.stem, pack_delta(locations, following, after.path.stem))
         thinned = msgspec.structs.replace(manifest, format=FORMAT_THINNED, files=[], index="")
-        target.write(path, pack_manifest(thinned))
+        repository.write(path, pack_manifest(thinned))
         path.with_suffix(".index").unlink()
-        following = places
+        following = locations
 
 
-def _clear(folder: Path, kept: list[_Found]) -> None:
+def _remove_leftovers(folder: Path, kept: list[_ListedBackup]) -> None:
     """Remove the temporary files of interrupted runs, and the indexes of removed backups."""
     older = folder / OLDER
     make_subfolder(older)
-    whole = {path.stem for path, manifest in kept if manifest.format == FORMAT}
-    for suffix in (".json", ".index", SUFFIX, PLACES):
+    fully_indexed = {path.stem for path, manifest in kept if manifest.format == FORMAT}
+    for suffix in (".json", ".index", SUFFIX, INDEX_SUFFIX):
         for path in own_files(folder, f"{suffix}.part"):
             path.unlink()
     for path in own_files(older, ".part"):
         path.unlink()
     for path in own_files(folder, ".index"):
-        if path.stem not in whole:
+        if path.stem not in fully_indexed:
             path.unlink()
     for path in own_files(older, ""):
         if path.name < kept[0].path.stem:
             path.unlink()
-    for path in own_files(folder, PLACES):
+    for path in own_files(folder, INDEX_SUFFIX):
         if not path.with_suffix(SUFFIX).exists():
             path.unlink()
 
 
-def _needed(old: OldFiles, folder: Path, kept: list[_Found]) -> list[list[Content]]:
+def _needed(
+    orphans: OrphanedDataFiles, folder: Path, kept: list[_ListedBackup]
+) -> list[list[LeafSnapshot]]:
     """Return, for each orphaned file, the leaf snapshots that the kept backups still need."""
     names: set[tuple[int, int]] = set()
     for path in own_files(folder / OLDER, ""):
-        names |= old.contents.keys() & read_difference(path).names()
+        names |= orphans.contents.keys() & read_delta(path).snapshot_ids()
     for path, manifest in kept:
         if manifest.format == FORMAT:
-            places = read_places(path, manifest).values()
-            names |= old.contents.keys() & {(each[1].leaf, each[1].hash) for each in places}
-    needed: list[list[Content]] = [[] for _ in old.paths]
-    for name, content in old.contents.items():
+            locations = read_locations(path, manifest).values()
+            names |= orphans.contents.keys() & {
+                (location[1].leaf, location[1].hash) for location in locations
+            }
+    needed: list[list[LeafSnapshot]] = [[] for _ in orphans.paths]
+    for name, snapshot in orphans.contents.items():
         if name in names:
-            needed[content.file].append(content)
+            needed[snapshot.file].append(snapshot)
     return needed
 
 
-def _free(target: Target, old: OldFiles, needed: list[list[Content]]) -> None:
+def _compact(
+    repository: BackupRepository, orphans: OrphanedDataFiles, needed: list[list[LeafSnapshot]]
+) -> None:
     """Remove sparsely used orphaned files, after copying their needed snapshots to a new file."""
-    go: list[int] = []
-    stay: list[tuple[int, int]] = []
-    for number, path in enumerate(old.paths):
+    to_remove: list[int] = []
+    to_keep: list[tuple[int, int]] = []
+    for number, path in enumerate(orphans.paths):
         size = path.stat().st_size
-        if sum(each.size for each in needed[number]) < LEAST_NEEDED * size:
-            go.append(number)
+        if sum(snapshot.size for snapshot in needed[number]) < MIN_LIVE_FRACTION * size:
+            to_remove.append(number)
         else:
-            stay.append((size, number))
-    if len(stay) > OLD_FILES_MAX:
-        go += [number for _, number in sorted(stay)[: -OLD_FILES_MAX // 2]]
-    for number in go:
+            to_keep.append((size, number))
+    if len(to_keep) > ORPHANED_FILES_MAX:
+        to_remove += [number for _, number in sorted(to_keep)[: -ORPHANED_FILES_MAX // 2]]
+    for number in to_remove:
         if not needed[number]:
-            old.paths[number].unlink()
-    if some := [number for number in go if needed[number]]:
-        for number in _copy(target, old, some, needed):
-            old.paths[number].unlink()
+            orphans.paths[number].unlink()
+    if to_copy := [number for number in to_remove if needed[number]]:
+        for number in _copy(repository, orphans, to_copy, needed):
+            orphans.paths[number].unlink()
 
 
-def _list(target: Target, old: OldFiles) -> None:
+def _write_orphan_indexes(repository: BackupRepository, orphans: OrphanedDataFiles) -> None:
     """Write the missing indexes of orphaned files, so that readers need not scan the files."""
-    for number, file in enumerate(old.paths):
-        path = file.with_suffix(PLACES)
+    for number, file in enumerate(orphans.paths):
+        path = file.with_suffix(INDEX_SUFFIX)
         if file.exists() and not path.exists():
-            contents = [each for each in old.contents.values() if each.file == number]
-            target.write(path, checked(pack_index(contents)))
+            snapshots = [
+                snapshot for snapshot in orphans.contents.values() if snapshot.file == number
+            ]
+            repository.write(path, compress_with_checksum(pack_index(snapshots)))
 
 
 def _copy(
-    target: Target, old: OldFiles, numbers: list[int], needed: list[list[Content]]
+    repository: BackupRepository,
+    orphans: OrphanedDataFiles,
+    numbers: list[int],
+    needed: list[list[LeafSnapshot]],
 ) -> list[int]:
     """Copy the needed snapshots of orphaned files to a new file; return the fully copied files."""
-    path = target.path / f"{target.new_name()}{SUFFIX}"
+    path = repository.path / f"{repository.new_name()}{SUFFIX}"
     part = path.with_name(f"{path.name}.part")
     # Files with a corrupt snapshot are kept, because no other file contains that data.
     damaged: set[int] = set()
     with closing(DataFile(part, 0, writes=True)) as new:
         for number in numbers:
-            for content in needed[number]:
+            for snapshot in needed[number]:
                 try:
-                    new.copy(content, old.file(number))
+                    new.copy(snapshot, orphans.file(number))
                 except BackupDamaged:
                     damaged.add(number)
         new.sync()
     if new.size:
         part.rename(path)
-        target.sync()
+        repository.sync()
     else:
         part.unlink()
     return [number for number in numbers if number not in damaged]

@@ -9,17 +9,23 @@ from typing import BinaryIO, Final, NoReturn
 
 from kvorum.backup.files import describe_error, open_private
 from kvorum.backup.locks import Locked, try_lock
-from kvorum.backup.repository import CLAIM, Clock, backups_in, check_place, readable_manifests
+from kvorum.backup.repository import (
+    CLAIM,
+    Clock,
+    backups_in,
+    check_backup_folder,
+    readable_manifests,
+)
 from kvorum.errors import BadRequest, CommandFailed, InUse, KvorumError, NotAllowed, SettingsInvalid
 
 # How often to check the clock while waiting, because it may jump or the machine may be suspended.
-LOOK_EVERY: Final = timedelta(seconds=30)
+CLOCK_CHECK_INTERVAL: Final = timedelta(seconds=30)
 # Delay before the first retry. It doubles after each further failure.
 FIRST_PAUSE: Final = timedelta(seconds=10)
 LONGEST_PAUSE: Final = timedelta(minutes=10)
 
 
-class Service:
+class BackupScheduler:
     """Schedules periodic backups into one folder."""
 
     def __init__(
@@ -34,7 +40,7 @@ class Service:
         self._every = every
         self._now = now
         self._pause = pause
-        check_place(folder)
+        check_backup_folder(folder)
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._claim = self._take_claim()
 
@@ -75,14 +81,14 @@ class Service:
         self._claim.close()
 
     def run(
-        self, attempt: Callable[[], object], tell: Callable[[KvorumError, datetime], None]
+        self, attempt: Callable[[], object], on_failure: Callable[[KvorumError, datetime], None]
     ) -> NoReturn:
         """Call ``attempt`` whenever a backup is due. Missed backups are not made up for.
 
         After a transient failure, ``on_failure`` is called with the error and the time of the next
         attempt. Other errors are raised.
         """
-        due = self._first()
+        due = self._first_due()
         wait = FIRST_PAUSE
         while True:
             self._wait_until(due)
@@ -91,17 +97,17 @@ class Service:
                 self._check_folder()
                 attempt()
             except KvorumError as error:
-                lasting = isinstance(error, SettingsInvalid | NotAllowed | BadRequest)
-                if lasting and not isinstance(error, InUse):
+                is_permanent = isinstance(error, SettingsInvalid | NotAllowed | BadRequest)
+                if is_permanent and not isinstance(error, InUse):
                     raise
                 due = self._now() + min(wait, self._every)
                 wait = min(2 * wait, LONGEST_PAUSE)
-                tell(error, due)
+                on_failure(error, due)
             else:
                 due = began + self._every
                 wait = FIRST_PAUSE
 
-    def _first(self) -> datetime:
+    def _first_due(self) -> datetime:
         """Return when the first backup is due. A backup dated in the future does not delay it."""
         now = self._now()
         with suppress(SettingsInvalid, OSError):  # The first attempt reports such a problem.
@@ -113,4 +119,4 @@ class Service:
         while (left := due - self._now()) > timedelta():
             if left > self._every:  # The clock was set back.
                 due = self._now() + self._every
-            self._pause(min(left, LOOK_EVERY).total_seconds())
+            self._pause(min(left, CLOCK_CHECK_INTERVAL).total_seconds())

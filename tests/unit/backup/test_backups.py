@@ -13,7 +13,7 @@ import kvorum
 from kvorum.backup import create, partition_copier
 from kvorum.backup.data_file import FRAME_BYTES, BackupDamaged, DataFile
 from kvorum.backup.manifest import Manifest
-from kvorum.backup.repository import MARKER, Backup, Target, check_backup, find_backup
+from kvorum.backup.repository import MARKER, Backup, BackupRepository, check_backup, find_backup
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.errors import BadRequest, CommandFailed, InUse, SettingsInvalid
 from kvorum.model.key_hashing import engine_key
@@ -124,7 +124,7 @@ def test_a_majority_of_the_owners_is_enough_and_less_only_if_wanted(
     assert records_in(tmp_path) == held(cluster)
     assert asked.count((2, "HashesQuery")) == 1, "it is waited for again and again"
     cluster.kill("c")
-    monkeypatch.setattr(partition_copier, "PATIENCE_SECONDS", 0)
+    monkeypatch.setattr(partition_copier, "MAJORITY_TIMEOUT_SECONDS", 0)
     with pytest.raises(CommandFailed, match=r"2 of the 3 .*--incomplete"):
         back_up(client, tmp_path)
     assert back_up(client, tmp_path, takes_short=True).partitions_short == 16
@@ -167,7 +167,7 @@ def test_an_interrupted_backup_is_gone_on_with(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(partition_copier, "GROUP", 1)
+    monkeypatch.setattr(partition_copier, "PARTITIONS_PER_GROUP", 1)
 
     def interrupt(percent: int, records: int) -> None:
         if percent == 75:
@@ -251,7 +251,7 @@ def a_folder_with_other_files(path: Path) -> None:
 
 
 def backups_of_another_cluster(path: Path) -> None:
-    Target(path, "another").close()
+    BackupRepository(path, "another").close()
 
 
 def a_strange_marker(path: Path) -> None:
@@ -279,7 +279,10 @@ def test_what_is_no_place_for_a_backup_is_refused(
 
 
 def test_two_backups_at_a_time_go_into_two_folders(client: kvorum.Client, tmp_path: Path) -> None:
-    with closing(Target(tmp_path, client.topology.cluster_id.hex())), pytest.raises(InUse):
+    with (
+        closing(BackupRepository(tmp_path, client.topology.cluster_id.hex())),
+        pytest.raises(InUse),
+    ):
         back_up(client, tmp_path)
     back_up(client, tmp_path)
 
@@ -298,5 +301,5 @@ def test_records_of_one_leaf_may_be_more_than_fits_in_memory(tmp_path: Path) -> 
     assert [row.engine_key[33:] for row in file.rows(content)] == [b"%d" % n for n in range(6)]
     file.close()
     again = DataFile(path, 0, writes=True)
-    assert again.take_up() == [content]
+    assert again.recover() == [content]
     again.close()

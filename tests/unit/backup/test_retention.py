@@ -17,7 +17,7 @@ from kvorum.backup import retention
 from kvorum.backup.create import make_backup
 from kvorum.backup.data_file import BackupDamaged, DataFile
 from kvorum.backup.index_file import OLDER
-from kvorum.backup.repository import Backup, Target, backups_in, check_backup
+from kvorum.backup.repository import Backup, BackupRepository, backups_in, check_backup
 from kvorum.backup.retention import remove_older
 from kvorum.testing import Cluster
 
@@ -50,7 +50,7 @@ class History(NamedTuple):
 
     def trim(self, hours: float = HOURS - 0.5) -> int:
         """Remove what had ended more than ``KEPT`` hours ago, so many hours after the beginning."""
-        with closing(Target(self.folder, "", lambda: BEGUN + hours * HOUR)) as target:
+        with closing(BackupRepository(self.folder, "", lambda: BEGUN + hours * HOUR)) as target:
             return remove_older(target, KEPT * HOUR)
 
     def size(self) -> int:
@@ -131,7 +131,7 @@ def is_written(details: tuple[object, ...]) -> bool:
 def test_whoever_is_killed_in_between_harms_no_backup(
     history: History, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(retention, "LEAST_NEEDED", 2.0)  # So that all there is will be copied.
+    monkeypatch.setattr(retention, "MIN_LIVE_FRACTION", 2.0)  # So that all there is will be copied.
     for steps in count():
         copy = History(tmp_path / f"{steps}", history.held)
         shutil.copytree(history.folder, copy.folder)
@@ -147,8 +147,8 @@ def test_whoever_is_killed_in_between_harms_no_backup(
 
 
 def test_many_old_files_become_few(history: History, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(retention, "OLD_FILES_MAX", 4)
-    monkeypatch.setattr(retention, "LEAST_NEEDED", 0.0)
+    monkeypatch.setattr(retention, "ORPHANED_FILES_MAX", 4)
+    monkeypatch.setattr(retention, "MIN_LIVE_FRACTION", 0.0)
     history.trim()
     assert len([*history.folder.glob("*.old")]) == 3
     assert history.check() == KEPT
@@ -215,7 +215,7 @@ def test_one_damaged_place_of_an_old_file_costs_what_stands_there(
     if not has_places:
         file.with_suffix(".places").unlink()
     with closing(DataFile(file, 0)) as opened:
-        contents = [*opened.contents()]
+        contents = [*opened.scan_snapshots()]
     assert len(contents) > COLD / 2
     whole = file.read_bytes()
     second = contents[1].offset
@@ -223,7 +223,7 @@ def test_one_damaged_place_of_an_old_file_costs_what_stands_there(
         file.write_bytes(whole[:at] + bytes((whole[at] ^ 4,)) + whole[at + 1 :])
         with closing(Backup(backups_in(history.folder)[0])) as backup:
             assert check_backup(backup).damaged == 1, f"byte {at - second} of a frame"
-    monkeypatch.setattr(retention, "LEAST_NEEDED", 2.0)
+    monkeypatch.setattr(retention, "MIN_LIVE_FRACTION", 2.0)
     for _ in range(3):
         history.trim()
         with closing(Backup(backups_in(history.folder)[0])) as backup:
@@ -238,7 +238,9 @@ def test_later_backups_copy_nothing_again(tmp_path: Path) -> None:
         for hour in range(2 * HOURS):
             back_up(client, history.folder, hour, history.held)
             now = partial(datetime.fromtimestamp, (BEGUN + hour * HOUR).timestamp(), UTC)
-            with closing(Target(history.folder, client.topology.cluster_id.hex(), now)) as target:
+            with closing(
+                BackupRepository(history.folder, client.topology.cluster_id.hex(), now)
+            ) as target:
                 remove_older(target, KEPT * HOUR)
             manifest = retention.read_manifest(backups_in(history.folder)[-1])
             assert not hour or manifest.copied_bytes < (HOT + 1) * 2000

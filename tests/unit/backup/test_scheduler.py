@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from kvorum.backup.create import make_backup
-from kvorum.backup.repository import CLAIM, Target
-from kvorum.backup.scheduler import Service
+from kvorum.backup.repository import CLAIM, BackupRepository
+from kvorum.backup.scheduler import BackupScheduler
 from kvorum.errors import CommandFailed, InUse, KvorumError, NotAllowed, SettingsInvalid
 from kvorum.testing import Cluster
 
@@ -43,7 +43,7 @@ class Day:
             assert due > self.now
             self.told.append(str(error))
 
-        service = Service(folder, HOUR, lambda: self.now, self.pause)
+        service = BackupScheduler(folder, HOUR, lambda: self.now, self.pause)
         with closing(service), pytest.raises(KeyboardInterrupt):
             service.run(note, tell)
         return self.attempts
@@ -99,7 +99,7 @@ def test_what_does_not_pass_ends_the_service(tmp_path: Path, error: type[KvorumE
     def attempt() -> None:
         raise error("wrong")
 
-    service = Service(tmp_path, HOUR, lambda: BEGUN, lambda seconds: None)
+    service = BackupScheduler(tmp_path, HOUR, lambda: BEGUN, lambda seconds: None)
     with closing(service), pytest.raises(error):
         service.run(attempt, lambda error, due: None)
 
@@ -118,12 +118,12 @@ def test_a_folder_whose_disk_is_gone_is_not_made_anew(tmp_path: Path) -> None:
 
 
 def test_a_second_service_is_told(tmp_path: Path) -> None:
-    with closing(Service(tmp_path, HOUR, lambda: BEGUN, lambda seconds: None)):
+    with closing(BackupScheduler(tmp_path, HOUR, lambda: BEGUN, lambda seconds: None)):
         with pytest.raises(InUse, match="another service"):
-            Service(tmp_path, HOUR, lambda: BEGUN, lambda seconds: None)
-        Target(tmp_path, "its cluster").close()  # A backup by hand may go there.
+            BackupScheduler(tmp_path, HOUR, lambda: BEGUN, lambda seconds: None)
+        BackupRepository(tmp_path, "its cluster").close()  # A backup by hand may go there.
     assert (tmp_path / CLAIM).exists()
     (tmp_path / "other").mkdir()
     (tmp_path / "other" / "letter.txt").touch()
     with pytest.raises(SettingsInvalid, match="other files"):
-        Service(tmp_path / "other", HOUR, lambda: BEGUN, lambda seconds: None)
+        BackupScheduler(tmp_path / "other", HOUR, lambda: BEGUN, lambda seconds: None)

@@ -13,14 +13,14 @@ import msgspec
 
 import kvorum
 from kvorum.admin.json_views import duration_text
-from kvorum.backup.create import clock_lead, make_backup, tell_nodes
+from kvorum.backup.create import clock_lead, make_backup, notify_nodes
 from kvorum.backup.data_file import BackupDamaged
 from kvorum.backup.files import describe_error, is_full, own_files
 from kvorum.backup.manifest import Manifest, read_manifest
 from kvorum.backup.repository import (
     PROBLEMS_MAX,
     Backup,
-    Target,
+    BackupRepository,
     backups_in,
     check_backup,
     find_backup,
@@ -29,7 +29,7 @@ from kvorum.backup.repository import (
 )
 from kvorum.backup.restore import Restore, Restored
 from kvorum.backup.retention import remove_older
-from kvorum.backup.scheduler import Service
+from kvorum.backup.scheduler import BackupScheduler
 from kvorum.backup.users import RestoredUsers, restore_users
 from kvorum.cli.data.backup_nodes import ClusterTracker
 from kvorum.cli.framework.common_options import DEFAULT_NODES, Nodes, connect_to, directory, utf8
@@ -109,7 +109,7 @@ def backup(
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with _file_errors_as(folder):
-        service = Service(folder, every.delta, now_in_utc, partial(_pause, cluster))
+        service = BackupScheduler(folder, every.delta, now_in_utc, partial(_pause, cluster))
     with closing(service), suppress(KeyboardInterrupt):
         service.run(attempt, _report_failure)
     out.note("stopped")
@@ -175,7 +175,7 @@ def _back_up(
                 client, folder, software, incomplete, _show_progress, now_in_utc
             )
             try:
-                tell_nodes(client, manifest, None if every is None else every.delta)
+                notify_nodes(client, manifest, None if every is None else every.delta)
             except KvorumError as error:
                 out.note(
                     "the backup succeeded, but kvorum status may not show it, because "
@@ -267,7 +267,7 @@ def _remove_expired(folder: Path, keep: Duration, clock_offset: timedelta) -> No
     try:
         with _file_errors_as(folder, CommandFailed):
             cluster = read_manifest(find_backup(folder)).cluster
-            with closing(Target(folder, cluster, now_in_utc)) as target:
+            with closing(BackupRepository(folder, cluster, now_in_utc)) as target:
                 removed = remove_older(target, retention)
     except BackupDamaged as error:
         raise CommandFailed(f"no older backup was removed: {error}") from None

@@ -13,8 +13,16 @@ import pytest
 
 from kvorum.backup import locks
 from kvorum.backup.create import make_backup
-from kvorum.backup.repository import CLAIM, LOCK, MARKER, Backup, Target, backups_in, check_backup
-from kvorum.backup.scheduler import Service
+from kvorum.backup.repository import (
+    CLAIM,
+    LOCK,
+    MARKER,
+    Backup,
+    BackupRepository,
+    backups_in,
+    check_backup,
+)
+from kvorum.backup.scheduler import BackupScheduler
 from kvorum.errors import InUse, SettingsInvalid
 from tests.support.cluster_time import set_cluster_time
 
@@ -76,7 +84,7 @@ def test_folder_without_marker_still_works_and_still_belongs_to_its_cluster(
     (tmp_path / MARKER).unlink()
     assert terminal.types("backup", "verify", str(tmp_path)) == 0
     with pytest.raises(SettingsInvalid, match="another cluster"):
-        Target(tmp_path, "another")
+        BackupRepository(tmp_path, "another")
     assert terminal.types("backup", str(tmp_path)) == 0
     assert len(backups_in(tmp_path)) == 2
 
@@ -87,7 +95,7 @@ def test_service_recreates_a_deleted_claim_file(back_up, tmp_path):
     def attempt():
         raise KeyboardInterrupt
 
-    service = Service(tmp_path, DAY / 2, lambda: datetime.now(UTC), pytest.fail)
+    service = BackupScheduler(tmp_path, DAY / 2, lambda: datetime.now(UTC), pytest.fail)
     (tmp_path / CLAIM).unlink()
     with closing(service), pytest.raises(KeyboardInterrupt):
         service.run(attempt, lambda error, due: pytest.fail(str(error)))
@@ -137,7 +145,7 @@ def test_reader_finds_contents_that_pruning_moves_to_another_file(
     assert terminal.types("backup", str(tmp_path), "--keep", "1d") == 0
     with closing(Backup(backups_in(tmp_path)[-1])) as reader:
         before = check_backup(reader)
-        monkeypatch.setattr("kvorum.backup.retention.LEAST_NEEDED", 2.0)
+        monkeypatch.setattr("kvorum.backup.retention.MIN_LIVE_FRACTION", 2.0)
         assert terminal.types("backup", str(tmp_path), "--keep", "1d") == 0
         assert check_backup(reader) == before == (before.records, 0, [])
 
@@ -174,7 +182,7 @@ def test_share_without_locks_and_folder_sync_takes_one_backup_at_a_time(
     monkeypatch.setattr(fcntl, "flock", refuse_lock)
     old = back_up(-10)
     with (
-        closing(Target(tmp_path, cluster.client().topology.cluster_id.hex())),
+        closing(BackupRepository(tmp_path, cluster.client().topology.cluster_id.hex())),
         pytest.raises(InUse, match=LOCK),
     ):
         back_up(-9)

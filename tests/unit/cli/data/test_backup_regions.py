@@ -6,8 +6,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from kvorum.backup import partition_copier
-from kvorum.backup.create import make_backup, tell_nodes
-from kvorum.backup.repository import Backup, Target, backups_in, find_backup
+from kvorum.backup.create import make_backup, notify_nodes
+from kvorum.backup.repository import Backup, BackupRepository, backups_in, find_backup
 from kvorum.backup.retention import remove_older
 from kvorum.errors import Overloaded
 from kvorum.model.records.record import first_record
@@ -94,7 +94,7 @@ def test_backup_during_a_network_partition_is_shown_as_incomplete_everywhere(
     with closing(Backup(complete)) as backup:
         cluster_id = backup.manifest.cluster
     next_year = datetime.now(UTC) + timedelta(days=365)
-    with closing(Target(tmp_path, cluster_id, lambda: next_year)) as target:
+    with closing(BackupRepository(tmp_path, cluster_id, lambda: next_year)) as target:
         assert remove_older(target, timedelta(days=1)) == 0
 
     cluster.heal()
@@ -120,7 +120,7 @@ def test_node_that_missed_the_report_learns_of_the_last_backup(cluster, tmp_path
     cluster.kill("f")
     client = cluster.client("a")
     _, manifest = make_backup(client, tmp_path, "test")
-    tell_nodes(client, manifest, timedelta(hours=1))
+    notify_nodes(client, manifest, timedelta(hours=1))
     cluster.start("f")
     status = cluster.client("f").status("f")
     ended = manifest.ended.timestamp()
@@ -131,5 +131,5 @@ def test_backup_dated_in_the_future_does_not_silence_the_alert(cluster, tmp_path
     client = cluster.client("a")
     now = datetime.now(UTC)
     _, manifest = make_backup(client, tmp_path, "test", now=lambda: now + timedelta(days=365))
-    tell_nodes(client, manifest, timedelta(hours=1))
+    notify_nodes(client, manifest, timedelta(hours=1))
     assert 0 < client.status("a").backup_due < (now + timedelta(days=1)).timestamp()

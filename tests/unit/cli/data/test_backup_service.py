@@ -78,7 +78,9 @@ def test_one_that_is_interrupted_in_a_backup_is_gone_on_with(
         patched.setattr(DataFile, "sync", lambda file: signal.raise_signal(signal.SIGTERM))
         assert terminal.types("backup", str(tmp_path), "--every", "1h") == 0
     assert not backups_in(tmp_path)
-    monkeypatch.setattr(partition_copier.Copier, "_copy_leaves", None)  # Nothing is read again.
+    monkeypatch.setattr(
+        partition_copier.PartitionCopier, "_copy_leaves", None
+    )  # Nothing is read again.
     assert terminal.types("backup", str(tmp_path), "--every", "1h") == 0
     assert len(backups_in(tmp_path)) == 1
 

@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from kvorum.backup.data_file import Row
+from kvorum.backup.data_file import BackupRow
 from kvorum.cli.data.dynamodb_restore import TableRestore
 from kvorum.dynamodb.store.catalog import TableRecord
 from kvorum.dynamodb.store.commit_records import commit_record_key
@@ -16,7 +16,7 @@ CATALOG, ITEMS = b"catalog!", b"items..!"
 
 def row(table, key, data, expiry=0):
     value = pack_value(bytes(16), 1, expiry, NO_PUT_ID, data is None, b"", data or b"")
-    return Row(Locator(bytes(16)).engine_key(table, key, b""), key, lww_record(value))
+    return BackupRow(Locator(bytes(16)).engine_key(table, key, b""), key, lww_record(value))
 
 
 def test_restore_resolves_locks_and_leaves_out_deleted_and_expired_items():
