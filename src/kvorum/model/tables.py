@@ -1,21 +1,22 @@
-"""The settings of tables, and the rule by which they merge on all members.
+"""Table settings, and the rule by which all members merge them.
 
-``TableSettings`` is what nodes store. ``TableOptions`` is what people and programs may ask for, in
-Python, on the command line, over HTTP and on the wire, with the bounds and a description of each
-setting. Everything else about settings is made of these two.
+``TableSettings`` is the form that nodes store. ``TableOptions`` is the form in which users request
+settings in Python, on the command line, over HTTP and on the wire. It includes the bounds and the
+description of each setting. All other handling of settings is derived from these two classes.
 
-A table is a name, a random id that is hashed into every key, and settings with a version.
-Settings travel in handshakes and gossip; whoever meets a newer version takes it over. Each id
-is one register whose states are totally ordered, and ``merge`` takes the higher state, so it
-is commutative, associative and idempotent. In that order:
+A table consists of a name, a random id that is hashed into every key, and versioned settings.
+Settings spread through handshakes and gossip, and a node adopts any newer version that it receives.
+The settings of one id form a register whose states are totally ordered. ``merge`` keeps the higher
+state, so it is commutative, associative and idempotent. States are compared by:
 
-- dropped beats everything: a drop ends the id for good;
-- then the resolution, ``siblings`` above all. It is fixed when a table is created and no node
-  ever changes it; should a broken one try, the cluster agrees on what loses no write;
-- then the version (hybrid clock, member id), and at last the encoded bytes.
+1. Whether the table is dropped. A drop is permanent, and wins over everything else.
+2. The resolution, with ``siblings`` ranking highest. It is fixed when the table is created. If a
+   faulty node changes it anyway, the cluster converges on the resolution that loses no write.
+3. The version (hybrid clock timestamp, member id), and finally the encoded bytes.
 
-Two ids under one name, created on two sides of a cut, are both kept and shown as a conflict
-until a person drops one. The table ``default`` is always there and has a fixed id.
+If both sides of a network partition create a table with the same name, both ids are kept, and are
+reported as a conflict until an operator drops one. The table ``default`` always exists and has a
+fixed id.
 """
 
 import re
@@ -43,7 +44,7 @@ CONSUMERS: Final = "kvorum.consumers"
 LEGACY_CONSUMERS: Final = "consumers"
 
 MAX_SIBLINGS: Final = 100
-MAX_ELEMENTS: Final = 1000  # ``max_siblings`` of a new table of sets or maps
+MAX_ELEMENTS: Final = 1000  # The default ``max_siblings`` of a new set or map table.
 MAX_RECORD_BYTES: Final = RECORD_BYTES
 LONGEST_TTL_SECONDS: Final = 100 * 366 * 86_400
 SIBLINGS_MAX: Final = 10_000
@@ -51,14 +52,18 @@ QUORUM_MAX: Final = 254
 
 VERSION_BYTES: Final = 8
 
-FIXED: Final = ("r", "w", "durability", "sloppy")  # settings that an atomic table does not have
+# The settings that cannot be chosen for an atomic table.
+FIXED: Final = ("r", "w", "durability", "sloppy")
 FIXED_TEXT: Final = "an atomic table always uses the disks of most owners; leave this out"
 
 TABLE_NAME: Final = re.compile(r"[A-Za-z0-9_.-]{1,128}")
 
 
 class TableSettings(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One version of a table's settings. Fields are only ever added at the end."""
+    """One version of a table's settings.
+
+    This struct is encoded as an array, so new fields must be added at the end.
+    """
 
     name: str
     id: bytes
@@ -67,23 +72,24 @@ class TableSettings(msgspec.Struct, frozen=True, array_like=True, gc=False):
     resolution: Resolution = Resolution.SIBLINGS
     durability: Durability = Durability.ONE
     sloppy: bool = True
-    ttl_seconds: int = 0  # 0: values do not expire by themselves
+    ttl_seconds: int = 0  # 0 means that values do not expire by default.
     max_siblings: int = MAX_SIBLINGS
     max_record_bytes: int = MAX_RECORD_BYTES
-    version: tuple[int, int] = (0, 0)  # hybrid clock, id of the member that made it
+    # The hybrid clock timestamp of the change, and the id of the member that made it.
+    version: tuple[int, int] = (0, 0)
     dropped: bool = False
 
 
-RELEASED_FIELDS: Final = 12  # that every release knows
+RELEASED_FIELDS: Final = 12  # The number of ``TableSettings`` fields that every release knows.
 
 
 def bounded(least: int, most: int, description: str) -> Meta:
-    """Return the bounds of a setting and what it means."""
+    """Return the msgspec metadata for an integer setting with inclusive bounds."""
     return Meta(ge=least, le=most, description=description)
 
 
 class TableChanges(TypedDict, total=False):
-    """Settings that can be changed at any time. One that is None stays as it is."""
+    """The table settings that can be changed at any time. None leaves a setting unchanged."""
 
     r: Annotated[int, bounded(1, QUORUM_MAX, "Answers that a get needs.")] | None
     w: Annotated[int, bounded(1, QUORUM_MAX, "Acks that a put needs.")] | None
@@ -105,7 +111,7 @@ class TableChanges(TypedDict, total=False):
 
 
 class TableOptions(TableChanges, total=False):
-    """The settings of a new table. One that is None is as in the table ``default``."""
+    """The settings of a new table. A setting that is None is taken from the table ``default``."""
 
     resolution: (
         Annotated[
@@ -119,7 +125,7 @@ class TableOptions(TableChanges, total=False):
     )
 
 
-# The type of each setting as it stands in JSON and in messages, with its bounds and description.
+# The type of each setting in JSON and in messages, with its bounds and description.
 _hints = get_type_hints(TableOptions, include_extras=True)
 OPTION_TYPES: Final[dict[str, Any]] = {
     name: get_args(_hints[name])[0] for name in TableSettings.__struct_fields__ if name in _hints
@@ -128,7 +134,7 @@ _STORED: Final[dict[str, Any]] = {"resolution": Resolution, "durability": Durabi
 
 
 def checked_options(options: Mapping[str, object]) -> dict[str, Any]:
-    """Return the options as messages have them. Raises ``ValueError`` for one that cannot be."""
+    """Validate options and convert them for a message. Raises ``ValueError`` if one is invalid."""
     return {name: _checked(name, option) for name, option in options.items()}
 
 
@@ -154,7 +160,7 @@ def _refusal(name: str, option: object) -> str:
 
 
 def with_options(settings: TableSettings, options: Mapping[str, object]) -> TableSettings:
-    """Return the settings with these options. Raises ``ValueError`` for one that cannot be."""
+    """Return ``settings`` with the options applied. Raises ``ValueError`` if one is invalid."""
     checked = checked_options(options)
     for name in _STORED:
         if name in checked:
@@ -163,7 +169,7 @@ def with_options(settings: TableSettings, options: Mapping[str, object]) -> Tabl
 
 
 def options_of(settings: TableSettings) -> dict[str, Any]:
-    """Return all settings as people and programs name them."""
+    """Return all settings as options, with the names and values that users see."""
     return {
         name: getattr(settings, name).name.lower() if name in _STORED else getattr(settings, name)
         for name in OPTION_TYPES
@@ -171,7 +177,7 @@ def options_of(settings: TableSettings) -> dict[str, Any]:
 
 
 def settings_problem(settings: TableSettings, n: int) -> str:
-    """Return what is wrong with settings in a cluster that keeps ``n`` copies; empty if nothing."""
+    """Return why settings are invalid for the replication factor ``n``, or an empty string."""
     if TABLE_NAME.fullmatch(settings.name) is None:
         return (
             f"table name {settings.name!r}: must be 1 to 128 characters, each a letter of the "
@@ -191,7 +197,7 @@ def settings_problem(settings: TableSettings, n: int) -> str:
         return f"version {settings.version}: no clock and member are like that"
     try:
         for name in OPTION_TYPES:
-            if name not in _STORED:  # The decoder has checked those.
+            if name not in _STORED:  # The decoder has already validated the enum settings.
                 _checked(name, getattr(settings, name))
     except ValueError as error:
         return str(error)
@@ -201,7 +207,7 @@ def settings_problem(settings: TableSettings, n: int) -> str:
 def difference(
     held: TableSettings, wanted: TableSettings, names: Container[str] = OPTION_TYPES
 ) -> str:
-    """Return in which of these settings two tables differ, as text; empty if they are equal."""
+    """Describe how two tables differ in the settings ``names``. Empty if they do not differ."""
     old, new = options_of(held), options_of(wanted)
     return ", ".join(
         f"{name} is {old[name]}, not {new[name]}"
@@ -211,7 +217,7 @@ def difference(
 
 
 def default_table(r: int, w: int, durability: Durability) -> TableSettings:
-    """Return the settings of the table ``default`` as the topology gives them, version zero."""
+    """Return the initial settings (version zero) of the table ``default``."""
     return TableSettings(DEFAULT_TABLE, DEFAULT_TABLE_ID, r, w, durability=durability)
 
 
@@ -220,13 +226,15 @@ def _rank(settings: TableSettings) -> tuple[bool, int, tuple[int, int], bytes]:
 
 
 def encode_settings(settings: TableSettings) -> bytes:
-    """Return settings as members compare them.
+    """Encode settings in the form in which members compare them.
 
-    Fields of later releases are left out while they have their defaults, so that members which do
-    not know them agree with the others. With another value the bytes are longer, and rank higher.
+    Fields that were added in later releases are omitted while they have their default values, so
+    that members that do not know these fields compute the same bytes. Any other value makes the
+    encoding longer, and makes it rank higher.
     """
     fields = msgspec.structs.astuple(settings)
-    defaults = settings.__struct_defaults__  # of the last fields
+    # Only the trailing fields have defaults, so this tuple is indexed from the end.
+    defaults = settings.__struct_defaults__
     count = len(fields)
     while count > RELEASED_FIELDS and fields[count - 1] == defaults[count - 1 - len(fields)]:
         count -= 1
@@ -234,9 +242,10 @@ def encode_settings(settings: TableSettings) -> bytes:
 
 
 class TableRegistry:
-    """All tables that this node has heard of, those dropped included.
+    """All tables that this node knows, including dropped ones.
 
-    Two registries that have merged the same settings, in whatever order, are equal.
+    Two registries that have merged the same settings are equal, regardless of the order of the
+    merges.
     """
 
     __slots__ = ("_by_id", "_by_name", "_live", "_version", "clocked", "dropped_ids",
@@ -245,21 +254,28 @@ class TableRegistry:
     def __init__(self, known: Iterable[TableSettings] = ()) -> None:
         self._by_id: dict[bytes, TableSettings] = {}
         self._live: dict[bytes, TableSettings] = {}
-        # A table by its id, unless it is unknown or dropped.
+        # Looks up a table by id, and returns None if it is unknown or dropped.
         self.live: Callable[[bytes], TableSettings | None] = self._live.get
-        # The same for requests, unless the table is atomic: its requests go their own way.
+        # The request settings of all live tables except atomic ones, whose requests take a separate
+        # path.
         self.plain: dict[bytes, RequestSettings] = {}
-        self.clocked: dict[bytes, None] = {}  # live ones in which the last write wins
-        self.dropped_ids: dict[bytes, None] = {}  # ended for good; asked for every record sent
-        self._by_name: dict[str, list[bytes]] = {}  # live ids, ascending; more than one: conflict
-        self._version = 0  # 0: not worked out since the last change
+        # The ids of the live tables that order writes by timestamp.
+        self.clocked: dict[bytes, None] = {}
+        # The ids of dropped tables. This is checked for every record that is sent.
+        self.dropped_ids: dict[bytes, None] = {}
+        # The ids of the live tables with each name, in ascending order. Several ids mean a name
+        # conflict.
+        self._by_name: dict[str, list[bytes]] = {}
+        self._version = 0  # The cached ``version``, or 0 if it must be recomputed.
         for settings in known:
             self.merge(settings)
 
     def merge(self, settings: TableSettings) -> bool:
         """Merge settings; return whether they were newer than the known ones."""
         if settings.id == DEFAULT_TABLE_ID and (settings.dropped or settings.name != DEFAULT_TABLE):
-            return False  # No honest node sends this; the default table is always there.
+            # A correct node never sends this, because the default table cannot be dropped or
+            # renamed.
+            return False
         held = self._by_id.get(settings.id)
         if held is not None and _rank(settings) <= _rank(held):
             return False
@@ -292,18 +308,20 @@ class TableRegistry:
             del self._by_name[held.name]
 
     def by_id(self, table_id: bytes) -> TableSettings | None:
-        """Return what is known of an id, dropped or not."""
+        """Return the settings of a table id, even if the table was dropped."""
         return self._by_id.get(table_id)
 
     def by_name(self, name: str) -> TableSettings | None:
-        """Return the live table of a name; in a conflict that of the lowest id, on every node."""
+        """Return the live table with this name. In a name conflict, every node
+        picks the lowest id.
+        """
         ids = self._by_name.get(name)
         return None if ids is None else self._live[ids[0]]
 
     def unknown_to(self, resolutions: int) -> TableSettings | None:
-        """Return a table whose resolution is not among these, a bit for each; None: there is none.
+        """Return a table whose resolution is not in the bit mask ``resolutions``, or None.
 
-        A member that does not know it could not even read the settings.
+        A member that does not support a table's resolution cannot even decode the table's settings.
         """
         for settings in self._by_id.values():
             if not resolutions >> settings.resolution & 1:
@@ -311,17 +329,19 @@ class TableRegistry:
         return None
 
     def conflicts(self, name: str) -> tuple[TableSettings, ...]:
-        """Return all live tables of a name if there is more than one, else nothing."""
+        """Return all live tables with this name if there are several, and an empty
+        tuple otherwise.
+        """
         ids = self._by_name.get(name, [])
         return tuple(self._live[table_id] for table_id in ids) if len(ids) > 1 else ()
 
     def tables(self) -> list[TableSettings]:
-        """Return the live tables by name, then id, for people."""
+        """Return the live tables, sorted by name and id for display."""
         return sorted(self._live.values(), key=lambda table: (table.name, table.id))
 
     @property
     def version(self) -> int:
-        """A hash over all settings, which is equal on two nodes that know the same."""
+        """A hash of all settings, which is equal on nodes that know the same settings."""
         if not self._version:
             known = msgspec.msgpack.encode(
                 [msgspec.Raw(encode_settings(settings)) for settings in self.all_settings()]
@@ -331,5 +351,7 @@ class TableRegistry:
         return self._version
 
     def all_settings(self) -> list[TableSettings]:
-        """Return everything known, by id, dropped ids too: what a handshake hands over."""
+        """Return the settings of all tables, including dropped ones, sorted by id for the
+        handshake.
+        """
         return [self._by_id[table_id] for table_id in sorted(self._by_id)]

@@ -1,47 +1,54 @@
-"""The hybrid clock: times that follow the wall clock where they can and never go backwards.
+"""The hybrid logical clock: timestamps that follow the wall clock but never go backward.
 
-One integer, microseconds since the Unix epoch: ``max(wall, last + 1)``. It orders the writes
-of last-write-wins tables and the versions of table settings; causality is never judged by it.
-(Kulkarni et al., "Logical physical clocks", 2014, with both parts folded into one number.)
+A timestamp is a single integer, in microseconds since the Unix epoch, computed as
+``max(wall, last + 1)``. Timestamps order the writes of last-write-wins tables and the versions of
+table settings. They are never used to determine causality. (Kulkarni et al., "Logical physical
+clocks", 2014, with the physical and logical parts folded into one number.)
 
-**The lease.** A write after a crash must not get an earlier time than one that was acknowledged
-before it. So a node issues only times below a *lease*, an upper bound that is on disk before it is
-used, and starts above the last lease that it finds there.
+**The lease.** A write after a crash must not get an earlier timestamp than a write that was
+acknowledged before the crash. A node therefore issues timestamps only below a *lease*, an upper
+bound that is synced to disk before it is used. After a restart, the clock begins above the last
+lease on disk.
 
-After such a start the clock is ahead of the wall clock and advances by one per tick, so a short
-lease is enough. If every lease were a full span, a node that crashes several times in a row would
-soon be so far ahead that others refuse its writes.
+After such a restart, the clock is ahead of the wall clock and advances by only one per tick, so a
+short lease is enough. If every lease had the full span, a node that crashed several times in a row
+would soon be so far ahead that other nodes would reject its writes.
 
-If the wall clock was hours ahead for a while, the lease is, too. It is taken back if no time up
-there was issued; otherwise this node would write at those times after its next crash.
+If the wall clock was temporarily hours ahead, the lease is that far ahead too. The lease is then
+lowered again, provided that no such timestamp was issued. Otherwise the node would use those future
+timestamps after its next crash.
 
-This module reads no clock: callers pass the wall clock in.
+This module reads no clock. Callers pass in the wall clock time.
 """
 
 from collections.abc import Sequence
 from typing import Final
 
-LEASE_SPAN: Final = 10_000_000  # how far ahead a lease reaches; far more than a sync takes
-STEPS: Final = 100  # in a span; a lease ahead of the wall clock reaches one further
+# How far a lease extends beyond the wall clock. This is much longer than a disk sync takes.
+LEASE_SPAN: Final = 10_000_000
+# A clock that is far ahead of the wall clock extends its lease by only 1/STEPS of the span.
+STEPS: Final = 100
 
 
 class HybridClock:
-    """One node's hybrid clock, from start to stop.
+    """The hybrid clock of one node, for the lifetime of its process.
 
-    Invariant: every ``tick`` is higher than each earlier one.
+    Invariant: every ``tick`` returns a higher timestamp than all earlier ones.
     """
 
     __slots__ = ("last", "lease", "lease_span", "max_clock_skew")
 
     def __init__(self, floor: int, max_clock_skew: int, lease_span: int = LEASE_SPAN) -> None:
-        """Start above ``floor``: the lease on disk, or the last time before a clean stop."""
+        """Start above ``floor``: the lease on disk, or the last timestamp before a
+        clean shutdown.
+        """
         self.last = floor
-        self.lease = floor  # nothing may be issued until a new lease is on disk
+        self.lease = floor  # No timestamp may be issued until a new lease is on disk.
         self.lease_span = lease_span
         self.max_clock_skew = max_clock_skew
 
     def tick(self, wall: int) -> int:
-        """Return a new clock for an event that happens now."""
+        """Return a new timestamp for an event that happens now."""
         clock = self.last + 1
         if wall > clock:
             clock = wall
@@ -49,17 +56,22 @@ class HybridClock:
         return clock
 
     def tick_above(self, wall: int, floor: int) -> int:
-        """Return a new clock that is also above ``floor``: a context's, or the own record's."""
+        """Return a new timestamp above ``floor``, which comes from a context or the
+        local record.
+        """
         if floor > self.last:
             self.last = floor
         return self.tick(wall)
 
     def is_ahead(self, clock: int, wall: int) -> bool:
-        """Return whether a clock from outside is too far in the future to be accepted."""
+        """Return whether a received timestamp is too far in the future to be accepted."""
         return clock > wall + self.max_clock_skew
 
     def needs_lease(self, wall: int) -> int:
-        """Return the next lease to write; 0 while more than half of the present one is left."""
+        """Return the next lease to write to disk, or 0 if the current one needs no change.
+
+        A lease is renewed when half of it is used up, and lowered when it is needlessly far ahead.
+        """
         span = self.lease_span
         step = span // STEPS
         unused = self.lease > wall + 2 * span and self.last <= wall + span
@@ -73,7 +85,7 @@ class HybridClock:
             self.lease = lease
 
     def extend_lease(self, lease: int) -> None:
-        """Note that ``lease`` is on disk now."""
+        """Extend the lease, after ``lease`` has been synced to disk."""
         if lease > self.lease:
             self.lease = lease
 
@@ -81,8 +93,8 @@ class HybridClock:
 def median_offset(offsets: Sequence[int]) -> int:
     """Return how far the median of the peers' clocks is ahead of this node's clock.
 
-    With an even number of peers the median is an interval; its point nearest to this node's clock
-    counts. Without peers the result is 0.
+    With an even number of peers the median is an interval, and the point in it that is nearest to
+    this node's clock is used. Without peers the result is 0.
     """
     if not offsets:
         return 0
@@ -97,5 +109,5 @@ def median_offset(offsets: Sequence[int]) -> int:
 
 
 def is_skewed(offsets: Sequence[int], max_clock_skew: int) -> bool:
-    """Return whether this node's clock is too far off to resolve writes or to judge expiry."""
+    """Return whether this node's clock is too skewed to order writes or to decide on expiry."""
     return abs(median_offset(offsets)) > max_clock_skew

@@ -1,9 +1,10 @@
-"""Merges and updates records that can have siblings: the general case.
+"""The general algorithms for merging and updating records, which may have siblings.
 
 ``merge`` joins the records of two replicas. It is commutative, associative and idempotent, so
-replicas may exchange records in any order, and twice. ``update`` writes one value: it removes the
-values that the writer's context has seen, and keeps the others as siblings. Both take and return
-encoded records. ``record.py`` and ``stored_record.py`` have fast paths for the usual cases.
+replicas may exchange records in any order, and more than once. ``update`` writes one value: it
+removes the values that the writer's context covers, and keeps the others as siblings. Both
+functions take and return encoded records. ``record.py`` and ``stored_record.py`` have fast paths
+for the common cases.
 
 (Dynamo paper, sections 4.4 and 6.3; Almeida, Shoker, Baquero 2018 for the join.)
 """
@@ -29,7 +30,8 @@ from kvorum.model.records.record import (
 )
 from kvorum.model.records.version_vector import DOT_BYTES, Seen
 
-DROPPED: Final = EXPIRES | HAS_TOMBSTONE  # flags of a record that may lack data of expired values
+# Only a record with both of these flags can contain expired values whose data was dropped.
+DROPPED: Final = EXPIRES | HAS_TOMBSTONE
 
 
 def seen_of(record: bytes) -> Seen:
@@ -39,21 +41,21 @@ def seen_of(record: bytes) -> Seen:
 
 
 def encode(seen: Seen, values: dict[bytes, bytes]) -> bytes:
-    """Return the record with this set of dots and these encoded values, given by dot."""
+    """Encode a record from its set of dots and its encoded values, which are keyed by dot."""
     ordered = [values[dot] for dot in sorted(values)]
     return assemble(0, *seen.encode(), ordered)
 
 
 def alive(record: bytes) -> dict[bytes, bytes]:
-    """Return the encoded values of a record by dot."""
+    """Return the encoded values of a record, including tombstones, keyed by dot."""
     return {value[:DOT_BYTES]: value for value in split_values(record)}
 
 
 def merge(left: bytes, right: bytes) -> bytes:
-    """Return both records merged.
+    """Merge two records.
 
-    A value stays unless the other record has seen and replaced it. If one has no data any more,
-    as it has expired (``without_data``), the other one is taken.
+    A value survives unless the other record has seen and replaced it. If one record has dropped the
+    data of an expired value (``without_data``), the version that still has the data is kept.
     """
     if left == right:
         return left
@@ -69,7 +71,8 @@ def merge(left: bytes, right: bytes) -> bytes:
             values[dot] = value
     for dot, value in right_alive.items():
         if dot in left_alive:
-            if not is_tombstone(value):  # Else the left one may have its data.
+            # For a tombstone, keep the left version, which may still have its data.
+            if not is_tombstone(value):
                 values[dot] = value
         elif not left_seen.covers(dot):
             values[dot] = value
@@ -78,11 +81,12 @@ def merge(left: bytes, right: bytes) -> bytes:
 
 
 def update(record: bytes | None, context: Seen | None, value: bytes) -> bytes:
-    """Return ``record`` after a put of ``value`` (encoded, with its new dot) with ``context``.
+    """Return ``record`` after a put of the encoded ``value``, which has a new dot, with
+    ``context``.
 
-    The context may be older than the record: values that the writer has not seen stay as siblings.
-    It may also be newer: then the record learns of dots whose values it never had, and ignores
-    these values if they arrive late.
+    The context may be older than the record. In that case, values that the writer has not seen
+    remain as siblings. The context may also be newer. The record then learns of dots whose values
+    it never had, and ignores those values if they arrive later.
     """
     seen = Seen() if record is None else seen_of(record)
     values = {} if record is None else alive(record)
@@ -96,7 +100,7 @@ def update(record: bytes | None, context: Seen | None, value: bytes) -> bytes:
 
 
 def update_lww(record: bytes | None, value: bytes) -> bytes:
-    """Return the winner of ``record`` and ``value``, as a record."""
+    """Return the last-write-wins record that results from writing ``value`` over ``record``."""
     candidate = lww_record(value)
     if record is None or order_of(candidate) > order_of(record):
         return candidate
@@ -104,32 +108,38 @@ def update_lww(record: bytes | None, value: bytes) -> bytes:
 
 
 def knows_of(record: bytes, dot: bytes, clock: int) -> bool:
-    """Return whether a record has seen the write ``dot``; for lww, whether it wins over it."""
+    """Return whether a record has seen the write with this dot and timestamp.
+
+    A last-write-wins record has seen every write that does not win against its value.
+    """
     if record_flags(record, 0) & LWW:
         return order_of(record) >= (clock, dot)
     return seen_of(record).covers(dot)
 
 
 def context_after_put(record: bytes, dot: bytes) -> Seen:
-    """Return the context for a writer whose put made ``record`` under ``dot``.
+    """Return the context for a writer whose put with ``dot`` produced ``record``.
 
-    Its own context, its own dot, and every dot that the record covers and no longer holds
-    alive: those are superseded, so nothing unseen is claimed, and contexts stay small. Never
-    the siblings still alive here: the writer has not seen them.
+    The context covers all dots of the record except those of the remaining siblings, which the
+    writer has not seen. It thus includes the writer's previous context, the new dot, and the dots
+    of all values that were already replaced. Including replaced values is harmless, and keeps the
+    context small.
     """
     return seen_of(record).without([other for other in alive(record) if other != dot])
 
 
 def shown_values(record: bytes, now: int) -> list[Value]:
-    """The values of ``record`` as a reader shall see them at ``now`` (microseconds).
+    """Return the values of ``record`` as a reader sees them at ``now``, in microseconds.
 
-    A value that has expired is shown as a tombstone. Two equal values alive under one put id, or
-    under ids of puts that may be repeated, are one write that was sent twice, and are shown once,
-    for as long as either lives; the context covers both. Others under one id are writes whose
-    senders gave them the same, and each is shown, or it would go unseen.
+    An expired value is returned as a tombstone. Equal values that have the same put id, or that
+    both have repeatable put ids, come from one write that was sent twice. They are returned once,
+    with the later expiry, and the context covers both. Different values with the same put id are
+    separate writes whose senders reused the id. Each of them is returned, because it would
+    otherwise be overwritten without having been seen.
     """
     values = [Value(encoded) for encoded in split_values(record)]
-    if len(values) > 1:  # To compare them takes a look at every byte.
+    # Deduplication hashes every byte of the values, so skip it for a single value.
+    if len(values) > 1:
         first: dict[tuple[bytes, bool, bytes, bytes], Value] = {}
         for value in values:
             same = first.setdefault(value.write, value)
@@ -144,7 +154,7 @@ def shown_values(record: bytes, now: int) -> list[Value]:
 
 
 def encode_shown(record: bytes, now: int) -> bytes:
-    """Return ``record`` with its values as in ``shown_values``, encoded for an answer."""
+    """Encode ``record`` for a response, with its values as ``visible_values`` returns them."""
     values: dict[bytes, bytes] = {}
     shown = {value.dot: value for value in shown_values(record, now)}
     for dot, encoded in alive(record).items():
@@ -159,15 +169,15 @@ def encode_shown(record: bytes, now: int) -> bytes:
 
 
 def as_tombstone(encoded: bytes) -> bytes:
-    """Return an encoded value as a tombstone, without its data and content type."""
+    """Convert an encoded value to a tombstone, dropping its data and content type."""
     return encoded[:48] + b"\0\0\0\0" + bytes((encoded[52] | TOMBSTONE, 0, 0, 0))
 
 
 def without_data(record: bytes) -> bytes:
-    """Return a record without the data of its values that expire: all of them have done so.
+    """Drop the data of all values that have an expiry. The caller ensures that they have expired.
 
-    They become tombstones with the same dots, clocks and expiry. So the record wins and loses
-    against others as before, and ``merge`` prefers a value that still has its data.
+    The values become tombstones with the same dots, timestamps and expiry. The record therefore
+    compares with other records as before, and ``merge`` prefers a value that still has its data.
     """
     _, flags, entry_count, run_count, _ = head_of(record)
     seen = record[HEAD_BYTES : values_offset(record)]
@@ -187,14 +197,17 @@ def lacks_data(copy: bytes, offset: int) -> bool:
 def take_place_of_equals(
     record: bytes, seen: Seen | None, encoded: bytes
 ) -> tuple[Seen | None, bytes]:
-    """Return what the put of ``encoded`` replaces in ``record``, and the value to write.
+    """Make a repeatable put replace equal values.
 
-    HTTP permits libraries and proxies to repeat a PUT or DELETE, here under another put id. A node
-    cannot tell that from another client's put of the same value. So it writes the value again,
-    under a new dot, in place of the equal one, with the longer of the two times to live. If two
-    replicas have each written one of them, both are kept, and readers see one (``Value.write``).
+    Return the dots to replace and the value to write.
 
-    ``seen`` is what the put's context has seen; the dots of equal values are added to it.
+    HTTP allows libraries and proxies to repeat a PUT or DELETE, and the repetition gets a new put
+    id. A node cannot distinguish it from another client's put of the same value. The node therefore
+    writes the value again under a new dot, replacing the equal value and keeping the later of the
+    two expiry times. If the two puts went to different replicas, both values are kept, and readers
+    see only one of them (``Value.write``).
+
+    ``seen`` has the dots of the put's context. The dots of equal values are added to it.
     """
     if not is_repeatable(encoded[32:48]):
         return seen, encoded

@@ -1,6 +1,6 @@
-"""Computes what of a record can be removed: expired values, tombstones, retired actors.
+"""Determines what can be reaped (removed for good): expired values, tombstones, retired actors.
 
-Whether it *is* removed is decided in a reap round among all holders
+The decision to remove them is made in a reap round, in which all nodes of the partition take part
 (``features/tombstones/reap_rounds.py``).
 """
 
@@ -11,16 +11,18 @@ from kvorum.model.records.merge import alive, encode, seen_of
 from kvorum.model.records.record import LWW, Value, highest_clock, record_flags, split_values
 from kvorum.model.records.version_vector import ACTOR_BYTES
 
-NEVER: Final = 1 << 63  # later than any wall clock
+NEVER: Final = 1 << 63  # Later than any wall clock time.
 
 
 def gone_at(record: bytes, max_clock_skew: int) -> int:
-    """Return the wall clock, in microseconds, from which on the whole record can be removed.
+    """Return the wall clock time, in microseconds, from which the whole record can be removed.
 
-    That is when its last value expires: 0 if it has only tombstones, or is a deleted counter, and
-    ``NEVER`` if a value does not expire. The record of a last-write-wins table must also stay until
-    every clock in the cluster has passed its time. Otherwise a node whose clock is behind could
-    write a later put at an earlier time, and that would lose to a copy which some owner still has.
+    This is the time at which its last value expires. It is 0 if the record has only tombstones or
+    is a deleted counter, and ``NEVER`` if a value has no expiry.
+
+    A last-write-wins record must also be kept until every clock in the cluster has passed its
+    timestamp. Otherwise a node with a slow clock could give a later put an earlier timestamp, and
+    that put would lose against the old record on an owner that still has it.
     """
     last = highest_clock(record) + max_clock_skew + 1 if record_flags(record, 0) & LWW else 0
     if is_cleared(record):
@@ -37,15 +39,15 @@ def gone_at(record: bytes, max_clock_skew: int) -> int:
 def is_gone(record: bytes, expired_by: int, max_clock_skew: int) -> bool:
     """Return whether the whole record can be removed now.
 
-    ``expired_by`` is the wall clock in microseconds, less ``max_clock_skew``.
+    ``expired_by`` is the wall clock time in microseconds, minus ``max_clock_skew``.
     """
     return gone_at(record, max_clock_skew) <= expired_by
 
 
 def dead_actors(record: bytes, minting: dict[bytes, None]) -> list[bytes]:
-    """Return the retired actors of a record, which no owner will use and no value has.
+    """Return the actors in a record that have no value in it, and that no owner will use again.
 
-    ``minting`` are the owners' local actors for this key.
+    ``local_actors`` are the owners' current local actors for this key.
     """
     if record_flags(record, 0) & LWW:
         return []
@@ -58,7 +60,7 @@ def dead_actors(record: bytes, minting: dict[bytes, None]) -> list[bytes]:
 
 
 def without_actors(record: bytes, actors: list[bytes]) -> bytes:
-    """Return ``record`` without these actors, except those that have a value in it."""
+    """Remove these actors from the record's set of dots, except those that still have a value."""
     seen = seen_of(record)
     values = alive(record)
     resting = {dot[:ACTOR_BYTES] for dot in values}

@@ -1,24 +1,25 @@
-"""The record of one key, encoded as replicas store and send it.
+"""The record of one key, in the encoding that replicas store and send.
 
-A record says which writes of the key have been seen, as a set of dots, and has the values that are
-still alive, each under its dot:
+A record consists of a set of dots, which says which writes of the key it has seen, and of the
+values that have not been replaced, each with its dot:
 
     u8 format | u8 flags | u16 entries | u16 runs | u16 values      (8 bytes, little-endian)
     entries * 16    the version vector: actor, counter              (sorted)
     runs * 20       dots beyond the vector: actor, first, last      (sorted)
     values * (56 + content type + bytes)                            (sorted by dot)
 
-and a value is
+Each value has this layout:
 
     dot 16 | clock u64 | expiry u64 | client 8 | put counter u64 | u32 length | u8 flags |
     u8 content type length | u16 zero | content type | bytes
 
-The clock is the hybrid clock in microseconds. The expiry is a wall clock in microseconds, or 0.
-Client and put counter are the put id of the write. The encoding is canonical: equal records are
-equal bytes on every node. So records can be compared as bytes, without decoding them. Only the slow
-path decodes them into objects (``merge.py``).
+``clock`` is the hybrid clock timestamp, and ``expiry`` is a wall clock time or 0, both in
+microseconds. The client and the put counter form the put id of the write. The encoding is
+canonical: equal records have the same bytes on every node, so they can be compared without being
+decoded. Only the slow path decodes records into objects (``merge.py``).
 
-An ``lww`` record has an empty set of dots and one value, the winner by (clock, dot).
+A last-write-wins (``lww``) record has an empty set of dots and a single value, the one with the
+highest (clock, dot).
 """
 
 from struct import Struct
@@ -42,19 +43,20 @@ from kvorum.model.records.version_vector import (
 from kvorum.overrides import override
 
 FORMAT: Final = 1
-LWW: Final = 1  # record flag: one winner by clock
-EXPIRES: Final = 2  # record flag: some value has an expiry
-HAS_TOMBSTONE: Final = 4  # record flag: some value is a tombstone
-TOMBSTONE: Final = 1  # value flag
+LWW: Final = 1  # Record flag: the last write wins.
+EXPIRES: Final = 2  # Record flag: at least one value has an expiry.
+HAS_TOMBSTONE: Final = 4  # Record flag: at least one value is a tombstone.
+TOMBSTONE: Final = 1  # Value flag: the value marks a delete.
 
 HEAD_BYTES: Final = 8
 VALUE_HEAD_BYTES: Final = 56
-PUT_ID_BYTES: Final = 16  # client (8) and counter (u64)
+PUT_ID_BYTES: Final = 16  # A client id (8 bytes) and a counter (u64).
 NO_PUT_ID: Final = bytes(PUT_ID_BYTES)
-NO_RECORD: Final = b"\1\0\0\0\0\0\0\0"  # an encoded record without dots and values
-# Counters from here on mark puts that a proxy may repeat under another id (``merge.py``).
+NO_RECORD: Final = b"\1\0\0\0\0\0\0\0"  # An encoded record with no dots and no values.
+# Put counters that start at this value mark puts that a proxy may repeat under another put id (see
+# ``merge.py``).
 REPEATABLE: Final = 0x5055 << 48
-REPEATABLE_END: Final = b"\x55\x50"  # the last bytes of their put ids
+REPEATABLE_END: Final = b"\x55\x50"  # The last bytes of the put id of a repeatable put.
 DIGEST_BYTES: Final = 16
 CONTENT_TYPE_BYTES_MAX: Final = 255
 
@@ -68,21 +70,22 @@ _unpack_value: Final[Unpack[tuple[bytes, int, int, bytes, int, int, int, int]]] 
 _unpack_order: Final[Unpack[tuple[bytes, int]]] = Struct("<16sQ").unpack_from
 _unpack_lengths: Final[Unpack[tuple[int, int, int]]] = Struct("<48xIBB").unpack_from
 _unpack_expiry_lengths: Final[Unpack[tuple[int, int, int, int]]] = Struct("<24xQ16xIBB").unpack_from
-unpack_value_lengths: Final = _unpack_lengths  # a value's length, flags, content type's length
+# Unpacks a value's data length, flags and content type length.
+unpack_value_lengths: Final = _unpack_lengths
 
 
 class RecordInvalid(ValueError):
-    """Bytes that are not a valid record."""
+    """The bytes are not a valid encoded record."""
 
 
 def head_of(record: bytes) -> tuple[int, int, int, int, int]:
-    """Return (format, flags, number of entries, of runs, of values)."""
+    """Return the header: format, flags, and the numbers of vector entries, runs and values."""
     head: tuple[int, int, int, int, int] = _unpack_head(record, 0)
     return head
 
 
 def glance(record: bytes) -> tuple[int, int, int, int]:
-    """Return (flags, number of values, offset of the first one, its clock or 0)."""
+    """Return the flags, the number of values, and the first value's offset and timestamp (or 0)."""
     position = values_offset(record)
     value_count = record[6] | record[7] << 8
     clock = u64(record, position + DOT_BYTES) if value_count else 0
@@ -110,13 +113,13 @@ def is_tombstone(value: bytes) -> bool:
 
 
 def values_offset(record: bytes) -> int:
-    """Return the offset of the first value, after the head and the set of dots."""
+    """Return the offset of the first value, which follows the header and the set of dots."""
     entry_count, run_count = record[2] | record[3] << 8, record[4] | record[5] << 8
     return HEAD_BYTES + ENTRY_BYTES * entry_count + RUN_BYTES * run_count
 
 
 def is_repeatable(put_id: bytes) -> bool:
-    """Return whether a put may arrive again under another id (``merge.py``)."""
+    """Return whether the put may arrive again under another put id (see ``merge.py``)."""
     return put_id.endswith(REPEATABLE_END)
 
 
@@ -129,7 +132,7 @@ def pack_value(
     content_type: bytes,
     value: bytes,
 ) -> bytes:
-    """Return an encoded value."""
+    """Encode a value."""
     made = BytesWriter()
     made.write(dot)
     write_undotted(made, clock, expiry, put_id, tombstone, content_type, value)
@@ -145,7 +148,7 @@ def write_undotted(
     content_type: bytes,
     value: bytes,
 ) -> None:
-    """Append an encoded value to its dot."""
+    """Append all fields of a value except its dot, which the caller has already written."""
     length: i64 = len(value)
     type_length: i64 = len(content_type)
     write_i64_le(made, clock)
@@ -157,7 +160,7 @@ def write_undotted(
 
 
 def value_end(record: bytes, offset: int) -> int:
-    """Return the end of the value that begins at ``offset``."""
+    """Return the end offset of the value that starts at ``offset``."""
     return offset + VALUE_HEAD_BYTES + u32(record, offset + 48) + record[offset + 53]
 
 
@@ -179,7 +182,7 @@ def record_digest(record: bytes) -> bytes:
 
 
 def highest_clock(record: bytes) -> int:
-    """Return the highest hybrid clock of a record's values."""
+    """Return the highest hybrid clock timestamp among a record's values."""
     _, _, entry_count, run_count, value_count = _unpack_head(record, 0)
     position = HEAD_BYTES + ENTRY_BYTES * entry_count + RUN_BYTES * run_count
     highest = 0
@@ -194,9 +197,9 @@ def highest_clock(record: bytes) -> int:
 
 
 def check_record(record: bytes) -> None:
-    """Raise ``RecordInvalid`` unless ``record`` is whole and canonically encoded.
+    """Raise ``RecordInvalid`` unless ``record`` is complete and canonically encoded.
 
-    For bytes from outside this process.
+    Use this for bytes that come from outside this process.
     """
     if len(record) < HEAD_BYTES:
         raise RecordInvalid(f"a record has at least {HEAD_BYTES} bytes, not {len(record)}")
@@ -236,10 +239,10 @@ def check_record(record: bytes) -> None:
 
 
 def check_layout(data: bytes, offset: int) -> None:
-    """Raise ``RecordInvalid`` unless the lengths of the record at ``offset`` add up to its end.
+    """Raise ``RecordInvalid`` unless the lengths in the record at ``offset`` match its size.
 
-    This is the cheap part of ``check_record``, for every record from a peer. A record that passes
-    can be read safely.
+    This is the cheap part of ``check_record``, and is applied to every record from a peer. A record
+    that passes can be read safely.
     """
     size = len(data)
     if size < offset + HEAD_BYTES + VALUE_HEAD_BYTES:
@@ -265,15 +268,16 @@ def check_layout(data: bytes, offset: int) -> None:
 
 
 def supersedes(newer: bytes, older: bytes) -> bool:
-    """Return whether ``newer`` can replace ``older`` without losing anything.
+    """Return whether ``newer`` can replace ``older`` without losing a write.
 
-    For siblings: its set of dots contains all of the other's. For lww: it wins, or is equal.
+    This is the case if ``newer`` has all dots of ``older`` or, for last-write-wins records, if it
+    wins or is equal.
     """
     return supersedes_at(newer, 0, older, 0)
 
 
 def supersedes_at(newer: bytes, newer_offset: int, older: bytes, older_offset: int) -> bool:
-    """Return whether one record ``supersedes`` another; each goes from its offset to the end."""
+    """Like ``supersedes``, for records that extend from the given offsets to the end."""
     _, flags, newer_entries, newer_runs, _ = _unpack_head(newer, newer_offset)
     _, older_flags, older_entries, older_runs, _ = _unpack_head(older, older_offset)
     if (flags | older_flags) & LWW:
@@ -281,7 +285,7 @@ def supersedes_at(newer: bytes, newer_offset: int, older: bytes, older_offset: i
     position = newer_offset + HEAD_BYTES
     older_position = older_offset + HEAD_BYTES
     if newer_entries == older_entries and not newer_runs and not older_runs:
-        # The usual case: both have the same actors, so their counters decide.
+        # Fast path: both records usually have the same actors, so only the counters are compared.
         end = position + ENTRY_BYTES * newer_entries
         while position < end:
             entry = newer[position : position + ENTRY_BYTES]
@@ -289,7 +293,7 @@ def supersedes_at(newer: bytes, newer_offset: int, older: bytes, older_offset: i
             if entry != older_entry and (
                 entry < older_entry or entry[:ACTOR_BYTES] != older_entry[:ACTOR_BYTES]
             ):
-                # Sets of equal size whose actors differ never descend from each other.
+                # If two vectors of equal length have different actors, neither contains the other.
                 return False
             position += ENTRY_BYTES
             older_position += ENTRY_BYTES
@@ -307,22 +311,22 @@ def supersedes_at(newer: bytes, newer_offset: int, older: bytes, older_offset: i
 
 
 def order_of(record: bytes) -> tuple[int, bytes]:
-    """Return (clock, dot) of an lww record's value; the record with the higher one wins."""
+    """Return (clock, dot) of a last-write-wins record. The record with the higher pair wins."""
     if not record[1] & LWW:
-        # A table cannot change its resolution, so this record was moved by hand. Any fixed order
-        # will do.
+        # A table's resolution never changes, so this record must have been copied from another
+        # table manually. Any deterministic order will do.
         return (highest_clock(record), record)
     dot, clock = _unpack_order(record, HEAD_BYTES)
     return (int(clock), dot)
 
 
 def first_record(value: bytes) -> bytes:
-    """Return the first record of a key, with one encoded value, whose counter is 1."""
+    """Return the first record of a key, given one encoded value whose dot has the counter 1."""
     return b"".join((_pack_head(FORMAT, _flags_of(value), 1, 0, 1), value[:DOT_BYTES], value))
 
 
 def lww_record(value: bytes) -> bytes:
-    """Return an lww record with one encoded value."""
+    """Return a last-write-wins record that holds one encoded value."""
     made = BytesWriter()
     write_i64_le(made, FORMAT | (_flags_of(value) | LWW) << 8 | 1 << 48)
     made.write(value)
@@ -344,7 +348,9 @@ def entry_counter(record: bytes, actor: bytes) -> int:
 def assemble(
     flags: int, entry_count: int, run_count: int, seen: bytes, values: list[bytes]
 ) -> bytes:
-    """Return a record made of its parts: ``values`` encoded and sorted, ``flags`` ``LWW`` or 0."""
+    """Build a record from its parts. ``values`` are encoded and sorted; ``flags``
+    is ``LWW`` or 0.
+    """
     for value in values:
         flags |= _flags_of(value)
     head = _pack_head(FORMAT, flags, entry_count, run_count, len(values))
@@ -352,9 +358,9 @@ def assemble(
 
 
 class _Growth:
-    """The record that ``extended_by`` has made last, and the end of its new values.
+    """Caches the last result of ``extended_by`` and the offset at which its new values end.
 
-    A set to which one element is added after another is not walked through anew each time.
+    When elements are added to a set one after another, this avoids scanning the record each time.
     """
 
     __slots__ = ("actor", "end", "record")
@@ -371,7 +377,9 @@ _growth: Final = _Growth()
 def extended_by(
     record: bytes, entry_count: int, run_count: int, seen: bytes, new: list[bytes]
 ) -> bytes:
-    """Return ``record`` with another set of dots, and with values whose dots are consecutive."""
+    """Return ``record`` with a new set of dots and additional values, whose dots
+    are consecutive.
+    """
     _, flags, _, _, value_count = _unpack_head(record, 0)
     start = values_offset(record)
     dot = new[0][:DOT_BYTES]
@@ -406,8 +414,8 @@ def holds_value(data: bytes, offset: int, wall: int) -> bool:
 
 
 def _flags_of(value: bytes) -> int:
-    """Return the record flags that an encoded value calls for."""
-    # Byte 52 of a value is its flags, bytes 24 to 32 are its expiry.
+    """Return the record flags that an encoded value requires."""
+    # Byte 52 of a value holds its flags, and bytes 24 to 31 hold its expiry.
     flags = HAS_TOMBSTONE if value[52] & TOMBSTONE else 0
     if read_i64_le(value, 24):
         flags |= EXPIRES
@@ -415,16 +423,17 @@ def _flags_of(value: bytes) -> int:
 
 
 class Value:
-    """One value of a record, decoded."""
+    """One decoded value of a record."""
 
     __slots__ = ("clock", "content_type", "data", "dot", "expiry", "put_id", "tombstone")
 
     def __init__(self, encoded: bytes) -> None:
         dot, clock, expiry, put_id, length, flags, type_length, _ = _unpack_value(encoded, 0)
         self.dot: bytes = dot
-        self.clock: int = clock  # hybrid clock, microseconds
-        self.expiry: int = expiry  # absolute, microseconds; 0: never
-        self.put_id: bytes = put_id  # client and counter
+        self.clock: int = clock  # The hybrid clock timestamp, in microseconds.
+        # The wall clock time of expiry in microseconds, or 0 if the value never expires.
+        self.expiry: int = expiry
+        self.put_id: bytes = put_id  # The client id and counter of the put.
         self.tombstone = bool(flags & TOMBSTONE)
         end = VALUE_HEAD_BYTES + type_length
         self.content_type: bytes = encoded[VALUE_HEAD_BYTES:end]
@@ -432,7 +441,8 @@ class Value:
 
     @override
     def __reduce__(self) -> tuple[type["Value"], tuple[bytes]]:
-        # Answers are pickled with their values, and compiled classes have no way of their own.
+        # Responses are pickled together with their values, and compiled classes cannot be pickled
+        # by default.
         encoded = pack_value(
             self.dot,
             self.clock,
@@ -446,10 +456,11 @@ class Value:
 
     @property
     def write(self) -> tuple[bytes, bool, bytes, bytes]:
-        """The identity of the write: equal for two values that come from one put, sent twice.
+        """The identity of the write, which is equal for two values from a put that was sent twice.
 
-        The put id alone is not enough, since a client could use one for two writes. The id of a
-        repeatable put says nothing, so only the content counts, and whether the value expires.
+        The put id alone is not enough, because a client could reuse it for another write. A
+        repeatable put gets a new id each time, so it is identified only by its content and by
+        whether it expires.
         """
         known = self.put_id if self.put_id != NO_PUT_ID else self.dot
         if is_repeatable(known):
@@ -458,12 +469,12 @@ class Value:
 
 
 def data_of(values: list[Value]) -> tuple[bytes, ...]:
-    """Return the bytes of the values that are not tombstones."""
+    """Return the data of the values that are not tombstones."""
     return tuple([value.data for value in values if not value.tombstone])
 
 
 def alive_values(record: bytes, wall: int) -> list[Value]:
-    """Return the values that are neither deleted nor expired; one that was put twice comes once."""
+    """Return the values that are neither deleted nor expired, without duplicates of one write."""
     found: dict[tuple[bytes, bool, bytes, bytes], Value] = {}
     for encoded in split_values(record):
         value = Value(encoded)
@@ -473,7 +484,7 @@ def alive_values(record: bytes, wall: int) -> list[Value]:
 
 
 def count_siblings(record: bytes, dot: bytes, wall: int) -> int:
-    """Return how many values stand beside that of ``dot``, which may be a delete."""
+    """Return the number of live siblings of the value with ``dot``, which may be a tombstone."""
     (own,) = [value for value in split_values(record) if value.startswith(dot)]
     write = Value(own).write
     return sum([value.write != write for value in alive_values(record, wall)])

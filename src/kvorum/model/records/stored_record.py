@@ -1,16 +1,18 @@
-"""A copy of a record, as a store keeps it under the record's engine key.
+"""The stored record: the form in which a store keeps a record under its engine key.
 
-It consists of the record, its partition key, and the store's local actor for the key:
+It consists of the store's local actor for the key, the partition key, and the record:
 
-    u8 format | u8 zero | u16 partition key length | own store id 8 | own stamp u32 |
-    own counter u32 | partition key | record                 (little-endian but for the actor)
+    u8 format | u8 zero | u16 partition key length | local store id 8 | local stamp u32 |
+    local counter u32 | partition key | record          (little-endian, except for the actor)
 
-The *local actor* (``own`` in the code) is the actor under which this store creates versions of the
-key, with the counter of the last one. It is set when the store first writes the key. It is never
-sent: between nodes the field is sixteen zero bytes. It is not part of hashes, and lost with the
-record. A store continues only this actor, or begins a new one. If it continued an actor that it
-merely finds in a record, a store that had lost its copy and received it again could create a dot
-twice (``protocol/replicas/version_writer.py``, rule 3).
+The *local actor* is the actor under which this store creates versions of the key. Together with the
+counter of the last such version, it forms the *local dot*. It is set when the store first writes
+the key. It is never sent to other nodes, which receive 16 zero bytes in its place. It is excluded
+from hashes, and is lost when the record is lost.
+
+A store either continues this actor or starts a new one. It never continues an actor that it merely
+finds in a record, because a store that had lost the record and received it again could then create
+the same dot twice (``protocol/replicas/version_writer.py``, rule 3).
 """
 
 from struct import Struct
@@ -59,24 +61,29 @@ FORMAT: Final = 1
 HEAD_BYTES: Final = 20
 OWN_DOT_OFFSET: Final = 4
 NO_OWN: Final = NO_ACTOR + b"\0\0\0\0"
-NO_RUN: Final = b"\0\0"  # count of runs in the head of a record
+NO_RUN: Final = b"\0\0"  # A run count of zero, as encoded in a record's header.
 ONE_VALUE: Final = b"\1\0"
 NO_RUN_ONE_VALUE: Final = NO_RUN + ONE_VALUE
-PLAIN_HEAD: Final = RECORD_FORMAT | 1 << 48  # of a record with one value that stays, as a number
+# The header, read as an integer, of a record with one value and no flags, entries or runs.
+PLAIN_HEAD: Final = RECORD_FORMAT | 1 << 48
 FLAGS_SHIFT: Final = 8  # The position of the flags in a record's head, read as a number.
-ENTRIES_SHIFT: Final = 16  # where the count of entries stands in that number
+ENTRIES_SHIFT: Final = 16  # The position of the number of vector entries in that integer.
 NO_COUNTER: Final = b"\0\0\0\0"
 STORE_ID_BYTES: Final = 8
-EXTENDED_BYTES_MAX: Final = 4_096  # of a vector; longer ones take the general path with its limits
-VECTOR_OFFSET: Final = HEAD_BYTES + RECORD_HEAD_BYTES  # plus the length of the partition key
+# The maximum size of a version vector in the fast path. Longer vectors take the general path, which
+# enforces the size limits.
+EXTENDED_BYTES_MAX: Final = 4_096
+# Add the length of the partition key to get the offset of the version vector.
+VECTOR_OFFSET: Final = HEAD_BYTES + RECORD_HEAD_BYTES
 
 _unpack_key_length_and_own: Final[Unpack[tuple[int, bytes]]] = Struct("<H16s").unpack_from
-# Of a record's head flags, entries, and the counts of runs and values.
+# Unpacks a record header into its flags, its number of entries, and the raw counts of runs and
+# values.
 _unpack_shape: Final[Unpack[tuple[int, int, bytes]]] = Struct("<xBH4s").unpack_from
 
 
 def pack_copy(own: bytes, partition_key: bytes, record: bytes) -> bytes:
-    """Return a stored entry. ``own`` is the last dot of the local actor, or ``NO_OWN``."""
+    """Encode a stored record. ``local_dot`` is the local actor's last dot, or ``NO_LOCAL_DOT``."""
     made = BytesWriter()
     write_u32(made, FORMAT | len(partition_key) << 16)
     made.write(own)
@@ -86,17 +93,17 @@ def pack_copy(own: bytes, partition_key: bytes, record: bytes) -> bytes:
 
 
 def own_dot(copy: bytes) -> bytes:
-    """Return the last dot of the local actor: actor and counter; or ``NO_OWN``."""
+    """Return the last dot of the local actor, or ``NO_LOCAL_DOT`` if there is none."""
     return copy[4:HEAD_BYTES]
 
 
 def is_own(copy: bytes, store_id: bytes) -> bool:
-    """Return whether the local actor, if there is one, belongs to this store id."""
+    """Return whether the record has a local actor that belongs to this store id."""
     return read_i64_le(copy, OWN_DOT_OFFSET) == read_i64_le(store_id, 0)
 
 
 def with_own(copy: bytes, own: bytes) -> bytes:
-    """Return the entry with another local actor; with ``NO_OWN`` as it is sent."""
+    """Return the stored record with another local dot. Use ``NO_LOCAL_DOT`` before sending it."""
     return copy[:4] + own + copy[HEAD_BYTES:]
 
 
@@ -106,7 +113,7 @@ def is_damaged(stored: bytes | None) -> bool:
 
 
 def record_offset(copy: bytes) -> int:
-    """Return where the record begins."""
+    """Return the offset of the record within a stored record."""
     return HEAD_BYTES + (copy[2] | copy[3] << 8)
 
 
@@ -119,7 +126,7 @@ def record_head(copy: bytes) -> i64:
 
 
 def record_of(copy: bytes) -> bytes:
-    """Return the record in a stored entry."""
+    """Return the record, without the local dot and the partition key."""
     return copy[HEAD_BYTES + (copy[2] | copy[3] << 8) :]
 
 
@@ -130,14 +137,14 @@ def record_if_key_matches(copy: bytes, partition_key: bytes) -> bytes:
 
 
 def partition_key_of(copy: bytes) -> bytes:
-    """Return the partition key in a stored entry."""
+    """Return the partition key of a stored record."""
     return copy[HEAD_BYTES : HEAD_BYTES + (copy[2] | copy[3] << 8)]
 
 
 def checked_record_offset(copy: bytes) -> int:
-    """Return where the record begins in an entry received from another node.
+    """Validate a stored record from another node, and return the offset of the record in it.
 
-    Raises ``RecordInvalid`` if its lengths do not add up; otherwise it can be read safely.
+    Raises ``RecordInvalid`` if its lengths are inconsistent. Otherwise it can be read safely.
     """
     if len(copy) < HEAD_BYTES:
         raise RecordInvalid("a copy is cut short")
@@ -149,7 +156,7 @@ def checked_record_offset(copy: bytes) -> int:
 
 
 def _agree(one: bytes, at: i64, other: bytes, other_at: i64, size: i64) -> bool:
-    """Return whether ``size`` bytes of both are the same. To cut them out costs much more."""
+    """Compare ``size`` bytes of two strings in place, which is much cheaper than slicing them."""
     end: i64 = at + size
     while at + 8 <= end:
         if read_i64_le(one, at) != read_i64_le(other, other_at):
@@ -175,11 +182,12 @@ def rewritten(
     content_type: bytes,
     value: bytes,
 ) -> bytes | None:
-    """Return the entry that a plain read-modify-write makes of ``held``; None if it is not plain.
+    """Apply a simple read-modify-write to the record ``stored``, or return None if it is not
+    simple.
 
-    This is the fast path of nearly every put. The context has seen what the record has, that is a
-    vector without gaps, and this store has written the key before. Then the new value, under the
-    next dot of the local actor, replaces all others.
+    This is the coordinator's fast path for nearly every put. It applies if the context has the same
+    dots as the record, these form a version vector without gaps, and this store has written the key
+    before. The new value gets the next dot of the local actor, and replaces all other values.
     """
     key_length: i64 = held[2] | held[3] << 8
     offset: i64 = HEAD_BYTES + key_length
@@ -190,7 +198,8 @@ def rewritten(
     own_first, own_last = read_i64_le(held, OWN_DOT_OFFSET), read_i64_be(held, OWN_DOT_OFFSET + 8)
     if (
         key_length != len(partition_key)
-        or read_i64_le(held, offset) >> ENTRIES_SHIFT & 0xFFFFFFFF != entry_count  # and no run
+        # The mask also covers the number of runs, which must be zero.
+        or read_i64_le(held, offset) >> ENTRIES_SHIFT & 0xFFFFFFFF != entry_count
         or size != ENTRY_BYTES * entry_count
         or own_last & COUNTER_MAX == COUNTER_MAX
         or not _agree(held, HEAD_BYTES, partition_key, 0, key_length)
@@ -224,9 +233,9 @@ def rewritten(
 def extended(
     held: bytes, partition_key: bytes, seen: bytes, flags: int, value: bytes
 ) -> bytes | None:
-    """Return the entry that a plain read-modify-write makes at a store new to the key, or None.
+    """Apply a simple read-modify-write at a store that has no local actor for the key yet.
 
-    The new actor becomes one more entry of the vector.
+    The new actor is added to the version vector. Returns None if the fast path does not apply.
     """
     offset = HEAD_BYTES + len(partition_key)
     start = offset + RECORD_HEAD_BYTES
@@ -262,22 +271,26 @@ def extended(
 
 
 def plain_successor(held: bytes, received: bytes) -> bytes | None:
-    """Return what to store if ``received`` plainly replaces ``held``.
+    """Return the record to store if ``received`` is a simple successor of ``stored``, else None.
 
-    This is the fast path of nearly every put on a replica. ``received`` has the same key and
-    actors, or one actor more, no gaps, and one value, whose dot is all that is new. That dot is not
-    of the local actor, and neither record is a delete or expires. Returns None if any of this does
-    not hold; then the records must be compared in full.
+    This is a replica's fast path for nearly every put. It applies if all of the following hold:
+
+    - ``received`` has the same key, the same actors or one more, and no gaps in its dots.
+    - It has one value, whose dot is the only difference and does not belong to the local actor.
+    - Neither record has a tombstone or an expiry.
+
+    Otherwise the caller must compare the records in full.
     """
     start: i64 = VECTOR_OFFSET + (held[2] | held[3] << 8)
     head = read_i64_le(held, start - RECORD_HEAD_BYTES)
     entry_count = head >> ENTRIES_SHIFT & 0xFFFF
-    end: i64 = start + ENTRY_BYTES * entry_count  # of the vector; the value follows
+    # The end of the version vector, where the value starts.
+    end: i64 = start + ENTRY_BYTES * entry_count
     size: i64 = len(received)
     if (
         size < end + VALUE_HEAD_BYTES
         or read_i64_le(received, 0) != read_i64_le(held, 0) & 0xFFFFFFFF
-        or read_i64_le(received, 8)  # where the local actor goes on
+        or read_i64_le(received, 8)  # The rest of the local dot must be zero too.
         or read_i64_le(received, 12)
         or head != PLAIN_HEAD | entry_count << ENTRIES_SHIFT
     ):
@@ -288,7 +301,8 @@ def plain_successor(held: bytes, received: bytes) -> bytes | None:
         received, HEAD_BYTES, held, HEAD_BYTES, start - HEAD_BYTES
     ):
         return None
-    # Two words are an actor and its counter. One entry differs from the one held: it is the dot.
+    # Each vector entry (actor and counter) is read as two 64-bit words. Exactly one entry may
+    # differ from the stored vector, and it must equal the dot of the new value.
     dot_first, dot_last = read_i64_le(received, end), read_i64_be(received, end + 8)
     is_new = False
     while start < end:
@@ -313,7 +327,7 @@ def plain_successor(held: bytes, received: bytes) -> bytes | None:
 
 
 def _extended_successor(held: bytes, received: bytes, start: int, entry_count: int) -> bytes | None:
-    """Return the ``plain_successor`` if the received record has one actor more, else None."""
+    """Handle the case of ``plain_successor`` in which the received record has one more actor."""
     shape_at = start - RECORD_HEAD_BYTES
     end = start + ENTRY_BYTES * entry_count
     value_at = end + ENTRY_BYTES
@@ -345,9 +359,10 @@ def _extended_successor(held: bytes, received: bytes, start: int, entry_count: i
 
 
 def longer_successor(held: bytes, received: bytes) -> bytes | None:
-    """Return the ``plain_successor`` if the received record has one value more, else None.
+    """Like ``plain_successor``, but for a received record that has one additional value.
 
-    So sets and maps grow. All other values are compared as one run of bytes.
+    This is the fast path for adding an element to a set or map. The other values are compared as
+    raw bytes.
     """
     if not received.startswith(held[:OWN_DOT_OFFSET] + NO_OWN):
         return None

@@ -1,20 +1,21 @@
-"""Sets of dots: what somebody has seen of one key.
+"""Sets of dots, which record the writes of one key that a replica or a client has seen.
 
-Every write is a **dot**: an actor and a counter. What somebody has seen of a key is a set of dots.
-It is kept as a version vector, which gives for each actor the counter up to which nothing is
-missing, and the few dots beyond a gap. When a gap closes, the dots move into the vector. This is
-the dot context of delta-CRDTs (Almeida, Shoker, Baquero 2018), after the dotted version vectors of
-Preguiça et al.; it refines the vector clocks of section 4.4 of the Dynamo paper. Dots beyond a gap
-are kept as runs (actor, first, last). Otherwise a client that writes on without reading a sibling
-would carry one more dot after each put.
+Every write is identified by a **dot**: an actor and a counter. A set of dots is stored as a version
+vector, which has for each actor the counter up to which no dot is missing, plus the few dots that
+follow a gap. When a gap closes, these dots move into the vector. This is the dot context of
+delta-CRDTs (Almeida, Shoker, Baquero 2018), which is based on the dotted version vectors of
+Preguiça et al. It refines the vector clocks of section 4.4 of the Dynamo paper.
 
-An actor has twelve bytes: a store id (8) and a stamp (4). A dot is an actor and a counter (4).
-Numbers are big-endian, so that the order of bytes is the canonical order. The same sixteen bytes
-serve as an entry of a vector, where the counter means "all up to here".
+Dots after a gap are stored as *runs* (actor, first, last). Otherwise the context of a client that
+keeps writing without reading a sibling would grow by one dot with each put.
 
-Records and contexts contain such a set encoded: entries (16 bytes each), then runs (20 each), both
-sorted. ``descends`` compares two encoded sets without decoding them. ``Seen`` is the decoded set,
-for the slow path.
+An actor has 12 bytes: a store id (8) and a stamp (4). A dot is an actor followed by a counter (4).
+Numbers are big-endian, so that byte order is the canonical order. A vector entry has the same 16
+bytes as a dot, but it stands for all counters up to and including its own.
+
+Records and contexts contain such a set in encoded form: sorted entries (16 bytes each), followed by
+sorted runs (20 bytes each). ``descends`` compares two encoded sets without decoding them.
+``DotSet`` is the decoded form, which the slow path uses.
 """
 
 from bisect import bisect_right
@@ -27,8 +28,8 @@ from kvorum.model.binary import Unpack
 
 ACTOR_BYTES: Final = 12
 DOT_BYTES: Final = 16
-ENTRY_BYTES: Final = 16  # of a vector: actor, counter
-RUN_BYTES: Final = 20  # actor, first, last
+ENTRY_BYTES: Final = 16  # A version vector entry: actor and counter.
+RUN_BYTES: Final = 20  # A run of dots: actor, first counter and last counter.
 COUNTER_MAX: Final = 0xFFFFFFFF
 NO_ACTOR: Final = b"\0" * ACTOR_BYTES
 
@@ -41,17 +42,17 @@ _unpack_run: Final[Unpack[tuple[int, int]]] = _run.unpack_from
 
 
 def make_actor(store_id: bytes, stamp: int) -> bytes:
-    """Return the actor of a store id (8 bytes) and a stamp."""
+    """Build an actor from a store id (8 bytes) and a stamp."""
     return store_id + _pack_counter(stamp)
 
 
 def make_dot(actor: bytes, counter: int) -> bytes:
-    """Return the dot of an actor and a counter."""
+    """Build a dot from an actor and a counter."""
     return actor + _pack_counter(counter)
 
 
 def next_dot(dot: bytes) -> bytes:
-    """Return the dot after this one, of the same actor."""
+    """Return the same actor's dot with the next counter."""
     made = BytesWriter()
     write_i64_be(made, read_i64_be(dot, 0))
     write_i64_be(made, read_i64_be(dot, 8) + 1)
@@ -68,7 +69,7 @@ def find_entry(encoded: bytes, offset: int, entry_count: int, actor: bytes) -> i
     """Return the offset of an actor's entry in the encoded vector at ``offset``, or -1."""
     position = encoded.find(actor, offset, offset + ENTRY_BYTES * entry_count)
     while position >= 0 and (position - offset) % ENTRY_BYTES:
-        # These bytes span two entries by chance; search on.
+        # The match is a coincidence, because it is not aligned with an entry. Keep searching.
         position = encoded.find(actor, position + 1, offset + ENTRY_BYTES * entry_count)
     return position
 
@@ -85,7 +86,7 @@ def descends(
 ) -> bool:
     """Return whether the encoded set ``newer`` contains every dot of the encoded set ``older``.
 
-    The offsets are those of the first entries.
+    Each offset points to the first vector entry of its set.
     """
     if newer_runs or older_runs:
         return Seen.decode(newer, newer_offset, newer_entries, newer_runs).covers_all(
@@ -112,12 +113,13 @@ def descends(
 
 
 def is_canonical(encoded: bytes, offset: int, entry_count: int, run_count: int) -> bool:
-    """Return whether an encoded set is canonical.
+    """Return whether an encoded set of dots is in canonical form.
 
-    For bytes from outside this process, which must be long enough for all entries and runs.
+    Use this for bytes from outside this process. The caller must have checked that they are long
+    enough for all entries and runs.
     """
     if not run_count:
-        # A plain vector, as nearly all are: actors ascend, and counters begin at 1.
+        # Fast path for a vector without runs: actors must be ascending, and counters at least 1.
         last_actor = b""
         for position in range(offset, offset + ENTRY_BYTES * entry_count, ENTRY_BYTES):
             actor = encoded[position : position + ACTOR_BYTES]
@@ -138,21 +140,22 @@ def is_canonical(encoded: bytes, offset: int, entry_count: int, run_count: int) 
 
 
 class Seen:
-    """A decoded set of dots: for each actor the runs of counters that have been seen.
+    """A decoded set of dots, stored as runs of consecutive counters for each actor.
 
-    Invariant: the runs of an actor are sorted and not empty, and between two of them at least one
-    counter is missing. So equal sets have equal fields, and ``encode`` returns equal bytes for
-    them.
+    Invariant: an actor's runs are sorted and not empty, and at least one counter is missing between
+    any two of them. Equal sets therefore have equal fields, and ``encode`` returns the same bytes
+    for them.
     """
 
     __slots__ = ("runs",)
 
     def __init__(self) -> None:
-        self.runs: dict[bytes, list[tuple[int, int]]] = {}  # actor -> (first, last) seen
+        # For each actor, its runs as inclusive (first, last) counters.
+        self.runs: dict[bytes, list[tuple[int, int]]] = {}
 
     @staticmethod
     def decode(encoded: bytes, offset: int, entry_count: int, run_count: int) -> "Seen":
-        """Return the encoded set at ``offset``."""
+        """Decode the set of dots at ``offset``."""
         seen = Seen()
         for _ in range(entry_count):
             last = int(_unpack_counter(encoded, offset + ACTOR_BYTES)[0])
@@ -183,7 +186,8 @@ class Seen:
         if runs is None:
             return False
         counter = counter_of(dot)
-        position = bisect_right(runs, (counter, COUNTER_MAX))  # of the first run that is later
+        # The index of the first run that starts after the counter.
+        position = bisect_right(runs, (counter, COUNTER_MAX))
         return position > 0 and runs[position - 1][1] >= counter
 
     def covers_all(self, other: "Seen") -> bool:
@@ -194,7 +198,8 @@ class Seen:
             for first, last in theirs:
                 while position < len(ours) and ours[position][1] < last:
                     position += 1
-                # Runs never touch, so their run is within one of ours, or not all of it is seen.
+                # Our runs are never adjacent, so the other run is covered only if it lies within a
+                # single one of them.
                 if position == len(ours) or ours[position][0] > first:
                     return False
         return True
