@@ -54,7 +54,9 @@ VERSION_BYTES: Final = 8
 
 # The settings that cannot be chosen for an atomic table.
 FIXED: Final = ("r", "w", "durability", "sloppy")
-FIXED_TEXT: Final = "an atomic table always uses the disks of most owners; leave this out"
+FIXED_TEXT: Final = (
+    "an atomic table always writes to the disks of a majority of owners; omit this setting"
+)
 
 TABLE_NAME: Final = re.compile(r"[A-Za-z0-9_.-]{1,128}")
 
@@ -91,22 +93,47 @@ def bounded(least: int, most: int, description: str) -> Meta:
 class TableChanges(TypedDict, total=False):
     """The table settings that can be changed at any time. None leaves a setting unchanged."""
 
-    r: Annotated[int, bounded(1, QUORUM_MAX, "Answers that a get needs.")] | None
-    w: Annotated[int, bounded(1, QUORUM_MAX, "Acks that a put needs.")] | None
-    durability: (
-        Annotated[DurabilityName, Meta(description="How many of the acks must be on disk.")] | None
+    r: (
+        Annotated[
+            int, bounded(1, QUORUM_MAX, "The number of replicas that must respond to a read.")
+        ]
+        | None
     )
-    sloppy: Annotated[bool, Meta(description="Whether fallbacks may count.")] | None
+    w: (
+        Annotated[
+            int, bounded(1, QUORUM_MAX, "The number of replicas that must acknowledge a write.")
+        ]
+        | None
+    )
+    durability: (
+        Annotated[
+            DurabilityName,
+            Meta(description="How many of the w replicas must have the write on disk."),
+        ]
+        | None
+    )
+    sloppy: (
+        Annotated[bool, Meta(description="Whether fallback nodes may count toward a quorum.")]
+        | None
+    )
     ttl_seconds: (
-        Annotated[int, bounded(0, LONGEST_TTL_SECONDS, "When values expire; 0: never.")]
+        Annotated[
+            int, bounded(0, LONGEST_TTL_SECONDS, "Seconds until values expire, or 0 for never.")
+        ]
         | timedelta
         | None
     )
     max_siblings: (
-        Annotated[int, bounded(1, SIBLINGS_MAX, "Concurrent values or elements of one key.")] | None
+        Annotated[
+            int, bounded(1, SIBLINGS_MAX, "The maximum number of siblings or elements per key.")
+        ]
+        | None
     )
     max_record_bytes: (
-        Annotated[int, bounded(1024, 1 << 30, "Bytes of all values of one key.")] | None
+        Annotated[
+            int, bounded(1024, 1 << 30, "The maximum total size of a key's values, in bytes.")
+        ]
+        | None
     )
 
 
@@ -117,8 +144,8 @@ class TableOptions(TableChanges, total=False):
         Annotated[
             ResolutionName,
             Meta(
-                description="What becomes of concurrent writes: all stay as siblings, the last one "
-                "wins, they merge, or each follows the one before (atomic)."
+                description="How concurrent writes are resolved: all are kept (siblings), the last one "
+                "wins (lww), they are merged (set, map, counter), or they are serialized (atomic)."
             ),
         ]
         | None
@@ -140,7 +167,9 @@ def checked_options(options: Mapping[str, object]) -> dict[str, Any]:
 
 def _checked(name: str, option: object) -> Any:
     if name not in OPTION_TYPES:
-        raise ValueError(f"a table has no setting {name!r}: there are {', '.join(OPTION_TYPES)}")
+        raise ValueError(
+            f"a table has no setting {name!r}; the settings are {', '.join(OPTION_TYPES)}"
+        )
     if isinstance(option, timedelta) and not option.microseconds:
         option = option.days * 86_400 + option.seconds
     try:
@@ -189,12 +218,14 @@ def settings_problem(settings: TableSettings, n: int) -> str:
         return f"table {DEFAULT_TABLE!r} cannot be dropped"
     for letter, wanted in (("r", settings.r), ("w", settings.w)):
         if not 1 <= wanted <= n:
-            return f"{letter}={wanted}: must lie between 1 and n={n}, the copies this cluster keeps"
+            return (
+                f"{letter}={wanted}: must lie between 1 and n={n}, the cluster's replication factor"
+            )
     if settings.resolution is Resolution.COUNTER and settings.ttl_seconds:
         return f"ttl_seconds={settings.ttl_seconds}: counters do not expire, so leave it out"
     clock, member = settings.version
     if not (0 <= clock < 1 << 63 and 0 <= member <= 0xFFFF):
-        return f"version {settings.version}: no clock and member are like that"
+        return f"version {settings.version}: the timestamp or member id is out of range"
     try:
         for name in OPTION_TYPES:
             if name not in _STORED:  # The decoder has already validated the enum settings.

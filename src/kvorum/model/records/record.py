@@ -208,7 +208,7 @@ def check_record(record: bytes) -> None:
         raise RecordInvalid(f"record format {form} is unknown here (known: {FORMAT})")
     position = HEAD_BYTES + ENTRY_BYTES * entry_count + RUN_BYTES * run_count
     if position > len(record):
-        raise RecordInvalid("a record's set of dots is cut short")
+        raise RecordInvalid("a record's set of dots is truncated")
     if not is_canonical(record, HEAD_BYTES, entry_count, run_count):
         raise RecordInvalid("a record's set of dots is not canonical")
     if flags & LWW and (entry_count or run_count or value_count != 1):
@@ -218,15 +218,15 @@ def check_record(record: bytes) -> None:
     last = b""
     for _ in range(value_count):
         if position + VALUE_HEAD_BYTES > len(record):
-            raise RecordInvalid("a record's value is cut short")
+            raise RecordInvalid("a record's value is truncated")
         dot, _, expiry, _, length, value_flags, type_length, zero = _unpack_value(record, position)
         position += VALUE_HEAD_BYTES + length + type_length
         if position > len(record):
-            raise RecordInvalid("a record's value is cut short")
+            raise RecordInvalid("a record's value is truncated")
         if dot <= last or zero or value_flags & ~TOMBSTONE:
             raise RecordInvalid("a record's values are not canonical")
         if not flags & LWW and not seen.covers(dot):
-            raise RecordInvalid("a record has a value that it has not seen")
+            raise RecordInvalid("a record has a value whose dot is missing from its set of dots")
         if value_flags & TOMBSTONE:
             derived |= HAS_TOMBSTONE
         if expiry:
@@ -235,7 +235,7 @@ def check_record(record: bytes) -> None:
     if position != len(record):
         raise RecordInvalid(f"{len(record) - position} bytes follow a record's last value")
     if derived != flags:
-        raise RecordInvalid("a record's flags do not fit its values")
+        raise RecordInvalid("a record's flags do not match its values")
 
 
 def check_layout(data: bytes, offset: int) -> None:
@@ -246,7 +246,7 @@ def check_layout(data: bytes, offset: int) -> None:
     """
     size = len(data)
     if size < offset + HEAD_BYTES + VALUE_HEAD_BYTES:
-        raise RecordInvalid("a record is cut short")
+        raise RecordInvalid("a record is truncated")
     if data[offset] == FORMAT and data[offset + 6] == 1 and not data[offset + 7]:
         at = offset + HEAD_BYTES + ENTRY_BYTES * (data[offset + 2] | data[offset + 3] << 8)
         at += RUN_BYTES * (data[offset + 4] | data[offset + 5] << 8)
@@ -257,14 +257,14 @@ def check_layout(data: bytes, offset: int) -> None:
     if form != FORMAT:
         raise RecordInvalid(f"record format {form} is unknown here (known: {FORMAT})")
     if not value_count or (flags & LWW and (entry_count or run_count or value_count != 1)):
-        raise RecordInvalid("a record's counts do not fit its kind")
+        raise RecordInvalid("a record's numbers of dots and values are invalid for its kind")
     for _ in range(value_count):
         if position + VALUE_HEAD_BYTES > size:
-            raise RecordInvalid("a record's value is cut short")
+            raise RecordInvalid("a record's value is truncated")
         length, _, type_length = _unpack_lengths(data, position)
         position += VALUE_HEAD_BYTES + length + type_length
     if position != size:
-        raise RecordInvalid("a record's values do not end where it ends")
+        raise RecordInvalid("the lengths of a record's values do not match its size")
 
 
 def supersedes(newer: bytes, older: bytes) -> bool:

@@ -147,9 +147,9 @@ def checked_record_offset(copy: bytes) -> int:
     Raises ``RecordInvalid`` if its lengths are inconsistent. Otherwise it can be read safely.
     """
     if len(copy) < HEAD_BYTES:
-        raise RecordInvalid("a copy is cut short")
+        raise RecordInvalid("a stored record is truncated")
     if copy[0] != FORMAT:
-        raise RecordInvalid(f"copy format {copy[0]} is unknown here (known: {FORMAT})")
+        raise RecordInvalid(f"stored record format {copy[0]} is unknown here (known: {FORMAT})")
     offset = HEAD_BYTES + (copy[2] | copy[3] << 8)
     check_layout(copy, offset)
     return offset
