@@ -15,7 +15,7 @@ from kvorum.model.merkle import LEAVES, MerkleTrees
 from kvorum.model.records.causal_context import check_context, context_of_record, has_same_dots
 from kvorum.model.records.merge import merge, seen_of, update
 from kvorum.model.records.record import first_record, pack_value, supersedes
-from kvorum.model.records.stored_record import NO_OWN, pack_copy, record_of
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record, record_of
 from kvorum.model.records.version_vector import make_actor, make_dot
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.server.disk.filesystem import DiskFolder
@@ -52,7 +52,7 @@ def written_by_three() -> bytes:
 WRITTEN: Final = written_by_three()
 NEWER: Final = update(WRITTEN, seen_of(WRITTEN), encoded_value(1, 2))
 CONTEXT: Final = context_of_record(KEY, WRITTEN, CLOCK)
-COPY: Final = pack_copy(NO_OWN, PARTITION_KEY, WRITTEN)
+COPY: Final = encode_stored_record(NO_LOCAL_DOT, PARTITION_KEY, WRITTEN)
 
 
 @case("model", "engine key")
@@ -105,7 +105,7 @@ def context_checks() -> Iterator[Repeat]:
 
 @case("model", "encode a stored record")
 def records() -> Iterator[Repeat]:
-    yield repeated(pack_copy, NO_OWN, PARTITION_KEY, WRITTEN)
+    yield repeated(encode_stored_record, NO_LOCAL_DOT, PARTITION_KEY, WRITTEN)
 
 
 @case("model", "decode a stored record")
@@ -115,7 +115,7 @@ def records_of_copies() -> Iterator[Repeat]:
 
 @case("model", "Merkle tree, update one record")
 def tree_changes() -> Iterator[Repeat]:
-    newer = pack_copy(NO_OWN, PARTITION_KEY, NEWER)
+    newer = encode_stored_record(NO_LOCAL_DOT, PARTITION_KEY, NEWER)
     yield repeated(MerkleTrees().change, KEY, COPY, newer)
 
 

@@ -18,7 +18,7 @@ from kvorum.config import NodeConfig
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.quorum import Durability
 from kvorum.model.records.record import first_record, pack_value
-from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.records.version_vector import make_actor, make_dot
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.anti_entropy.sessions import AntiEntropy
@@ -171,7 +171,7 @@ class Cluster:
         key = engine_key(ring.hash_key, table or DEFAULT_TABLE_ID, name, b"")
         dot = make_dot(ACTOR, 1)
         record = first_record(pack_value(dot, number, 0, dot, False, b"", b"v" * VALUE_BYTES))
-        copy = pack_copy(NO_OWN, name, record)
+        copy = encode_stored_record(NO_LOCAL_DOT, name, record)
         for owner in ring.owners_of_engine_key(key)[:copies]:
             process = self.world.machines[owner].process
             assert process is not None

@@ -10,8 +10,8 @@ from kvorum.model.records.causal_context import check_context, context_clock, co
 from kvorum.model.records.hint import decode_hint
 from kvorum.model.records.merge import seen_of
 from kvorum.model.records.record import Value, check_record, head_of, split_values
-from kvorum.model.records.stored_record import checked_record_offset, own_dot, partition_key_of
-from kvorum.model.records.version_vector import Seen
+from kvorum.model.records.stored_record import checked_record_offset, local_dot_of, partition_key_of
+from kvorum.model.records.version_vector import DotSet
 from kvorum.storage.identity import read_identity
 from kvorum.wire import client_frames, framing
 from kvorum.wire.batch_client import Link, ReplyHandler
@@ -165,7 +165,7 @@ def read_link(framed: bytes) -> Any:
     return {"told": told}
 
 
-def read_seen(seen: Seen) -> Said:
+def read_seen(seen: DotSet) -> Said:
     return {actor.hex(): runs for actor, runs in seen.runs.items()}
 
 
@@ -187,7 +187,7 @@ def read_context(context: bytes) -> Said:
 def read_copy(copy: bytes) -> Said:
     offset = checked_record_offset(copy)
     return {
-        "own": own_dot(copy),
+        "own": local_dot_of(copy),
         "partition key": partition_key_of(copy),
         "record": read_record(copy[offset:]),
     }

@@ -15,14 +15,14 @@ from kvorum.model.records.crdt_set_map import (
     pack_field,
     unpack_field,
 )
-from kvorum.model.records.merge import merge, shown_values
+from kvorum.model.records.merge import merge, visible_values
 from kvorum.model.records.record import NO_PUT_ID, Value, check_record, split_values, supersedes
 from kvorum.model.records.stored_record import (
-    NO_OWN,
+    NO_LOCAL_DOT,
+    encode_stored_record,
+    local_dot_of,
     longer_successor,
-    own_dot,
-    pack_copy,
-    with_own,
+    with_local_dot,
 )
 from kvorum.model.records.version_vector import make_actor, make_dot
 
@@ -91,7 +91,7 @@ def part_of(resolution: Resolution, name: bytes, value: bytes | None) -> bytes:
 
 
 def shown(resolution: Resolution, record: bytes, now: int = 0) -> dict[bytes, bytes]:
-    values = shown_values(record, now) if record else []
+    values = visible_values(record, now) if record else []
     if resolution is Resolution.SET:
         return {value.data: b"" for value in values if not value.tombstone}
     values.sort(key=lambda value: (value.clock, value.dot))
@@ -109,12 +109,12 @@ def assert_shortcut(other: Copy, record: bytes) -> None:
     if other.record:
         if supersedes(record, other.record):
             assert merge(other.record, record) == record
-        held = pack_copy(make_dot(other.actor, other.counter), b"alice", other.record)
-        received = pack_copy(NO_OWN, b"alice", record)
+        held = encode_stored_record(make_dot(other.actor, other.counter), b"alice", other.record)
+        received = encode_stored_record(NO_LOCAL_DOT, b"alice", record)
         found = longer_successor(held, received)
         if found is not None:
             assert merge(other.record, record) == record
-            assert found == with_own(received, own_dot(held))
+            assert found == with_local_dot(received, local_dot_of(held))
 
 
 @given(

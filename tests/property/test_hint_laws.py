@@ -11,13 +11,24 @@ from hypothesis import strategies as st
 from kvorum.model.records.hint import Hint, decode_hint, merge_hints
 from kvorum.model.records.merge import merge
 from kvorum.model.records.record import check_record, supersedes
-from kvorum.model.records.stored_record import NO_OWN, own_dot, pack_copy, record_of
+from kvorum.model.records.stored_record import (
+    NO_LOCAL_DOT,
+    encode_stored_record,
+    local_dot_of,
+    record_of,
+)
 from tests.support.fakes.replicas import histories
 from tests.support.records import dots
 
 
 def hint(record: bytes, w: int, disks: int, created: int, owners: set[int]) -> Hint:
-    return Hint(w, disks, created, tuple(sorted(owners)), pack_copy(NO_OWN, b"alice", record))
+    return Hint(
+        w,
+        disks,
+        created,
+        tuple(sorted(owners)),
+        encode_stored_record(NO_LOCAL_DOT, b"alice", record),
+    )
 
 
 @st.composite
@@ -78,5 +89,5 @@ def test_no_promise_and_no_write_is_made_less(hints: list[Hint]) -> None:
 @given(some_hints(2), dots)
 def test_the_own_actor_stays_whatever_comes(hints: list[Hint], own: bytes) -> None:
     one, other = hints
-    one.copy = pack_copy(own, b"alice", record_of(one.copy))
-    assert own_dot(merge_hints(one, other).copy) == own
+    one.copy = encode_stored_record(own, b"alice", record_of(one.copy))
+    assert local_dot_of(merge_hints(one, other).copy) == own

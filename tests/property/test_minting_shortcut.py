@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvorum.model.records.record import Value, split_values, values_offset
-from kvorum.model.records.stored_record import own_dot, record_of
+from kvorum.model.records.stored_record import local_dot_of, record_of
 from kvorum.protocol.replicas.version_writer import VersionWriter
 from tests.support.fakes.replicas import KEY, MINTED, PARTITION_KEY, SIBLINGS, OneReplica
 from tests.support.records import records
@@ -31,7 +31,7 @@ def told(replica: OneReplica, outcome: int) -> object:
     copy = replica.copy
     record = record_of(copy)
     assert version.record == record
-    assert own_dot(copy) == version.dot
+    assert local_dot_of(copy) == version.dot
     kept = replica.minter._records
     values = [Value(each) for each in split_values(record)]
     return (

@@ -15,7 +15,7 @@ from kvorum.model.key_hashing import (
     TABLE_ID_OFFSET,
 )
 from kvorum.model.records.record import first_record
-from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.protocol.replicas import table_positions, table_stats
 from kvorum.protocol.replicas.table_scanner import TableScanner
 from kvorum.protocol.replicas.table_stats import TableStatsIndex
@@ -26,8 +26,10 @@ from kvorum.storage.write_buffer import VolatileBuffer
 from tests.support.records import dot, value
 
 TABLES = (b"table  a", b"table  b")
-COPY = pack_copy(NO_OWN, b"name", first_record(value(dot(8, 1), b"value")))
-LATER = pack_copy(NO_OWN, b"name", first_record(value(dot(8, 2), b"a longer value")))
+COPY = encode_stored_record(NO_LOCAL_DOT, b"name", first_record(value(dot(8, 1), b"value")))
+LATER = encode_stored_record(
+    NO_LOCAL_DOT, b"name", first_record(value(dot(8, 2), b"a longer value"))
+)
 
 # Neighbours in a leaf, in a place and under one key, and some far away.
 positions = st.builds(

@@ -14,8 +14,8 @@ from hypothesis import settings
 from kvorum.model.records.causal_context import context_of_record
 from kvorum.model.records.merge import seen_of
 from kvorum.model.records.record import Value, highest_clock, split_values
-from kvorum.model.records.stored_record import NO_OWN, record_of, with_own
-from kvorum.model.records.version_vector import Seen
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, record_of, with_local_dot
+from kvorum.model.records.version_vector import DotSet
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.replicas.version_writer import NotWritten
 from kvorum.protocol.requests.replica_handler import ReplicaHandler
@@ -43,7 +43,7 @@ class Owners:
         self.pool: list[tuple[Any, ...]] = []
         self.late: list[tuple[Any, ...]] = []  # records that hang somewhere, for any length of time
         self.snapshots: dict[int, tuple[Any, Any]] = {}
-        self.reaped = Seen()  # what records had seen that were let go; nothing of it is alive
+        self.reaped = DotSet()  # what records had seen that were let go; nothing of it is alive
         for one in self.nodes.values():
             self._watch(one)
         self.written: dict[bytes, None] = {}  # values put
@@ -133,7 +133,7 @@ class Owners:
         if held and generation >= 0:
             late = self.random.random() < 0.3
             way = self.late if late else self.pool
-            way.append(("record", member, target, with_own(held, NO_OWN), generation))
+            way.append(("record", member, target, with_local_dot(held, NO_LOCAL_DOT), generation))
 
     # What is on its way.
 

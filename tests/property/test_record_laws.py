@@ -17,15 +17,15 @@ from kvorum.model.records.causal_context import (
     has_seen,
 )
 from kvorum.model.records.merge import (
-    alive,
     context_after_put,
     encode,
-    encode_shown,
+    encode_visible,
     merge,
     seen_of,
-    shown_values,
     update,
     update_lww,
+    values_by_dot,
+    visible_values,
     without_data,
 )
 from kvorum.model.records.record import (
@@ -44,13 +44,13 @@ from kvorum.model.records.record import (
     supersedes_at,
 )
 from kvorum.model.records.stored_record import (
-    NO_OWN,
-    extended,
-    pack_copy,
+    NO_LOCAL_DOT,
+    encode_stored_record,
+    fast_overwrite,
+    fast_overwrite_with_new_actor,
     plain_successor,
-    rewritten,
 )
-from kvorum.model.records.version_vector import ACTOR_BYTES, Seen, descends, is_canonical
+from kvorum.model.records.version_vector import ACTOR_BYTES, DotSet, descends, is_canonical
 from tests.support.fakes.replicas import KEY, histories
 from tests.support.records import (
     dot,
@@ -156,7 +156,7 @@ def test_a_set_of_runs_is_a_set_of_dots(one: list[bytes], two: list[bytes], prob
     assert other.encode() == seen_of_dots(sorted({*one, *two})).encode()
     entries, runs, body = other.encode()
     assert is_canonical(b"h" + body, 1, entries, runs)
-    again = Seen.decode(b"h" + body, 1, entries, runs)
+    again = DotSet.decode(b"h" + body, 1, entries, runs)
     assert again.runs == other.runs
     for each in again.runs.values():
         assert all(low[1] + 1 < high[0] for low, high in pairwise(each))
@@ -165,7 +165,7 @@ def test_a_set_of_runs_is_a_set_of_dots(one: list[bytes], two: list[bytes], prob
 @given(records, st.binary(max_size=6))
 def test_what_we_encode_is_canonical_and_decodes_to_the_same(record: bytes, before: bytes) -> None:
     check_record(record)
-    assert encode(seen_of(record), alive(record)) == record
+    assert encode(seen_of(record), values_by_dot(record)) == record
     if head_of(record)[4]:
         check_layout(before + record, len(before))
 
@@ -198,10 +198,10 @@ def read_as_from_outside(garbage: bytes) -> None:
         pass
     else:
         assert merge(sound, garbage) == merge(garbage, sound)
-        assert len(shown_values(garbage, 5)) <= head_of(garbage)[4]
+        assert len(visible_values(garbage, 5)) <= head_of(garbage)[4]
         assert merge(garbage, garbage) == garbage
         if not garbage[1] & 1:
-            assert encode(seen_of(garbage), alive(garbage)) == garbage
+            assert encode(seen_of(garbage), values_by_dot(garbage)) == garbage
     try:
         check_layout(garbage, 0)
     except RecordInvalid:
@@ -217,14 +217,14 @@ def read_as_from_outside(garbage: bytes) -> None:
 def test_a_put_removes_exactly_what_its_context_covers(record: bytes, known: list[bytes]) -> None:
     updated = update(record, seen_of_dots(known), value(NEW_DOT))
     check_record(updated)
-    assert set(alive(updated)) == (set(alive(record)) - set(known)) | {NEW_DOT}
+    assert set(values_by_dot(updated)) == (set(values_by_dot(record)) - set(known)) | {NEW_DOT}
     assert dots_of(seen_of(updated)) == dots_of(seen_of(record)) | set(known) | {NEW_DOT}
 
 
 @given(records)
 def test_a_blind_put_removes_nothing(record: bytes) -> None:
     updated = update(record, None, value(NEW_DOT))
-    assert alive(updated) == {**alive(record), NEW_DOT: value(NEW_DOT)}
+    assert values_by_dot(updated) == {**values_by_dot(record), NEW_DOT: value(NEW_DOT)}
 
 
 @given(st.integers(1, 3), st.binary(max_size=9), st.booleans(), st.integers(0, 3))
@@ -232,16 +232,16 @@ def test_the_first_record_is_that_of_the_slow_path(
     store: int, data: bytes, tombstone: bool, expiry: int
 ) -> None:
     new = value(dot(store, 1), data, tombstone=tombstone, expiry=expiry)
-    assert first_record(new) == update(None, None, new) == update(None, Seen(), new)
+    assert first_record(new) == update(None, None, new) == update(None, DotSet(), new)
 
 
 @given(records, dot_lists)
 def test_a_context_after_a_put_claims_nothing_unseen(record: bytes, known: list[bytes]) -> None:
     updated = update(record, seen_of_dots(known), value(NEW_DOT))
     claimed = dots_of(context_after_put(updated, NEW_DOT))
-    assert not claimed & (set(alive(updated)) - {NEW_DOT}), "the siblings it did not read"
-    assert claimed >= set(known) - (set(alive(updated)) - {NEW_DOT})
-    assert claimed == dots_of(seen_of(updated)) - (set(alive(updated)) - {NEW_DOT})
+    assert not claimed & (set(values_by_dot(updated)) - {NEW_DOT}), "the siblings it did not read"
+    assert claimed >= set(known) - (set(values_by_dot(updated)) - {NEW_DOT})
+    assert claimed == dots_of(seen_of(updated)) - (set(values_by_dot(updated)) - {NEW_DOT})
 
 
 @given(dot_lists, st.integers(0, 2**64 - 1))
@@ -301,17 +301,17 @@ def test_merging_lww_records_obeys_the_laws(one: bytes, two: bytes, three: bytes
 
 @given(records, st.sampled_from([0, 1_999, 2_000, 2_001]))
 def test_a_reader_is_shown_each_value_and_no_expired_one(record: bytes, now: int) -> None:
-    shown = {each.dot: each for each in shown_values(record, now)}
-    assert set(shown) == set(alive(record))
-    for under, encoded in alive(record).items():
+    shown = {each.dot: each for each in visible_values(record, now)}
+    assert set(shown) == set(values_by_dot(record))
+    for under, encoded in values_by_dot(record).items():
         stored = Value(encoded)
         expired = 0 < stored.expiry <= now
         assert shown[under].tombstone == (stored.tombstone or expired)
         assert shown[under].data == (b"" if expired else stored.data)
-    answer = encode_shown(record, now)
+    answer = encode_visible(record, now)
     check_record(answer)
-    assert [one.data for one in shown_values(answer, 0)] == [
-        one.data for one in shown_values(record, now)
+    assert [one.data for one in visible_values(answer, 0)] == [
+        one.data for one in visible_values(record, now)
     ]
     assert seen_of(answer).runs == seen_of(record).runs
     if len(shown) == 1 and not record[1] & EXPIRES:
@@ -325,9 +325,9 @@ def test_values_under_one_put_id_are_shown_once(written: list[tuple[bytes, int]]
         under: value(under, b"%d" % put, put_id=b"a client%8d" % put) for under, put in written
     }
     record = encode(seen_of_dots(list(values)), values)
-    shown = [each.data for each in shown_values(record, 0)]
+    shown = [each.data for each in visible_values(record, 0)]
     assert sorted(shown) == sorted({Value(each).data for each in values.values()})
-    answer = encode_shown(record, 0)
+    answer = encode_visible(record, 0)
     check_record(answer)
     assert seen_of(answer).runs == seen_of(record).runs
 
@@ -366,19 +366,21 @@ def test_the_shortcut_of_the_last_writer_is_the_slow_path(
                 said.content_type,
                 said.data,
             )
-            held = pack_copy(last, partition_key, record)
+            held = encode_stored_record(last, partition_key, record)
             context = context_of_dots(bytes(33), seen, 0)
-            made = rewritten(held, partition_key, context, *write)
+            made = fast_overwrite(held, partition_key, context, *write)
             if made is None:
                 assert seen.runs != everything.runs or head_of(record)[3]
             else:
-                assert made == pack_copy(new[:16], partition_key, update(record, seen, new))
-                assert rewritten(held, partition_key + b"x", context, *write) is None
+                assert made == encode_stored_record(
+                    new[:16], partition_key, update(record, seen, new)
+                )
+                assert fast_overwrite(held, partition_key + b"x", context, *write) is None
                 damaged = context[:-1] + bytes((context[-1] ^ 1,))
-                assert rewritten(held, partition_key, damaged, *write) is None
+                assert fast_overwrite(held, partition_key, damaged, *write) is None
             stale = actor + (runs[-1][1] + 7).to_bytes(4, "big")
-            held = pack_copy(stale, partition_key, record)
-            assert rewritten(held, partition_key, context, *write) is None
+            held = encode_stored_record(stale, partition_key, record)
+            assert fast_overwrite(held, partition_key, context, *write) is None
 
 
 new_dots = st.builds(dot, st.integers(0, 4), st.just(1), st.sampled_from((0, 1, 2, 3)))
@@ -391,16 +393,18 @@ def test_the_shortcut_of_a_new_writer_is_the_slow_path(
     """``extended``: only for a writer that has seen just what is here, and is new to it."""
     everything = seen_of(record)
     new = value(under, b"new")
-    held = pack_copy(NO_OWN, partition_key, record)
+    held = encode_stored_record(NO_LOCAL_DOT, partition_key, record)
     for seen in (everything, seen_of_dots(known)):
         encoded = seen.encode()[2]
-        made = extended(held, partition_key, encoded, 0, new)
+        made = fast_overwrite_with_new_actor(held, partition_key, encoded, 0, new)
         if made is None:
             is_known = under[:ACTOR_BYTES] in everything.runs
             assert seen.runs != everything.runs or head_of(record)[3] or is_known
         else:
-            assert made == pack_copy(under, partition_key, update(record, seen, new))
-            assert extended(held, partition_key + b"x", encoded, 0, new) is None
+            assert made == encode_stored_record(under, partition_key, update(record, seen, new))
+            assert (
+                fast_overwrite_with_new_actor(held, partition_key + b"x", encoded, 0, new) is None
+            )
 
 
 @given(records, records, new_dots, st.integers(0, 3), st.binary(max_size=9))
@@ -413,10 +417,11 @@ def test_the_shortcut_of_a_replica_is_the_merge(
         new = value(under[:ACTOR_BYTES] + counter.to_bytes(4, "big"))
         received = update(received, seen_of(received), new)
     follows = plain_successor(
-        pack_copy(NO_OWN, partition_key, record), pack_copy(NO_OWN, partition_key, received)
+        encode_stored_record(NO_LOCAL_DOT, partition_key, record),
+        encode_stored_record(NO_LOCAL_DOT, partition_key, received),
     )
     if follows is not None:
-        assert follows == pack_copy(NO_OWN, partition_key, received)
+        assert follows == encode_stored_record(NO_LOCAL_DOT, partition_key, received)
         assert not received[1] & HAS_TOMBSTONE
         assert merge(record, received) == received != record
 
@@ -438,7 +443,7 @@ def test_a_merged_record_has_seen_what_either_has_and_no_record_has_seen_only_no
         context = context_of_record(KEY, each, 1)
         assert has_seen(merged, context)
         assert not has_seen(b"", context)
-    assert has_seen(b"", context_of_dots(KEY, Seen(), 0))
+    assert has_seen(b"", context_of_dots(KEY, DotSet(), 0))
 
 
 @given(lww_values, lww_values)

@@ -18,7 +18,7 @@ from hypothesis.stateful import (
 )
 
 from kvorum.model.records.causal_context import context_dots
-from kvorum.model.records.merge import alive, merge, seen_of
+from kvorum.model.records.merge import merge, seen_of, values_by_dot
 from kvorum.model.records.record import Value, supersedes
 from tests.support.fakes.replicas import OneReplica
 from tests.support.records import dots_of
@@ -154,9 +154,9 @@ class ThreeReplicas(RuleBasedStateMachine):
                 assert not heard
                 continue
             assert {self.dots[each] for each in dots_of(seen_of(record))} == heard
-            kept = {self.dots[each] for each in alive(record)}
+            kept = {self.dots[each] for each in values_by_dot(record)}
             assert kept == self.alive_of(heard)
-            for each in alive(record).values():
+            for each in values_by_dot(record).values():
                 one = Value(each)
                 number = self.dots[one.dot]
                 assert one.put_id == number.to_bytes(16, "big"), "another write's value"
@@ -175,7 +175,7 @@ class ThreeReplicas(RuleBasedStateMachine):
         for record in filter(None, (replica.record for replica in self.replicas)):
             together = merge(together, record) if together else record
             assert supersedes(together, record)
-        kept = {self.dots[each] for each in alive(together)} if together else set()
+        kept = {self.dots[each] for each in values_by_dot(together)} if together else set()
         assert kept == self.alive_of(NOTHING.union(*self.heard))
 
 

@@ -9,7 +9,7 @@ from kvorum.client.ops.requests import Put
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.quorum import Durability
 from kvorum.model.records.merge import encode
-from kvorum.model.records.stored_record import NO_OWN, own_dot, record_of
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, local_dot_of, record_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.simulator.checks.invariants import InvariantChecker
 from kvorum.simulator.plans.plan import SECOND, Plan, TablePlan
@@ -79,4 +79,4 @@ def test_a_restore_ends_with_the_same_record_on_every_owner(
         for member in world.ring.owners_of_engine_key(stored):
             process = world.process(member)
             copy = process.store.get(stored) or b""
-            assert (own_dot(copy), record_of(copy)) == (NO_OWN, record)
+            assert (local_dot_of(copy), record_of(copy)) == (NO_LOCAL_DOT, record)

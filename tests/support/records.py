@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from kvorum.model.records.merge import encode
 from kvorum.model.records.record import first_record, pack_value
-from kvorum.model.records.version_vector import Seen, make_actor, make_dot
+from kvorum.model.records.version_vector import DotSet, make_actor, make_dot
 
 HASH_KEY = b"a cluster's key."
 TABLE_ID = b"a table!"
@@ -49,14 +49,14 @@ def value_of(under: bytes) -> bytes:
     )
 
 
-def seen_of_dots(dots: list[bytes]) -> Seen:
-    seen = Seen()
+def seen_of_dots(dots: list[bytes]) -> DotSet:
+    seen = DotSet()
     for each in dots:
         seen.add(each)
     return seen
 
 
-def dots_of(seen: Seen) -> set[bytes]:
+def dots_of(seen: DotSet) -> set[bytes]:
     """The plain set of dots that ``seen`` stands for."""
     return {
         make_dot(each, counter)

@@ -32,7 +32,7 @@ from kvorum.errors import PASSING, CommandFailed, KvorumError, Overloaded
 from kvorum.model.cluster.regions import entries_of
 from kvorum.model.merkle import LEAF_BYTES, LEAVES
 from kvorum.model.records.merge import merge
-from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.retry import Patience
 from kvorum.wire.messages.backup import CopyAnswer, CopyQuery, HashesAnswer, HashesQuery
 
@@ -357,6 +357,8 @@ class PartitionCopier:
             record = row.record
             for other in others:
                 record = merge(record, other.record)
-            self._file.add([(row.engine_key, pack_copy(NO_OWN, row.partition_key, record))])
+            self._file.add(
+                [(row.engine_key, encode_stored_record(NO_LOCAL_DOT, row.partition_key, record))]
+            )
         [snapshot] = self._file.finish()
         return self._known.setdefault((snapshot.leaf, snapshot.hash), snapshot)

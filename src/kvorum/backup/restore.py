@@ -29,7 +29,7 @@ from kvorum.errors import PASSING, CommandFailed, KvorumError, NotAllowed, Setti
 from kvorum.model.cluster.regions import views_of
 from kvorum.model.cluster.topology import Member, Topology
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SORT_KEY_OFFSET, TABLE_ID_OFFSET
-from kvorum.model.records.merge import alive, encode, seen_of
+from kvorum.model.records.merge import encode, seen_of, values_by_dot
 from kvorum.model.tables import DEFAULT_TABLE, FIXED, TABLE_NAME, TableOptions
 from kvorum.retry import Patience
 from kvorum.wire.client_frames import TOMBSTONE, WHOLE_RECORD
@@ -304,7 +304,7 @@ def split_record(record: bytes) -> Iterable[bytes]:
     """
     if len(record) <= PART_BYTES:
         return [record]
-    seen, values = seen_of(record), alive(record)
+    seen, values = seen_of(record), values_by_dot(record)
     if len(values) == 1:
         return [record]
     return [

@@ -157,15 +157,15 @@ _hints = get_type_hints(TableOptions, include_extras=True)
 OPTION_TYPES: Final[dict[str, Any]] = {
     name: get_args(_hints[name])[0] for name in TableSettings.__struct_fields__ if name in _hints
 }
-_STORED: Final[dict[str, Any]] = {"resolution": Resolution, "durability": Durability}
+_ENUM_SETTINGS: Final[dict[str, Any]] = {"resolution": Resolution, "durability": Durability}
 
 
 def checked_options(options: Mapping[str, object]) -> dict[str, Any]:
     """Validate options and convert them for a message. Raises ``ValueError`` if one is invalid."""
-    return {name: _checked(name, option) for name, option in options.items()}
+    return {name: _check_option(name, option) for name, option in options.items()}
 
 
-def _checked(name: str, option: object) -> Any:
+def _check_option(name: str, option: object) -> Any:
     if name not in OPTION_TYPES:
         raise ValueError(
             f"a table has no setting {name!r}; the settings are {', '.join(OPTION_TYPES)}"
@@ -175,10 +175,10 @@ def _checked(name: str, option: object) -> Any:
     try:
         return msgspec.convert(option, OPTION_TYPES[name])
     except msgspec.ValidationError:
-        raise ValueError(_refusal(name, option)) from None
+        raise ValueError(_option_error(name, option)) from None
 
 
-def _refusal(name: str, option: object) -> str:
+def _option_error(name: str, option: object) -> str:
     kind, bounds = get_args(OPTION_TYPES[name])
     if kind is int:
         return f"{name}={option!r}: must be a whole number from {bounds.ge} to {bounds.le}"
@@ -191,16 +191,18 @@ def _refusal(name: str, option: object) -> str:
 def with_options(settings: TableSettings, options: Mapping[str, object]) -> TableSettings:
     """Return ``settings`` with the options applied. Raises ``ValueError`` if one is invalid."""
     checked = checked_options(options)
-    for name in _STORED:
+    for name in _ENUM_SETTINGS:
         if name in checked:
-            checked[name] = _STORED[name][checked[name].upper()]
+            checked[name] = _ENUM_SETTINGS[name][checked[name].upper()]
     return msgspec.structs.replace(settings, **checked)
 
 
 def options_of(settings: TableSettings) -> dict[str, Any]:
     """Return all settings as options, with the names and values that users see."""
     return {
-        name: getattr(settings, name).name.lower() if name in _STORED else getattr(settings, name)
+        name: getattr(settings, name).name.lower()
+        if name in _ENUM_SETTINGS
+        else getattr(settings, name)
         for name in OPTION_TYPES
     }
 
@@ -216,10 +218,10 @@ def settings_problem(settings: TableSettings, n: int) -> str:
         return f"table id: must be {TABLE_ID_BYTES} bytes, not {len(settings.id)}"
     if settings.dropped and settings.id == DEFAULT_TABLE_ID:
         return f"table {DEFAULT_TABLE!r} cannot be dropped"
-    for letter, wanted in (("r", settings.r), ("w", settings.w)):
-        if not 1 <= wanted <= n:
+    for letter, quorum in (("r", settings.r), ("w", settings.w)):
+        if not 1 <= quorum <= n:
             return (
-                f"{letter}={wanted}: must lie between 1 and n={n}, the cluster's replication factor"
+                f"{letter}={quorum}: must lie between 1 and n={n}, the cluster's replication factor"
             )
     if settings.resolution is Resolution.COUNTER and settings.ttl_seconds:
         return f"ttl_seconds={settings.ttl_seconds}: counters do not expire, so leave it out"
@@ -228,8 +230,8 @@ def settings_problem(settings: TableSettings, n: int) -> str:
         return f"version {settings.version}: the timestamp or member id is out of range"
     try:
         for name in OPTION_TYPES:
-            if name not in _STORED:  # The decoder has already validated the enum settings.
-                _checked(name, getattr(settings, name))
+            if name not in _ENUM_SETTINGS:  # The decoder has already validated the enum settings.
+                _check_option(name, getattr(settings, name))
     except ValueError as error:
         return str(error)
     return ""
@@ -307,13 +309,13 @@ class TableRegistry:
             # A correct node never sends this, because the default table cannot be dropped or
             # renamed.
             return False
-        held = self._by_id.get(settings.id)
-        if held is not None and _rank(settings) <= _rank(held):
+        current = self._by_id.get(settings.id)
+        if current is not None and _rank(settings) <= _rank(current):
             return False
         self._by_id[settings.id] = settings
         self._version = 0
-        if held is not None and not held.dropped:
-            self._forget_name(held)
+        if current is not None and not current.dropped:
+            self._forget_name(current)
         if settings.dropped:
             self.dropped_ids[settings.id] = None
         else:
@@ -327,16 +329,16 @@ class TableRegistry:
             ids.sort()
         return True
 
-    def _forget_name(self, held: TableSettings) -> None:
-        del self._live[held.id]
-        outdated = self.plain.pop(held.id, None)
+    def _forget_name(self, settings: TableSettings) -> None:
+        del self._live[settings.id]
+        outdated = self.plain.pop(settings.id, None)
         if outdated is not None:
             outdated.is_current = False
-        self.clocked.pop(held.id, None)
-        ids = self._by_name[held.name]
-        ids.remove(held.id)
+        self.clocked.pop(settings.id, None)
+        ids = self._by_name[settings.name]
+        ids.remove(settings.id)
         if not ids:
-            del self._by_name[held.name]
+            del self._by_name[settings.name]
 
     def by_id(self, table_id: bytes) -> TableSettings | None:
         """Return the settings of a table id, even if the table was dropped."""
@@ -374,10 +376,10 @@ class TableRegistry:
     def version(self) -> int:
         """A hash of all settings, which is equal on nodes that know the same settings."""
         if not self._version:
-            known = msgspec.msgpack.encode(
+            encoded = msgspec.msgpack.encode(
                 [msgspec.Raw(encode_settings(settings)) for settings in self.all_settings()]
             )
-            digest = blake2b(known, digest_size=VERSION_BYTES).digest()
+            digest = blake2b(encoded, digest_size=VERSION_BYTES).digest()
             self._version = int.from_bytes(digest, "little") | 1
         return self._version
 

@@ -180,7 +180,7 @@ class ClockLease:
         lease = shared.clock.needs_lease(shared.env.wall)
         if not lease:
             return
-        shared.clock.take_back(lease)
+        shared.clock.lower_lease(lease)
         if not shared.store.volatile:
             shared.store.put(KEY_LEASE, lease.to_bytes(8, "big"))
         self._pending = lease

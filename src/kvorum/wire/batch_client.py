@@ -40,7 +40,7 @@ from mypy_extensions import i64, mypyc_attr
 from kvorum.model.binary import Unpack, u32, u64
 from kvorum.model.latency_estimator import LatencyEstimator
 from kvorum.model.records.stored_record import HEAD_BYTES as COPY_HEAD_BYTES
-from kvorum.model.records.stored_record import NO_OWN, with_own
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, with_local_dot
 from kvorum.wire.framing import BATCH, FrameInvalid, pack_length
 
 # The types of operation in a batch.
@@ -121,7 +121,7 @@ def pack_put(key: bytes, copy: bytes, epoch: int, generation: int, op: int = OP_
     """Encode a put of a stored record as a batch operation, omitting this node's local actor."""
     writer = _start_op(op, key, len(copy), epoch, generation)
     write_i32_le(writer, read_i32_le(copy, 0))
-    writer.write(NO_OWN)
+    writer.write(NO_LOCAL_DOT)
     writer.write(copy[COPY_HEAD_BYTES:])
     return writer.getvalue()
 
@@ -150,7 +150,7 @@ def pack_hint(
     """
     size = HINT_BYTES + len(copy)
     head = pack_op_header(OP_HINT, 0, len(key), size, epoch, generation)
-    return b"".join((head, key, _pack_hint(owner, w, disks), with_own(copy, NO_OWN)))
+    return b"".join((head, key, _pack_hint(owner, w, disks), with_local_dot(copy, NO_LOCAL_DOT)))
 
 
 def pack_range(key: bytes, query: bytes, epoch: int, generation: int) -> bytes:

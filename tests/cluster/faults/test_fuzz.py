@@ -25,7 +25,7 @@ from kvorum.client.net.addresses import Address
 from kvorum.client.sync_client import Client
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.key_hashing import engine_key
-from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.wire.batch_client import Link
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import (
@@ -243,11 +243,15 @@ def _real_batches(topology: Topology) -> list[bytes]:
             name = b"fuzzed %d" % number
             key = engine_key(topology.hash_key, table, name, b"")
             for record in RECORDS.values():
-                link.put(key, pack_copy(NO_OWN, name, record), 1, 0, RecordingHandler())
+                link.put(
+                    key, encode_stored_record(NO_LOCAL_DOT, name, record), 1, 0, RecordingHandler()
+                )
                 link.get(key, 1, 0, RecordingHandler())
                 batches += link.take_frames(0)
         for record in RECORDS.values():
-            link.put(key, pack_copy(NO_OWN, name, record), 1, 0, RecordingHandler())
+            link.put(
+                key, encode_stored_record(NO_LOCAL_DOT, name, record), 1, 0, RecordingHandler()
+            )
         batches += link.take_frames(0)
     return batches
 

@@ -25,7 +25,7 @@ from kvorum.model.merkle import MerkleTrees, leaf_of
 from kvorum.model.quorum import ENOUGH
 from kvorum.model.records import merge as siblings
 from kvorum.model.records.record import EXPIRES, Value, split_values
-from kvorum.model.records.stored_record import NO_OWN, own_dot, with_own
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, local_dot_of, with_local_dot
 from kvorum.model.records.version_vector import make_actor
 from kvorum.protocol.anti_entropy.merkle_diff import MerkleDiff, Work
 from kvorum.protocol.anti_entropy.sessions import AntiEntropy
@@ -161,7 +161,9 @@ def pops_abandoned_entries_early(patch: Patch) -> None:
 def overwrites_instead_of_merging(patch: Patch) -> None:
     def keep(self: Merger, key: bytes, copy: bytes) -> bool:
         held = self._records.get(key)
-        self._records.write(key, held, with_own(copy, own_dot(held) if held else NO_OWN))
+        self._records.write(
+            key, held, with_local_dot(copy, local_dot_of(held) if held else NO_LOCAL_DOT)
+        )
         return True
 
     patch.setattr(Merger, "merge_received", keep)
@@ -186,7 +188,7 @@ def forgets_tombstones(patch: Patch) -> None:
 
     def read(self: ReplicaHandler, key: bytes, partition_key: bytes) -> bytes | None:
         record = honest(self, key, partition_key)
-        if record and all(Value(one).tombstone for one in siblings.alive(record).values()):
+        if record and all(Value(one).tombstone for one in siblings.values_by_dot(record).values()):
             self._records.forget(key, self._records.get(key))
             return None
         return record
@@ -211,14 +213,14 @@ def never_reaps_what_expires(patch: Patch) -> None:
 
 @convicted_of("expired early", seed=2)
 def takes_values_for_expired_too_early(patch: Patch) -> None:
-    honest = get.encode_shown
-    patch.setattr(get, "encode_shown", lambda record, now: honest(record, now + SECOND))
+    honest = get.encode_visible
+    patch.setattr(get, "encode_visible", lambda record, now: honest(record, now + SECOND))
 
 
 @convicted_of("outlived", seed=2)
 def shows_what_has_expired(patch: Patch) -> None:
-    honest = get.encode_shown
-    patch.setattr(get, "encode_shown", lambda record, now: honest(record, 0))
+    honest = get.encode_visible
+    patch.setattr(get, "encode_visible", lambda record, now: honest(record, 0))
 
 
 @convicted_of("reaped early", seed=2)
@@ -244,7 +246,7 @@ def prefers_the_left_side(patch: Patch) -> None:
     def union(left: bytes, right: bytes) -> bytes:
         seen = siblings.seen_of(left)
         seen.merge(siblings.seen_of(right))
-        return siblings.encode(seen, siblings.alive(left) or siblings.alive(right))
+        return siblings.encode(seen, siblings.values_by_dot(left) or siblings.values_by_dot(right))
 
     patch.setattr(merge_remote, "merge", union)
     patch.setattr(siblings, "merge", union)
@@ -292,7 +294,7 @@ def merges_what_is_superseded(patch: Patch) -> None:
     def union(left: bytes, right: bytes) -> bytes:
         seen = siblings.seen_of(left)
         seen.merge(siblings.seen_of(right))
-        return siblings.encode(seen, siblings.alive(left) | siblings.alive(right))
+        return siblings.encode(seen, siblings.values_by_dot(left) | siblings.values_by_dot(right))
 
     patch.setattr(merge_remote, "merge", union)
 

@@ -8,7 +8,7 @@ from kvorum.client.api import crdt_types
 from kvorum.client.arguments import PutOptions
 from kvorum.model.records import merge
 from kvorum.model.records.record import NO_PUT_ID, Value, pack_value, split_values
-from kvorum.model.records.version_vector import Seen
+from kvorum.model.records.version_vector import DotSet
 from kvorum.protocol.replicas import version_writer
 from kvorum.protocol.replicas.version_writer import VersionWriter
 from kvorum.protocol.requests import put, validation
@@ -32,8 +32,8 @@ def drops_the_other_elements(patch: Patch) -> None:
     """A change replaces the whole record, as a put does."""
 
     def spoil(record: bytes, read: bytes, made: bytes) -> bytes:
-        old = merge.alive(record) if record else {}
-        alive = merge.alive(made)
+        old = merge.values_by_dot(record) if record else {}
+        alive = merge.values_by_dot(made)
         new = {dot: value for dot, value in alive.items() if dot not in old}
         return merge.encode(merge.seen_of(made), new or alive)
 
@@ -47,7 +47,7 @@ def claims_to_have_replaced_all_that_it_read(patch: Patch) -> None:
         seen = merge.seen_of(made)
         if read:
             seen.merge(merge.seen_of(read))
-        return merge.encode(seen, merge.alive(made))
+        return merge.encode(seen, merge.values_by_dot(made))
 
     _changes_by(patch, spoil)
 
@@ -59,7 +59,7 @@ def continues_every_slot(patch: Patch) -> None:
     """A store goes on from slots that it merely finds, though their owners do so, too."""
 
     def counted(record: bytes, amount: int, dot: bytes, clock: int) -> bytes:
-        found = Seen()
+        found = DotSet()
         for value in map(Value, split_values(record) if record else []):
             if not value.tombstone:
                 amount += int.from_bytes(value.data, "little", signed=True)
@@ -81,7 +81,7 @@ def forgets_the_slots_that_it_deletes(patch: Patch) -> None:
     """A delete covers the slots that it has read, and their stores go on from the old sums."""
 
     def cleared(record: bytes, read: bytes, dot: bytes, clock: int) -> bytes:
-        seen = Seen()
+        seen = DotSet()
         for each in (record, read):
             if each:
                 seen.merge(merge.seen_of(each))

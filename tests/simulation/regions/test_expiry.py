@@ -53,7 +53,7 @@ def dates_what_it_drops_anew(patch: Patch) -> None:
 
 def drops_all_that_expires(patch: Patch) -> None:
     patch.setattr(
-        record_store, "gone_at", lambda record, skew: 0 if record[1] & EXPIRES else 1 << 63
+        record_store, "reapable_at", lambda record, skew: 0 if record[1] & EXPIRES else 1 << 63
     )
     patch.setattr(
         record_store,

@@ -1,7 +1,7 @@
 """A node that keeps hints, for tests of what becomes of them."""
 
 from kvorum.config import NodeConfig
-from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.protocol.hints.hint_store import Hints
 from tests.support.fakes.recording import OneNode
 from tests.support.records import BOOK
@@ -35,5 +35,5 @@ class Keeper(OneNode):
         self, name: bytes, record: bytes = BOOK, owner: int = 2, w: int = 1, disks: int = 0
     ) -> int:
         """Take one more hint, if there is room; the status."""
-        copy = pack_copy(NO_OWN, name, record)
+        copy = encode_stored_record(NO_LOCAL_DOT, name, record)
         return self.hints.keep_hint(self.key(name), owner, w, disks, copy)

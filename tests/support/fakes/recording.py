@@ -19,7 +19,7 @@ from kvorum.features.registry import FEATURES
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Member, Topology, encode_topology
 from kvorum.model.key_hashing import engine_key
-from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.clock_monitor import PeerClocks
 from kvorum.protocol.core import Core
@@ -506,7 +506,7 @@ class OneNode:
     def hold(self, partition_key: bytes = b"alice", record: bytes = BOOK) -> bytes:
         """Have the node hold a record that others have made; its engine key."""
         key = self.key(partition_key)
-        copy = pack_copy(NO_OWN, partition_key, record)
+        copy = encode_stored_record(NO_LOCAL_DOT, partition_key, record)
         self.node.records.write(key, self.store.get(key), copy)
         return key
 

@@ -16,7 +16,7 @@ from kvorum.model.records.hybrid_clock import HybridClock
 from kvorum.model.records.merge import context_after_put, seen_of
 from kvorum.model.records.record import LWW as LWW_RECORD
 from kvorum.model.records.record import check_record, first_record, highest_clock
-from kvorum.model.records.stored_record import NO_OWN, pack_copy, record_of
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record, record_of
 from kvorum.model.records.version_vector import make_dot
 from kvorum.model.tables import TableSettings
 from kvorum.protocol.background_scheduler import BackgroundScheduler
@@ -215,7 +215,9 @@ class OneReplica:
     def receive(self, record: bytes | None) -> None:
         """Take a record that another replica sent."""
         if record is not None:
-            self.merger.merge_received(KEY, pack_copy(NO_OWN, PARTITION_KEY, record))
+            self.merger.merge_received(
+                KEY, encode_stored_record(NO_LOCAL_DOT, PARTITION_KEY, record)
+            )
             assert self.record is not None
             check_record(self.record)
 

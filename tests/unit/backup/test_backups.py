@@ -19,7 +19,7 @@ from kvorum.errors import BadRequest, CommandFailed, InUse, SettingsInvalid
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.records.merge import merge
 from kvorum.model.records.record import first_record
-from kvorum.model.records.stored_record import NO_OWN, pack_copy, record_of
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record, record_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.testing import Cluster, clients
 from tests.support.records import dot, value
@@ -84,7 +84,7 @@ def held(cluster: Cluster) -> dict[bytes, bytes]:
 def receive(cluster: Cluster, node: str, key: bytes, record: bytes) -> None:
     """Let one owner alone have a record."""
     process = process_of(cluster, node)
-    copy = pack_copy(NO_OWN, key, record)
+    copy = encode_stored_record(NO_LOCAL_DOT, key, record)
     with cluster.turns:
         process.run_turn(partial(process.node.merger.keep, place_of(cluster, key), copy))
 
@@ -291,7 +291,10 @@ def test_records_of_one_leaf_may_be_more_than_fits_in_memory(tmp_path: Path) -> 
     def rows() -> Iterator[tuple[bytes, bytes]]:
         for number in range(6):
             record = first_record(value(dot(1, 1), b"%d" % number * (FRAME_BYTES // 3)))
-            yield b"\x01" + bytes(32) + b"%d" % number, pack_copy(NO_OWN, b"key", record)
+            yield (
+                b"\x01" + bytes(32) + b"%d" % number,
+                encode_stored_record(NO_LOCAL_DOT, b"key", record),
+            )
 
     path = tmp_path / "a.data"
     file = DataFile(path, 0, writes=True)

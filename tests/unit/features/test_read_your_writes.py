@@ -8,7 +8,7 @@ from kvorum.errors import BAD_CONTEXT, BAD_REQUEST, OVERLOADED, QUORUM_NOT_MET, 
 from kvorum.features.read_your_writes import ReadYourWrites
 from kvorum.model.cluster.peer_selection import on_demand_members
 from kvorum.model.records.causal_context import ABSENT, context_of_dots
-from kvorum.model.records.version_vector import Seen
+from kvorum.model.records.version_vector import DotSet
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.wire.batch_client import OK
 from kvorum.wire.client_frames import CHANGE, TOMBSTONE
@@ -241,7 +241,7 @@ def test_a_context_from_before_a_table_was_dropped_is_refused() -> None:
 
 def test_a_forged_context_costs_two_rounds() -> None:
     one = OneNode().connect()
-    seen = Seen()
+    seen = DotSet()
     seen.add(b"nobody's one" + b"\0\0\0\5")
     one.question(query(context_of_dots(one.key(), seen, 0)))
     for _ in range(2):
@@ -253,7 +253,7 @@ def test_a_forged_context_costs_two_rounds() -> None:
 
 def test_a_member_that_refuses_connections_is_tried_once_in_a_round() -> None:
     one = OneNode().connect(2)
-    seen = Seen()
+    seen = DotSet()
     seen.add(b"nobody's one" + b"\0\0\0\5")
     one.question(query(context_of_dots(one.key(), seen, 0)))
     one.answers(2, OK)
@@ -267,7 +267,7 @@ def asking_far(*connected: int) -> OneNode:
     one = OneNode(topology=some_topology(4, 2, regions=("eu", "us"))).connect(*connected)
     everything = range(one.ring.partitions)
     one.node.catch_up.on_synced(2, [*everything], whole=everything)
-    seen = Seen()
+    seen = DotSet()
     seen.add(dot(8, 1))
     one.question(query(context_of_dots(one.key(), seen, 0)))
     assert not one.asked(2)
@@ -295,7 +295,7 @@ def test_members_of_another_region_that_are_on_call_are_connected_for_the_next_r
     key = next(each for each in keys if one.owners_of(each) == holders[:1])
     near = [each for each in holders if not one.ring.is_remote(each)]
     far = next(each for each in holders if each not in near and each in one.env.on_demand)
-    seen = Seen()
+    seen = DotSet()
     seen.add(dot(8, 1))
     for member in near:
         one.env.link_to(member)

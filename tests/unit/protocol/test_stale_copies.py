@@ -6,7 +6,7 @@ from kvorum.errors import BAD_REQUEST
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.records.hint import Hint
 from kvorum.model.records.record import Value, first_record, record_digest, split_values
-from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION, NOT_READY
 from kvorum.protocol.replicas.reap_generations import CONFIRM_TIMEOUT_US, make_generation
 from kvorum.protocol.replicas.scanner import ROWS_MAX
@@ -27,7 +27,7 @@ from tests.support.records import dot, value
 
 
 def stored(name: bytes, store: int = 8, data: bytes = b"book") -> bytes:
-    return pack_copy(NO_OWN, name, first_record(value(dot(store, 1), data)))
+    return encode_stored_record(NO_LOCAL_DOT, name, first_record(value(dot(store, 1), data)))
 
 
 def values_of(record: bytes) -> list[bytes]:

@@ -57,7 +57,12 @@ from kvorum.model.records.record import (
     pack_value,
     record_flags,
 )
-from kvorum.model.records.stored_record import NO_OWN, pack_copy, partition_key_of, record_of
+from kvorum.model.records.stored_record import (
+    NO_LOCAL_DOT,
+    encode_stored_record,
+    partition_key_of,
+    record_of,
+)
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, record_latency
@@ -377,7 +382,7 @@ class AtomicRequests(TableKind):
                 assert put is not None
                 # Log the refusal, so that every duplicate of the put gets the same response.
                 if put.again & AGAIN:
-                    stored = pack_copy(NO_OWN, put.partition_key, record)
+                    stored = encode_stored_record(NO_LOCAL_DOT, put.partition_key, record)
                     records = [(request.key, stored)] if record else []
                     leader.append(put.put_id, records, REFUSED)
                 leader.wait_for_commit(request, put.again & AGAIN != 0)
@@ -561,9 +566,9 @@ class AtomicRequests(TableKind):
         flags: int,
         previous: bytes = b"",
     ) -> None:
-        records = [(key, pack_copy(NO_OWN, partition_key, record))]
+        records = [(key, encode_stored_record(NO_LOCAL_DOT, partition_key, record))]
         if is_alive(previous):
-            records.append((key, pack_copy(NO_OWN, partition_key, previous)))
+            records.append((key, encode_stored_record(NO_LOCAL_DOT, partition_key, previous)))
             flags |= HAS_PREVIOUS
         leader.append(put_id, records, flags)
 

@@ -16,7 +16,7 @@ from typing import Final
 from kvorum.errors import BadRequest, Overloaded
 from kvorum.features.backup.last_backup import LastBackup
 from kvorum.model.merkle import LEAVES, NO_LEAF, leaf_start, spans_of
-from kvorum.model.records.stored_record import NO_OWN, with_own
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, with_local_dot
 from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import RECORD_READ, RUN_SENT, Task
 from kvorum.protocol.core import Core
@@ -133,7 +133,7 @@ class BackupReader(Task, Feature):
                     client.refuse(query.request, problem)
                     return
                 for key, copy in chunk:
-                    rows.append((key, with_own(copy, NO_OWN)))
+                    rows.append((key, with_local_dot(copy, NO_LOCAL_DOT)))
                     size += len(key) + len(copy)
                 yield scanner.cost + len(chunk) * RUN_SENT
         self._send_page(client, query, rows, b"")

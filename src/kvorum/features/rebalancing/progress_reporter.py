@@ -17,7 +17,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvorum.model.cluster.topology import Word
-from kvorum.model.records.stored_record import NO_OWN, with_own
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, with_local_dot
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.partition_state import WRITABLE_STATES, Partition, ReplicaRole
@@ -194,6 +194,6 @@ class ProgressReporter:
         generation = core.partitions.current[number]
         for owner in list(confirmations.awaited):
             if not _Confirmation(core, confirmations, owner, key).send(
-                with_own(copy, NO_OWN), generation
+                with_local_dot(copy, NO_LOCAL_DOT), generation
             ):
                 confirmations.failed = True

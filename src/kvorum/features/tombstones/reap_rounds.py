@@ -34,9 +34,14 @@ from typing import Final, NamedTuple
 
 from kvorum.features.tombstones.reap_scan import ReapScan
 from kvorum.model.keyspace import SPACE_RAISED
-from kvorum.model.records.reapable import dead_actors, without_actors
+from kvorum.model.records.reapable import retired_actors, without_actors
 from kvorum.model.records.record import record_digest
-from kvorum.model.records.stored_record import NO_OWN, own_dot, record_offset, with_own
+from kvorum.model.records.stored_record import (
+    NO_LOCAL_DOT,
+    local_dot_of,
+    record_offset,
+    with_local_dot,
+)
 from kvorum.model.records.version_vector import ACTOR_BYTES
 from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_READ, RECORD_RECEIVED, Task
@@ -150,7 +155,7 @@ class ReapRound:
             active_actors = {
                 statement.local_actor: None for statement in statements if statement.local_actor
             }
-            retired = dead_actors(record, active_actors)
+            retired = retired_actors(record, active_actors)
             if retired:
                 self.reaped.append(ReapedKey(key, version, retired))
 
@@ -466,7 +471,7 @@ class ReapRounds(Task):
         if not stored:
             return KeyReport(b"", has_hint=stray)
         record = stored[record_offset(stored) :]
-        own = own_dot(stored)
+        own = local_dot_of(stored)
         own_actor = own[:ACTOR_BYTES] if own[:8] == core.store.store_id else b""
         is_reapable = core.records.is_reapable(
             key, record, expired_by
@@ -567,8 +572,8 @@ class ReapRounds(Task):
         counters = core.env.counters
         if reaped.retired:
             remaining = without_actors(stored[offset:], reaped.retired)
-            if own_dot(stored)[:ACTOR_BYTES] in reaped.retired:
-                head = with_own(stored[:offset], NO_OWN)
+            if local_dot_of(stored)[:ACTOR_BYTES] in reaped.retired:
+                head = with_local_dot(stored[:offset], NO_LOCAL_DOT)
             else:
                 head = stored[:offset]
             core.records.write(key, stored, head + remaining)

@@ -17,7 +17,7 @@ time. Readers never see expired values, whether or not they have been scanned.
 
 from typing import Final
 
-from kvorum.model.records.reapable import NEVER, gone_at
+from kvorum.model.records.reapable import NEVER, reapable_at
 from kvorum.model.records.record import EXPIRES
 from kvorum.model.records.stored_record import record_of
 from kvorum.overrides import override
@@ -145,7 +145,7 @@ class ReapScan(Task):
                 kind = core.kind_of(key)
                 if kind is not None:
                     kind.on_expired(key, copy)
-                    ends = gone_at(record_of(copy), 0)
+                    ends = reapable_at(record_of(copy), 0)
                     if ends > expired_by:
                         # This kind of table deletes expired values itself, even while another
                         # region is down.

@@ -24,7 +24,7 @@ from kvorum.model.records.version_vector import (
     DOT_BYTES,
     ENTRY_BYTES,
     RUN_BYTES,
-    Seen,
+    DotSet,
     descends,
     is_canonical,
 )
@@ -82,7 +82,7 @@ def context_of_record(engine_key: bytes, data: bytes, clock: int, offset: int = 
     return writer.getvalue()
 
 
-def context_of_dots(engine_key: bytes, seen: Seen, clock: int) -> bytes:
+def context_of_dots(engine_key: bytes, seen: DotSet, clock: int) -> bytes:
     """Return the context for a set of dots."""
     entry_count, run_count, encoded = seen.encode()
     digest = key_digest(engine_key)
@@ -140,10 +140,10 @@ def context_clock(context: bytes) -> int:
     return clock
 
 
-def context_dots(context: bytes) -> Seen:
+def context_dots(context: bytes) -> DotSet:
     """Return the set of dots in the context."""
     _, _, entry_count, run_count, _, _, _ = _unpack_head(context, 0)
-    return Seen.decode(context, HEAD_BYTES, entry_count, run_count)
+    return DotSet.decode(context, HEAD_BYTES, entry_count, run_count)
 
 
 def has_seen(record: bytes, context: bytes) -> bool:

@@ -34,7 +34,7 @@ from kvorum.model.records.record import (
     record_flags,
     split_values,
 )
-from kvorum.model.records.version_vector import ACTOR_BYTES, DOT_BYTES, Seen
+from kvorum.model.records.version_vector import ACTOR_BYTES, DOT_BYTES, DotSet
 
 SUM_MAX: Final = (1 << 63) - 1
 SUM_BYTES: Final = 8
@@ -67,7 +67,7 @@ def increment_counter(record: bytes, amount: int, dot: bytes, clock: int) -> byt
     values = split_values(record) if record else []
     slots: Slots = {}
     carried: Slots = {}  # The slots of the replaced values, which the new value must carry.
-    replaced = Seen()
+    replaced = DotSet()
     for value in map(Value, values):
         if not value.tombstone:
             value_slots = _slots_of(value)
@@ -90,7 +90,7 @@ def clear_counter(record: bytes, read: bytes, dot: bytes, clock: int) -> bytes:
     from replicas.
     """
     seen: Slots = {}
-    replaced = Seen()
+    replaced = DotSet()
     for source in (record, read):
         if source:
             slots, deleted = _decode_slots(source)

@@ -37,7 +37,7 @@ from kvorum.model.records.record import (
     split_values,
     unpack_value_lengths,
 )
-from kvorum.model.records.version_vector import DOT_BYTES, Seen, next_dot
+from kvorum.model.records.version_vector import DOT_BYTES, DotSet, next_dot
 
 MAP: Final = Resolution.MAP
 NO_DOT: Final = bytes(DOT_BYTES)
@@ -135,7 +135,7 @@ def apply_element_change(
     """
     if read and read != record:
         record = merge(record, read) if record else read
-    seen = seen_of(record) if record else Seen()
+    seen = seen_of(record) if record else DotSet()
     head = _pack_times(clock, expiry) + put_id
     new: list[bytes] = []
     last = dot

@@ -18,7 +18,13 @@ from typing import Final
 
 from kvorum.model.records.merge import merge
 from kvorum.model.records.record import supersedes_at
-from kvorum.model.records.stored_record import HEAD_BYTES, NO_OWN, own_dot, record_offset, with_own
+from kvorum.model.records.stored_record import (
+    HEAD_BYTES,
+    NO_LOCAL_DOT,
+    local_dot_of,
+    record_offset,
+    with_local_dot,
+)
 
 FORMAT: Final = 1
 
@@ -93,8 +99,8 @@ def merge_stored_records(local: bytes, received: bytes) -> bytes:
     if supersedes_at(local, offset, received, offset):
         return local
     if supersedes_at(received, offset, local, offset):
-        local_dot = own_dot(local)
-        return received if local_dot == NO_OWN else with_own(received, local_dot)
+        local_dot = local_dot_of(local)
+        return received if local_dot == NO_LOCAL_DOT else with_local_dot(received, local_dot)
     return local[:offset] + merge(local[offset:], received[offset:])
 
 

@@ -25,7 +25,7 @@ from collections.abc import Sequence
 from typing import Final
 
 # How far a lease extends beyond the wall clock. This is much longer than a disk sync takes.
-LEASE_SPAN: Final = 10_000_000
+LEASE_SPAN_US: Final = 10_000_000
 # A clock that is far ahead of the wall clock extends its lease by only 1/STEPS of the span.
 STEPS: Final = 100
 
@@ -38,7 +38,7 @@ class HybridClock:
 
     __slots__ = ("last", "lease", "lease_span", "max_clock_skew")
 
-    def __init__(self, floor: int, max_clock_skew: int, lease_span: int = LEASE_SPAN) -> None:
+    def __init__(self, floor: int, max_clock_skew: int, lease_span: int = LEASE_SPAN_US) -> None:
         """Start above ``floor``: the lease on disk, or the last timestamp before a
         clean shutdown.
         """
@@ -79,7 +79,7 @@ class HybridClock:
             return 0
         return max(wall + span, self.last + step)
 
-    def take_back(self, lease: int) -> None:
+    def lower_lease(self, lease: int) -> None:
         """Lower the lease to ``lease``, which is about to replace a higher one on disk."""
         if lease < self.lease:
             self.lease = lease

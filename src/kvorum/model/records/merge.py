@@ -28,25 +28,25 @@ from kvorum.model.records.record import (
     split_values,
     values_offset,
 )
-from kvorum.model.records.version_vector import DOT_BYTES, Seen
+from kvorum.model.records.version_vector import DOT_BYTES, DotSet
 
 # Only a record with both of these flags can contain expired values whose data was dropped.
-DROPPED: Final = EXPIRES | HAS_TOMBSTONE
+DATA_DROPPED_FLAGS: Final = EXPIRES | HAS_TOMBSTONE
 
 
-def seen_of(record: bytes) -> Seen:
+def seen_of(record: bytes) -> DotSet:
     """Return the set of dots that a record has seen."""
     _, _, entry_count, run_count, _ = head_of(record)
-    return Seen.decode(record, HEAD_BYTES, entry_count, run_count)
+    return DotSet.decode(record, HEAD_BYTES, entry_count, run_count)
 
 
-def encode(seen: Seen, values: dict[bytes, bytes]) -> bytes:
+def encode(seen: DotSet, values: dict[bytes, bytes]) -> bytes:
     """Encode a record from its set of dots and its encoded values, which are keyed by dot."""
     ordered = [values[dot] for dot in sorted(values)]
     return assemble(0, *seen.encode(), ordered)
 
 
-def alive(record: bytes) -> dict[bytes, bytes]:
+def values_by_dot(record: bytes) -> dict[bytes, bytes]:
     """Return the encoded values of a record, including tombstones, keyed by dot."""
     return {value[:DOT_BYTES]: value for value in split_values(record)}
 
@@ -64,13 +64,13 @@ def merge(left: bytes, right: bytes) -> bytes:
             return right if left[1] & HAS_TOMBSTONE else left
         return left if order_of(left) > order_of(right) else right
     left_seen, right_seen = seen_of(left), seen_of(right)
-    left_alive, right_alive = alive(left), alive(right)
+    left_values, right_values = values_by_dot(left), values_by_dot(right)
     values: dict[bytes, bytes] = {}
-    for dot, value in left_alive.items():
-        if dot in right_alive or not right_seen.covers(dot):
+    for dot, value in left_values.items():
+        if dot in right_values or not right_seen.covers(dot):
             values[dot] = value
-    for dot, value in right_alive.items():
-        if dot in left_alive:
+    for dot, value in right_values.items():
+        if dot in left_values:
             # For a tombstone, keep the left version, which may still have its data.
             if not is_tombstone(value):
                 values[dot] = value
@@ -80,7 +80,7 @@ def merge(left: bytes, right: bytes) -> bytes:
     return encode(left_seen, values)
 
 
-def update(record: bytes | None, context: Seen | None, value: bytes) -> bytes:
+def update(record: bytes | None, context: DotSet | None, value: bytes) -> bytes:
     """Return ``record`` after a put of the encoded ``value``, which has a new dot, with
     ``context``.
 
@@ -88,10 +88,10 @@ def update(record: bytes | None, context: Seen | None, value: bytes) -> bytes:
     remain as siblings. The context may also be newer. The record then learns of dots whose values
     it never had, and ignores those values if they arrive later.
     """
-    seen = Seen() if record is None else seen_of(record)
-    values = {} if record is None else alive(record)
+    seen = DotSet() if record is None else seen_of(record)
+    values = {} if record is None else values_by_dot(record)
     if context is not None:
-        values = {dot: kept for dot, kept in values.items() if not context.covers(dot)}
+        values = {dot: sibling for dot, sibling in values.items() if not context.covers(dot)}
         seen.merge(context)
     dot = value[:DOT_BYTES]
     seen.add(dot)
@@ -107,7 +107,7 @@ def update_lww(record: bytes | None, value: bytes) -> bytes:
     return record
 
 
-def knows_of(record: bytes, dot: bytes, clock: int) -> bool:
+def has_seen_write(record: bytes, dot: bytes, clock: int) -> bool:
     """Return whether a record has seen the write with this dot and timestamp.
 
     A last-write-wins record has seen every write that does not win against its value.
@@ -117,7 +117,7 @@ def knows_of(record: bytes, dot: bytes, clock: int) -> bool:
     return seen_of(record).covers(dot)
 
 
-def context_after_put(record: bytes, dot: bytes) -> Seen:
+def context_after_put(record: bytes, dot: bytes) -> DotSet:
     """Return the context for a writer whose put with ``dot`` produced ``record``.
 
     The context covers all dots of the record except those of the remaining siblings, which the
@@ -125,10 +125,10 @@ def context_after_put(record: bytes, dot: bytes) -> Seen:
     of all values that were already replaced. Including replaced values is harmless, and keeps the
     context small.
     """
-    return seen_of(record).without([other for other in alive(record) if other != dot])
+    return seen_of(record).without([other for other in values_by_dot(record) if other != dot])
 
 
-def shown_values(record: bytes, now: int) -> list[Value]:
+def visible_values(record: bytes, now: int) -> list[Value]:
     """Return the values of ``record`` as a reader sees them at ``now``, in microseconds.
 
     An expired value is returned as a tombstone. Equal values that have the same put id, or that
@@ -140,12 +140,12 @@ def shown_values(record: bytes, now: int) -> list[Value]:
     values = [Value(encoded) for encoded in split_values(record)]
     # Deduplication hashes every byte of the values, so skip it for a single value.
     if len(values) > 1:
-        first: dict[tuple[bytes, bool, bytes, bytes], Value] = {}
+        by_write: dict[tuple[bytes, bool, bytes, bytes], Value] = {}
         for value in values:
-            same = first.setdefault(value.write, value)
-            if same.expiry and not 0 < value.expiry <= same.expiry:
-                first[value.write] = value
-        values = list(first.values())
+            duplicate = by_write.setdefault(value.write, value)
+            if duplicate.expiry and not 0 < value.expiry <= duplicate.expiry:
+                by_write[value.write] = value
+        values = list(by_write.values())
     for value in values:
         if value.expiry and value.expiry <= now:
             value.tombstone = True
@@ -153,11 +153,11 @@ def shown_values(record: bytes, now: int) -> list[Value]:
     return values
 
 
-def encode_shown(record: bytes, now: int) -> bytes:
+def encode_visible(record: bytes, now: int) -> bytes:
     """Encode ``record`` for a response, with its values as ``visible_values`` returns them."""
     values: dict[bytes, bytes] = {}
-    shown = {value.dot: value for value in shown_values(record, now)}
-    for dot, encoded in alive(record).items():
+    shown = {value.dot: value for value in visible_values(record, now)}
+    for dot, encoded in values_by_dot(record).items():
         value = shown.get(dot)
         if value is None:
             continue
@@ -187,16 +187,16 @@ def without_data(record: bytes) -> bytes:
     return assemble(flags & LWW, entry_count, run_count, seen, values)
 
 
-def lacks_data(copy: bytes, offset: int) -> bool:
+def lacks_data(stored: bytes, offset: int) -> bool:
     """Return whether the record at ``offset`` has an expired value whose data was dropped."""
-    return record_flags(copy, offset) & DROPPED == DROPPED and any(
-        [is_tombstone(value) and Value(value).expiry for value in split_values(copy[offset:])]  # noqa: C419 (for mypyc)
+    return record_flags(stored, offset) & DATA_DROPPED_FLAGS == DATA_DROPPED_FLAGS and any(
+        [is_tombstone(value) and Value(value).expiry for value in split_values(stored[offset:])]  # noqa: C419 (for mypyc)
     )
 
 
-def take_place_of_equals(
-    record: bytes, seen: Seen | None, encoded: bytes
-) -> tuple[Seen | None, bytes]:
+def replace_equal_values(
+    record: bytes, seen: DotSet | None, encoded: bytes
+) -> tuple[DotSet | None, bytes]:
     """Make a repeatable put replace equal values.
 
     Return the dots to replace and the value to write.
@@ -213,12 +213,12 @@ def take_place_of_equals(
         return seen, encoded
     value = Value(encoded)
     write = value.write
-    for each in split_values(record):
-        other = Value(each)
+    for existing in split_values(record):
+        other = Value(existing)
         if other.write == write:
-            seen = seen or Seen()
+            seen = seen or DotSet()
             seen.add(other.dot)
             if other.expiry > value.expiry:
                 value.expiry = other.expiry
-                encoded = encoded[:24] + each[24:32] + encoded[32:]
+                encoded = encoded[:24] + existing[24:32] + encoded[32:]
     return seen, encoded

@@ -7,14 +7,14 @@ The decision to remove them is made in a reap round, in which all nodes of the p
 from typing import Final
 
 from kvorum.model.records.crdt_counter import is_cleared
-from kvorum.model.records.merge import alive, encode, seen_of
+from kvorum.model.records.merge import encode, seen_of, values_by_dot
 from kvorum.model.records.record import LWW, Value, highest_clock, record_flags, split_values
 from kvorum.model.records.version_vector import ACTOR_BYTES
 
 NEVER: Final = 1 << 63  # Later than any wall clock time.
 
 
-def gone_at(record: bytes, max_clock_skew: int) -> int:
+def reapable_at(record: bytes, max_clock_skew: int) -> int:
     """Return the wall clock time, in microseconds, from which the whole record can be removed.
 
     This is the time at which its last value expires. It is 0 if the record has only tombstones or
@@ -36,35 +36,35 @@ def gone_at(record: bytes, max_clock_skew: int) -> int:
     return last
 
 
-def is_gone(record: bytes, expired_by: int, max_clock_skew: int) -> bool:
+def is_reapable(record: bytes, expired_by: int, max_clock_skew: int) -> bool:
     """Return whether the whole record can be removed now.
 
     ``expired_by`` is the wall clock time in microseconds, minus ``max_clock_skew``.
     """
-    return gone_at(record, max_clock_skew) <= expired_by
+    return reapable_at(record, max_clock_skew) <= expired_by
 
 
-def dead_actors(record: bytes, minting: dict[bytes, None]) -> list[bytes]:
+def retired_actors(record: bytes, local_actors: dict[bytes, None]) -> list[bytes]:
     """Return the actors in a record that have no value in it, and that no owner will use again.
 
     ``local_actors`` are the owners' current local actors for this key.
     """
     if record_flags(record, 0) & LWW:
         return []
-    resting = {dot[:ACTOR_BYTES] for dot in alive(record)}
+    actors_with_values = {dot[:ACTOR_BYTES] for dot in values_by_dot(record)}
     return [
         actor
         for actor in sorted(seen_of(record).runs)
-        if actor not in minting and actor not in resting
+        if actor not in local_actors and actor not in actors_with_values
     ]
 
 
 def without_actors(record: bytes, actors: list[bytes]) -> bytes:
     """Remove these actors from the record's set of dots, except those that still have a value."""
     seen = seen_of(record)
-    values = alive(record)
-    resting = {dot[:ACTOR_BYTES] for dot in values}
+    values = values_by_dot(record)
+    actors_with_values = {dot[:ACTOR_BYTES] for dot in values}
     for actor in actors:
-        if actor not in resting:
+        if actor not in actors_with_values:
             seen.runs.pop(actor, None)
     return encode(seen, values)

@@ -35,7 +35,7 @@ from kvorum.model.records.version_vector import (
     DOT_BYTES,
     ENTRY_BYTES,
     RUN_BYTES,
-    Seen,
+    DotSet,
     descends,
     find_entry,
     is_canonical,
@@ -84,7 +84,7 @@ def head_of(record: bytes) -> tuple[int, int, int, int, int]:
     return head
 
 
-def glance(record: bytes) -> tuple[int, int, int, int]:
+def peek_header(record: bytes) -> tuple[int, int, int, int]:
     """Return the flags, the number of values, and the first value's offset and timestamp (or 0)."""
     position = values_offset(record)
     value_count = record[6] | record[7] << 8
@@ -133,14 +133,14 @@ def pack_value(
     value: bytes,
 ) -> bytes:
     """Encode a value."""
-    made = BytesWriter()
-    made.write(dot)
-    write_undotted(made, clock, expiry, put_id, tombstone, content_type, value)
-    return made.getvalue()
+    writer = BytesWriter()
+    writer.write(dot)
+    write_value_after_dot(writer, clock, expiry, put_id, tombstone, content_type, value)
+    return writer.getvalue()
 
 
-def write_undotted(
-    made: BytesWriter,
+def write_value_after_dot(
+    writer: BytesWriter,
     clock: int,
     expiry: int,
     put_id: bytes,
@@ -151,12 +151,12 @@ def write_undotted(
     """Append all fields of a value except its dot, which the caller has already written."""
     length: i64 = len(value)
     type_length: i64 = len(content_type)
-    write_i64_le(made, clock)
-    write_u64(made, expiry)
-    made.write(put_id)
-    write_i64_le(made, length | (TOMBSTONE if tombstone else 0) << 32 | type_length << 40)
-    made.write(content_type)
-    made.write(value)
+    write_i64_le(writer, clock)
+    write_u64(writer, expiry)
+    writer.write(put_id)
+    write_i64_le(writer, length | (TOMBSTONE if tombstone else 0) << 32 | type_length << 40)
+    writer.write(content_type)
+    writer.write(value)
 
 
 def value_end(record: bytes, offset: int) -> int:
@@ -203,9 +203,9 @@ def check_record(record: bytes) -> None:
     """
     if len(record) < HEAD_BYTES:
         raise RecordInvalid(f"a record has at least {HEAD_BYTES} bytes, not {len(record)}")
-    form, flags, entry_count, run_count, value_count = _unpack_head(record, 0)
-    if form != FORMAT:
-        raise RecordInvalid(f"record format {form} is unknown here (known: {FORMAT})")
+    format_version, flags, entry_count, run_count, value_count = _unpack_head(record, 0)
+    if format_version != FORMAT:
+        raise RecordInvalid(f"record format {format_version} is unknown here (known: {FORMAT})")
     position = HEAD_BYTES + ENTRY_BYTES * entry_count + RUN_BYTES * run_count
     if position > len(record):
         raise RecordInvalid("a record's set of dots is truncated")
@@ -214,7 +214,7 @@ def check_record(record: bytes) -> None:
     if flags & LWW and (entry_count or run_count or value_count != 1):
         raise RecordInvalid("an lww record has one value and no set of dots")
     derived = flags & LWW
-    seen = Seen.decode(record, HEAD_BYTES, entry_count, run_count)
+    seen = DotSet.decode(record, HEAD_BYTES, entry_count, run_count)
     last = b""
     for _ in range(value_count):
         if position + VALUE_HEAD_BYTES > len(record):
@@ -248,14 +248,16 @@ def check_layout(data: bytes, offset: int) -> None:
     if size < offset + HEAD_BYTES + VALUE_HEAD_BYTES:
         raise RecordInvalid("a record is truncated")
     if data[offset] == FORMAT and data[offset + 6] == 1 and not data[offset + 7]:
-        at = offset + HEAD_BYTES + ENTRY_BYTES * (data[offset + 2] | data[offset + 3] << 8)
-        at += RUN_BYTES * (data[offset + 4] | data[offset + 5] << 8)
-        if size >= at + VALUE_HEAD_BYTES and value_end(data, at) == size:
+        value_offset = (
+            offset + HEAD_BYTES + ENTRY_BYTES * (data[offset + 2] | data[offset + 3] << 8)
+        )
+        value_offset += RUN_BYTES * (data[offset + 4] | data[offset + 5] << 8)
+        if size >= value_offset + VALUE_HEAD_BYTES and value_end(data, value_offset) == size:
             return
-    form, flags, entry_count, run_count, value_count = _unpack_head(data, offset)
+    format_version, flags, entry_count, run_count, value_count = _unpack_head(data, offset)
     position = offset + HEAD_BYTES + ENTRY_BYTES * entry_count + RUN_BYTES * run_count
-    if form != FORMAT:
-        raise RecordInvalid(f"record format {form} is unknown here (known: {FORMAT})")
+    if format_version != FORMAT:
+        raise RecordInvalid(f"record format {format_version} is unknown here (known: {FORMAT})")
     if not value_count or (flags & LWW and (entry_count or run_count or value_count != 1)):
         raise RecordInvalid("a record's numbers of dots and values are invalid for its kind")
     for _ in range(value_count):
@@ -327,17 +329,17 @@ def first_record(value: bytes) -> bytes:
 
 def lww_record(value: bytes) -> bytes:
     """Return a last-write-wins record that holds one encoded value."""
-    made = BytesWriter()
-    write_i64_le(made, FORMAT | (_flags_of(value) | LWW) << 8 | 1 << 48)
-    made.write(value)
-    return made.getvalue()
+    writer = BytesWriter()
+    write_i64_le(writer, FORMAT | (_flags_of(value) | LWW) << 8 | 1 << 48)
+    writer.write(value)
+    return writer.getvalue()
 
 
 def entry_counter(record: bytes, actor: bytes) -> int:
     """Return the highest counter of ``actor`` that the record has seen; 0 if there is none."""
     _, _, entry_count, run_count, _ = _unpack_head(record, 0)
     if run_count:
-        runs = Seen.decode(record, HEAD_BYTES, entry_count, run_count).runs.get(actor)
+        runs = DotSet.decode(record, HEAD_BYTES, entry_count, run_count).runs.get(actor)
         return 0 if runs is None else runs[-1][1]
     position = find_entry(record, HEAD_BYTES, entry_count, actor)
     if position < 0:
@@ -357,7 +359,7 @@ def assemble(
     return b"".join([head, seen, *values])
 
 
-class _Growth:
+class _LastExtension:
     """Caches the last result of ``extended_by`` and the offset at which its new values end.
 
     When elements are added to a set one after another, this avoids scanning the record each time.
@@ -371,7 +373,7 @@ class _Growth:
         self.end = 0
 
 
-_growth: Final = _Growth()
+_last_extension: Final = _LastExtension()
 
 
 def extended_by(
@@ -383,8 +385,8 @@ def extended_by(
     _, flags, _, _, value_count = _unpack_head(record, 0)
     start = values_offset(record)
     dot = new[0][:DOT_BYTES]
-    if dot[:ACTOR_BYTES] == _growth.actor and record == _growth.record:
-        position = _growth.end
+    if dot[:ACTOR_BYTES] == _last_extension.actor and record == _last_extension.record:
+        position = _last_extension.end
     else:
         position = start
         for _ in range(value_count):
@@ -396,9 +398,13 @@ def extended_by(
         flags |= _flags_of(value)
     head = _pack_head(FORMAT, flags, entry_count, run_count, value_count + len(new))
     before = b"".join([head, seen, record[start:position], *new])
-    made = before + record[position:]
-    _growth.record, _growth.actor, _growth.end = made, dot[:ACTOR_BYTES], len(before)
-    return made
+    extended = before + record[position:]
+    _last_extension.record, _last_extension.actor, _last_extension.end = (
+        extended,
+        dot[:ACTOR_BYTES],
+        len(before),
+    )
+    return extended
 
 
 def holds_value(data: bytes, offset: int, wall: int) -> bool:
@@ -462,10 +468,10 @@ class Value:
         repeatable put gets a new id each time, so it is identified only by its content and by
         whether it expires.
         """
-        known = self.put_id if self.put_id != NO_PUT_ID else self.dot
-        if is_repeatable(known):
-            known = b"expires" if self.expiry else b""
-        return (known, self.tombstone, self.content_type, self.data)
+        write_id = self.put_id if self.put_id != NO_PUT_ID else self.dot
+        if is_repeatable(write_id):
+            write_id = b"expires" if self.expiry else b""
+        return (write_id, self.tombstone, self.content_type, self.data)
 
 
 def data_of(values: list[Value]) -> tuple[bytes, ...]:
@@ -475,12 +481,12 @@ def data_of(values: list[Value]) -> tuple[bytes, ...]:
 
 def alive_values(record: bytes, wall: int) -> list[Value]:
     """Return the values that are neither deleted nor expired, without duplicates of one write."""
-    found: dict[tuple[bytes, bool, bytes, bytes], Value] = {}
+    by_write: dict[tuple[bytes, bool, bytes, bytes], Value] = {}
     for encoded in split_values(record):
         value = Value(encoded)
         if not value.tombstone and (not value.expiry or value.expiry > wall):
-            found.setdefault(value.write, value)
-    return list(found.values())
+            by_write.setdefault(value.write, value)
+    return list(by_write.values())
 
 
 def count_siblings(record: bytes, dot: bytes, wall: int) -> int:

@@ -40,7 +40,7 @@ from kvorum.model.records.record import (
     check_layout,
     unpack_value_lengths,
     value_end,
-    write_undotted,
+    write_value_after_dot,
 )
 from kvorum.model.records.record import FORMAT as RECORD_FORMAT
 from kvorum.model.records.record import HEAD_BYTES as RECORD_HEAD_BYTES
@@ -59,8 +59,8 @@ DAMAGED: Final = b""
 
 FORMAT: Final = 1
 HEAD_BYTES: Final = 20
-OWN_DOT_OFFSET: Final = 4
-NO_OWN: Final = NO_ACTOR + b"\0\0\0\0"
+LOCAL_DOT_OFFSET: Final = 4
+NO_LOCAL_DOT: Final = NO_ACTOR + b"\0\0\0\0"
 NO_RUN: Final = b"\0\0"  # A run count of zero, as encoded in a record's header.
 ONE_VALUE: Final = b"\1\0"
 NO_RUN_ONE_VALUE: Final = NO_RUN + ONE_VALUE
@@ -76,35 +76,35 @@ EXTENDED_BYTES_MAX: Final = 4_096
 # Add the length of the partition key to get the offset of the version vector.
 VECTOR_OFFSET: Final = HEAD_BYTES + RECORD_HEAD_BYTES
 
-_unpack_key_length_and_own: Final[Unpack[tuple[int, bytes]]] = Struct("<H16s").unpack_from
+_unpack_key_length_and_dot: Final[Unpack[tuple[int, bytes]]] = Struct("<H16s").unpack_from
 # Unpacks a record header into its flags, its number of entries, and the raw counts of runs and
 # values.
 _unpack_shape: Final[Unpack[tuple[int, int, bytes]]] = Struct("<xBH4s").unpack_from
 
 
-def pack_copy(own: bytes, partition_key: bytes, record: bytes) -> bytes:
+def encode_stored_record(local_dot: bytes, partition_key: bytes, record: bytes) -> bytes:
     """Encode a stored record. ``local_dot`` is the local actor's last dot, or ``NO_LOCAL_DOT``."""
-    made = BytesWriter()
-    write_u32(made, FORMAT | len(partition_key) << 16)
-    made.write(own)
-    made.write(partition_key)
-    made.write(record)
-    return made.getvalue()
+    writer = BytesWriter()
+    write_u32(writer, FORMAT | len(partition_key) << 16)
+    writer.write(local_dot)
+    writer.write(partition_key)
+    writer.write(record)
+    return writer.getvalue()
 
 
-def own_dot(copy: bytes) -> bytes:
+def local_dot_of(stored: bytes) -> bytes:
     """Return the last dot of the local actor, or ``NO_LOCAL_DOT`` if there is none."""
-    return copy[4:HEAD_BYTES]
+    return stored[4:HEAD_BYTES]
 
 
-def is_own(copy: bytes, store_id: bytes) -> bool:
+def has_local_actor(stored: bytes, store_id: bytes) -> bool:
     """Return whether the record has a local actor that belongs to this store id."""
-    return read_i64_le(copy, OWN_DOT_OFFSET) == read_i64_le(store_id, 0)
+    return read_i64_le(stored, LOCAL_DOT_OFFSET) == read_i64_le(store_id, 0)
 
 
-def with_own(copy: bytes, own: bytes) -> bytes:
+def with_local_dot(stored: bytes, local_dot: bytes) -> bytes:
     """Return the stored record with another local dot. Use ``NO_LOCAL_DOT`` before sending it."""
-    return copy[:4] + own + copy[HEAD_BYTES:]
+    return stored[:4] + local_dot + stored[HEAD_BYTES:]
 
 
 def is_damaged(stored: bytes | None) -> bool:
@@ -112,67 +112,67 @@ def is_damaged(stored: bytes | None) -> bool:
     return stored is not None and len(stored) == 0
 
 
-def record_offset(copy: bytes) -> int:
+def record_offset(stored: bytes) -> int:
     """Return the offset of the record within a stored record."""
-    return HEAD_BYTES + (copy[2] | copy[3] << 8)
+    return HEAD_BYTES + (stored[2] | stored[3] << 8)
 
 
-def record_head(copy: bytes) -> i64:
+def record_head(stored: bytes) -> i64:
     """Return the record's head as one number, so that several fields can be tested at once.
 
     The flags are at ``FLAGS_SHIFT``, and the length of the version vector at ``ENTRIES_SHIFT``.
     """
-    return read_i64_le(copy, HEAD_BYTES + (copy[2] | copy[3] << 8))
+    return read_i64_le(stored, HEAD_BYTES + (stored[2] | stored[3] << 8))
 
 
-def record_of(copy: bytes) -> bytes:
+def record_of(stored: bytes) -> bytes:
     """Return the record, without the local dot and the partition key."""
-    return copy[HEAD_BYTES + (copy[2] | copy[3] << 8) :]
+    return stored[HEAD_BYTES + (stored[2] | stored[3] << 8) :]
 
 
-def record_if_key_matches(copy: bytes, partition_key: bytes) -> bytes:
+def record_if_key_matches(stored: bytes, partition_key: bytes) -> bytes:
     """Return the record, or ``DAMAGED`` if it is stored with a different partition key."""
-    offset = HEAD_BYTES + (copy[2] | copy[3] << 8)
-    return copy[offset:] if copy[HEAD_BYTES:offset] == partition_key else DAMAGED
+    offset = HEAD_BYTES + (stored[2] | stored[3] << 8)
+    return stored[offset:] if stored[HEAD_BYTES:offset] == partition_key else DAMAGED
 
 
-def partition_key_of(copy: bytes) -> bytes:
+def partition_key_of(stored: bytes) -> bytes:
     """Return the partition key of a stored record."""
-    return copy[HEAD_BYTES : HEAD_BYTES + (copy[2] | copy[3] << 8)]
+    return stored[HEAD_BYTES : HEAD_BYTES + (stored[2] | stored[3] << 8)]
 
 
-def checked_record_offset(copy: bytes) -> int:
+def checked_record_offset(stored: bytes) -> int:
     """Validate a stored record from another node, and return the offset of the record in it.
 
     Raises ``RecordInvalid`` if its lengths are inconsistent. Otherwise it can be read safely.
     """
-    if len(copy) < HEAD_BYTES:
+    if len(stored) < HEAD_BYTES:
         raise RecordInvalid("a stored record is truncated")
-    if copy[0] != FORMAT:
-        raise RecordInvalid(f"stored record format {copy[0]} is unknown here (known: {FORMAT})")
-    offset = HEAD_BYTES + (copy[2] | copy[3] << 8)
-    check_layout(copy, offset)
+    if stored[0] != FORMAT:
+        raise RecordInvalid(f"stored record format {stored[0]} is unknown here (known: {FORMAT})")
+    offset = HEAD_BYTES + (stored[2] | stored[3] << 8)
+    check_layout(stored, offset)
     return offset
 
 
-def _agree(one: bytes, at: i64, other: bytes, other_at: i64, size: i64) -> bool:
+def _bytes_equal(left: bytes, left_offset: i64, right: bytes, right_offset: i64, size: i64) -> bool:
     """Compare ``size`` bytes of two strings in place, which is much cheaper than slicing them."""
-    end: i64 = at + size
-    while at + 8 <= end:
-        if read_i64_le(one, at) != read_i64_le(other, other_at):
+    end: i64 = left_offset + size
+    while left_offset + 8 <= end:
+        if read_i64_le(left, left_offset) != read_i64_le(right, right_offset):
             return False
-        at += 8
-        other_at += 8
-    while at < end:
-        if one[at] != other[other_at]:
+        left_offset += 8
+        right_offset += 8
+    while left_offset < end:
+        if left[left_offset] != right[right_offset]:
             return False
-        at += 1
-        other_at += 1
+        left_offset += 1
+        right_offset += 1
     return True
 
 
-def rewritten(
-    held: bytes,
+def fast_overwrite(
+    stored: bytes,
     partition_key: bytes,
     context: bytes,
     clock: int,
@@ -189,49 +189,52 @@ def rewritten(
     dots as the record, these form a version vector without gaps, and this store has written the key
     before. The new value gets the next dot of the local actor, and replaces all other values.
     """
-    key_length: i64 = held[2] | held[3] << 8
+    key_length: i64 = stored[2] | stored[3] << 8
     offset: i64 = HEAD_BYTES + key_length
     start: i64 = offset + RECORD_HEAD_BYTES
     size: i64 = len(context) - CONTEXT_HEAD_BYTES - CHECKSUM_BYTES
     end: i64 = start + size
     entry_count: i64 = size // ENTRY_BYTES
-    own_first, own_last = read_i64_le(held, OWN_DOT_OFFSET), read_i64_be(held, OWN_DOT_OFFSET + 8)
+    local_first, local_last = (
+        read_i64_le(stored, LOCAL_DOT_OFFSET),
+        read_i64_be(stored, LOCAL_DOT_OFFSET + 8),
+    )
     if (
         key_length != len(partition_key)
         # The mask also covers the number of runs, which must be zero.
-        or read_i64_le(held, offset) >> ENTRIES_SHIFT & 0xFFFFFFFF != entry_count
+        or read_i64_le(stored, offset) >> ENTRIES_SHIFT & 0xFFFFFFFF != entry_count
         or size != ENTRY_BYTES * entry_count
-        or own_last & COUNTER_MAX == COUNTER_MAX
-        or not _agree(held, HEAD_BYTES, partition_key, 0, key_length)
-        or not _agree(held, start, context, CONTEXT_HEAD_BYTES, size)
+        or local_last & COUNTER_MAX == COUNTER_MAX
+        or not _bytes_equal(stored, HEAD_BYTES, partition_key, 0, key_length)
+        or not _bytes_equal(stored, start, context, CONTEXT_HEAD_BYTES, size)
     ):
         return None
     flags = (HAS_TOMBSTONE if tombstone else 0) | (EXPIRES if expiry else 0)
-    made = BytesWriter()
-    write_i32_le(made, read_i32_le(held, 0))
-    write_i64_le(made, own_first)
-    write_i64_be(made, own_last + 1)
-    made.write(partition_key)
-    write_i64_le(made, PLAIN_HEAD | flags << 8 | entry_count << ENTRIES_SHIFT)
-    is_there = False
+    writer = BytesWriter()
+    write_i32_le(writer, read_i32_le(stored, 0))
+    write_i64_le(writer, local_first)
+    write_i64_be(writer, local_last + 1)
+    writer.write(partition_key)
+    write_i64_le(writer, PLAIN_HEAD | flags << 8 | entry_count << ENTRIES_SHIFT)
+    has_local_dot = False
     while start < end:
-        first, last = read_i64_le(held, start), read_i64_be(held, start + 8)
-        if first == own_first and last == own_last:
-            is_there = True
+        first, last = read_i64_le(stored, start), read_i64_be(stored, start + 8)
+        if first == local_first and last == local_last:
+            has_local_dot = True
             last += 1
-        write_i64_le(made, first)
-        write_i64_be(made, last)
+        write_i64_le(writer, first)
+        write_i64_be(writer, last)
         start += ENTRY_BYTES
-    if not is_there or not has_valid_checksum(context):
+    if not has_local_dot or not has_valid_checksum(context):
         return None
-    write_i64_le(made, own_first)
-    write_i64_be(made, own_last + 1)
-    write_undotted(made, clock, expiry, put_id, tombstone, content_type, value)
-    return made.getvalue()
+    write_i64_le(writer, local_first)
+    write_i64_be(writer, local_last + 1)
+    write_value_after_dot(writer, clock, expiry, put_id, tombstone, content_type, value)
+    return writer.getvalue()
 
 
-def extended(
-    held: bytes, partition_key: bytes, seen: bytes, flags: int, value: bytes
+def fast_overwrite_with_new_actor(
+    stored: bytes, partition_key: bytes, seen: bytes, flags: int, value: bytes
 ) -> bytes | None:
     """Apply a simple read-modify-write at a store that has no local actor for the key yet.
 
@@ -242,35 +245,35 @@ def extended(
     size = len(seen)
     end = start + size
     if (
-        held[start:end] != seen
-        or held[offset + 2 : offset + 6] != (size // ENTRY_BYTES).to_bytes(4, "little")
-        or held[HEAD_BYTES:offset] != partition_key
+        stored[start:end] != seen
+        or stored[offset + 2 : offset + 6] != (size // ENTRY_BYTES).to_bytes(4, "little")
+        or stored[HEAD_BYTES:offset] != partition_key
         or size > EXTENDED_BYTES_MAX
     ):
         return None
     dot = value[:DOT_BYTES]
-    if held.find(dot[:ACTOR_BYTES], start, end) >= 0:
+    if stored.find(dot[:ACTOR_BYTES], start, end) >= 0:
         return None
     position = start
-    while position < end and held[position : position + ENTRY_BYTES] < dot:
+    while position < end and stored[position : position + ENTRY_BYTES] < dot:
         position += ENTRY_BYTES
     return b"".join(
         (
-            held[:OWN_DOT_OFFSET],
+            stored[:LOCAL_DOT_OFFSET],
             dot,
             partition_key,
             bytes((RECORD_FORMAT, flags)),
             (size // ENTRY_BYTES + 1).to_bytes(4, "little"),
             ONE_VALUE,
-            held[start:position],
+            stored[start:position],
             dot,
-            held[position:end],
+            stored[position:end],
             value,
         )
     )
 
 
-def plain_successor(held: bytes, received: bytes) -> bytes | None:
+def plain_successor(stored: bytes, received: bytes) -> bytes | None:
     """Return the record to store if ``received`` is a simple successor of ``stored``, else None.
 
     This is a replica's fast path for nearly every put. It applies if all of the following hold:
@@ -281,24 +284,24 @@ def plain_successor(held: bytes, received: bytes) -> bytes | None:
 
     Otherwise the caller must compare the records in full.
     """
-    start: i64 = VECTOR_OFFSET + (held[2] | held[3] << 8)
-    head = read_i64_le(held, start - RECORD_HEAD_BYTES)
+    start: i64 = VECTOR_OFFSET + (stored[2] | stored[3] << 8)
+    head = read_i64_le(stored, start - RECORD_HEAD_BYTES)
     entry_count = head >> ENTRIES_SHIFT & 0xFFFF
     # The end of the version vector, where the value starts.
     end: i64 = start + ENTRY_BYTES * entry_count
     size: i64 = len(received)
     if (
         size < end + VALUE_HEAD_BYTES
-        or read_i64_le(received, 0) != read_i64_le(held, 0) & 0xFFFFFFFF
+        or read_i64_le(received, 0) != read_i64_le(stored, 0) & 0xFFFFFFFF
         or read_i64_le(received, 8)  # The rest of the local dot must be zero too.
         or read_i64_le(received, 12)
         or head != PLAIN_HEAD | entry_count << ENTRIES_SHIFT
     ):
         return None
     if read_i64_le(received, start - RECORD_HEAD_BYTES) != head:
-        return _extended_successor(held, received, start, entry_count)
-    if value_end(received, end) != size or not _agree(
-        received, HEAD_BYTES, held, HEAD_BYTES, start - HEAD_BYTES
+        return _extended_successor(stored, received, start, entry_count)
+    if value_end(received, end) != size or not _bytes_equal(
+        received, HEAD_BYTES, stored, HEAD_BYTES, start - HEAD_BYTES
     ):
         return None
     # Each vector entry (actor and counter) is read as two 64-bit words. Exactly one entry may
@@ -306,7 +309,7 @@ def plain_successor(held: bytes, received: bytes) -> bytes | None:
     dot_first, dot_last = read_i64_le(received, end), read_i64_be(received, end + 8)
     is_new = False
     while start < end:
-        first, last = read_i64_le(held, start), read_i64_be(held, start + 8)
+        first, last = read_i64_le(stored, start), read_i64_be(stored, start + 8)
         if first != read_i64_le(received, start) or last != read_i64_be(received, start + 8):
             if (
                 is_new
@@ -318,15 +321,20 @@ def plain_successor(held: bytes, received: bytes) -> bytes | None:
                 return None
             is_new = True
         start += ENTRY_BYTES
-    own_first, own_last = read_i64_le(held, OWN_DOT_OFFSET), read_i64_be(held, OWN_DOT_OFFSET + 8)
-    if not is_new or (own_first == dot_first and own_last >> 32 == dot_last >> 32):
+    local_first, local_last = (
+        read_i64_le(stored, LOCAL_DOT_OFFSET),
+        read_i64_be(stored, LOCAL_DOT_OFFSET + 8),
+    )
+    if not is_new or (local_first == dot_first and local_last >> 32 == dot_last >> 32):
         return None
-    if not own_first and not own_last:
+    if not local_first and not local_last:
         return received
-    return held[:HEAD_BYTES] + received[HEAD_BYTES:]
+    return stored[:HEAD_BYTES] + received[HEAD_BYTES:]
 
 
-def _extended_successor(held: bytes, received: bytes, start: int, entry_count: int) -> bytes | None:
+def _extended_successor(
+    stored: bytes, received: bytes, start: int, entry_count: int
+) -> bytes | None:
     """Handle the case of ``plain_successor`` in which the received record has one more actor."""
     shape_at = start - RECORD_HEAD_BYTES
     end = start + ENTRY_BYTES * entry_count
@@ -334,73 +342,75 @@ def _extended_successor(held: bytes, received: bytes, start: int, entry_count: i
     dot = received[value_at : value_at + DOT_BYTES]
     actor = dot[:ACTOR_BYTES]
     position = received.find(dot, start, value_at)
-    own = held[OWN_DOT_OFFSET:HEAD_BYTES]
+    local_dot = stored[LOCAL_DOT_OFFSET:HEAD_BYTES]
     if (
         position < 0
         or (position - start) % ENTRY_BYTES
-        or not received.startswith(held[HEAD_BYTES : shape_at + 2], HEAD_BYTES)
-        or held[shape_at + 1]
+        or not received.startswith(stored[HEAD_BYTES : shape_at + 2], HEAD_BYTES)
+        or stored[shape_at + 1]
         or received[shape_at + 2] | received[shape_at + 3] << 8 != entry_count + 1
-        or not held.startswith(NO_RUN_ONE_VALUE, shape_at + 4)
+        or not stored.startswith(NO_RUN_ONE_VALUE, shape_at + 4)
         or not received.startswith(NO_RUN_ONE_VALUE, shape_at + 4)
-        or not held.startswith(received[start:position], start)
-        or not held.startswith(received[position + ENTRY_BYTES : value_at], position)
-        or (position > start and held[position - ENTRY_BYTES : position - 4] >= actor)
-        or (position < end and held[position : position + ACTOR_BYTES] <= actor)
+        or not stored.startswith(received[start:position], start)
+        or not stored.startswith(received[position + ENTRY_BYTES : value_at], position)
+        or (position > start and stored[position - ENTRY_BYTES : position - 4] >= actor)
+        or (position < end and stored[position : position + ACTOR_BYTES] <= actor)
         or dot[ACTOR_BYTES:] == NO_COUNTER
         or len(received) < value_at + VALUE_HEAD_BYTES
-        or own[:STORE_ID_BYTES] == dot[:STORE_ID_BYTES]
+        or local_dot[:STORE_ID_BYTES] == dot[:STORE_ID_BYTES]
     ):
         return None
     length, _, type_length = unpack_value_lengths(received, value_at)
     if value_at + VALUE_HEAD_BYTES + length + type_length != len(received):
         return None
-    return received if own == NO_OWN else held[:HEAD_BYTES] + received[HEAD_BYTES:]
+    return received if local_dot == NO_LOCAL_DOT else stored[:HEAD_BYTES] + received[HEAD_BYTES:]
 
 
-def longer_successor(held: bytes, received: bytes) -> bytes | None:
+def longer_successor(stored: bytes, received: bytes) -> bytes | None:
     """Like ``plain_successor``, but for a received record that has one additional value.
 
     This is the fast path for adding an element to a set or map. The other values are compared as
     raw bytes.
     """
-    if not received.startswith(held[:OWN_DOT_OFFSET] + NO_OWN):
+    if not received.startswith(stored[:LOCAL_DOT_OFFSET] + NO_LOCAL_DOT):
         return None
-    key_length, own = _unpack_key_length_and_own(held, 2)
+    key_length, local_dot = _unpack_key_length_and_dot(stored, 2)
     shape_at = HEAD_BYTES + key_length
     start = VECTOR_OFFSET + key_length
-    flags, entry_count, beyond = _unpack_shape(held, shape_at)
+    flags, entry_count, other_counts = _unpack_shape(stored, shape_at)
     end = start + ENTRY_BYTES * entry_count
-    value_count = held[start - 2] | held[start - 1] << 8
+    value_count = stored[start - 2] | stored[start - 1] << 8
     if (
         flags
-        or not beyond.startswith(NO_RUN)
-        or not received.startswith(held[HEAD_BYTES : start - 2], HEAD_BYTES)
+        or not other_counts.startswith(NO_RUN)
+        or not received.startswith(stored[HEAD_BYTES : start - 2], HEAD_BYTES)
         or len(received) < end + VALUE_HEAD_BYTES
         or received[start - 2] | received[start - 1] << 8 != value_count + 1
     ):
         return None
     dot = b""
     for position in range(start, end, ENTRY_BYTES):
-        entry = held[position : position + ENTRY_BYTES]
+        entry = stored[position : position + ENTRY_BYTES]
         if not received.startswith(entry, position):
             newer = received[position : position + ENTRY_BYTES]
             if dot or newer < entry or newer[:ACTOR_BYTES] != entry[:ACTOR_BYTES]:
                 return None
             dot = newer
-    value_at = received.find(dot, end) if dot and own[:ACTOR_BYTES] != dot[:ACTOR_BYTES] else -1
+    value_at = (
+        received.find(dot, end) if dot and local_dot[:ACTOR_BYTES] != dot[:ACTOR_BYTES] else -1
+    )
     if value_at < 0 or value_at + VALUE_HEAD_BYTES > len(received):
         return None
     length, _, type_length = unpack_value_lengths(received, value_at)
     rest_at = value_at + VALUE_HEAD_BYTES + length + type_length
     if (
-        len(received) - rest_at != len(held) - value_at
-        or not received.startswith(held[end:value_at], end)
-        or not received.endswith(held[value_at:])
+        len(received) - rest_at != len(stored) - value_at
+        or not received.startswith(stored[end:value_at], end)
+        or not received.endswith(stored[value_at:])
     ):
         return None
-    return held[:HEAD_BYTES] + received[HEAD_BYTES:]
+    return stored[:HEAD_BYTES] + received[HEAD_BYTES:]
 
 
-assert len(pack_copy(NO_OWN, b"", b"")) == HEAD_BYTES
-assert make_dot(NO_ACTOR, 0) == NO_OWN
+assert len(encode_stored_record(NO_LOCAL_DOT, b"", b"")) == HEAD_BYTES
+assert make_dot(NO_ACTOR, 0) == NO_LOCAL_DOT

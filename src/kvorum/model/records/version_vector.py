@@ -53,10 +53,10 @@ def make_dot(actor: bytes, counter: int) -> bytes:
 
 def next_dot(dot: bytes) -> bytes:
     """Return the same actor's dot with the next counter."""
-    made = BytesWriter()
-    write_i64_be(made, read_i64_be(dot, 0))
-    write_i64_be(made, read_i64_be(dot, 8) + 1)
-    return made.getvalue()
+    writer = BytesWriter()
+    write_i64_be(writer, read_i64_be(dot, 0))
+    write_i64_be(writer, read_i64_be(dot, 8) + 1)
+    return writer.getvalue()
 
 
 def counter_of(dot: bytes) -> int:
@@ -89,8 +89,8 @@ def descends(
     Each offset points to the first vector entry of its set.
     """
     if newer_runs or older_runs:
-        return Seen.decode(newer, newer_offset, newer_entries, newer_runs).covers_all(
-            Seen.decode(older, older_offset, older_entries, older_runs)
+        return DotSet.decode(newer, newer_offset, newer_entries, newer_runs).covers_all(
+            DotSet.decode(older, older_offset, older_entries, older_runs)
         )
     if older_entries > newer_entries:
         return False
@@ -129,8 +129,8 @@ def is_canonical(encoded: bytes, offset: int, entry_count: int, run_count: int) 
                 return False
             last_actor = actor
         return True
-    seen = Seen()
-    seen.merge(Seen.decode(encoded, offset, entry_count, run_count))
+    seen = DotSet()
+    seen.merge(DotSet.decode(encoded, offset, entry_count, run_count))
     for runs in seen.runs.values():
         for first, last in runs:
             if first < 1 or last < first:
@@ -139,7 +139,7 @@ def is_canonical(encoded: bytes, offset: int, entry_count: int, run_count: int) 
     return seen.encode() == (entry_count, run_count, encoded[offset:end])
 
 
-class Seen:
+class DotSet:
     """A decoded set of dots, stored as runs of consecutive counters for each actor.
 
     Invariant: an actor's runs are sorted and not empty, and at least one counter is missing between
@@ -154,9 +154,9 @@ class Seen:
         self.runs: dict[bytes, list[tuple[int, int]]] = {}
 
     @staticmethod
-    def decode(encoded: bytes, offset: int, entry_count: int, run_count: int) -> "Seen":
+    def decode(encoded: bytes, offset: int, entry_count: int, run_count: int) -> "DotSet":
         """Decode the set of dots at ``offset``."""
-        seen = Seen()
+        seen = DotSet()
         for _ in range(entry_count):
             last = int(_unpack_counter(encoded, offset + ACTOR_BYTES)[0])
             seen.runs[encoded[offset : offset + ACTOR_BYTES]] = [(1, last)]
@@ -190,7 +190,7 @@ class Seen:
         position = bisect_right(runs, (counter, COUNTER_MAX))
         return position > 0 and runs[position - 1][1] >= counter
 
-    def covers_all(self, other: "Seen") -> bool:
+    def covers_all(self, other: "DotSet") -> bool:
         """Return whether the set contains every dot of ``other``."""
         for actor, theirs in other.runs.items():
             ours = self.runs.get(actor, [])
@@ -209,20 +209,20 @@ class Seen:
         counter = counter_of(dot)
         self._join(dot[:ACTOR_BYTES], [(counter, counter)])
 
-    def merge(self, other: "Seen") -> None:
+    def merge(self, other: "DotSet") -> None:
         """Add every dot of ``other``."""
         for actor, runs in other.runs.items():
             self._join(actor, runs)
 
-    def without(self, dots: list[bytes]) -> "Seen":
+    def without(self, dots: list[bytes]) -> "DotSet":
         """Return this set without ``dots``."""
-        less = Seen()
-        taken: dict[bytes, list[int]] = {}
+        difference = DotSet()
+        removed: dict[bytes, list[int]] = {}
         for dot in sorted(dots):
-            taken.setdefault(dot[:ACTOR_BYTES], []).append(counter_of(dot))
+            removed.setdefault(dot[:ACTOR_BYTES], []).append(counter_of(dot))
         for actor, runs in self.runs.items():
-            kept: list[tuple[int, int]] = []
-            counters = taken.get(actor, [])
+            remaining: list[tuple[int, int]] = []
+            counters = removed.get(actor, [])
             position = 0
             for first, last in runs:
                 while position < len(counters) and counters[position] <= last:
@@ -230,13 +230,13 @@ class Seen:
                     position += 1
                     if first <= counter:
                         if first < counter:
-                            kept.append((first, counter - 1))
+                            remaining.append((first, counter - 1))
                         first = counter + 1
                 if first <= last:
-                    kept.append((first, last))
-            if kept:
-                less.runs[actor] = kept
-        return less
+                    remaining.append((first, last))
+            if remaining:
+                difference.runs[actor] = remaining
+        return difference
 
     def _join(self, actor: bytes, runs: list[tuple[int, int]]) -> None:
         joined: list[tuple[int, int]] = []

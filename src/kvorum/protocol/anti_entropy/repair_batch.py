@@ -7,7 +7,7 @@ partition into a single batch entry, so that the peer can store them without loo
 from collections.abc import Callable
 from typing import Final
 
-from kvorum.model.records.stored_record import NO_OWN, with_own
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, with_local_dot
 from kvorum.overrides import override
 from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.replicas.record_sender import RecordSender
@@ -55,7 +55,7 @@ class RepairBatch:
     def add(self, key: bytes, stored: bytes, generation: int) -> int:
         """Send a record, or buffer it for the current run. Returns its size in bytes."""
         self.pending += 1
-        stored = with_own(stored, NO_OWN)
+        stored = with_local_dot(stored, NO_LOCAL_DOT)
         size = len(key) + len(stored)
         if self.shared.env.faults.hit("exchange.record_lost"):
             self.finish(False)

@@ -22,7 +22,7 @@ If this node is the only owner, it stores them as ordinary records.
 from typing import Final, NamedTuple
 
 from kvorum.model.key_hashing import table_id_of
-from kvorum.model.records.stored_record import NO_OWN, with_own
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, with_local_dot
 from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import (
     BYTES_SHIFT,
@@ -237,7 +237,7 @@ class Handoff(Task):
         if (
             is_only_replica
             and not is_dropped
-            and not self._merger.merge_received(key, with_own(hint.copy, NO_OWN))
+            and not self._merger.merge_received(key, with_local_dot(hint.copy, NO_LOCAL_DOT))
         ):
             return False
         self._hints.reassign(key, hint)
@@ -321,7 +321,7 @@ class Handoff(Task):
             self._park(owner, recipient, key, BACKOFF_MIN_US)
             return RECORD_READ
         self.env.faults.crash("handoff.before_send")
-        stored = with_own(hint.copy, NO_OWN)
+        stored = with_local_dot(hint.copy, NO_LOCAL_DOT)
         epoch = shared.ring.partition_epoch(partition)
         if not HintDelivery(self, shared, self._generations, owner, key, epoch, len(stored)).send(
             stored, generation

@@ -22,9 +22,9 @@ from kvorum.model.records.hint import Hint, PartitionKeyMismatch, decode_hint, m
 from kvorum.model.records.record import RecordInvalid
 from kvorum.model.records.stored_record import (
     HEAD_BYTES,
-    NO_OWN,
+    NO_LOCAL_DOT,
     checked_record_offset,
-    own_dot,
+    local_dot_of,
     record_if_key_matches,
     record_offset,
 )
@@ -225,15 +225,15 @@ class Hints:
         except RecordInvalid as error:
             self.refusal = str(error)
             return MALFORMED
-        if own_dot(copy) != NO_OWN:
+        if local_dot_of(copy) != NO_LOCAL_DOT:
             self.refusal = "a record must be sent without the sender's local actor"
             return MALFORMED
         stored = shared.store.get(SPACE_HINTS + key[1:])
         hint = Hint(w, disks, shared.env.wall, (owner,), copy)
         if stored:
             existing = decode_hint(stored)
-            local_dot = own_dot(existing.copy)
-            if local_dot != NO_OWN:
+            local_dot = local_dot_of(existing.copy)
+            if local_dot != NO_LOCAL_DOT:
                 self._version_writer.check_received(local_dot, copy[record_offset(copy) :])
             try:
                 hint = merge_hints(existing, hint)

@@ -16,7 +16,7 @@ from kvorum.model.key_hashing import (
     TABLE_ID_OFFSET,
     engine_key,
 )
-from kvorum.model.records.stored_record import own_dot, record_of
+from kvorum.model.records.stored_record import local_dot_of, record_of
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.hints.hint_store import Hints
 from kvorum.protocol.shared_state import SharedState
@@ -77,7 +77,7 @@ class Inspection:
             return LocalRecord(request, shared.me, None, quarantined=True)
         store = shared.store
         on_disk = not store.volatile and store.durable_position >= store.position
-        own = own_dot(stored)
+        own = local_dot_of(stored)
         local_dot = b"" if own[:8] != store.store_id else own
         record = LocalRecord(request, shared.me, record_of(stored), False, on_disk, local_dot)
         record.volatile = store.volatile

@@ -9,11 +9,11 @@ from kvorum.model.records.merge import lacks_data, merge
 from kvorum.model.records.record import LWW, record_flags, supersedes_at
 from kvorum.model.records.stored_record import (
     HEAD_BYTES,
-    NO_OWN,
+    NO_LOCAL_DOT,
     is_damaged,
-    own_dot,
+    local_dot_of,
     record_offset,
-    with_own,
+    with_local_dot,
 )
 from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.replicas.record_store import RecordStore
@@ -64,14 +64,14 @@ class Merger:
 
     def _merge(self, key: bytes, held: bytes, copy: bytes, offset: int) -> None:
         """Store the record that supersedes the other one, or else the merge of both."""
-        own = own_dot(held)
+        own = local_dot_of(held)
         if held[HEAD_BYTES:offset] != copy[HEAD_BYTES:offset] or record_offset(held) != offset:
             # Two partition keys cannot share a 192-bit keyed hash, so the sender's data is corrupt.
             self._env.report("key_mismatch", engine_key=key.hex())
             return
         if held[offset:] == copy[offset:]:
             return
-        if own != NO_OWN:
+        if own != NO_LOCAL_DOT:
             self._minter.check_received(own, copy[offset:])
         if lacks_data(copy, offset) or lacks_data(held, offset):
             # One side has dropped the data of an expired value. The other side may still have that
@@ -82,7 +82,7 @@ class Merger:
                 self._records.write(key, held, merged)
             return
         if supersedes_at(copy, offset, held, offset):
-            stored = copy if own == NO_OWN else with_own(copy, own)
+            stored = copy if own == NO_LOCAL_DOT else with_local_dot(copy, own)
             self._records.write(key, held, stored)
             return
         if supersedes_at(held, offset, copy, offset):

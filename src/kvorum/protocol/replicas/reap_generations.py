@@ -28,7 +28,7 @@ from typing import Final
 
 from kvorum.model.key_hashing import table_id_of
 from kvorum.model.records.record import record_digest
-from kvorum.model.records.stored_record import DAMAGED, NO_OWN, with_own
+from kvorum.model.records.stored_record import DAMAGED, NO_LOCAL_DOT, with_local_dot
 from kvorum.protocol.replicas.partition_state import (
     FIRST_GENERATION,
     NOT_READY,
@@ -209,7 +209,7 @@ class ReapGenerations:
         stored = self._records.get_hinted(key) if hinted else self._records.get(key)
         if not stored or table_id_of(key) in shared.registry.dropped_ids:
             return (None if stored is None else DAMAGED), generation
-        return with_own(stored, NO_OWN), generation
+        return with_local_dot(stored, NO_LOCAL_DOT), generation
 
     def _holders(self, partition: int) -> tuple[int, ...]:
         return self._partitions.ring.all_holders(partition)

@@ -30,7 +30,7 @@ from kvorum.model.key_hashing import SPACE_HINTS, partition_range
 from kvorum.model.merkle import LEAVES, MerkleTrees
 from kvorum.model.records.hint import stored_record_of_hint
 from kvorum.model.records.merge import without_data
-from kvorum.model.records.reapable import NEVER, gone_at, is_gone
+from kvorum.model.records.reapable import NEVER, is_reapable, reapable_at
 from kvorum.model.records.record import (
     EXPIRES,
     HAS_TOMBSTONE,
@@ -213,7 +213,7 @@ class RecordStore:
         """Return whether a reap round may remove the record, provided that all
         owners agree on it.
         """
-        if is_gone(record, expired_by, self._max_clock_skew):
+        if is_reapable(record, expired_by, self._max_clock_skew):
             return True
         kind = self._shared.kind_of(key)
         return kind is not None and kind.is_deleted(record)
@@ -222,7 +222,7 @@ class RecordStore:
         """Schedule a scan for the time at which the record can be reaped, if there
         is such a time.
         """
-        self.schedule_scan(key, gone_at(record, self._max_clock_skew), EXPIRED_DATA_GRACE_US)
+        self.schedule_scan(key, reapable_at(record, self._max_clock_skew), EXPIRED_DATA_GRACE_US)
 
     def schedule_scan(self, key: bytes, at: int, longer: int = 0) -> None:
         """Schedule a scan of the key's partition for when the time ``at`` has passed on all nodes.
@@ -240,7 +240,7 @@ class RecordStore:
         at = record_offset(copy)
         if (
             not record_flags(copy, at) & EXPIRES
-            or not is_gone(
+            or not is_reapable(
                 copy[at:],
                 self._clocks.expired_by - EXPIRED_DATA_GRACE_US,
                 self._max_clock_skew,

@@ -50,7 +50,7 @@ from kvorum.model.records.hybrid_clock import HybridClock
 from kvorum.model.records.merge import (
     context_after_put,
     merge,
-    take_place_of_equals,
+    replace_equal_values,
     update,
     update_lww,
 )
@@ -72,23 +72,23 @@ from kvorum.model.records.record import (
     split_values,
 )
 from kvorum.model.records.stored_record import (
-    NO_OWN,
+    NO_LOCAL_DOT,
     STORE_ID_BYTES,
-    extended,
+    encode_stored_record,
+    fast_overwrite,
+    fast_overwrite_with_new_actor,
+    has_local_actor,
     is_damaged,
-    is_own,
-    own_dot,
-    pack_copy,
+    local_dot_of,
     partition_key_of,
     record_of,
     record_offset,
-    rewritten,
 )
 from kvorum.model.records.version_vector import (
     ACTOR_BYTES,
     COUNTER_MAX,
     ENTRY_BYTES,
-    Seen,
+    DotSet,
     counter_of,
     make_actor,
     make_dot,
@@ -255,8 +255,8 @@ class VersionWriter:
         wall = self._env.wall
         clock = self.plain_clock.tick(wall)
         expiry = wall + ttl if ttl and not put.is_delete else 0
-        if is_own(held, self._store.store_id):
-            copy = rewritten(
+        if has_local_actor(held, self._store.store_id):
+            copy = fast_overwrite(
                 held,
                 put.partition_key,
                 context,
@@ -272,7 +272,7 @@ class VersionWriter:
         if copy is None:
             return None
         self._records.write(key, held, copy)
-        return CreatedVersion(own_dot(copy), clock, copy)
+        return CreatedVersion(local_dot_of(copy), clock, copy)
 
     def _put_with_new_actor(
         self, held: bytes, context: bytes, clock: int, expiry: int, put: PutRequest
@@ -287,7 +287,7 @@ class VersionWriter:
         )
         flags = (HAS_TOMBSTONE if put.is_delete else 0) | (EXPIRES if expiry else 0)
         seen = context[CONTEXT_HEAD_BYTES:-CHECKSUM_BYTES]
-        copy = extended(held, put.partition_key, seen, flags, value)
+        copy = fast_overwrite_with_new_actor(held, put.partition_key, seen, flags, value)
         if copy is None or not has_valid_checksum(context):
             return None
         store.next_stamp()
@@ -341,14 +341,14 @@ class VersionWriter:
         held = self._store.get(key)
         if is_damaged(held):
             self.check_readable()
-        own, merged = NO_OWN, record
+        own, merged = NO_LOCAL_DOT, record
         if held:
             if partition_key_of(held) != partition_key:
                 raise NotWritten(BAD_REQUEST, HASH_COLLISION)
-            own = own_dot(held)
+            own = local_dot_of(held)
             self.check_received(own, record)
             merged = merge(record_of(held), record)
-        copy = pack_copy(own, partition_key, merged)
+        copy = encode_stored_record(own, partition_key, merged)
         if copy != held:
             self._records.write(key, held, copy)
         first = Value(split_values(record)[0])
@@ -389,12 +389,12 @@ class VersionWriter:
     ) -> CreatedVersion:
         """Assign a dot and compute the record with the new value. The caller stores the record."""
         record = b""
-        own = NO_OWN
+        own = NO_LOCAL_DOT
         if held:
             if partition_key_of(held) != put.partition_key:
                 raise NotWritten(BAD_REQUEST, HASH_COLLISION)
             record = record_of(held)
-            own = own_dot(held)
+            own = local_dot_of(held)
         if table.resolution is COUNTER:
             return self._update_counter(record, own, table, context, put)
         if table.resolution >= Resolution.SET and not put.is_delete:
@@ -428,7 +428,7 @@ class VersionWriter:
             new_record = self._with_siblings(record, context, encoded)
             if head_of(new_record)[4] > 1:
                 self._check_size(record, new_record, table)
-        return CreatedVersion(dot, clock, pack_copy(dot, put.partition_key, new_record))
+        return CreatedVersion(dot, clock, encode_stored_record(dot, put.partition_key, new_record))
 
     def _update_elements(
         self,
@@ -472,7 +472,7 @@ class VersionWriter:
             wall,
         )
         self._check_elements(max(record, read, key=len), new_record, table)
-        return CreatedVersion(dot, clock, pack_copy(dot, put.partition_key, new_record))
+        return CreatedVersion(dot, clock, encode_stored_record(dot, put.partition_key, new_record))
 
     def _update_counter(
         self, record: bytes, own: bytes, table: TableSettings, read: bytes, put: PutRequest
@@ -492,7 +492,7 @@ class VersionWriter:
         except ValueError as error:
             raise NotWritten(BAD_REQUEST, str(error)) from error
         self._check_elements(record, new_record, table)
-        return CreatedVersion(dot, clock, pack_copy(dot, put.partition_key, new_record))
+        return CreatedVersion(dot, clock, encode_stored_record(dot, put.partition_key, new_record))
 
     def _check_elements(self, record: bytes, new_record: bytes, table: TableSettings) -> None:
         """Raise ``NotWritten`` if an updated set, map or counter exceeds the table's limits."""
@@ -597,8 +597,8 @@ class VersionWriter:
             if not context and encoded[ACTOR_BYTES:16] == b"\0\0\0\x01":
                 return first_record(encoded)
             return update(None, context_dots(context) if context else None, encoded)
-        seen: Seen | None = context_dots(context) if context else None
-        seen, encoded = take_place_of_equals(record, seen, encoded)
+        seen: DotSet | None = context_dots(context) if context else None
+        seen, encoded = replace_equal_values(record, seen, encoded)
         return update(record, seen, encoded)
 
     def _check_size(self, record: bytes, new_record: bytes, table: TableSettings) -> None:

@@ -25,7 +25,7 @@ from abc import abstractmethod
 from typing import TYPE_CHECKING, Final
 
 from kvorum.model.quorum import moving_verdict, put_verdict
-from kvorum.model.records.merge import knows_of
+from kvorum.model.records.merge import has_seen_write
 from kvorum.model.records.stored_record import record_of
 from kvorum.overrides import override
 from kvorum.protocol.replicas.version_writer import RETAINED_RECORD_BYTES_MAX, CreatedVersion
@@ -255,7 +255,7 @@ class PutReplication(ReplyHandler):
         generations = self.requests.generations
         stored, generation = generations.read_again(self.key, stale, self.replicas.hinted)
         version = self.version
-        if not stored or not knows_of(record_of(stored), version.dot, version.clock):
+        if not stored or not has_seen_write(record_of(stored), version.dot, version.clock):
             return False
         version.copy = stored
         self.generation = generation

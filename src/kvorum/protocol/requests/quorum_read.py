@@ -31,7 +31,7 @@ from typing import Final
 from kvorum.fault_points import NO_FAULTS
 from kvorum.model.binary import count_bits
 from kvorum.model.quorum import RequestSettings, Resolution
-from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
@@ -514,7 +514,7 @@ class QuorumRead(ReplyHandler):
         if self.replicas.hinted:
             return  # The local record is a hint, which is handed off when the owners return.
         self.env.counters.own_repairs += 1
-        copy = pack_copy(NO_OWN, self.partition_key, record)
+        copy = encode_stored_record(NO_LOCAL_DOT, self.partition_key, record)
         self.core.replica.repair(key, copy, self.generation)
 
     def repair_peer(self, peer: int, key: bytes, record: bytes) -> None:
@@ -524,7 +524,7 @@ class QuorumRead(ReplyHandler):
         if owner.bit & self.replicas.fallback_mask or env.faults.hit("repair.drop"):
             return
         env.counters.read_repairs += 1
-        copy = pack_copy(NO_OWN, self.partition_key, record)
+        copy = encode_stored_record(NO_LOCAL_DOT, self.partition_key, record)
         replicas = self.replicas
         repair = RecordSender(
             self.core, self.core.generations, owner.member, key, replicas.epoch, replicas.hinted

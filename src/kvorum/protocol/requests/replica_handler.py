@@ -15,15 +15,15 @@ from kvorum.model.key_hashing import (
 )
 from kvorum.model.records.record import RecordInvalid
 from kvorum.model.records.stored_record import (
-    NO_OWN,
+    NO_LOCAL_DOT,
     checked_record_offset,
     is_damaged,
+    local_dot_of,
     longer_successor,
-    own_dot,
     plain_successor,
     record_if_key_matches,
     record_of,
-    with_own,
+    with_local_dot,
 )
 from kvorum.overrides import override
 from kvorum.protocol.hints.hint_store import Hints
@@ -162,7 +162,7 @@ class ReplicaHandler(BatchHandler):
             counters.replica_refusals += 1
             self.payload = str(error).encode()
             return MALFORMED
-        if own_dot(copy) != NO_OWN:
+        if local_dot_of(copy) != NO_LOCAL_DOT:
             # If this store adopted another store's actor, it could create dots that already exist.
             counters.replica_refusals += 1
             self.payload = b"a record must be sent without the sender's local actor"
@@ -182,7 +182,7 @@ class ReplicaHandler(BatchHandler):
         if stored and stored != before:
             shared, ring = self._shared, self._ring
             partition = ring.partition_of_engine_key(key)
-            stored = with_own(stored, NO_OWN)
+            stored = with_local_dot(stored, NO_LOCAL_DOT)
             for member in ring.write_replicas(partition):
                 if member != shared.me:
                     sender = RecordSender(
@@ -222,7 +222,7 @@ class ReplicaHandler(BatchHandler):
         partition = -1
         last = b""
         for key, copy in rows:
-            if key <= last or len(key) < SORT_KEY_OFFSET or own_dot(copy) != NO_OWN:
+            if key <= last or len(key) < SORT_KEY_OFFSET or local_dot_of(copy) != NO_LOCAL_DOT:
                 return self._refuse_run(
                     "the records of a run are out of order or have a local actor"
                 )

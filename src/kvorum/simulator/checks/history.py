@@ -12,7 +12,7 @@ from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.keyspace import SPACE_GENERATIONS
 from kvorum.model.records.causal_context import context_dots
 from kvorum.model.records.hint import Hint, decode_hint, stored_record_of_hint
-from kvorum.model.records.merge import alive, lacks_data, seen_of
+from kvorum.model.records.merge import lacks_data, seen_of, values_by_dot
 from kvorum.model.records.record import LWW, Value, order_of, record_flags, split_values, supersedes
 from kvorum.model.records.stored_record import record_of
 from kvorum.overrides import override
@@ -399,7 +399,9 @@ class History(OutcomeObserver):
         if old and not process.machine.is_declared_lost and not supersedes(record, old):
             self._check_shrunk_record(process, key, old, record)
         if old and lacks_data(record, 0):
-            self._world.expiry.check_discarded_data(process, alive(old), alive(record))
+            self._world.expiry.check_discarded_data(
+                process, values_by_dot(old), values_by_dot(record)
+            )
         dots = self._records.get(record)
         if dots is None:
             dots = self._records[record] = self._on_new_record(process, key, old, record)
@@ -419,7 +421,7 @@ class History(OutcomeObserver):
     ) -> None:
         """Check a record whose version vector has shrunk, which only retiring actors may cause."""
         history = self.keys[key]
-        if not history.lww and alive(old) == alive(record):
+        if not history.lww and values_by_dot(old) == values_by_dot(record):
             self._world.count("records with retired actors")
             missing = history.mask_of_record(old) & ~history.mask_of_record(record)
             history.reap(missing, self._world.schedule.now)
@@ -517,7 +519,7 @@ class History(OutcomeObserver):
             # The coordinator read the key before writing, so only the new record shows which
             # versions the put had seen.
             past = history.mask_of(seen_of(record)) & ~mint.bit
-            for dot in alive(record):
+            for dot in values_by_dot(record):
                 known = self.dots.get(dot)
                 if known is not None:
                     past &= ~known.bit
@@ -526,8 +528,8 @@ class History(OutcomeObserver):
             mint.past = history.mask_of(context_dots(write.context)) & ~mint.bit
         history.superseded |= mint.past
         if old:
-            live_values = alive(record)
-            for dot in alive(old):
+            live_values = values_by_dot(record)
+            for dot in values_by_dot(old):
                 known = self.dots.get(dot)
                 if dot not in live_values and known is not None and not mint.past & known.bit:
                     self._world.fail(

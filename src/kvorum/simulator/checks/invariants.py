@@ -79,8 +79,8 @@ from kvorum.client.results import Found, Sibling, Stored
 from kvorum.errors import KvorumError, OutcomeUnknown, Overloaded, Throttled, TooManySiblings
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.records.causal_context import context_clock, context_dots
-from kvorum.model.records.merge import alive, seen_of
-from kvorum.model.records.reapable import gone_at
+from kvorum.model.records.merge import seen_of, values_by_dot
+from kvorum.model.records.reapable import reapable_at
 from kvorum.model.records.record import Value, order_of, split_values
 from kvorum.protocol.requests.forward import NO_OWNER_REACHABLE
 from kvorum.protocol.requests.quorum_read import NO_COMPLETE_REPLICA
@@ -607,7 +607,7 @@ class InvariantChecker:
         reaped.
         """
         skew = self._world.plan.config.max_clock_skew_ms * 1_000
-        waits_until = gone_at(record, skew) + skew + REAP_ROUND_US
+        waits_until = reapable_at(record, skew) + skew + REAP_ROUND_US
         wall = EPOCH + self._world.schedule.now
         return waits_until <= wall
 
@@ -705,7 +705,7 @@ class InvariantChecker:
         elif record:
             covered = history.mask_of(seen_of(record)) | history.reaped
             shown = 0
-            for dot in alive(record):
+            for dot in values_by_dot(record):
                 mint = self._history.dots.get(dot)
                 shown |= mint.bit if mint is not None else 0
             self._check_live_values(history, name, covered, shown)

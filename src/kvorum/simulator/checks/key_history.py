@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from kvorum.model.quorum import disk_acks_needed
 from kvorum.model.records.merge import as_tombstone, seen_of
 from kvorum.model.records.record import Value, order_of
-from kvorum.model.records.version_vector import Seen
+from kvorum.model.records.version_vector import DotSet
 from kvorum.simulator.plans.plan import TablePlan
 
 if TYPE_CHECKING:
@@ -213,7 +213,7 @@ class KeyHistory:
         order = order_of(record)
         return sum(mint.bit for mint in self.mints if mint.order <= order)
 
-    def mask_of(self, seen: Seen) -> int:
+    def mask_of(self, seen: DotSet) -> int:
         mask = 0
         for mint in self.mints:
             if seen.covers(mint.dot):

@@ -9,7 +9,7 @@ from kvorum.errors import BAD_REQUEST, OVERLOADED
 from kvorum.features.backup.last_backup import LastBackup
 from kvorum.features.backup.reader import PAGE_ROWS_MAX, PAGES_MAX
 from kvorum.model.merkle import LEAVES, entry_hash, leaf_of
-from kvorum.model.records.stored_record import NO_OWN, own_dot
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, local_dot_of
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.messages import ControlRefused
 from kvorum.wire.messages.backup import CopyAnswer, CopyQuery, HashesAnswer, HashesQuery
@@ -56,7 +56,7 @@ def test_records_come_page_by_page_and_have_the_hashes_that_were_told() -> None:
     rows = answer.rows + rest.rows
     assert [row[0] for row in rows] == sorted({row[0] for row in rows})
     assert len(rows) == PAGE_ROWS_MAX + 100
-    assert {own_dot(copy) for _, copy in rows} == {NO_OWN}
+    assert {local_dot_of(copy) for _, copy in rows} == {NO_LOCAL_DOT}
     by_leaf: dict[int, list[int]] = {}
     for key, copy in rows:
         by_leaf.setdefault(leaf_of(key), []).append(entry_hash(key, copy))

@@ -12,7 +12,12 @@ from kvorum.features.tombstones.reap_rounds import (
 )
 from kvorum.model.records.causal_context import context_of_record
 from kvorum.model.records.record import Value, head_of, highest_clock, record_digest, split_values
-from kvorum.model.records.stored_record import NO_OWN, pack_copy, record_of, with_own
+from kvorum.model.records.stored_record import (
+    NO_LOCAL_DOT,
+    encode_stored_record,
+    record_of,
+    with_local_dot,
+)
 from kvorum.protocol.replicas.reap_generations import make_generation
 from kvorum.protocol.replicas.record_store import CHECKPOINT_CANDIDATES_MAX, NOW
 from kvorum.storage.engine import EngineFull
@@ -180,7 +185,7 @@ def test_only_so_many_notes_are_kept_from_one_run_to_the_next() -> None:
 def test_a_tombstone_that_is_damaged_here_is_no_matter_for_a_round() -> None:
     """Nothing can be said of it; exchange brings a good copy, and that one is noted again."""
     one, _ = with_a_delete()
-    tombstone = with_own(one.store.get(one.key()) or b"", NO_OWN)
+    tombstone = with_local_dot(one.store.get(one.key()) or b"", NO_LOCAL_DOT)
     one.damage(one.key())
     one.advance(20 * SECOND)
     assert one.env.counters.reap_rounds == 0
@@ -274,12 +279,14 @@ def test_a_retired_actor_of_an_earlier_store_id_is_continued_no_more() -> None:
     one, partition = with_a_delete()
     retired, alive = dot(1, 5), dot(2, 1)
     record = record_of_dots([retired, alive], [alive])
-    one.store.put(one.key(), pack_copy(retired, b"alice", record))
+    one.store.put(one.key(), encode_stored_record(retired, b"alice", record))
     one.node.on_control(2, ReapPrepare(partition, FIRST_OF_2, 0, 1, [one.key()]))
     one.node.on_control(2, ReapCommit(partition, FIRST_OF_2))
     reaped = [ReapedKey(one.key(), record_digest(record), [retired[:12]])]
     one.node.on_control(2, ReapDrop(partition, FIRST_OF_2, 1, reaped))
-    assert one.store.get(one.key()) == pack_copy(NO_OWN, b"alice", record_of_dots([alive], [alive]))
+    assert one.store.get(one.key()) == encode_stored_record(
+        NO_LOCAL_DOT, b"alice", record_of_dots([alive], [alive])
+    )
 
 
 def test_rounds_of_an_owner_that_stands_before_this_one_put_off_its_own() -> None:

@@ -5,7 +5,7 @@ import pytest
 from kvorum.model.records.hint import Hint, PartitionKeyMismatch, merge_hints
 from kvorum.model.records.merge import seen_of, update
 from kvorum.model.records.record import first_record, pack_value
-from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.records.version_vector import make_actor, make_dot
 
 ALICE = make_actor(b"store 01", 1)
@@ -19,13 +19,13 @@ FIRST = first_record(value(ALICE, 1))
 SECOND = update(FIRST, seen_of(FIRST), value(ALICE, 2, b"pen"))
 
 
-def hint(record: bytes, *owners: int, own: bytes = NO_OWN, key: bytes = b"alice") -> Hint:
-    return Hint(2, 1, 1_000, owners, pack_copy(own, key, record))
+def hint(record: bytes, *owners: int, own: bytes = NO_LOCAL_DOT, key: bytes = b"alice") -> Hint:
+    return Hint(2, 1, 1_000, owners, encode_stored_record(own, key, record))
 
 
 def test_the_largest_promise_the_oldest_age_and_all_owners_are_kept() -> None:
-    one = Hint(3, 1, 500, (2, 7), pack_copy(NO_OWN, b"alice", FIRST))
-    other = Hint(1, 2, 400, (3,), pack_copy(NO_OWN, b"alice", FIRST))
+    one = Hint(3, 1, 500, (2, 7), encode_stored_record(NO_LOCAL_DOT, b"alice", FIRST))
+    other = Hint(1, 2, 400, (3,), encode_stored_record(NO_LOCAL_DOT, b"alice", FIRST))
     both = merge_hints(one, other)
     assert (both.w, both.disks, both.created, both.owners) == (3, 2, 400, (2, 3, 7))
 

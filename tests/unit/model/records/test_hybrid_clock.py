@@ -58,9 +58,9 @@ def test_a_lease_of_a_wall_clock_that_was_far_ahead_is_taken_back_unless_it_was_
     clock.extend_lease(9_100)
     assert clock.needs_lease(8_900) == 0
     assert clock.needs_lease(1_000) == 1_100
-    clock.take_back(1_100)
+    clock.lower_lease(1_100)
     assert clock.lease == 1_100, "before it is on disk: nothing may be issued beyond it"
-    clock.take_back(1_200)
+    clock.lower_lease(1_200)
     assert clock.lease == 1_100
     clock.extend_lease(9_100)
     clock.tick(9_000)

@@ -2,7 +2,13 @@
 
 import pytest
 
-from kvorum.model.records.merge import encode_shown, knows_of, merge, seen_of, shown_values
+from kvorum.model.records.merge import (
+    encode_visible,
+    has_seen_write,
+    merge,
+    seen_of,
+    visible_values,
+)
 from kvorum.model.records.record import (
     PUT_ID_BYTES,
     Value,
@@ -12,7 +18,7 @@ from kvorum.model.records.record import (
     pack_value,
     split_values,
 )
-from kvorum.model.records.version_vector import Seen
+from kvorum.model.records.version_vector import DotSet
 from tests.support.records import dot, record_of_dots, value
 
 BOOK, PEN = value(dot(1, 1), b"book"), value(dot(2, 1), b"pen")
@@ -27,11 +33,11 @@ def test_concurrent_writes_become_siblings() -> None:
 def test_an_lww_record_knows_of_every_write_that_would_lose_against_it() -> None:
     """What lost is nowhere in it, and there is nothing left to be brought to it."""
     record = lww_record(value(dot(2, 1), clock=5))
-    assert knows_of(record, dot(9, 9), 4)
-    assert knows_of(record, dot(1, 1), 5)
-    assert knows_of(record, dot(2, 1), 5)
-    assert not knows_of(record, dot(3, 1), 5)
-    assert not knows_of(record, dot(1, 1), 6)
+    assert has_seen_write(record, dot(9, 9), 4)
+    assert has_seen_write(record, dot(1, 1), 5)
+    assert has_seen_write(record, dot(2, 1), 5)
+    assert not has_seen_write(record, dot(3, 1), 5)
+    assert not has_seen_write(record, dot(1, 1), 6)
 
 
 def test_a_record_that_changed_tables_by_hand_still_merges_one_way() -> None:
@@ -41,8 +47,8 @@ def test_a_record_that_changed_tables_by_hand_still_merges_one_way() -> None:
 
 def test_an_expired_lww_value_is_shown_as_deleted() -> None:
     record = lww_record(value(dot(1, 1), b"secret", expiry=100))
-    check_record(encode_shown(record, 100))
-    assert shown_values(encode_shown(record, 100), 0)[0].data == b""
+    check_record(encode_visible(record, 100))
+    assert visible_values(encode_visible(record, 100), 0)[0].data == b""
     assert merge(record, record) == record, "but stays what it is in the store"
 
 
@@ -59,15 +65,15 @@ def test_two_writes_that_were_given_one_put_id_are_both_shown() -> None:
     record = first_record(written[0])
     for each in written[1:]:
         record = merge(record, first_record(each))
-    assert len(shown_values(record, 0)) == 5
-    assert len(split_values(encode_shown(record, 100))) == 5
+    assert len(visible_values(record, 0)) == 5
+    assert len(split_values(encode_visible(record, 100))) == 5
 
 
 def test_a_value_that_is_alone_is_compared_with_none(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each get of a value that expires hashed every byte of it."""
     monkeypatch.setattr(Value, "write", property(lambda value: pytest.fail("looked at")))
     record = first_record(value(dot(1, 1), b"book", expiry=100))
-    assert [each.data for each in shown_values(record, 50)] == [b"book"]
+    assert [each.data for each in visible_values(record, 50)] == [b"book"]
 
 
 def test_values_without_a_put_id_are_each_shown() -> None:
@@ -76,14 +82,14 @@ def test_values_without_a_put_id_are_each_shown() -> None:
         first_record(pack_value(dot(1, 1), 1, 0, nobody, False, b"", b"a")),
         first_record(pack_value(dot(2, 1), 1, 0, nobody, False, b"", b"a")),
     )
-    assert len(shown_values(record, 0)) == 2
+    assert len(visible_values(record, 0)) == 2
 
 
 @pytest.mark.parametrize("other", [BOTH, record_of_dots([], [])])
 def test_an_empty_record_takes_nothing_away(other: bytes) -> None:
     empty = record_of_dots([], [])
     assert merge(empty, other) == merge(other, empty) == other
-    assert seen_of(empty).runs == Seen().runs
+    assert seen_of(empty).runs == DotSet().runs
 
 
 @pytest.mark.parametrize("ends", [(100, 200), (200, 100), (100, 0), (0, 100)])
@@ -95,4 +101,4 @@ def test_a_write_that_was_sent_twice_is_shown_for_as_long_as_either_value_lives(
         first_record(value(dot(number, 1), b"book", put_id=put_id, expiry=expiry))
         for number, expiry in enumerate(ends, 1)
     )
-    assert [each.data for each in shown_values(merge(one, two), 150)] == [b"book"]
+    assert [each.data for each in visible_values(merge(one, two), 150)] == [b"book"]

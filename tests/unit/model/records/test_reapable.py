@@ -2,7 +2,13 @@
 
 import pytest
 
-from kvorum.model.records.reapable import NEVER, dead_actors, gone_at, is_gone, without_actors
+from kvorum.model.records.reapable import (
+    NEVER,
+    is_reapable,
+    reapable_at,
+    retired_actors,
+    without_actors,
+)
 from kvorum.model.records.record import first_record, lww_record, pack_value
 from tests.support.records import dot, record_of_dots
 
@@ -20,7 +26,7 @@ def value(tombstone: bool = False, expiry: int = 0) -> bytes:
     ids=["deleted", "alive", "expires"],
 )
 def test_siblings_go_when_none_is_alive_whatever_clocks_say(encoded: bytes, at: int) -> None:
-    assert gone_at(first_record(encoded), SKEW) == at
+    assert reapable_at(first_record(encoded), SKEW) == at
 
 
 @pytest.mark.parametrize(
@@ -35,7 +41,7 @@ def test_siblings_go_when_none_is_alive_whatever_clocks_say(encoded: bytes, at: 
 )
 def test_a_winner_goes_when_no_clock_is_before_its_time(encoded: bytes, at: int) -> None:
     """A put at a node whose clock were behind would be written at an earlier time, and lose."""
-    assert gone_at(lww_record(encoded), SKEW) == at
+    assert reapable_at(lww_record(encoded), SKEW) == at
 
 
 def test_a_winner_waits_for_clocks_that_are_off_either_way() -> None:
@@ -43,13 +49,13 @@ def test_a_winner_waits_for_clocks_that_are_off_either_way() -> None:
     record = lww_record(value(tombstone=True))
     slow = CLOCK + 1
     fast = slow + 2 * SKEW
-    assert is_gone(record, fast - SKEW, SKEW), "the slow one has passed it as well"
-    assert not is_gone(record, fast - 1 - SKEW, SKEW)
+    assert is_reapable(record, fast - SKEW, SKEW), "the slow one has passed it as well"
+    assert not is_reapable(record, fast - 1 - SKEW, SKEW)
 
 
 def test_a_winner_has_no_actors_to_be_forgotten() -> None:
     """Only one write stands in it, whoever had written the key before."""
-    assert dead_actors(lww_record(value()), {}) == []
+    assert retired_actors(lww_record(value()), {}) == []
 
 
 def test_an_actor_that_a_value_rests_on_stays_whoever_asks() -> None:

@@ -21,7 +21,7 @@ from kvorum.model.records.record import (
     pack_value,
     split_values,
 )
-from kvorum.model.records.version_vector import Seen, make_dot
+from kvorum.model.records.version_vector import DotSet, make_dot
 from tests.support.records import actor, dot, record_of_dots, seen_of_dots, value
 
 NEW = value(dot(1, 1), b"book")
@@ -51,7 +51,7 @@ def test_flags_follow_from_the_values() -> None:
 def test_the_highest_clock_is_that_of_the_values_alive() -> None:
     values = [value(dot(1, 1), clock=7), value(dot(2, 1), clock=9), value(dot(3, 1), clock=8)]
     assert highest_clock(record_of([dot(1, 1), dot(2, 1), dot(3, 1)], *values)) == 9
-    assert highest_clock(encode(Seen(), {})) == 0
+    assert highest_clock(encode(DotSet(), {})) == 0
 
 
 def test_an_actor_s_highest_counter_is_found_also_beyond_a_gap() -> None:
@@ -104,7 +104,7 @@ def test_a_mangled_record_is_refused_with_a_reason(mangled: bytes, problem: str)
 @pytest.mark.parametrize(
     "record",
     [
-        encode(Seen(), {}),
+        encode(DotSet(), {}),
         record_of_dots([dot(1, 1)], [dot(1, 4), dot(2, 2)]),
         lww_record(value(dot(1, 1), expiry=3, tombstone=True)),
         record_of([make_dot(b"\xff" * 12, 1)], value(make_dot(b"\xff" * 12, 1), b"x" * 70_000)),

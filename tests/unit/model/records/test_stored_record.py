@@ -6,40 +6,40 @@ from kvorum.model.records.merge import seen_of, update
 from kvorum.model.records.record import RecordInvalid, first_record, lww_record, pack_value
 from kvorum.model.records.stored_record import (
     HEAD_BYTES,
-    NO_OWN,
+    NO_LOCAL_DOT,
     checked_record_offset,
-    extended,
-    own_dot,
-    pack_copy,
+    encode_stored_record,
+    fast_overwrite_with_new_actor,
+    local_dot_of,
     partition_key_of,
     plain_successor,
     record_of,
     record_offset,
-    with_own,
+    with_local_dot,
 )
 from kvorum.model.records.version_vector import make_actor, make_dot
 from tests.support.records import dot, record_of_dots
 
 RECORD = record_of_dots([], [dot(1, 1)])
-COPY = pack_copy(dot(1, 1), b"alice", RECORD)
+COPY = encode_stored_record(dot(1, 1), b"alice", RECORD)
 
 
 def test_a_copy_gives_back_its_parts() -> None:
-    assert own_dot(COPY) == dot(1, 1)
+    assert local_dot_of(COPY) == dot(1, 1)
     assert partition_key_of(COPY) == b"alice"
     assert record_of(COPY) == RECORD
     assert COPY[record_offset(COPY) :] == RECORD
 
 
 def test_the_own_dot_changes_alone() -> None:
-    sent = with_own(COPY, NO_OWN)
-    assert sent == pack_copy(NO_OWN, b"alice", RECORD)
-    assert with_own(sent, dot(1, 1)) == COPY
+    sent = with_local_dot(COPY, NO_LOCAL_DOT)
+    assert sent == encode_stored_record(NO_LOCAL_DOT, b"alice", RECORD)
+    assert with_local_dot(sent, dot(1, 1)) == COPY
 
 
 def test_a_sound_copy_passes() -> None:
     assert checked_record_offset(COPY) == HEAD_BYTES + 5
-    assert checked_record_offset(pack_copy(NO_OWN, b"", RECORD)) == HEAD_BYTES
+    assert checked_record_offset(encode_stored_record(NO_LOCAL_DOT, b"", RECORD)) == HEAD_BYTES
 
 
 @pytest.mark.parametrize(
@@ -119,7 +119,7 @@ def longer_than_all(record: bytes) -> bytes:
 
 
 def travelling(record: bytes) -> bytes:
-    return pack_copy(NO_OWN, KEY_BYTES, record)
+    return encode_stored_record(NO_LOCAL_DOT, KEY_BYTES, record)
 
 
 class TestPlainSuccessor:
@@ -129,12 +129,12 @@ class TestPlainSuccessor:
 
     def test_the_own_dot_stays(self):
         own = make_dot(TWO, 1)
-        held = pack_copy(own, KEY_BYTES, by_both(2))
-        kept = pack_copy(own, KEY_BYTES, by_both(3))
+        held = encode_stored_record(own, KEY_BYTES, by_both(2))
+        kept = encode_stored_record(own, KEY_BYTES, by_both(3))
         assert plain_successor(held, travelling(by_both(3))) == kept
 
     def test_a_later_write_under_the_own_actor_is_looked_at_closely(self):
-        held = pack_copy(make_dot(ONE, 2), KEY_BYTES, by_both(2))
+        held = encode_stored_record(make_dot(ONE, 2), KEY_BYTES, by_both(2))
         assert plain_successor(held, travelling(by_both(3))) is None
 
     @pytest.mark.parametrize("joins", [FIRST, BETWEEN, LAST], ids=["first", "between", "last"])
@@ -143,8 +143,8 @@ class TestPlainSuccessor:
         received = travelling(by_one_more(joins, counter))
         assert plain_successor(travelling(by_both(2)), received) == received
         own = make_dot(TWO, 1)
-        held = pack_copy(own, KEY_BYTES, by_both(2))
-        assert plain_successor(held, received) == with_own(received, own)
+        held = encode_stored_record(own, KEY_BYTES, by_both(2))
+        assert plain_successor(held, received) == with_local_dot(received, own)
 
     @pytest.mark.parametrize(
         ("held", "received"),
@@ -180,11 +180,11 @@ class TestPlainSuccessor:
         assert plain_successor(travelling(held), travelling(received)) is None
 
     def test_another_key_is_looked_at_closely(self):
-        received = pack_copy(NO_OWN, b"bobby", by_one_more(LAST, 1))
+        received = encode_stored_record(NO_LOCAL_DOT, b"bobby", by_one_more(LAST, 1))
         assert plain_successor(travelling(by_both(2)), received) is None
 
     def test_another_actor_of_the_own_store_is_looked_at_closely(self):
-        held = pack_copy(make_dot(ONE, 2), KEY_BYTES, by_both(2))
+        held = encode_stored_record(make_dot(ONE, 2), KEY_BYTES, by_both(2))
         other = make_actor(b"node-one", 8)
         assert plain_successor(held, travelling(by_one_more(other, 1))) is None
 
@@ -196,8 +196,8 @@ class TestPlainSuccessor:
             travelling(first_record(written(ONE, 3))),
             travelling(update(by_both(2), None, written(ONE, 3))),
             travelling(lww_record(written(ONE, 3))),
-            pack_copy(NO_OWN, b"bobby", by_both(3)),
-            pack_copy(make_dot(ONE, 3), KEY_BYTES, by_both(3)),
+            encode_stored_record(NO_LOCAL_DOT, b"bobby", by_both(3)),
+            encode_stored_record(make_dot(ONE, 3), KEY_BYTES, by_both(3)),
             travelling(by_both(3))[:-1],
             travelling(by_both(3))[:70],
             travelling(by_both(3))[:90],
@@ -233,9 +233,16 @@ class TestExtended:
     def test_the_first_write_of_a_store_makes_what_a_close_look_makes(self):
         held, value = by_both(2), written(LAST, 1)
         vector = held[8:40]
-        made = extended(travelling(held), KEY_BYTES, vector, 0, value)
-        assert made == pack_copy(value[:16], KEY_BYTES, update(held, seen_of(held), value))
+        made = fast_overwrite_with_new_actor(travelling(held), KEY_BYTES, vector, 0, value)
+        assert made == encode_stored_record(
+            value[:16], KEY_BYTES, update(held, seen_of(held), value)
+        )
 
     def test_an_actor_that_has_written_the_key_before_is_looked_at_closely(self):
         held = by_both(2)
-        assert extended(travelling(held), KEY_BYTES, held[8:40], 0, written(ONE, 3)) is None
+        assert (
+            fast_overwrite_with_new_actor(
+                travelling(held), KEY_BYTES, held[8:40], 0, written(ONE, 3)
+            )
+            is None
+        )

@@ -4,7 +4,7 @@ import pytest
 
 from kvorum.model.records.version_vector import (
     COUNTER_MAX,
-    Seen,
+    DotSet,
     counter_of,
     find_entry,
     is_canonical,
@@ -76,7 +76,7 @@ def test_a_set_that_is_written_in_another_way_is_not_canonical(
 
 def test_many_runs_are_compared_in_one_pass() -> None:
     """Two sets of thirty thousand gaps; comparing each run with each other takes minutes."""
-    many = Seen()
+    many = DotSet()
     many.runs[actor(1)] = [(counter, counter) for counter in range(1, 60_001, 2)]
     assert many.covers_all(many)
     assert many.covers(dot(1, 59_999))

@@ -6,7 +6,7 @@ import pytest
 
 from kvorum.model.key_hashing import SPACE_HINTS
 from kvorum.model.merkle import LEAVES, MerkleTrees, leaf_start
-from kvorum.model.records.stored_record import NO_OWN, pack_copy, record_of
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record, record_of
 from kvorum.protocol.anti_entropy.merkle_diff import (
     BASE_ROUND_TRIP_US,
     BLOCKS_MAX,
@@ -40,7 +40,7 @@ TWO_BLOCKS = [(0, 2 * SIZE)]
 LEAF = SIZE + 6  # of the second block
 EVERYTHING = [(0, LEAVES)]
 PARTITION = LEAVES // 8
-HELD = pack_copy(NO_OWN, b"alice", BOOK)
+HELD = encode_stored_record(NO_LOCAL_DOT, b"alice", BOOK)
 STEPS_MAX = 2_000
 PLENTY: Final = 1 << 20  # units that a step may cost: more than any does
 

@@ -5,7 +5,7 @@ from struct import pack
 import pytest
 
 from kvorum.model.records.record import first_record
-from kvorum.model.records.stored_record import pack_copy
+from kvorum.model.records.stored_record import encode_stored_record
 from kvorum.protocol.anti_entropy.repair_batch import RepairBatch
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
 from kvorum.protocol.replicas.reap_generations import make_generation
@@ -27,7 +27,9 @@ class Story:
         self.keys = [self.one.key(name) for name in NAMES]
         self.record = first_record(value(dot(8, 1), b"x" * size))
         for name, key in zip(NAMES, self.keys, strict=True):
-            self.one.node.records.write(key, None, pack_copy(dot(1, 1), name, self.record))
+            self.one.node.records.write(
+                key, None, encode_stored_record(dot(1, 1), name, self.record)
+            )
         self.done = 0
         self.shipment = RepairBatch(self.one.node, self.one.node.generations, 2)
 

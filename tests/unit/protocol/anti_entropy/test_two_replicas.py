@@ -7,7 +7,7 @@ import pytest
 from kvorum.config import NodeConfig
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.records.merge import merge
-from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.anti_entropy.responder import AntiEntropyResponder, DiffQuery
 from kvorum.protocol.anti_entropy.sessions import AntiEntropySession
@@ -185,7 +185,9 @@ class LongPair(Pair):
             for number in range(records):
                 if one.me == 1 or number != lacking:
                     key = engine_key(one.ring.hash_key, DEFAULT_TABLE_ID, b"long", b"%06d" % number)
-                    one.node.records.write(key, None, pack_copy(NO_OWN, b"long", BOOK))
+                    one.node.records.write(
+                        key, None, encode_stored_record(NO_LOCAL_DOT, b"long", BOOK)
+                    )
         self.together()
 
 

@@ -7,7 +7,7 @@ from kvorum.config import NodeConfig
 from kvorum.errors import THROTTLED
 from kvorum.model.quorum import Resolution
 from kvorum.model.rate_limits import BYTES
-from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.model.users import OWNER, Level, Register, key_of, login_of
 from kvorum.protocol.connections.authorization import Access
@@ -68,7 +68,7 @@ from tests.support.records import dot, record_of_dots
 
 BOUND = 10_000
 TOPOLOGY = some_topology(3, partitions=1024)
-COPY = pack_copy(NO_OWN, b"alice", record_of_dots([dot(1, 1)], [dot(1, 1)]))
+COPY = encode_stored_record(NO_LOCAL_DOT, b"alice", record_of_dots([dot(1, 1)], [dot(1, 1)]))
 
 
 class Line(SessionConnection):

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from kvorum.model.records.stored_record import NO_OWN, pack_copy, record_of
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record, record_of
 from kvorum.protocol.background_scheduler import RECORD_RECEIVED
 from kvorum.protocol.hints import handoff
 from kvorum.wire.batch_client import NOT_ASSIGNED, OK, UNRESPONSIVE_AFTER_US, UNWRITABLE
@@ -231,7 +231,10 @@ class Moving:
         self.keys = [self.one.key(name) for name in islice(here, hints)]
         for key in self.keys:
             assert (
-                self.one.node.hints.keep_hint(key, 2, 1, 0, pack_copy(NO_OWN, b"any", BOOK)) == OK
+                self.one.node.hints.keep_hint(
+                    key, 2, 1, 0, encode_stored_record(NO_LOCAL_DOT, b"any", BOOK)
+                )
+                == OK
             )
 
     def follow(self, **changes: Any) -> None:

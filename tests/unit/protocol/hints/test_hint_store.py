@@ -7,7 +7,12 @@ import pytest
 
 from kvorum.model.key_hashing import SPACE_HINTS
 from kvorum.model.records.record import first_record
-from kvorum.model.records.stored_record import NO_OWN, own_dot, pack_copy, record_of
+from kvorum.model.records.stored_record import (
+    NO_LOCAL_DOT,
+    encode_stored_record,
+    local_dot_of,
+    record_of,
+)
 from kvorum.protocol.hints.hint_store import AGE_SHIFT, HINTS_PER_LOAD_STEP
 from kvorum.storage.engine import EngineFailed, EngineFull
 from kvorum.storage.flush import drain
@@ -44,7 +49,9 @@ def test_a_hint_read_under_another_generation_is_judged_as_any_record() -> None:
     key, partition = keeper.key(name), keeper.partition_of(name)
 
     def sent(generation: int) -> int:
-        entry = pack_hint(key, 2, 2, 1, pack_copy(NO_OWN, name, BOOK), 0, generation)
+        entry = pack_hint(
+            key, 2, 2, 1, encode_stored_record(NO_LOCAL_DOT, name, BOOK), 0, generation
+        )
         keeper.node.replica.begin()
         return keeper.node.replica.on_hint(key, entry[OP_HEADER_BYTES + len(key) :], 0, generation)
 
@@ -129,7 +136,7 @@ def test_a_later_write_of_this_nodes_own_shows_that_it_has_lost_something() -> N
         keeper.disconnect(owner)
     name = keeper.owned_key(False)
     keeper.put(key=name, w=1, durability=0)
-    mine = own_dot(keeper.node.records.get_hinted(keeper.key(name)) or b"")
+    mine = local_dot_of(keeper.node.records.get_hinted(keeper.key(name)) or b"")
     assert mine[:8] == keeper.store.store_id
     later = mine[:12] + (9).to_bytes(4, "big")
     assert keeper.keep(name, first_record(value(later, b"from the future"))) == OK

@@ -4,7 +4,7 @@ import pytest
 
 from kvorum.errors import BAD_REQUEST
 from kvorum.model.keyspace import SPACE_TABLES
-from kvorum.model.records.stored_record import own_dot, record_of
+from kvorum.model.records.stored_record import local_dot_of, record_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.wire.messages import (
     LOCAL_KEYS_MAX,
@@ -43,7 +43,7 @@ def test_three_nodes_say_what_each_of_them_holds() -> None:
     assert [each.member for each in answer.replicas] == answer.owners
     copies = {each.member: each for each in answer.replicas}
     held = cluster[1].store.get(key) or b""
-    assert copies[1] == LocalRecord(0, 1, record_of(held), False, True, own_dot(held))
+    assert copies[1] == LocalRecord(0, 1, record_of(held), False, True, local_dot_of(held))
     assert copies[2].record == record_of(held)
     assert copies[2].own_dot == b""
     assert copies[3].record is None

@@ -13,7 +13,7 @@ from kvorum.model.records.crdt_set_map import (
 )
 from kvorum.model.records.merge import lacks_data, without_data
 from kvorum.model.records.record import Value, first_record, lww_record, pack_value, split_values
-from kvorum.model.records.stored_record import NO_OWN, pack_copy, record_of
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record, record_of
 from kvorum.protocol.replicas.record_store import EXPIRED_DATA_GRACE_US
 from tests.support.fakes.recording import OneNode
 from tests.support.records import dot
@@ -38,7 +38,7 @@ def data_of(one: OneNode, key: bytes) -> list[bytes]:
 
 
 def receive(one: OneNode, key: bytes, record: bytes) -> None:
-    assert one.node.merger.merge_received(key, pack_copy(NO_OWN, b"alice", record))
+    assert one.node.merger.merge_received(key, encode_stored_record(NO_LOCAL_DOT, b"alice", record))
 
 
 def test_a_map_that_got_another_field_elsewhere_has_all_its_fields() -> None:
@@ -64,7 +64,9 @@ def test_data_that_went_an_hour_after_its_end_does_not_come_back(
     receive(one, key, whole)
     assert data_of(one, key) == [b""]
     other = one.hold(b"bob", whole)
-    assert one.node.merger.merge_received(other, pack_copy(NO_OWN, b"bob", without_data(whole)))
+    assert one.node.merger.merge_received(
+        other, encode_stored_record(NO_LOCAL_DOT, b"bob", without_data(whole))
+    )
     assert data_of(one, other) == [b""], "it goes where another owner has dropped it"
 
 

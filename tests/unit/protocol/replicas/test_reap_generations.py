@@ -5,7 +5,7 @@ import sys
 import pytest
 
 from kvorum.client.results import Stored
-from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
 from kvorum.protocol.replicas.reap_generations import ADOPTION_TIMEOUT_US, make_generation
 from kvorum.wire.batch_client import LATER, NOT_ASSIGNED, OK, OVERLOADED
@@ -18,7 +18,7 @@ from tests.support.records import dot, record_of_dots
 FIFTH = make_generation(5, 2)
 SIXTH = make_generation(6, 3)
 RECORD = record_of_dots([dot(1, 1)], [dot(1, 1)])
-COPY = pack_copy(NO_OWN, b"alice", RECORD)
+COPY = encode_stored_record(NO_LOCAL_DOT, b"alice", RECORD)
 
 
 def given(one: OneNode, generation: int) -> int:
@@ -88,7 +88,7 @@ def test_hints_are_set_aside_with_their_partition() -> None:
     name = one.owned_key(owned=False)
     key = one.key(name)
     partition_of_it = one.ring.partition_of_engine_key(key)
-    held = pack_copy(NO_OWN, name, RECORD)
+    held = encode_stored_record(NO_LOCAL_DOT, name, RECORD)
     assert one.node.hints.keep_hint(key, one.owners_of(name)[0], 1, 0, held) == OK
     one.node.on_control(2, GenerationState(partition_of_it, SIXTH, FIFTH))
     one.advance(20_000)

@@ -7,7 +7,7 @@ from kvorum.model.cluster.ring import Ring
 from kvorum.model.merkle import entry_hash, leaf_of
 from kvorum.model.records.merge import seen_of, update
 from kvorum.model.records.record import pack_value
-from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.protocol.replicas.record_store import RecordStore
 from tests.support.fakes.recording import core_on, record_store_on
 from tests.support.fakes.replicas import KEY, PARTITION_KEY
@@ -29,7 +29,7 @@ def record(*actors: int, tombstone: bool = False) -> bytes:
 
 
 def copy(*actors: int, tombstone: bool = False) -> bytes:
-    return pack_copy(NO_OWN, PARTITION_KEY, record(*actors, tombstone=tombstone))
+    return encode_stored_record(NO_LOCAL_DOT, PARTITION_KEY, record(*actors, tombstone=tombstone))
 
 
 @pytest.fixture

@@ -9,10 +9,10 @@ import pytest
 from kvorum.config import NodeConfig
 from kvorum.errors import BAD_CONTEXT, BAD_REQUEST, OVERLOADED, TOO_LARGE, TOO_MANY_SIBLINGS
 from kvorum.model.records.causal_context import context_of_dots
-from kvorum.model.records.merge import merge, shown_values
+from kvorum.model.records.merge import merge, visible_values
 from kvorum.model.records.record import REPEATABLE, head_of, highest_clock, lww_record
-from kvorum.model.records.stored_record import own_dot, with_own
-from kvorum.model.records.version_vector import COUNTER_MAX, Seen, make_dot
+from kvorum.model.records.stored_record import local_dot_of, with_local_dot
+from kvorum.model.records.version_vector import COUNTER_MAX, DotSet, make_dot
 from kvorum.model.tables import TableSettings
 from kvorum.protocol.replicas.version_writer import VERSION_VECTOR_SIZE_MAX
 from tests.support.fakes.replicas import (
@@ -76,8 +76,8 @@ def test_an_actor_whose_counter_is_used_up_is_followed_by_a_new_one() -> None:
     replica = OneReplica([])
     mint(replica)
     copy = replica.copy
-    last = make_dot(own_dot(copy)[:12], COUNTER_MAX)
-    replica.store.put(KEY, with_own(copy, last))
+    last = make_dot(local_dot_of(copy)[:12], COUNTER_MAX)
+    replica.store.put(KEY, with_local_dot(copy, last))
     assert mint(replica, replica.read()) == MINTED
     assert replica.version.dot[:8] == last[:8]
     assert replica.version.dot[:12] != last[:12]
@@ -91,7 +91,7 @@ def test_last_write_wins_draws_above_what_is_here_and_what_the_writer_has_seen()
     replica.environment.wall -= 500
     mint(replica, table=LWW)
     assert replica.version.clock == wall + 1
-    ahead = context_of_dots(KEY, Seen(), wall + 9_000)
+    ahead = context_of_dots(KEY, DotSet(), wall + 9_000)
     mint(replica, ahead, LWW)
     assert replica.version.clock == wall + 9_001
     assert highest_clock(replica.version.record) == wall + 9_001
@@ -101,9 +101,9 @@ def test_a_time_far_ahead_is_not_let_in() -> None:
     replica = OneReplica([], table=LWW)
     clock = replica.minter.clock
     limit = replica.environment.wall + clock.max_clock_skew + clock.lease_span
-    assert mint(replica, context_of_dots(KEY, Seen(), limit + 1), LWW) == BAD_CONTEXT
+    assert mint(replica, context_of_dots(KEY, DotSet(), limit + 1), LWW) == BAD_CONTEXT
     assert "too far ahead" in replica.refusal
-    assert mint(replica, context_of_dots(KEY, Seen(), limit), LWW) == MINTED
+    assert mint(replica, context_of_dots(KEY, DotSet(), limit), LWW) == MINTED
 
 
 def test_a_key_written_far_ahead_is_not_followed_there() -> None:
@@ -171,7 +171,7 @@ def test_a_put_sent_again_where_its_value_is_is_not_written_again(table: TableSe
 
 def forged(store: int, runs: int) -> bytes:
     """A context with a checksum that fits and this many gaps."""
-    seen = Seen()
+    seen = DotSet()
     seen.runs[actor(store)] = [(2 * each, 2 * each) for each in range(1, runs + 1)]
     return context_of_dots(KEY, seen, 0)
 
@@ -249,7 +249,9 @@ def shown(*replicas: OneReplica, now: int = 0) -> list[bytes]:
     together = b""
     for record in filter(None, [replica.record for replica in replicas]):
         together = merge(together, record) if together else record
-    return sorted(b"deleted" if one.tombstone else one.data for one in shown_values(together, now))
+    return sorted(
+        b"deleted" if one.tombstone else one.data for one in visible_values(together, now)
+    )
 
 
 def write(

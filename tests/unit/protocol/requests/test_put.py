@@ -11,7 +11,12 @@ from kvorum.client.results import Stored
 from kvorum.config import NodeConfig
 from kvorum.errors import BAD_REQUEST, TOO_LARGE
 from kvorum.model.records.record import first_record, lww_record
-from kvorum.model.records.stored_record import NO_OWN, own_dot, partition_key_of, record_of
+from kvorum.model.records.stored_record import (
+    NO_LOCAL_DOT,
+    local_dot_of,
+    partition_key_of,
+    record_of,
+)
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.node import SWEEP_INTERVAL_US
 from kvorum.protocol.requests.put import PutCoordinator
@@ -219,8 +224,8 @@ def test_every_owner_holds_the_record_as_it_was() -> None:
     answer = one.client.stored()
     assert len(answer.acks) == 3
     copies = [each.store.get(each.key()) or b"" for each in cluster.nodes.values()]
-    assert {(own_dot(copy), partition_key_of(copy), record_of(copy)) for copy in copies} == {
-        (NO_OWN, b"alice", BACKUP)
+    assert {(local_dot_of(copy), partition_key_of(copy), record_of(copy)) for copy in copies} == {
+        (NO_LOCAL_DOT, b"alice", BACKUP)
     }
     one.put(value=BACKUP, flags=RECORD, w=3, counter=7)  # The client has not heard the answer.
     cluster.sync()

@@ -7,7 +7,12 @@ import pytest
 from kvorum.errors import OVERLOADED
 from kvorum.model.records.merge import encode
 from kvorum.model.records.record import record_digest
-from kvorum.model.records.stored_record import NO_OWN, pack_copy, record_of, with_own
+from kvorum.model.records.stored_record import (
+    NO_LOCAL_DOT,
+    encode_stored_record,
+    record_of,
+    with_local_dot,
+)
 from kvorum.protocol.replicas.version_writer import NotWritten
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.flush import drain
@@ -36,7 +41,7 @@ BESIDE = encode(seen_of_dots([dot(1, 1), dot(2, 1)]), {dot(2, 1): value(dot(2, 1
 
 
 def sent(record: bytes, partition_key: bytes = ALICE) -> bytes:
-    return pack_copy(NO_OWN, partition_key, record)
+    return encode_stored_record(NO_LOCAL_DOT, partition_key, record)
 
 
 def given(one: OneNode, copy: bytes, key: bytes | None = None) -> int:
@@ -70,7 +75,7 @@ def test_a_round_is_to_look_at_a_record_that_somebody_has_as_it_was_before_the_l
 REFUSED = [
     (MALFORMED, "cut short", b"short"),
     (MALFORMED, "unknown here", b"\2" + sent(OLD)[1:]),
-    (MALFORMED, "local actor", with_own(sent(OLD), dot(3, 1))),
+    (MALFORMED, "local actor", with_local_dot(sent(OLD), dot(3, 1))),
     (MALFORMED, "", sent(OLD)[:-1]),
 ]
 

@@ -12,7 +12,7 @@ import pytest
 
 from kvorum.model.records.merge import encode, merge
 from kvorum.model.records.record import first_record
-from kvorum.model.records.stored_record import NO_OWN, pack_copy, record_of
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record, record_of
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
 from kvorum.protocol.replicas.reap_generations import make_generation
 from kvorum.wire.batch_client import (
@@ -90,7 +90,9 @@ class Scene:
             members["b"], members["c"] = members["c"], members["b"]
 
     def _holds(self, name: str) -> None:
-        self.one.store.put(self.one.key(self.key), pack_copy(NO_OWN, self.key, RECORDS[name]))
+        self.one.store.put(
+            self.one.key(self.key), encode_stored_record(NO_LOCAL_DOT, self.key, RECORDS[name])
+        )
 
     def _behind(self) -> None:
         """The coordinator may lack writes that it has acknowledged."""

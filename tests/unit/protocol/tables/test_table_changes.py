@@ -9,7 +9,7 @@ from kvorum.model.cluster.topology import Member
 from kvorum.model.keyspace import KEY_LEASE
 from kvorum.model.quorum import Durability, Resolution
 from kvorum.model.records.record import first_record
-from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.tables import DEFAULT_TABLE, DEFAULT_TABLE_ID, TableRegistry, TableSettings
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.batch_client import OK
@@ -259,7 +259,7 @@ def test_the_hints_of_a_dropped_table_go_with_its_records() -> None:
             for owners in [one.ring.owners_of_engine_key(key)]
             if one.me not in owners
         )
-        copy = pack_copy(NO_OWN, b"a name", record)
+        copy = encode_stored_record(NO_LOCAL_DOT, b"a name", record)
         assert one.node.hints.keep_hint(key, owners[0], 1, 0, copy) == OK
     one.question(TableDrop(2, "carts"))
     one.advance(2 * SECOND)

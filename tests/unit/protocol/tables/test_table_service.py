@@ -9,7 +9,7 @@ from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Member, make_topology
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.quorum import Durability
-from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.tables import DEFAULT_TABLE_ID, TableSettings
 from kvorum.protocol.background_scheduler import BackgroundScheduler
 from kvorum.protocol.tables.table_service import TABLES_MAX, Tables
@@ -64,5 +64,5 @@ def test_a_get_that_outlives_its_table_mends_nothing() -> None:
     record = record_of_dots([dot(1, 1)], [dot(1, 1)])
     for table_id, is_kept in ((carts.id, False), (DEFAULT_TABLE_ID, True)):
         key = engine_key(one.ring.hash_key, table_id, b"alice", b"")
-        one.node.replica.repair(key, pack_copy(NO_OWN, b"alice", record), 0)
+        one.node.replica.repair(key, encode_stored_record(NO_LOCAL_DOT, b"alice", record), 0)
         assert (one.store.get(key) is not None) == is_kept

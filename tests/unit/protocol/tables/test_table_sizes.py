@@ -4,7 +4,7 @@ from random import Random
 
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS, TABLE_ID_OFFSET
 from kvorum.model.records.record import first_record
-from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.tables.record_counts import RESPONSE_TIMEOUT_US
 from kvorum.wire.messages import TableAnswer, TableList
@@ -26,7 +26,9 @@ def write(one: OneNode, random: Random, times: int = 200) -> None:
         if held and random.random() < 0.3:
             records.forget(key, held)
             continue
-        copy = pack_copy(NO_OWN, name, first_record(value(dot(8, 1), bytes(random.randrange(99)))))
+        copy = encode_stored_record(
+            NO_LOCAL_DOT, name, first_record(value(dot(8, 1), bytes(random.randrange(99))))
+        )
         records.write(key, held, copy)
 
 

@@ -12,11 +12,11 @@ from kvorum.features.atomic.raft.entry import (
     term_and_time,
 )
 from kvorum.model.records.record import RecordInvalid, lww_record, pack_value
-from kvorum.model.records.stored_record import NO_OWN, pack_copy
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 
 KEY = b"\x01" + bytes(range(32))
 VALUE = pack_value(b"d" * 16, 7, 0, b"p" * 16, False, b"", b"ben")
-STORED_RECORD = pack_copy(NO_OWN, b"12A", lww_record(VALUE))
+STORED_RECORD = encode_stored_record(NO_LOCAL_DOT, b"12A", lww_record(VALUE))
 ENTRY = encode_entry(0x50002, 1_000, b"p" * 16, [(KEY, STORED_RECORD)])
 # The encoding on disk and on the wire, which must be the same in every release.
 RELEASED_ENCODING = (
