@@ -1,9 +1,9 @@
 """Saves and restores users, with their rights, limits and revoked keys.
 
-A backup holds the nodes' own registers (``model/users.py``), including those of removed users. It
-holds no key: keys are computed from the secret in ``cluster.pem`` and a serial number, and the
-registers only say which serial numbers are valid. Restoring merges the registers into the cluster.
-That can be repeated, and it never makes a key valid that either side has revoked.
+A backup stores the nodes' replicated user records (``model/users.py``), including those of removed
+users. It contains no keys: a key is derived from the secret in ``cluster.pem`` and a serial number,
+and the records only say which serial numbers are valid. A restore merges the records into the
+cluster. The merge is idempotent, and never revalidates a key that either side has revoked.
 """
 
 from collections.abc import Sequence
@@ -21,22 +21,22 @@ from kvorum.model.rate_limits import table_of
 from kvorum.model.users import UserRegistry, removal_of
 from kvorum.wire.messages.users import UserAnswer, UserChange, UserList
 
-ANSWER_TIMEOUT: Final = 3_000_000  # microseconds
+ANSWER_TIMEOUT: Final = 3_000_000
 REGISTERS_PER_REQUEST: Final = 1_000
 ROTATE: Final = "kvorum secure rotate cluster.pem --keys"
 
 
 class RestoredUsers(NamedTuple):
-    """The users that a restore has brought back, and what the operator must know about them."""
+    """The names of the restored users, and warnings for the operator."""
 
     names: list[str]
     warnings: list[str]
 
 
 def read_users(client: Client, members: Sequence[int]) -> SavedUsers | None:
-    """Return the merged users of these members, because one alone may have missed a revocation.
+    """Read and merge the users of several members, because one may have missed a revocation.
 
-    Returns None if the nodes are of an earlier release and run without TLS.
+    Returns None if the nodes run an earlier release without TLS.
     """
     targets = members or [member.id for member in client.topology.members]
     asks = [
@@ -75,7 +75,7 @@ def restore_users(client: Client, backup: Backup) -> RestoredUsers:
     registers = registry.all()
     try:
         there = client._run(ControlRequest(UserList(0, everything=True), UserAnswer))
-    except BadRequest:  # The node is of an earlier release, and runs without TLS.
+    except BadRequest:  # The node runs an earlier release without TLS.
         there = UserAnswer(0, [])
     if registers and not there.is_everything:
         warning = (
@@ -99,7 +99,7 @@ def restore_users(client: Client, backup: Backup) -> RestoredUsers:
 
 
 def _saved_since(backup: Backup) -> list[tuple[Path, SavedUsers]]:
-    """Return the users in this backup and in each later one of its folder, if it has users."""
+    """Return the saved users of this backup and of the later backups in the same folder."""
     paths = [path for path in own_files(backup.path.parent, ".json") if path > backup.path]
     return [
         (path, manifest.users)
@@ -109,7 +109,7 @@ def _saved_since(backup: Backup) -> list[tuple[Path, SavedUsers]]:
 
 
 def _with_later_revocations(history: list[SavedUsers]) -> UserRegistry:
-    """Return the users of the first backup, without the keys that later backups know to be revoked.
+    """Return the users of the first backup, without the keys that later backups show as revoked.
 
     A user whose key was rotated later gets the later key. A user who was removed later, or added
     only later, is restored as removed, so that adding that name again issues a new key.
@@ -131,7 +131,7 @@ def _with_later_revocations(history: list[SavedUsers]) -> UserRegistry:
 
 
 def _warnings(saved: SavedUsers | None, names: list[str], secret_id: str) -> list[str]:
-    """Return what a restore cannot put right. ``secret_id`` is empty in a cluster without TLS."""
+    """Return warnings about the restored users. ``secret_id`` is empty in a cluster without TLS."""
     if saved is None:
         return [
             "this backup contains no users, because an earlier release made it. If the old cluster "

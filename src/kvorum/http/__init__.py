@@ -1,1 +1,1 @@
-"""An HTTP/1.1 engine that knows no route: an API on it answers the requests."""
+"""An HTTP/1.1 server without routes, on which the REST, admin and DynamoDB APIs are built."""

@@ -1,4 +1,4 @@
-"""Logins over HTTP: name and key by Basic authentication (RFC 7617), inside TLS."""
+"""HTTP Basic authentication (RFC 7617) with a user's name and key, over TLS only."""
 
 from binascii import Error as Base64Invalid
 from binascii import a2b_base64
@@ -18,10 +18,10 @@ NO_LOGIN = "this cluster wants a login: a user's name and key, as in curl --user
 def admit(
     access: Access, connection: "HttpConnection", headers: Headers, need: RequiredRight
 ) -> Caller | None:
-    """Return who sends a request with this need; None if nobody has to log in.
+    """Authenticate and authorize a request, and count it against the caller's rate limit.
 
-    Counts the request. Raises ``HttpProblem`` for a login that is missing, wrong or not enough, and
-    for one that anybody on the way could have read.
+    Returns the caller, or None if the request has no credentials and needs none. Raises
+    ``HttpProblem`` if the credentials are missing, wrong or insufficient, or were sent unencrypted.
     """
     header = headers.get(b"authorization")
     encrypted = connection.proven_name() is not None
@@ -45,7 +45,7 @@ def admit(
 
 
 def check(access: Access, caller: Caller, need: RequiredRight) -> None:
-    """Count a request; raise ``HttpProblem`` unless the caller may do what it needs, and now."""
+    """Raise ``HttpProblem`` if the caller lacks the required right or exceeds its rate limit."""
     if text := access.refusal(caller, need):
         raise HttpProblem("not_allowed", text)
     if early := access.count(caller):

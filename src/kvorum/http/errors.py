@@ -1,4 +1,4 @@
-"""How the engine, or an API on it, refuses a request."""
+"""The exception with which the HTTP server and its APIs reject a request."""
 
 from typing import Final
 
@@ -8,18 +8,19 @@ RETRY_AFTER_SECONDS: Final = 1
 
 
 class HttpProblem(Exception):
-    """A request that is answered with one of ``FAILURES``; the API decides how that looks."""
+    """Rejects a request with a code from ``FAILURES``. Each API formats its own error response."""
 
     def __init__(self, code: str, detail: str, allow: str = "", wait_ms: int = 0) -> None:
         super().__init__(detail)
         self.code = code
         self.detail = detail
-        self.allow = allow  # the methods of the path
-        self.wait_ms = wait_ms  # before it is of use to come back, where that is known
+        self.allow = allow  # The methods that the path supports, for the Allow header.
+        # How long the client should wait before it retries, or 0 if unknown.
+        self.wait_ms = wait_ms
 
 
 def refusal_fields(code: str, allow: str = "", wait_ms: int = 0) -> bytes:
-    """Return the header lines of a refusal, but for its type."""
+    """Return the header lines of an error response with the given code."""
     fields = b"Content-Type: application/problem+json\r\n"
     if allow:
         fields += b"Allow: %b\r\n" % allow.encode()

@@ -1,8 +1,9 @@
-"""One HTTP request, from its last byte to its answer.
+"""One HTTP request and its response.
 
-An exchange is made while the request is parsed, begins when it is its turn, asks the node under
-numbers of its connection, and is done once its whole answer stands in ``output``. It lives until
-the answer is written, or its connection ends.
+An exchange is created while the request is parsed, and starts when it reaches the head of its
+connection's queue. It sends native requests to the node, using request numbers that the connection
+allocates, and is done when the complete response is in ``output``. It lives until the response is
+written or the connection closes.
 """
 
 import gzip
@@ -38,27 +39,28 @@ STATUS_LINES: Final[dict[int, bytes]] = {
         503: b"Service Unavailable", 504: b"Gateway Timeout", 505: b"HTTP Version Not Supported",
     }.items()
 }  # fmt: skip
-GZIP_INLINE_BYTES_MAX: Final = 32_768  # more is compressed in a thread, the loop must go on
+# Larger bodies are compressed in a thread, so that they do not block the event loop.
+GZIP_INLINE_BYTES_MAX: Final = 32_768
 GZIP_LEVEL: Final = 1
 
 
 class Answer(NamedTuple):
-    """Status, header lines and body of an answer, without what belongs to the connection."""
+    """The status, headers and body of a response, without connection-specific headers."""
 
     status: int
-    fields: bytes  # whole header lines, with their ends
+    fields: bytes  # Complete header lines, including their line endings.
     body: bytes = b""
     compressible: bool = False
 
 
 def worth_packing(fields: bytes, size: int) -> bool:
-    """Return whether packing ``size`` bytes of the type that begins the header lines pays."""
+    """Return whether to compress a body, given its size and headers (Content-Type comes first)."""
     return size >= GZIP_BYTES_MIN and not fields.startswith(_PACKED_STARTS)
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Exchange(ABC):
-    """One request and its answer. An API on this engine has a subclass for each thing it does."""
+    """One request and its response. An API defines a subclass for each of its operations."""
 
     __slots__ = (
         "_timer", "body", "body_bytes", "body_bytes_max", "close", "connection", "done", "gzip",
@@ -69,45 +71,48 @@ class Exchange(ABC):
         self.connection = connection
         self.head_only = False
         self.version_1_0 = False
-        self.gzip = False  # where it is worth it
-        self.close = False  # the connection ends after the answer
+        self.gzip = False  # Whether the client accepts gzip.
+        self.close = False  # Whether to close the connection after the response.
         self.body = b""
         self.body_bytes = 0
         self.body_bytes_max = 0
         self.done = False
         self.output = b""
-        self.pay: Callable[[int], None] | None = None  # counts bytes of it, for who has a limit
+        # Charges transferred bytes to the caller's rate limit, if the caller has one.
+        self.pay: Callable[[int], None] | None = None
         self._timer: TimerHandle | None = None
 
     @abstractmethod
     def begin(self) -> None:
-        """Called when it is the request's turn. Raises ``HttpProblem`` to refuse it."""
+        """Start executing the request. Raises ``HttpProblem`` to reject it."""
 
-    # The node answers each question in its own way. One that was never asked for ends the
-    # connection, as all does that nobody thought of.
+    # A subclass overrides the callbacks for the responses that it expects. An unexpected response
+    # raises an exception, which closes the connection.
 
     def on_answer(self, number: int, frame: bytes) -> None:
-        """Called with the node's answer to the get or put ``number``."""
+        """Handle the node's response to the get or put with request number ``number``."""
         raise RuntimeError(f"{type(self).__name__} asked for no get or put")
 
     def on_message(self, message: Control) -> None:
-        """Called with the node's answer to a control message, or to a traced request."""
+        """Handle the node's response to a control message or a traced request."""
         raise RuntimeError(f"{type(self).__name__} asked for no {type(message).__name__}")
 
     def on_writable(self) -> None:
-        """Called when the connection takes more of an answer that is written in pieces."""
+        """Called when the connection can accept more of a streamed response."""
 
     def on_eof(self) -> None:
-        """Called when the peer has closed its side: it asks for nothing more, or has gone."""
+        """Called when the client has half-closed the connection or disconnected."""
 
     def cancel(self) -> None:
-        """Called when the connection ends before the answer."""
+        """Called when the connection closes before the response is complete."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
     def limit_time(self, timeout_ms: int, on_timeout: Callable[[], None]) -> None:
-        """Set a timer if the caller wants one; the node has a limit of its own for all requests."""
+        """Start a timer unless ``timeout_ms`` is 0. The node's own request timeout
+        applies anyway.
+        """
         if timeout_ms:
             loop = self.connection.turns.loop
             self._timer = loop.call_later(timeout_ms / 1000, self._on_timer, on_timeout)
@@ -127,7 +132,8 @@ class Exchange(ABC):
             if self.gzip:
                 self._compress(answer)
                 return
-            fields += b"Vary: Accept-Encoding\r\n"  # Whoever keeps it must know that it could be.
+            # Tell caches that the response could have been compressed.
+            fields += b"Vary: Accept-Encoding\r\n"
         self._finish(status, fields, body)
 
     def _compress(self, answer: Answer) -> None:
@@ -174,7 +180,7 @@ class Exchange(ABC):
 
 
 class Fixed(Exchange):
-    """A request whose answer stands from the start."""
+    """A request whose response is known in advance."""
 
     __slots__ = ("_answer",)
 

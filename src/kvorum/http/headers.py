@@ -1,4 +1,4 @@
-"""Headers that any API over HTTP has to read: what the caller accepts, has, sends, and asks."""
+"""Parsing of the request headers that all HTTP APIs need: Accept, ETags, Content-Type and Host."""
 
 import re
 from ipaddress import ip_address
@@ -6,7 +6,8 @@ from typing import Final
 
 from kvorum.http.errors import HttpProblem
 
-# Of curl --data, of text in fetch, of bytes in aiohttp, and of those that name none.
+# The content types that clients send by default: curl --data, fetch with text, aiohttp with bytes,
+# and clients that send no type.
 DEFAULT_TYPES: Final = (
     b"application/x-www-form-urlencoded",
     b"text/plain",
@@ -14,8 +15,8 @@ DEFAULT_TYPES: Final = (
     b"",
 )
 Headers = dict[bytes, bytes]
-# What proxies put into the ETag of an answer that they compress, and leave in a condition. Apache
-# does so unless DeflateAlterETag says otherwise.
+# The suffix that proxies append to the ETag of a response that they compress, and fail to remove
+# from conditional requests. Apache does this unless DeflateAlterETag is configured.
 ENCODED: Final = re.compile(rb'-(?:gzip|br|zstd|deflate)(?="$)')
 _AUTHORITY: Final = re.compile(rb"[^/?#]*")
 
@@ -30,7 +31,7 @@ def etag_matches(condition: bytes, etag: bytes) -> bool:
 
 
 def accepts(header: bytes | None, wanted: bytes, over: bytes) -> bool:
-    """Return whether ``Accept`` prefers the media type ``wanted`` to ``over``; without it, no."""
+    """Return whether an ``Accept`` header is present and prefers ``wanted`` to ``over``."""
     if header is None:
         return False
     qualities = _qualities(header)
@@ -74,10 +75,11 @@ def is_plain(text: bytes) -> bool:
 
 
 def may_be_json(headers: Headers) -> bool:
-    """Return whether the body of a request is to be read as JSON.
+    """Return whether the body of a request should be parsed as JSON.
 
-    A type that clients name for a body by themselves says nothing. But a page in a browser may send
-    those types to any address without asking, and must ask first for JSON.
+    A client's default content type says nothing about the body, so it is accepted, except from
+    browsers. A web page can send those types to any address without a CORS preflight, whereas JSON
+    requires one.
     """
     kind = headers.get(b"content-type", b"").partition(b";")[0].strip().lower()
     from_browser = b"origin" in headers or b"sec-fetch-site" in headers
@@ -85,7 +87,7 @@ def may_be_json(headers: Headers) -> bool:
 
 
 def require_json(headers: Headers) -> None:
-    """Refuse a body that is declared as something else than JSON, or may come from a web page."""
+    """Reject a body that is not declared as JSON, or that may be a cross-site form submission."""
     if not may_be_json(headers):
         content_type = headers.get(b"content-type", b"").decode("latin-1")
         text = f"Content-Type must be application/json, not {content_type[:50] or 'none'}"
@@ -95,32 +97,32 @@ def require_json(headers: Headers) -> None:
 
 
 def without_authority(target: bytes) -> tuple[bytes, bytes]:
-    """Return the host that a request target in absolute form names, and the target without it.
+    """Split a request target in absolute form into its host and the remaining target.
 
-    Proxies send such targets, and a ``Host`` beside one means nothing (RFC 9112, 3.2.2).
+    Proxies send such targets, and the ``Host`` header must then be ignored (RFC 9112, 3.2.2).
     """
     scheme, found, rest = target.partition(b"://")
     if not found or scheme.lower() not in (b"http", b"https"):
         return b"", target
     authority = _AUTHORITY.match(rest)
-    assert authority is not None  # It may be empty.
+    assert authority is not None  # The pattern also matches the empty string.
     host = authority[0]
     path = rest[len(host) :]
     return host, path if path.startswith(b"/") else b"/" + path
 
 
 def is_local_host(host: bytes) -> bool:
-    """Return whether a Host header names this machine by itself: an address, or localhost.
+    """Return whether a Host header is an IP address or localhost.
 
-    Any other name may have been pointed here by whoever owns it, to let a page of theirs in a
-    browser on this machine talk to the node (DNS rebinding).
+    The owner of any other name could point it at this machine, so that a web page in a local
+    browser can send requests to the node (DNS rebinding).
     """
     name = host_of(host)
     return name == "localhost" or name.endswith(".localhost") or is_address(name)
 
 
 def host_of(header: bytes) -> str:
-    """Return the host in a ``Host`` header, in small letters; empty if there is none."""
+    """Return the lowercase host of a ``Host`` header, or an empty string if it is malformed."""
     text = header.decode("latin-1").strip().lower()
     if text.startswith("["):
         name, bracket, rest = text[1:].partition("]")
@@ -133,7 +135,7 @@ def host_of(header: bytes) -> str:
 
 
 def is_address(name: str) -> bool:
-    """Return whether a host is an address in figures."""
+    """Return whether a host is a numeric IP address."""
     try:
         ip_address(name)
     except ValueError:

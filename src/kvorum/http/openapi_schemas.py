@@ -1,4 +1,4 @@
-"""What all APIs show alike, and the schemas of their OpenAPI documents, made of what they send."""
+"""JSON types that the HTTP APIs share, and functions that derive OpenAPI schemas from types."""
 
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Annotated, Any, Final
@@ -18,11 +18,11 @@ PLACE: Final = "#/components/schemas/"
 
 
 def documented(**words: Any) -> Meta:
-    """Return a note with more words of a schema, which decoders do not check."""
+    """Return an annotation with extra JSON Schema keywords, which decoders do not enforce."""
     return Meta(extra_json_schema=words)
 
 
-Yes = Annotated[bool, documented(const=True)]  # never false
+Yes = Annotated[bool, documented(const=True)]  # A field that is always true.
 No = Annotated[bool, documented(const=False)]
 
 
@@ -32,22 +32,22 @@ Base64 = Annotated[
 
 
 class Bytes(msgspec.Struct, forbid_unknown_fields=True):
-    """Bytes: ``text`` where they are UTF-8, else ``base64``."""
+    """A byte string, given as ``text`` if it is valid UTF-8 and as ``base64`` otherwise."""
 
     text: str | UnsetType = UNSET
     base64: Base64 | UnsetType = UNSET
 
 
 def bytes_document(value: bytes) -> Bytes:
-    """Return bytes as JSON has them."""
+    """Return the JSON representation of a byte string."""
     try:
         return Bytes(text=value.decode())
     except UnicodeDecodeError:
-        return Bytes(base64=value)  # msgspec writes bytes as base64
+        return Bytes(base64=value)  # msgspec encodes bytes as base64.
 
 
 class Ack(msgspec.Struct, forbid_unknown_fields=True):
-    """One node that holds a write."""
+    """A node that has acknowledged a write."""
 
     node: str
     level: Annotated[str, documented(enum=LEVEL_NAMES)]
@@ -55,9 +55,9 @@ class Ack(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def table_type(size: Any, *default: Any) -> Any:
-    """Return a struct for tables with their settings; ``size`` is the type of figures.
+    """Return a struct type for a table and its settings. ``size`` is the type of the size fields.
 
-    Type checkers do not know its fields, which are made of the settings.
+    The fields are generated from the table options, so type checkers do not know them.
     """
     return msgspec.defstruct(
         "Table",
@@ -70,7 +70,7 @@ def table_type(size: Any, *default: Any) -> Any:
             ("unreached", list[str]),
             ("records", size, *default),
             ("record_bytes", size, *default),
-            ("about", bool, True),  # Both may be somewhat wrong.
+            ("about", bool, True),  # Whether the two sizes are approximate.
         ],
         namespace={"__doc__": "A table with its settings."},
         module=__name__,
@@ -81,7 +81,11 @@ def table_type(size: Any, *default: Any) -> Any:
 def table_fields(
     table: "TableDescription", name_of: Callable[[int], str], unknown: Any
 ) -> dict[str, Any]:
-    """Return the fields of a table; ``name_of`` names a member, ``unknown`` stands for no size."""
+    """Return the JSON fields of a table.
+
+    ``name_of`` maps a member id to its name, and ``unknown`` is the value to use for an unknown
+    size.
+    """
     return dict(
         name=table.name,
         id=table.table_id.hex(),
@@ -96,7 +100,7 @@ def table_fields(
 
 
 def schemas_of(*kinds: Any) -> dict[str, Any]:
-    """Return the schemas of these types, and of all that they consist of, by name."""
+    """Return the schemas of these types and of all their nested types, keyed by name."""
     _, schemas = msgspec.json.schema_components(kinds, ref_template=f"{PLACE}{{name}}")
     for schema in schemas.values():
         if schema.get("type") == "object":
@@ -105,14 +109,15 @@ def schemas_of(*kinds: Any) -> dict[str, Any]:
 
 
 def schema_of(kind: Any) -> dict[str, Any]:
-    """Return the schema of a type, with references to those of its structs."""
+    """Return the schema of a type. Structs appear as references."""
     if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
-        return {"$ref": f"{PLACE}{kind.__name__}"}  # Else this would take a tenth of a start.
+        # Without this shortcut, schema generation would take a tenth of the node's startup time.
+        return {"$ref": f"{PLACE}{kind.__name__}"}
     (schema,), _ = msgspec.json.schema_components([kind], ref_template=f"{PLACE}{{name}}")
     return schema
 
 
-# The parts of a document's paths.
+# Builders for the ``paths`` section of an OpenAPI document.
 
 
 def operation(
@@ -122,7 +127,7 @@ def operation(
     parameters: Sequence[Document] = (),
     body: Document | None = None,
 ) -> Document:
-    """Return what stands for one method of a path."""
+    """Return an OpenAPI operation, which describes one method of a path."""
     found: Document = {"operationId": name, "summary": summary, "responses": answers}
     if parameters:
         found["parameters"] = list(parameters)
@@ -132,26 +137,26 @@ def operation(
 
 
 def query(name: str, schema: Document, description: str) -> Document:
-    """Return a parameter behind the question mark, which may be left out."""
+    """Return the description of an optional query parameter."""
     return {"name": name, "in": "query", "schema": schema, "description": description}
 
 
 def body_of(kind: type) -> Document:
-    """Return a body that must be sent."""
+    """Return the description of a required JSON request body."""
     return {"required": True, "content": {"application/json": {"schema": schema_of(kind)}}}
 
 
 def answer(kind: Any, *media_types: str) -> Document:
-    """Return an answer that tells what was asked for, in JSON if no media type is given."""
+    """Return the description of a successful response. The default media type is JSON."""
     kinds = media_types or ("application/json",)
     return {"description": "ok", "content": {each: {"schema": schema_of(kind)} for each in kinds}}
 
 
 def problem(kind: type, description: str) -> Document:
-    """Return an answer that tells of a problem."""
+    """Return the description of an error response."""
     return answer(kind, "application/problem+json") | {"description": description}
 
 
 def either(*kinds: type) -> Meta:
-    """Return a note that a value is of one of these types, which ``schemas_of`` must be given."""
+    """Return a ``oneOf`` annotation. The types must also be passed to ``schemas_of``."""
     return documented(oneOf=[schema_of(kind) for kind in kinds])

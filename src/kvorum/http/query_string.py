@@ -1,7 +1,7 @@
-"""Queries and percent-encoded text.
+"""Strict parsing of query strings and percent-encoded text.
 
-What is not exactly right is refused: half a percent escape, a parameter that the path does not know
-or that is given twice. Reading one key as another would be worse.
+Incomplete percent escapes, unknown parameters and repeated parameters are rejected, because
+guessing could make a request access the wrong key.
 """
 
 from collections.abc import Mapping
@@ -14,7 +14,7 @@ _HEX: Final = frozenset(b"0123456789abcdefABCDEF")
 
 
 def percent_decoded(text: bytes) -> bytes:
-    """Return the bytes that ``text`` stands for; every ``%`` must begin a whole escape."""
+    """Decode percent-encoded text. Every ``%`` must begin a complete escape."""
     position = text.find(b"%")
     if position < 0:
         return text
@@ -29,7 +29,7 @@ def percent_decoded(text: bytes) -> bytes:
 
 
 def parse_query(query: bytes, known: tuple[str, ...]) -> dict[str, bytes]:
-    """Return the parameters by name, decoded; each must be ``known`` and stand once."""
+    """Return the decoded parameters by name. Each must be in ``known`` and appear only once."""
     found: dict[str, bytes] = {}
     if not query:
         return found
@@ -43,7 +43,7 @@ def parse_query(query: bytes, known: tuple[str, ...]) -> dict[str, bytes]:
             raise HttpProblem("bad_query", f"parameter {text[:50]!r} is unknown here: {options}")
         if text in found:
             raise HttpProblem("bad_query", f"parameter {text!r} is given twice")
-        # As forms have it; a plus sign itself is written %2B.
+        # As in HTML forms, "+" stands for a space. A literal plus sign is written %2B.
         found[text] = percent_decoded(value.replace(b"+", b" "))
     return found
 
@@ -51,11 +51,11 @@ def parse_query(query: bytes, known: tuple[str, ...]) -> dict[str, bytes]:
 def whole_number(
     name: str, found: Mapping[str, bytes | str], least: int, most: int, otherwise: int
 ) -> int:
-    """Return a parameter that is a number between two others."""
+    """Return an integer parameter within the given bounds, or a default if it is absent."""
     text = found.get(name)
     if text is None:
         return otherwise
-    # At most twenty digits, and nothing else that int() would take, such as signs and spaces.
+    # Accept at most twenty digits, and none of the signs or spaces that int() would allow.
     number = int(text) if text.isdigit() and text.isascii() and len(text) <= 20 else -1
     if not least <= number <= most:
         given = text if isinstance(text, str) else text.decode("latin-1")
@@ -66,5 +66,5 @@ def whole_number(
 
 
 def shown(path: bytes) -> str:
-    """Return the beginning of a path for a message."""
+    """Return a truncated, ASCII-only form of a path for use in an error message."""
     return path[:100].decode("ascii", "backslashreplace")

@@ -1,11 +1,12 @@
-"""Requests out of the bytes of one connection, each limit enforced before memory is spent.
+"""Parses the requests of one connection, enforcing each limit before memory is allocated.
 
-httptools (llhttp) parses; what it lets through and is not plainly right is refused here, before
-anything of a request is acted upon. The node is not called from within the parser: a broken
-invariant in it must end the process, and the parser would swallow it.
+httptools (llhttp) does the parsing. Anything doubtful that it accepts is rejected here, before the
+request is executed. The node is never called from a parser callback, because a broken invariant
+must end the process, and the parser would swallow the exception.
 
-Bounded are the head, by bytes and count; the body, by what its route takes and by what all bodies
-together may have; and what stands around it, since a byte can be sent in a chunk of ten.
+There are three kinds of limits. The head is limited in size and in its number of headers. The body
+is limited per route, and in total across all connections. Chunk framing is limited relative to the
+body, because a client can wrap each byte of the body in ten bytes of framing.
 """
 
 import re
@@ -23,14 +24,16 @@ if TYPE_CHECKING:
 
 TARGET_BYTES_MAX: Final = 16_384
 HEADERS_MAX: Final = 64
-LINE_BYTES: Final = 4  # of a header line, beside name and value
+LINE_BYTES: Final = 4  # Bytes in a header line in addition to the name and the value.
 HOSTS_KNOWN_MAX: Final = 64
-THROWN_AWAY_MAX: Final = 65_536  # of a body that says nothing
+# The largest body of a rejected request that is read and discarded.
+THROWN_AWAY_MAX: Final = 65_536
 FINAL: Final = ("http_version", "unsupported", "too_large", "expectation_failed", "stopping")
 NO_BODY: Final = "this request takes no body"
-FRAMING_BYTES: Final = 65_536  # what chunk heads may have beside ...
-FRAMING_FACTOR: Final = 8  # ... so many bytes for each byte of the body
-BODY_RATE: Final = 16_384  # bytes a second that a slow body must reach in the long run
+# Chunk framing may take FRAMING_BYTES, plus FRAMING_FACTOR bytes for each byte of the body.
+FRAMING_BYTES: Final = 65_536
+FRAMING_FACTOR: Final = 8
+BODY_RATE: Final = 16_384  # The minimum average rate at which a body must arrive.
 REPEATABLE: Final = (b"accept", b"accept-encoding", b"if-none-match")
 KNOWN_METHODS: Final = (b"GET", b"HEAD", b"POST", b"PUT", b"PATCH", b"DELETE", b"OPTIONS")
 SINGLE: Final = (
@@ -43,10 +46,10 @@ _request_line = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]+) [^ \r\n]+ HTTP/1\.[0
 
 
 class RequestReader:
-    """The callbacks of the HTTP parser, which put the requests of one connection together.
+    """The callbacks of the HTTP parser, which assemble the requests of one connection.
 
-    Whole requests are appended to the connection's queue. After a request that ends the
-    connection, by its own wish or by what is wrong with it, nothing more is looked at.
+    Complete requests are appended to the connection's queue. All input is ignored after a request
+    that closes the connection, whether the client asked for that or the request was invalid.
     """
 
     __slots__ = (
@@ -60,23 +63,28 @@ class RequestReader:
         self._server = connection.server
         self._parser: httptools.HttpRequestParser | None = httptools.HttpRequestParser(self)
         self.ended = False
-        self.in_message = False  # a request has begun to arrive
-        self.began = 0  # when it did
-        self.continue_wanted = False  # its sender waits for a word before the body
+        self.in_message = False  # Whether a request has been partly received.
+        self.began = 0  # When the current request began to arrive.
+        # Whether the client is waiting for "100 Continue" before it sends the body.
+        self.continue_wanted = False
         self._in_head = False
-        self._fresh = False  # it began within the read that is being parsed
-        self._raw_bytes = 0  # of the reads since then
+        self._fresh = False  # Whether the current request began in the read that is being parsed.
+        # Bytes received for the current request after the read in which it began.
+        self._raw_bytes = 0
         self._head_bytes = 0
         self._url = b""
         self._headers: Headers = {}
         self._request: Exchange | None = None
-        self._plain_head = b""  # of a request with a body that offers another protocol
-        self.body: bytes | BytesIO = b""  # The latter gives its bytes away without a copy.
+        # The head to parse again, without its Upgrade header, if an upgrade request has a body.
+        self._plain_head = b""
+        # A body that arrives in pieces is collected in a BytesIO, which can return it without
+        # copying.
+        self.body: bytes | BytesIO = b""
         self.body_bytes = 0
         self.body_bytes_max = 0
 
     def feed(self, data: bytes) -> None:
-        """Take in one read. Raises only what is a fault of ours."""
+        """Parse the bytes of one read. Invalid input gets an error response; only bugs raise."""
         parser = self._parser
         assert parser is not None
         try:
@@ -99,17 +107,18 @@ class RequestReader:
                 self._on_malformed(str(error))
         if self.in_message and not self.ended:
             if self._fresh:
-                self._fresh = False  # Much of this read may have been requests before it.
+                # Do not count this read, because much of it may belong to earlier requests.
+                self._fresh = False
             else:
                 self._raw_bytes += len(data)
                 self._check_bounds()
 
     def _pass_over(self, offer: httptools.HttpParserUpgrade, data: bytes) -> None:
-        """Parse what follows a request that offers another protocol, as if it had not.
+        """Continue parsing after an upgrade request, as if no upgrade had been requested.
 
-        A server may ignore such an offer (RFC 9110, section 7.8). The parser stops behind the
-        head and takes the body for the other protocol's; so a new one is given the head again,
-        without the offer, and then the body.
+        A server may ignore an Upgrade header (RFC 9110, section 7.8). However, the parser stops
+        after the head, and assumes that the body belongs to the other protocol. A new parser is
+        therefore given the head without the Upgrade header, followed by the body.
         """
         rest = memoryview(data)
         while not self.ended:
@@ -128,14 +137,14 @@ class RequestReader:
                 return
 
     def close(self) -> None:
-        """Let go of the parser, which holds us as we hold it."""
+        """Release the parser, to break the reference cycle between it and this object."""
         self.ended = True
         self._forget()
         self._parser = None
 
     def _on_malformed(self, text: str) -> None:
         if self.ended:
-            return  # What follows the last request is nobody's.
+            return  # Input after the last request is ignored.
         connection = self._connection
         env = connection.turns.env
         env.counters.bad_frames += 1
@@ -143,7 +152,7 @@ class RequestReader:
         self.fail(HttpProblem("malformed", text))
 
     def fail(self, problem: HttpProblem) -> None:
-        """Answer the request that is arriving, and take nothing more on this connection."""
+        """Reject the current request, and accept no more requests on this connection."""
         if self.ended:
             return
         refused = Fixed(self._connection, self._server.answer_problem(problem))
@@ -153,14 +162,14 @@ class RequestReader:
         self._end_with(refused)
 
     def _end_with(self, request: Exchange) -> None:
-        """Answer a request, and take nothing more on this connection."""
+        """Queue ``request`` as the last request of this connection."""
         request.close = True
         self.ended = True
         self._forget()
         self._connection.queue.append(request)
 
     def _forget(self) -> None:
-        """Forget the request that was arriving, and what its body took of the bounds."""
+        """Discard the partly received request, and release its share of the body memory limit."""
         self.in_message = False
         self.continue_wanted = False
         self._request = None
@@ -169,7 +178,7 @@ class RequestReader:
         self.body_bytes = 0
 
     def _check_bounds(self) -> None:
-        """Bound what the parser gathers, or passes over, without telling us."""
+        """Limit the input that the parser buffers or skips without invoking a callback."""
         if self._in_head:
             limit = self._server.config.http_head_bytes_max
             if self._raw_bytes > limit:
@@ -179,11 +188,11 @@ class RequestReader:
             self.fail(HttpProblem("malformed", "the body has more framing than content"))
 
     def is_late(self, now: int) -> bool:
-        """Return whether the request that is arriving should be here by now."""
+        """Return whether the partly received request has exceeded its deadline."""
         patience = self._server.config.http_request_timeout_ms * 1000
         return now - self.began > patience + self.body_bytes * 1_000_000 // BODY_RATE
 
-    # What the parser calls.
+    # Parser callbacks.
 
     def on_message_begin(self) -> None:
         self.in_message = self._in_head = self._fresh = True
@@ -197,7 +206,7 @@ class RequestReader:
 
     def on_header(self, name: bytes, value: bytes) -> None:
         if self.ended or not self._in_head:
-            return  # Trailers say nothing that we would heed.
+            return  # Trailers are ignored.
         name = name.lower()
         headers = self._headers
         self._head_bytes += len(name) + len(value) + LINE_BYTES
@@ -247,7 +256,7 @@ class RequestReader:
                 self.continue_wanted = b"expect" in headers and version == "1.1"
         except HttpProblem as problem:
             request = Fixed(self._connection, self._server.answer_problem(problem))
-            # A small body is read and thrown away, so that the connection can go on.
+            # Read and discard a small body, so that the connection can be reused.
             request.body_bytes_max = self.body_bytes_max = THROWN_AWAY_MAX
             is_last = problem.code in FINAL or (
                 has_body and (length > THROWN_AWAY_MAX or b"expect" in headers)
@@ -261,7 +270,7 @@ class RequestReader:
             request.close = not parser.should_keep_alive()
 
     def _without_offer(self, method: bytes, version: str, keep_alive: bool) -> bytes:
-        """Return the head that was just read, without its offer of another protocol."""
+        """Rebuild the head that was just parsed, without its Upgrade header."""
         lines = [b"%b %b HTTP/%b" % (method, self._url, version.encode())]
         for name, value in self._headers.items():
             if name != b"connection" and name != b"upgrade":
@@ -270,7 +279,7 @@ class RequestReader:
         return b"\r\n".join([*lines, b"", b""])
 
     def _judge(self, version: str, method: bytes, host: bytes, chunked: bool) -> None:
-        """Refuse what the parser lets through and we do not understand for certain."""
+        """Reject requests that the parser accepts but that are ambiguous or unsupported."""
         headers = self._headers
         server = self._server
         if version != "1.1" and version != "1.0":
@@ -341,12 +350,14 @@ class RequestReader:
             return
         request = self._request
         if request is None:
-            assert self._plain_head  # The request is read again, and its body then.
+            # This is an upgrade request, which ``_ignore_upgrade`` will parse again with its body.
+            assert self._plain_head
             return
         if self.body_bytes:
             body = self.body
             request.body = body if isinstance(body, bytes) else body.getvalue()
-            request.body_bytes = self.body_bytes  # The request answers for them from now on.
+            # From now on, these bytes are released when the request finishes.
+            request.body_bytes = self.body_bytes
             self.body_bytes = 0
             self.body = b""
         self.continue_wanted = False

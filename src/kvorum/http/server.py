@@ -1,7 +1,7 @@
-"""What all connections of one HTTP port share, and what an API on it has to bring.
+"""The state that all connections of one HTTP port share, and the interface for an API.
 
-The engine parses requests, keeps their order and bounds what they take. It runs on the node's own
-loop, for an ASGI server on the data path costs several times as much.
+The server parses requests, keeps them in order and limits their resource usage. It runs directly on
+the node's event loop, because an ASGI server costs several times as much per request.
 """
 
 import asyncio
@@ -26,42 +26,47 @@ from kvorum.server.node_driver import Turns
 from kvorum.server.process import RunningNode
 
 LOOK_SECONDS: Final = 1.0
-IDLE_AFTER: Final = 1_000_000  # until then a request may well be on its way
+# A connection counts as idle only after this long, because a request may be in transit.
+IDLE_AFTER: Final = 1_000_000
 T = TypeVar("T")
 
 
 class HttpServer(ABC):
-    """One HTTP port of a node. An API is a subclass, which makes exchanges of requests."""
+    """One HTTP port of a node. Each API is a subclass that creates an exchange for each request."""
 
-    single_headers: tuple[bytes, ...] = ()  # of the API: no request may have two of one
-    event: ClassVar[str] = "listening_http"  # what the log says when the port is open
-    # Whether the port answers until the node has stopped, and the node does not stay for it.
+    # API-specific headers that must not appear twice in a request.
+    single_headers: tuple[bytes, ...] = ()
+    event: ClassVar[str] = "listening_http"  # The event that is logged when the port opens.
+    # If true, the port keeps serving until the node has stopped, and does not delay the shutdown.
     outlasts_requests: ClassVar[bool] = False
 
     def __init__(self, turns: Turns, config: NodeConfig, loopback: bool) -> None:
         self.turns = turns
         self.config = config
-        self.access = turns.accepted.access  # None: nobody has to log in
-        self.loopback = loopback  # nobody but this machine can have meant to come here
+        self.access = turns.accepted.access  # None if no authentication is required.
+        # Whether the port listens on loopback, so that requests for other host names are rejected.
+        self.loopback = loopback
         self.closing = False
         self.connections_max = config.clients_max
-        self.hosts_known: dict[bytes, None] = {}  # Host headers that have been judged
+        # Cache of the Host headers that have passed validation.
+        self.hosts_known: dict[bytes, None] = {}
         self._open: dict[HttpConnection, None] = {}
-        self._body_bytes = 0  # of all requests that are arriving or under way
+        self._body_bytes = 0  # Total body size of all requests that are being received or executed.
         self._date_second = -1
         self._date_line = b""
         self._looking: asyncio.TimerHandle | None = None
         self._threads: ThreadPoolExecutor | None = None
-        self._accept: Callable[[], object]  # ``accept``, with TLS if the node has it
+        self._accept: Callable[[], object]  # ``accept``, wrapped in TLS if the node uses it.
         self._listening: list[tuple[asyncio.Server, socket.socket]] = []
-        self._last: list[asyncio.Task[None]] = []  # who had come when the node was told to stop
+        # Tasks that adopt the connections that were in the backlog when the shutdown began.
+        self._last: list[asyncio.Task[None]] = []
 
-    # From the node's start to its stop.
+    # Startup and shutdown.
 
     async def open(
         self, node: RunningNode, address: Address, listening: Sequence[socket.socket]
     ) -> None:
-        """Serve on sockets that listen already; nothing was accepted from them."""
+        """Start accepting connections on sockets that are already listening."""
         self._accept = node.guarded(self.accept)
         servers = await serve(self._accept, listening, node.files)
         self._listening = list(zip(servers, listening, strict=True))
@@ -69,7 +74,7 @@ class HttpServer(ABC):
         structlog.get_logger("kvorum").info(self.event, address=str(address))
 
     def refuse(self) -> None:
-        """Take nothing new, as the node is stopping, but go on with what is under way."""
+        """Stop accepting new work because the node is stopping, but finish running requests."""
         if not self.outlasts_requests:
             self.closing = True
             self._stop_listening()
@@ -83,15 +88,16 @@ class HttpServer(ABC):
     async def _take(self, connection: socket.socket) -> None:
         # Not checked at run time: kvorum's connections do not inherit from asyncio.Protocol.
         accept = cast(Callable[[], asyncio.Protocol], self._accept)
-        with contextlib.suppress(OSError):  # It may have gone.
+        with contextlib.suppress(OSError):  # The client may have disconnected.
             await asyncio.get_running_loop().connect_accepted_socket(accept, connection)
 
     @property
     def busy(self) -> bool:
-        """Whether the node is to stay for this port.
+        """Whether the node should delay its shutdown for this port.
 
-        Somebody may wait for an answer, or for the rest of one, or be about to ask: whose
-        connection ends while a request is on its way cannot know what has become of that.
+        This is the case while a client is waiting for all or part of a response, or may be about to
+        send a request. If a connection closed with a request in transit, the client could not know
+        the request's outcome.
         """
         if self.outlasts_requests:
             return False
@@ -101,7 +107,7 @@ class HttpServer(ABC):
         )
 
     async def close(self) -> None:
-        """End all connections, soon, and what the API has of its own."""
+        """Close all connections. Subclasses also release their own resources here."""
         self._stop_listening()
         await asyncio.gather(*self._last)
         self.end_all()
@@ -133,11 +139,13 @@ class HttpServer(ABC):
         return len(self._open)
 
     def make_room(self, reason: str) -> None:
-        """End the connection that has been idle longest, or else one that dawdles.
+        """Close one connection to make room for a new one.
 
-        Not one that has only just come: its request is on its way. One that waits for its answer
-        is the last to go, since it may not know then what became of what it has asked; those go
-        before it that do not read what they are answered.
+        The preferred victim is the connection that has been idle longest, then a stalled
+        connection, and then one whose client does not read its responses. Recently active
+        connections are spared, because a request may be in transit. A connection that is waiting
+        for a response is closed only as a last resort, because its client would not learn the
+        outcome of its request.
         """
         self.turns.begin()
         since = self.turns.env.now - IDLE_AFTER
@@ -167,13 +175,15 @@ class HttpServer(ABC):
         return not self.loopback or is_local_host(host)
 
     def is_open(self, url: bytes) -> bool:
-        """Return whether anybody may ask for this URL, by whatever name he has for this node."""
+        """Return whether this URL may be requested with any ``Host`` header."""
         return False
 
-    # What bodies take.
+    # Memory accounting for request bodies.
 
     def keep_body(self, size: int) -> bool:
-        """Count ``size`` more bytes of bodies; False if that is too much."""
+        """Reserve ``size`` bytes for a request body. Returns False if the limit
+        would be exceeded.
+        """
         if self._body_bytes + size > self.config.http_body_bytes_max:
             self.turns.env.counters.overloads += 1
             return False
@@ -183,7 +193,7 @@ class HttpServer(ABC):
     def forget_body(self, size: int) -> None:
         self._body_bytes -= size
 
-    # What exchanges ask.
+    # Services for exchanges.
 
     def date_line(self) -> bytes:
         second = self.turns.env.wall // 1_000_000
@@ -193,7 +203,7 @@ class HttpServer(ABC):
         return self._date_line
 
     def in_thread(self, work: Callable[[], T], then: Callable[[Future[T]], None]) -> None:
-        """Do ``work`` off the loop, and go on with what it returns or raises."""
+        """Run ``work`` in a thread, and then call ``then`` on the event loop with its future."""
         if self._threads is None:
             self._threads = ThreadPoolExecutor(1, thread_name_prefix="http")
         loop = self.turns.loop
@@ -202,20 +212,20 @@ class HttpServer(ABC):
             self.turns.begin()
             then(future)
 
-        # A future keeps its callbacks. If they knew it, its result would stay until Python looks
-        # for garbage, which nodes do rarely.
+        # A future holds on to its callbacks, so the callback must not capture the future. The cycle
+        # would keep the result in memory until the next garbage collection, which nodes run rarely.
         self._threads.submit(work).add_done_callback(
             lambda future: loop.call_soon_threadsafe(on_done, future)
         )
 
-    # What an API brings.
+    # Methods that an API implements.
 
     @abstractmethod
     def exchange(
         self, connection: HttpConnection, method: bytes, url: bytes, headers: Headers
     ) -> Exchange:
-        """Return the request whose head this is. Raises ``HttpProblem`` for one that is refused."""
+        """Create the exchange for a request head. Raises ``HttpProblem`` to reject the request."""
 
     @abstractmethod
     def answer_problem(self, problem: HttpProblem) -> Answer:
-        """Return the answer that tells the caller of ``problem``."""
+        """Return the API's error response for ``problem``."""

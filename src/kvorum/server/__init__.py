@@ -1,11 +1,11 @@
-"""The real world of a node: the loop, sockets, files, threads and signals."""
+"""The runtime of a real node: event loop, sockets, files, threads and signals."""
 
 import sys
 from typing import Any, cast
 
 if "rich" not in sys.modules:
-    # structlog looks for rich, to draw tracebacks that no log here has. To import it would be a
-    # quarter of a node's start.
+    # structlog imports rich if it is installed, to render tracebacks in a style that we do not use.
+    # Hide rich, because importing it would take a quarter of the node's startup time.
     modules = cast(dict[str, Any], sys.modules)
     modules["rich"] = None
     try:

@@ -1,4 +1,4 @@
-"""The audit file: who was refused, and who has asked for which change, one JSON object a line."""
+"""The audit log, which records denied access and requested changes as JSON lines."""
 
 import os
 from datetime import UTC, datetime
@@ -10,12 +10,13 @@ import structlog
 
 from kvorum.errors import SettingsInvalid
 
-CHANGE: Final = "change_asked"  # each is written; of the others as many as the log shows
+# This event is always audited. The others are rate-limited like the ordinary log.
+CHANGE: Final = "change_asked"
 AUDITED: Final = (CHANGE, "login_refused", "not_allowed", "handshake_refused")
 
 
 class AuditFile:
-    """Appends to a file that may be moved away at any time: each line opens it anew."""
+    """Appends to the audit file. It is reopened for each line, so it can be rotated at any time."""
 
     def __init__(self, path: Path, node: str) -> None:
         """Raises ``SettingsInvalid`` if the file cannot be written."""
@@ -28,14 +29,14 @@ class AuditFile:
             raise SettingsInvalid(f"--audit {path}: {error.strerror}") from None
 
     def write(self, wall: int, event: str, detail: dict[str, Any]) -> None:
-        """Write an event of a moment, in microseconds since 1970."""
+        """Append an event. ``wall`` is its time in microseconds since the Unix epoch."""
         moment = datetime.fromtimestamp(wall / 1_000_000, UTC).isoformat()
         line = {"timestamp": moment, "node": self._node, "event": event, **detail}
         try:
             self._append(msgspec.json.encode(line) + b"\n")
             self._fails = False
         except OSError as error:
-            if not self._fails:  # Once, not for each line that is lost.
+            if not self._fails:  # Log the failure once, rather than for every lost line.
                 self._fails = True
                 structlog.get_logger("kvorum").error(
                     "audit_not_written", file=str(self._path), reason=error.strerror

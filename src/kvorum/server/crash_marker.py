@@ -1,7 +1,8 @@
-"""The signal that ended a node, noted for its next start.
+"""Records that a fatal signal killed the node, so that the next start can check for corruption.
 
-An engine may die of a damaged page of its own files. A node that was only started again would read
-the same page and die again. So it looks first for the damage.
+A corrupt page in a storage engine's files can crash the process. If the node were simply restarted,
+it would read the same page and crash again. After a crash, it therefore checks the engine's files
+first.
 """
 
 import faulthandler
@@ -16,7 +17,7 @@ NO_FILE: Final = -1
 
 
 class CrashNote:
-    """The file in which Python writes of the signal, such as SIGBUS, that ends the process."""
+    """The file to which ``faulthandler`` writes when a signal such as SIGBUS kills the process."""
 
     __slots__ = ("_descriptor", "_path")
 
@@ -25,17 +26,18 @@ class CrashNote:
         self._descriptor = NO_FILE
 
     def look_for_damage(self, kind: type[Engine], folder: str) -> None:
-        """Check an engine's files if the last run died.
+        """Check the engine's files if the previous run crashed.
 
-        Raises ``EngineFailed`` if they are damaged. The next start checks them again.
+        Raises ``EngineFailed`` if they are corrupt. In that case the next start checks them again.
         """
         with suppress(FileNotFoundError):
             if os.path.getsize(self._path):
                 kind.check_files(folder)
 
     def begin(self) -> None:
-        """Have the signal noted that ends this run."""
-        with suppress(OSError):  # A node may start on a full disk, and then does without.
+        """Clear the marker, and start recording fatal signals."""
+        # A node must be able to start on a full disk, so the marker is optional.
+        with suppress(OSError):
             flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
             self._descriptor = os.open(self._path, flags, 0o600)
             faulthandler.enable(self._descriptor)

@@ -1,9 +1,9 @@
-"""The data directory of a node: locked, versioned, and knowing its node and cluster.
+"""Opens and locks a node's data directory.
 
-It holds the lock, the identity file, the clean-stop marker and the log in ``store/``, the engine's
-files in ``engine/`` (LMDB) or ``engine-NAME/``, and the topology of the last start. What belongs
-to another node, another engine or a newer version is refused before anything is changed
-(``storage/identity.py``).
+``store/`` contains the lock, the identity file, the clean-stop marker and the write-ahead log. The
+engine's files are in ``engine/`` (LMDB) or ``engine-NAME/``, and ``topology.json`` is the topology
+of the last start. A directory that belongs to another node, another engine or a newer release is
+rejected before anything is modified (``storage/identity.py``).
 """
 
 import contextlib
@@ -40,7 +40,7 @@ TOPOLOGY_FILE: Final = "topology.json"
 
 
 class OpenedData:
-    """A store with the files and the engine below it."""
+    """An open store, together with its engine and its files."""
 
     __slots__ = ("_crash_note", "_folder", "engine", "store")
 
@@ -58,14 +58,16 @@ class OpenedData:
 
     @property
     def path(self) -> str:
-        """The path of the data directory; empty if the node keeps nothing on a disk."""
+        """The path of the data directory, or an empty string if the node runs in memory."""
         return self._folder.path if self._folder is not None else ""
 
     def notice_loss(self) -> bool:
-        """Refuse writes if the directory is gone, or another in its place; True if it is so now.
+        """Fail the store if its directory was moved, removed or replaced; return True if it just
+        did.
 
-        The open files of a removed directory take writes and syncs as ever, and end with us.
-        Those of one that was moved stay, but where it is now no start would look for them.
+        The open files of a removed directory still accept writes and syncs, but their data
+        disappears when the process exits. The files of a moved directory survive, but the next
+        start would not find them.
         """
         folder = self._folder
         if folder is None or self.store.closed or self.store.failed or folder.in_place:
@@ -78,7 +80,7 @@ class OpenedData:
         return True
 
     def close(self, last_clock: int, checkpoint: bytes = b"") -> bool:
-        """Stop cleanly; True if the next start will find everything in order."""
+        """Close the store and the engine. Returns True if the shutdown was recorded as clean."""
         clean = self.store.close_clean(last_clock, checkpoint)
         self.engine.close()
         if self._crash_note is not None:
@@ -89,15 +91,15 @@ class OpenedData:
 
 
 def has_data(folder: Path) -> bool:
-    """Return whether a node has kept data there: then the file that identifies it exists."""
+    """Return whether a folder is a node's data directory, judging by its identity file."""
     return (folder / STORE_FOLDER / IDENTITY_FILE).exists()
 
 
 def check_unlocked(data: Path) -> None:
-    """Raise ``InUse``, with its process id, if a running node has the data directory."""
+    """Raise ``InUse``, with the process id, if a running node has locked the data directory."""
     if not (data / STORE_FOLDER / LOCK_FILE).exists():
         return
-    # One that cannot be looked at is another matter.
+    # An inaccessible directory is not reported as being in use.
     with (
         contextlib.suppress(OSError),
         contextlib.closing(DiskFolder(str(data / STORE_FOLDER))) as folder,
@@ -121,7 +123,7 @@ def holder_of(data: Path) -> int:
 
 
 def check_place(data: Path | None, engine: str) -> None:
-    """Raise ``SettingsInvalid`` if there is no such engine, or no directory that it needs."""
+    """Raise ``SettingsInvalid`` if the engine is unknown or lacks a required data directory."""
     if engine == VOLATILE:
         return
     if data is None:
@@ -135,9 +137,10 @@ def check_place(data: Path | None, engine: str) -> None:
 def open_data(
     topology: Topology, member: Member, data: Path | None, engine_name: str, config: NodeConfig
 ) -> OpenedData:
-    """Open a node's data; ``SettingsInvalid``, ``InUse`` or ``NotNow`` says what is in the way.
+    """Open a node's store. Raises ``SettingsInvalid``, ``InUse`` or ``NotNow``.
 
-    Without ``engine_name``, and none in the settings, it is the engine that has the data already.
+    If neither ``engine_name`` nor the settings name an engine, the directory's existing engine is
+    used.
     """
     name = engine_name or config.engine
     if name == VOLATILE:
@@ -148,7 +151,7 @@ def open_data(
             )
         memory = MemoryEngine()
         return OpenedData(_open(topology, member, None, memory, config), memory)
-    check_place(data, name)  # before anything is made
+    check_place(data, name)  # Check this before creating any files.
     assert data is not None
     try:
         folder = DiskFolder(str(data / STORE_FOLDER))
@@ -177,25 +180,28 @@ def open_data(
 
 
 def _keep_topology(data: Path, topology: Topology) -> None:
-    """Keep what the node was started with, so that the next start needs no other file."""
+    """Save the topology that the node was started with, so that a restart needs no other file."""
     document = encode_topology(topology)
     try:
         with contextlib.closing(DiskFolder(str(data))) as folder:
             if TOPOLOGY_FILE not in folder.names() or folder.read(TOPOLOGY_FILE) != document:
                 folder.replace(TOPOLOGY_FILE, document)
     except OSError as error:
-        # Perhaps only the folders in it are the node's own. The next start needs the file again.
+        # The node may have write access only to the subfolders. It can still run, but the next
+        # start will need the original topology file again.
         if error.errno not in (errno.EACCES, errno.EPERM, errno.EROFS):
             raise
 
 
 def engine_folder(data: Path, name: str) -> Path:
-    """Return where an engine keeps its files, so that two can stand side by side."""
+    """Return the folder of an engine. Each engine has its own, so that data can be migrated."""
     return data / (ENGINE_FOLDER if name == DEFAULT_ENGINE else f"{ENGINE_FOLDER}-{name}")
 
 
 def used_folder(data: Path, name: str) -> Path:
-    """Return the folder of an engine that has data. Raises ``FileNotFoundError`` if it is gone."""
+    """Return the folder of an engine in use. Raises ``FileNotFoundError`` if its
+    file is missing.
+    """
     folder = engine_folder(data, name)
     file = find_engine(name).capabilities.file
     if file and not (folder / file).exists():
@@ -204,7 +210,7 @@ def used_folder(data: Path, name: str) -> Path:
 
 
 def _choose_engine(data: Path, folder: DiskFolder, wanted: str) -> str:
-    """Return the engine that has the data, or the wanted one for a new directory."""
+    """Return the directory's existing engine, or the requested engine for a new directory."""
     identity = read_identity(folder)
     if identity is None:
         return wanted or DEFAULT_ENGINE
@@ -218,7 +224,7 @@ def _choose_engine(data: Path, folder: DiskFolder, wanted: str) -> str:
 
 
 def _open_engine(data: Path, name: str, folder: DiskFolder, url: str) -> Engine:
-    """Open the engine; make new files only where the log can fill them."""
+    """Open the engine. Missing files are created only if the write-ahead log can rebuild them."""
     file = find_engine(name).capabilities.file
     place = engine_folder(data, name)
     if not file or ((place / file).exists() and (place / file).stat().st_size):
@@ -257,6 +263,6 @@ def _open(
 
 
 def cannot_use(data: Path, error: Exception) -> KvorumError:
-    """Return the error to raise: ``NotNow`` if it may pass by itself, else ``SettingsInvalid``."""
+    """Return the error to raise: ``NotNow`` if it is transient, otherwise ``SettingsInvalid``."""
     text = f"the data directory {data} cannot be used: {error}"
     return NotNow(text) if passes_at_start(error) else SettingsInvalid(text)

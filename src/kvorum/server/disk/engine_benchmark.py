@@ -1,9 +1,9 @@
-"""Measures storage engines side by side, for ``kvorum bench-engine``.
+"""Benchmarks storage engines for ``kvorum bench-engine``.
 
-Writes go through log, write buffer and committer, as in a node; all else is asked of the engine
-itself. Next to each batch of puts the same bytes are appended to a plain file and synced: what that
-takes is the bound that the disk sets, and both see the same disk at the same moment. Times are
-medians where something is done often.
+Writes go through the write-ahead log, the write buffer and the flush threads, as they do in a node.
+All other operations call the engine directly. After each batch of puts, the same bytes are appended
+to a plain file and synced. This measures the limit of the disk under the same conditions. For
+repeated operations, the median time is reported.
 """
 
 import os
@@ -34,10 +34,10 @@ IN_FLIGHT: Final = (1, 64, 1024)
 GETS: Final = 5_000
 HOT_KEYS: Final = 500
 PAGE_ROWS: Final = 1_000
-CONFIG: Final = NodeConfig()  # that of a node without settings
-LOAD_ROWS: Final = 4_000  # put before they are moved into the engine
-DROPPED: Final = 16  # one in so many records
-LAST_WRITES: Final = 10_000  # before the crash
+CONFIG: Final = NodeConfig()  # The default settings of a node.
+LOAD_ROWS: Final = 4_000  # Number of records written between two flushes into the engine.
+DROPPED: Final = 16  # The drop benchmark removes one in this many records.
+LAST_WRITES: Final = 10_000  # Number of records written before the simulated crash.
 
 Figures = dict[str, float]
 
@@ -51,9 +51,10 @@ def measure(
     seconds: float,
     tell: Callable[[str], None],
 ) -> Figures:
-    """Return the figures of one engine by name; ``kvorum.cli.tools.bench_engine`` says what each is.
+    """Benchmark one engine, and return the results by name.
 
-    Raises ``SettingsInvalid``, ``StorageError`` or ``OSError``.
+    ``kvorum.cli.tools.bench_engine`` describes each result. Raises ``SettingsInvalid``,
+    ``StorageError`` or ``OSError``.
     """
     figures: Figures = {}
     keys = [b"\x01" + Random(number).randbytes(16) for number in range(records)]
@@ -113,7 +114,7 @@ def _store(folder: Path, open_there: Callable[[], Engine]) -> Iterator[Store]:
 
 
 class _Turns:
-    """The loop of a node as far as storage sees it; syncs are made and waited for at once."""
+    """A stand-in for the storage side of a node's event loop, which waits for each sync."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -121,14 +122,14 @@ class _Turns:
         self._committer = Committer(store.buffer, self._jobs.put, lambda: None)
 
     def end(self) -> None:
-        """End a turn, and return when its writes are on disk."""
+        """End an iteration, and wait until its writes are on disk."""
         store = self._store
         store.end_turn()
         while store.durable_position < store.position:
             if not sync_now(store.buffer):
                 raise OSError(store.refusal)
             if store.durable_position < store.position:
-                self._jobs.get()()  # The committer syncs.
+                self._jobs.get()()  # Wait for the sync thread.
         self._committer.wake()
         while not self._jobs.empty():
             self._jobs.get()()
@@ -146,7 +147,7 @@ class _Turns:
 def _measure_puts(
     store: Store, folder: Path, keys: list[bytes], value_bytes: int, in_flight: int, seconds: float
 ) -> Figures:
-    """Return the rate of durable puts, and its share of what the disk does without kvorum."""
+    """Return the rate of durable puts, and its ratio to the rate of the raw disk."""
     random = Random(in_flight)
     ours: list[float] = []
     raw: list[float] = []
@@ -179,7 +180,7 @@ def _measure_puts(
 
 
 def _measure_load(store: Store, keys: list[bytes], value_bytes: int) -> float:
-    """Return how many records a second go all the way into the engine."""
+    """Return how many records per second can be written and flushed into the engine."""
     random = Random(0)
     times: list[float] = []
     for first in range(0, len(keys), LOAD_ROWS):
@@ -194,7 +195,7 @@ def _measure_load(store: Store, keys: list[bytes], value_bytes: int) -> float:
 
 
 def _forget_pages(folder: Path) -> None:
-    """Have the system forget what it has of the files in memory."""
+    """Evict the files in a folder from the operating system's page cache."""
     for path in folder.rglob("*") if folder.exists() else []:
         if path.is_file():
             file = os.open(path, os.O_RDONLY)
@@ -215,7 +216,7 @@ def _time_gets(engine: Engine, keys: list[bytes]) -> float:
 
 
 def _measure_scan(engine: Engine, reverse: bool) -> float:
-    """Return how many rows a second a walk over all of them yields."""
+    """Return the rate of a full scan, in rows per second."""
     lo, hi = b"\x01", b"\x02"
     times: list[float] = []
     while True:
@@ -231,7 +232,7 @@ def _measure_scan(engine: Engine, reverse: bool) -> float:
 
 
 def crash(name: str, place: str, url: str, value_bytes: int) -> None:
-    """Commit some records and die, for the time that the next opening takes."""
+    """Commit records and kill this process, so that the caller can time the engine's recovery."""
     engine = open_engine(name, place, url)
     for first in range(0, LAST_WRITES, PAGE_ROWS):
         rows = [(b"\x01late%06d" % n, bytes(value_bytes)) for n in range(first, first + PAGE_ROWS)]
