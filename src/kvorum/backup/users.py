@@ -94,7 +94,7 @@ def restore_users(client: Client, backup: Backup) -> RestoredUsers:
     if source != backup.path:
         warnings.insert(0, f"this backup contains no users, so they come from {source.name}")
     if late := [member.name for member in client.topology.members if member.id in unreached]:
-        warnings.append(f"{', '.join(late)} will learn of the restored users when reachable again")
+        warnings.append(f"{', '.join(late)} will receive the restored users when reachable again")
     return RestoredUsers(registry.users(), warnings)
 
 
@@ -134,9 +134,9 @@ def _warnings(saved: SavedUsers | None, names: list[str], secret_id: str) -> lis
     """Return warnings about the restored users. ``secret_id`` is empty in a cluster without TLS."""
     if saved is None:
         return [
-            "this backup contains no users, because an earlier release made it. If the old cluster "
-            "had users, add them again. With the same cluster.pem that issues their first keys "
-            f"again, even revoked ones, so run this first: {ROTATE}"
+            "this backup contains no users, because an earlier release made it. If the old "
+            "cluster had users, add them again. With the same cluster.pem, this would reissue "
+            f"their first keys, even revoked ones, so run this first: {ROTATE}"
         ]
     warnings = []
     if names and not secret_id:

@@ -12,7 +12,9 @@ from kvorum.protocol.request_handlers import RequiredRight
 if TYPE_CHECKING:
     from kvorum.http.connection import HttpConnection
 
-NO_LOGIN = "this cluster wants a login: a user's name and key, as in curl --user shop.1:KEY"
+NO_LOGIN = (
+    "this cluster requires credentials: send a user's name and key, as in curl --user shop.1:KEY"
+)
 
 
 def admit(
@@ -30,7 +32,11 @@ def admit(
             raise HttpProblem("login_required", NO_LOGIN)
         return None
     if not encrypted:
-        raise HttpProblem("not_allowed", "a key came without TLS: use https, and another key")
+        raise HttpProblem(
+            "not_allowed",
+            "a key was sent without TLS, so others may have read it: use https, and replace "
+            "the key",
+        )
     scheme, _, encoded = header.strip().partition(b" ")
     try:
         login = a2b_base64(encoded) if scheme.lower() == b"basic" else b""

@@ -91,11 +91,11 @@ class Exchange(ABC):
 
     def on_answer(self, number: int, frame: bytes) -> None:
         """Handle the node's response to the get or put with request number ``number``."""
-        raise RuntimeError(f"{type(self).__name__} asked for no get or put")
+        raise RuntimeError(f"{type(self).__name__} received an unexpected response to a get or put")
 
     def on_message(self, message: Control) -> None:
         """Handle the node's response to a control message or a traced request."""
-        raise RuntimeError(f"{type(self).__name__} asked for no {type(message).__name__}")
+        raise RuntimeError(f"{type(self).__name__} received an unexpected {type(message).__name__}")
 
     def on_writable(self) -> None:
         """Called when the connection can accept more of a streamed response."""

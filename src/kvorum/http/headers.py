@@ -93,7 +93,9 @@ def require_json(headers: Headers) -> None:
         text = f"Content-Type must be application/json, not {content_type[:50] or 'none'}"
         raise HttpProblem("unsupported_media_type", text)
     if headers.get(b"content-encoding", b"identity").strip().lower() != b"identity":
-        raise HttpProblem("unsupported_media_type", "a body with a Content-Encoding is not taken")
+        raise HttpProblem(
+            "unsupported_media_type", "request bodies with a Content-Encoding are not supported"
+        )
 
 
 def without_authority(target: bytes) -> tuple[bytes, bytes]:

@@ -40,7 +40,9 @@ def parse_query(query: bytes, known: tuple[str, ...]) -> dict[str, bytes]:
         text = percent_decoded(name).decode("latin-1")
         if text not in known:
             options = ", ".join(known) or "none"
-            raise HttpProblem("bad_query", f"parameter {text[:50]!r} is unknown here: {options}")
+            raise HttpProblem(
+                "bad_query", f"parameter {text[:50]!r} is unknown; supported parameters: {options}"
+            )
         if text in found:
             raise HttpProblem("bad_query", f"parameter {text!r} is given twice")
         # As in HTML forms, "+" stands for a space. A literal plus sign is written %2B.
@@ -60,7 +62,7 @@ def whole_number(
     if not least <= number <= most:
         given = text if isinstance(text, str) else text.decode("latin-1")
         raise HttpProblem(
-            "bad_query", f"{name}={given[:50]}: a whole number from {least} to {most}"
+            "bad_query", f"{name}={given[:50]}: expected a whole number from {least} to {most}"
         )
     return number
 

@@ -29,7 +29,7 @@ HOSTS_KNOWN_MAX: Final = 64
 # The largest body of a rejected request that is read and discarded.
 THROWN_AWAY_MAX: Final = 65_536
 FINAL: Final = ("http_version", "unsupported", "too_large", "expectation_failed", "stopping")
-NO_BODY: Final = "this request takes no body"
+NO_BODY: Final = "this request must not have a body"
 # Chunk framing may take FRAMING_BYTES, plus FRAMING_FACTOR bytes for each byte of the body.
 FRAMING_BYTES: Final = 65_536
 FRAMING_FACTOR: Final = 8
@@ -182,7 +182,7 @@ class RequestReader:
         if self._in_head:
             limit = self._server.config.http_head_bytes_max
             if self._raw_bytes > limit:
-                text = f"more than {limit} bytes, and no end of it"
+                text = f"the request line and headers are longer than the limit of {limit} bytes"
                 self.fail(HttpProblem("head_too_large", text))
         elif self._raw_bytes > FRAMING_BYTES + FRAMING_FACTOR * self.body_bytes:
             self.fail(HttpProblem("malformed", "the body has more framing than content"))
@@ -212,7 +212,10 @@ class RequestReader:
         self._head_bytes += len(name) + len(value) + LINE_BYTES
         limit = self._server.config.http_head_bytes_max
         if len(headers) >= HEADERS_MAX or self._head_bytes > limit:
-            text = f"more than {HEADERS_MAX} headers, or than {limit} bytes of them"
+            text = (
+                f"the request has more than {HEADERS_MAX} headers, or more than {limit} bytes "
+                "of headers"
+            )
             self.fail(HttpProblem("head_too_large", text))
         elif name not in headers:
             headers[name] = value.strip()
@@ -285,19 +288,24 @@ class RequestReader:
         if version != "1.1" and version != "1.0":
             raise HttpProblem("http_version", f"HTTP/{version}")
         if len(self._url) > TARGET_BYTES_MAX:
-            text = f"{len(self._url)} bytes; the limit is {TARGET_BYTES_MAX}"
+            text = f"the URL has {len(self._url)} bytes; the limit is {TARGET_BYTES_MAX}"
             raise HttpProblem("uri_too_long", text)
         if not host:
             if version == "1.1":
-                raise HttpProblem("bad_header", "Host is missing")
+                raise HttpProblem("bad_header", "the Host header is missing")
         elif host not in server.hosts_known:
             self._check_host(host)
         if chunked and (version == "1.0" or headers[b"transfer-encoding"].lower() != b"chunked"):
-            raise HttpProblem("unsupported", "the only Transfer-Encoding is chunked, in HTTP/1.1")
+            raise HttpProblem(
+                "unsupported",
+                "the only supported Transfer-Encoding is chunked, and it requires HTTP/1.1",
+            )
         if method == b"CONNECT":
             raise HttpProblem("unsupported", "this node is not a proxy")
         if len(headers) > 1 and headers.get(b"expect", b"100-continue").lower() != b"100-continue":
-            raise HttpProblem("expectation_failed", "Expect is not 100-continue")
+            raise HttpProblem(
+                "expectation_failed", "the only supported value of Expect is 100-continue"
+            )
         if server.closing:
             raise HttpProblem("stopping", "the node is stopping")
 
@@ -307,7 +315,9 @@ class RequestReader:
             if server.is_open(self._url):
                 return
             shown = host[:100].decode("ascii", "backslashreplace")
-            raise HttpProblem("misdirected", f"Host is {shown}")
+            raise HttpProblem(
+                "misdirected", f"this node does not accept requests whose Host is {shown}"
+            )
         if len(server.hosts_known) < HOSTS_KNOWN_MAX:
             server.hosts_known[host] = None
 
@@ -331,7 +341,10 @@ class RequestReader:
             self.fail(HttpProblem("too_large", text))
             return
         if not self._server.keep_body(len(data)):
-            text = "too many bytes of requests are arriving; nothing was written"
+            text = (
+                "the node is receiving too much request data at once; nothing was written, "
+                "so try again later"
+            )
             self.fail(HttpProblem("overloaded", text))
             return
         if not self.body_bytes:

@@ -73,9 +73,10 @@ class OpenedData:
         if folder is None or self.store.closed or self.store.failed or folder.in_place:
             return False
         self.store.buffer.fail(
-            f"the data directory {folder.path} was moved, removed or replaced while the node ran. "
-            "If it was moved, stop the node, put it back and start it; if it was removed, what it "
-            "has is lost when the node stops, so copy off what is needed first"
+            f"the data directory {folder.path} was moved, removed or replaced while the node was "
+            "running. If it was moved, stop the node, move the directory back, and start the "
+            "node. If it was removed, this node's data will be lost when it stops, so first "
+            "copy any data that you need"
         )
         return True
 
@@ -146,8 +147,8 @@ def open_data(
     if name == VOLATILE:
         if data is not None and has_data(data):
             raise SettingsInvalid(
-                f"{data} has the data of a node, which --engine memory would neither read nor "
-                "keep: leave --engine out to go on with it, or leave --data out"
+                f"{data} contains a node's data, which --engine memory would neither read nor "
+                "update. Omit --engine to use this data, or omit --data to run in memory"
             )
         memory = MemoryEngine()
         return OpenedData(_open(topology, member, None, memory, config), memory)
@@ -205,7 +206,7 @@ def used_folder(data: Path, name: str) -> Path:
     folder = engine_folder(data, name)
     file = find_engine(name).capabilities.file
     if file and not (folder / file).exists():
-        raise FileNotFoundError(f"{folder / file} is gone")
+        raise FileNotFoundError(f"{folder / file} is missing")
     return folder
 
 
@@ -216,8 +217,8 @@ def _choose_engine(data: Path, folder: DiskFolder, wanted: str) -> str:
         return wanted or DEFAULT_ENGINE
     if wanted and wanted != identity.engine:
         raise SettingsInvalid(
-            f"{data} has its data in the engine {identity.engine}, not {wanted}. To go on with "
-            f"{identity.engine}, leave --engine and the setting engine out. To change it, run "
+            f"{data} has its data in the engine {identity.engine}, not {wanted}. To keep using "
+            f"{identity.engine}, omit --engine and the setting engine. To switch engines, run "
             f"kvorum migrate-engine {data} --to {wanted}"
         )
     return identity.engine
@@ -232,10 +233,10 @@ def _open_engine(data: Path, name: str, folder: DiskFolder, url: str) -> Engine:
     first = first_position(folder)
     if first > 1:
         raise DirectoryRefused(
-            f"{place / file} is gone, and the log has only what was written from entry {first} on. "
-            "Put the file back, or mount its disk, and nothing is missing. If it is lost, move the "
-            "whole data directory away: the node starts empty then, and is refilled by the other "
-            "owners, if there are any"
+            f"{place / file} is missing, and the write-ahead log only goes back to entry "
+            f"{first}. If you put the file back or mount its disk, no data is lost. If the file "
+            "is lost, move the whole data directory away: the node then starts empty, and "
+            "copies its data from the other replicas, if there are any"
         )
     make_folder(str(place))
     engine = open_engine(name, str(place), url)

@@ -81,7 +81,9 @@ def measure(
     command = [*started_by(__name__), name, str(place), url, str(value_bytes)]
     ended = subprocess.run(command, check=False, stderr=subprocess.PIPE, text=True)
     if ended.returncode != -signal.SIGKILL:
-        raise OSError(f"the process that was to crash ended by itself: {ended.stderr.strip()}")
+        raise OSError(
+            f"the crash test process exited before it could be killed: {ended.stderr.strip()}"
+        )
     start = perf_counter()
     with closing(open_there()) as engine:
         engine.get(keys[0])
