@@ -24,9 +24,9 @@ from kvorum.client.dynamodb import Item, ItemTable
 from kvorum.client.listing import Record, make_keys_request
 from kvorum.client.results import Stored, oldest_first
 from kvorum.errors import BadRequest, QuorumNotMet
-from kvorum.http.exchange import Answer
+from kvorum.http.exchange import HttpResponse
 from kvorum.http.openapi_schemas import Bytes, bytes_document, documented
-from kvorum.http.query_string import whole_number
+from kvorum.http.query_string import int_parameter
 from kvorum.model.dynamodb_names import is_storage_name
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE
@@ -109,7 +109,7 @@ class ChangeWish(msgspec.Struct, forbid_unknown_fields=True):
     encoding: Encoding = "text"
 
 
-async def show_keys(api: "Api", request: Request) -> Answer:
+async def show_keys(api: "Api", request: Request) -> HttpResponse:
     """Return one page of a table's partition keys with their record counts."""
     query = request.query
     prefix = decoded(query.get("prefix", ""), query.get("encoding", "text"), "prefix")
@@ -129,12 +129,12 @@ async def show_keys(api: "Api", request: Request) -> Answer:
     return json_response(Keys(keys, after))
 
 
-async def show_records(api: "Api", request: Request) -> Answer:
+async def show_records(api: "Api", request: Request) -> HttpResponse:
     """Return one page of a partition key's records, ordered by sort key."""
     query = request.query
     encoding = query.get("encoding", "text")
-    limit = whole_number("limit", query, 1, RECORDS_MAX, RECORDS_DEFAULT)
-    reverse = whole_number("reverse", query, 0, 1, 0)
+    limit = int_parameter("limit", query, 1, RECORDS_MAX, RECORDS_DEFAULT)
+    reverse = int_parameter("reverse", query, 0, 1, 0)
     client = await api.cluster.client()
     start, end = (
         decoded(query[bound], encoding, bound) if query.get(bound) else None
@@ -157,7 +157,7 @@ async def show_records(api: "Api", request: Request) -> Answer:
     return json_response(Records(documents[:limit], len(documents) > limit))
 
 
-async def delete(api: "Api", request: Request) -> Answer:
+async def delete(api: "Api", request: Request) -> HttpResponse:
     """Delete the versions that the context covers. Concurrent writes are preserved."""
     body: DeleteWish = request.body
     client = await api.cluster.client()
@@ -169,7 +169,7 @@ async def delete(api: "Api", request: Request) -> Answer:
     return json_response(stored_document(body.key, stored, client.topology))
 
 
-async def change(api: "Api", request: Request) -> Answer:
+async def change(api: "Api", request: Request) -> HttpResponse:
     """Apply the difference between ``before`` and ``after`` to a map, set or counter."""
     body: ChangeWish = request.body
     client = await api.cluster.client()

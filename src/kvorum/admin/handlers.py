@@ -32,8 +32,8 @@ from kvorum.admin.schemas import (
 from kvorum.admin.status import status_document
 from kvorum.counters import DURATION_BOUNDS, MEANINGS
 from kvorum.errors import BadContext, TooLarge
-from kvorum.http.exchange import Answer
-from kvorum.http.query_string import whole_number
+from kvorum.http.exchange import HttpResponse
+from kvorum.http.query_string import int_parameter
 from kvorum.model.dynamodb_names import PREFIX
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE
@@ -54,15 +54,15 @@ class Api:
 
     # Health checks and metrics.
 
-    async def live(self, request: Request) -> Answer:
+    async def live(self, request: Request) -> HttpResponse:
         """Always succeed. Any response proves that the node's event loop is running."""
         return json_response(Live(True))
 
-    async def ready(self, request: Request) -> Answer:
+    async def ready(self, request: Request) -> HttpResponse:
         problem_text = self._why_not_ready()
         return json_response(Ready(not problem_text, problem_text), 503 if problem_text else 200)
 
-    async def health(self, request: Request) -> Answer:
+    async def health(self, request: Request) -> HttpResponse:
         problem_text = self._why_not_ready()
         document = Health(True, not problem_text, problem_text, self._node.member.name)
         return json_response(document, 503 if problem_text else 200)
@@ -78,43 +78,43 @@ class Api:
             return "the node is not connected to any other node"
         return ""
 
-    async def metrics(self, request: Request) -> Answer:
+    async def metrics(self, request: Request) -> HttpResponse:
         accepted = request.headers.get(b"accept", b"").decode("latin-1")
         encode, content_type = choose_encoder(accepted)
         return answer_of(content_type, encode(self._registry))
 
     # Requests about this node.
 
-    async def about(self, request: Request) -> Answer:
+    async def about(self, request: Request) -> HttpResponse:
         node = self._node.turns.node
         return json_response(About(node.name, node.software, MEANINGS, DURATION_BOUNDS))
 
-    async def events(self, request: Request) -> Answer:
-        after = whole_number("after", request.query, 0, NUMBER_MAX, 0)
+    async def events(self, request: Request) -> HttpResponse:
+        after = int_parameter("after", request.query, 0, NUMBER_MAX, 0)
         events = [event for event in self._node.turns.env.events if event.number > after]
         return json_response([event_document(event) for event in events])
 
     # Requests about the cluster.
 
-    async def status(self, request: Request) -> Answer:
+    async def status(self, request: Request) -> HttpResponse:
         return json_response(status_document(*await self.cluster.statuses()))
 
-    async def overview(self, request: Request) -> Answer:
+    async def overview(self, request: Request) -> HttpResponse:
         topology, statuses = await self.cluster.statuses()
         own, wall = self._node.status(), self._node.turns.env.wall
         tables = self._node.turns.node.registry.tables()
         return json_response(overview_document(topology, statuses, own, wall, tables))
 
-    async def history(self, request: Request) -> Answer:
-        after = whole_number("after", request.query, 0, NUMBER_MAX, 0)
+    async def history(self, request: Request) -> HttpResponse:
+        after = int_parameter("after", request.query, 0, NUMBER_MAX, 0)
         answers = await self.cluster.samples(after // INTERVAL)
         return json_response(await history_document(answers, self._node.turns.env.wall))
 
-    async def repairs(self, request: Request) -> Answer:
+    async def repairs(self, request: Request) -> HttpResponse:
         _, statuses = await self.cluster.statuses()
         return json_response(repairs_document(statuses, self._node.turns.env.wall))
 
-    async def topology(self, request: Request) -> Answer:
+    async def topology(self, request: Request) -> HttpResponse:
         return json_response(topology_document(self._node.turns.node.ring.topology))
 
     def resolution_of(self, table: str) -> Resolution:
@@ -128,19 +128,19 @@ class Api:
         """
         return name.startswith(PREFIX) and self._node.turns.node.registry.by_name(name) is None
 
-    async def tables(self, request: Request) -> Answer:
+    async def tables(self, request: Request) -> HttpResponse:
         client = await self.cluster.client()
         tables = await client.tables()
         tables += item_browser.under_own_names(tables)
         return json_response([table_document(table, client.topology) for table in tables])
 
-    async def explain(self, request: Request) -> Answer:
+    async def explain(self, request: Request) -> HttpResponse:
         requested = _requested_key(request)
         client = await self.cluster.client()
         answer = await client.explain(requested.table, requested.key, sort_key=requested.sort_key)
         return json_response(explain_document(requested.shown, client.topology, answer))
 
-    async def key(self, request: Request) -> Answer:
+    async def key(self, request: Request) -> HttpResponse:
         requested = _requested_key(request)
         client = await self.cluster.client()
         found = await client.table(requested.table).get(requested.key, sort_key=requested.sort_key)
@@ -152,7 +152,7 @@ class Api:
             )
         return json_response(found_document(requested.shown, found, client.topology))
 
-    async def put_key(self, request: Request) -> Answer:
+    async def put_key(self, request: Request) -> HttpResponse:
         body: PutWish = request.body
         client = await self.cluster.client()
         stored = await client.table(body.table).put(

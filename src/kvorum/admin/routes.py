@@ -45,7 +45,7 @@ from kvorum.admin.schemas import (
 )
 from kvorum.admin.status import SilentNode, SpeakingNode, Status
 from kvorum.http.errors import HttpProblem
-from kvorum.http.exchange import Answer
+from kvorum.http.exchange import HttpResponse
 from kvorum.http.openapi_schemas import (
     Document,
     answer,
@@ -95,7 +95,7 @@ class Operation(NamedTuple):
     name: str
     summary: str
     shows: Any  # The type of the response body.
-    answer: Callable[[Api, Request], Awaitable[Answer]]
+    answer: Callable[[Api, Request], Awaitable[HttpResponse]]
     parameters: Sequence[Document] = ()
     errors: tuple[int, ...] = ()  # Error statuses in addition to those that any request can get.
     takes: type | None = None  # The type of the request body.
@@ -108,14 +108,14 @@ def _page(file: str, media_type: str) -> Operation:
     sources = [(folder / name).read_bytes() for name in (*SCRIPT_PARTS.get(file, ()), file)]
     response = answer_of(media_type, b"\n".join(sources))
 
-    async def show(api: Api, request: Request) -> Answer:
+    async def show(api: Api, request: Request) -> HttpResponse:
         return response
 
     name, kind = file.replace(".", "_"), media_type.partition(";")[0]
     return Operation(name, f"The file {file}", str, show, media_types=(kind,))
 
 
-async def _openapi(api: Api, request: Request) -> Answer:
+async def _openapi(api: Api, request: Request) -> HttpResponse:
     return answer_of(JSON, msgspec.json.encode(openapi(api.software)))
 
 

@@ -7,8 +7,8 @@ from typing import Annotated, Any, Final, NamedTuple, TypeVar
 import msgspec
 
 from kvorum.errors import FAILURES, BadRequest, KvorumError, Throttled, code_of
-from kvorum.http.errors import HttpProblem, refusal_fields
-from kvorum.http.exchange import Answer
+from kvorum.http.errors import HttpProblem, error_headers
+from kvorum.http.exchange import HttpResponse
 from kvorum.http.headers import Headers, may_be_json
 from kvorum.http.openapi_schemas import Yes, documented
 from kvorum.model.tables import LONGEST_TTL_SECONDS, TABLE_NAME
@@ -92,12 +92,12 @@ class PutWish(msgspec.Struct, forbid_unknown_fields=True):
     ttl_seconds: Lifetime | None = None  # None selects the table's default.
 
 
-def answer_of(kind: str, body: bytes, status: int = 200) -> Answer:
+def answer_of(kind: str, body: bytes, status: int = 200) -> HttpResponse:
     """Return a response with the given media type and body."""
-    return Answer(status, b"Content-Type: %b\r\n" % kind.encode(), body, compressible=True)
+    return HttpResponse(status, b"Content-Type: %b\r\n" % kind.encode(), body, compressible=True)
 
 
-def json_response(document: Any, status: int = 200) -> Answer:
+def json_response(document: Any, status: int = 200) -> HttpResponse:
     return answer_of(JSON, msgspec.json.encode(document), status)
 
 
@@ -131,10 +131,10 @@ def problem_of(error: KvorumError) -> HttpProblem:
     return HttpProblem(code_of(error), str(error), wait_ms=wait_ms)
 
 
-def answer_problem(problem: HttpProblem) -> Answer:
+def answer_problem(problem: HttpProblem) -> HttpResponse:
     """Return the HTTP response for an error."""
     status = FAILURES[problem.code].status
     code = OLDER_NAMES.get(problem.code, problem.code)
     document = Problem(status, code, code.replace("_", " "), problem.detail)
-    fields = refusal_fields(problem.code, problem.allow, problem.wait_ms)
-    return Answer(status, fields, msgspec.json.encode(document))
+    fields = error_headers(problem.code, problem.allow, problem.wait_ms)
+    return HttpResponse(status, fields, msgspec.json.encode(document))

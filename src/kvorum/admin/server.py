@@ -29,9 +29,9 @@ from kvorum.errors import KvorumError
 from kvorum.http.basic_auth import admit
 from kvorum.http.connection import HttpConnection
 from kvorum.http.errors import HttpProblem
-from kvorum.http.exchange import Answer, Exchange, Fixed
+from kvorum.http.exchange import FixedExchange, HttpExchange, HttpResponse
 from kvorum.http.headers import Headers, accepts_gzip, host_of, is_local_host
-from kvorum.http.request_parser import THROWN_AWAY_MAX
+from kvorum.http.request_parser import DISCARDED_BODY_BYTES_MAX
 from kvorum.http.server import HttpServer
 from kvorum.model.cluster.host_checks import is_loopback
 from kvorum.overrides import override
@@ -40,7 +40,7 @@ from kvorum.server.process import RunningNode
 CONNECTIONS_MAX: Final = 200
 
 
-class CoroutineExchange(Exchange):
+class CoroutineExchange(HttpExchange):
     """A request that is handled by a coroutine, which must not raise.
 
     At most one such request starts in each iteration of the event loop, in order of arrival, so
@@ -53,7 +53,7 @@ class CoroutineExchange(Exchange):
     def __init__(
         self,
         connection: HttpConnection,
-        answer: Callable[[bytes], Awaitable[Answer]],
+        answer: Callable[[bytes], Awaitable[HttpResponse]],
         start_lock: asyncio.Lock,
     ) -> None:
         """Requests that share the lock ``start_lock`` start one after the other."""
@@ -61,7 +61,7 @@ class CoroutineExchange(Exchange):
         self._answer = answer
         self._start_lock = start_lock
         self._task: asyncio.Task[None] | None = None
-        self.body_bytes_max = THROWN_AWAY_MAX
+        self.body_bytes_max = DISCARDED_BODY_BYTES_MAX
 
     @override
     def begin(self) -> None:
@@ -115,13 +115,13 @@ class AdminPort(HttpServer):
         return url.startswith(HEALTH.encode())
 
     @override
-    def answer_problem(self, problem: HttpProblem) -> Answer:
+    def answer_problem(self, problem: HttpProblem) -> HttpResponse:
         return self._with_security_headers(answer_problem(problem))
 
     @override
     def exchange(
         self, connection: HttpConnection, method: bytes, url: bytes, headers: Headers
-    ) -> Exchange:
+    ) -> HttpExchange:
         target, _, encoded = url.partition(b"?")
         path = unquote(target.decode("latin-1"))
         route_method = "GET" if method == b"HEAD" else method.decode("latin-1")
@@ -143,7 +143,7 @@ class AdminPort(HttpServer):
             exchange.body_bytes_max = BODY_BYTES_MAX
         return exchange
 
-    def _answer_other(self, connection: HttpConnection, method: str, path: str) -> Exchange:
+    def _answer_other(self, connection: HttpConnection, method: str, path: str) -> HttpExchange:
         """Respond to OPTIONS, and refuse unknown paths and methods."""
         if path != "*" and path not in ROUTES:
             raise HttpProblem("not_found", "the admin port has no such path")
@@ -154,12 +154,12 @@ class AdminPort(HttpServer):
             text = "this path does not support that HTTP method"
             raise HttpProblem("method_not_allowed", text, ", ".join(known))
         allowed = ", ".join(sorted([*known, "OPTIONS"]))
-        return Fixed(
+        return FixedExchange(
             connection,
-            self._with_security_headers(Answer(204, b"Allow: %b\r\n" % allowed.encode())),
+            self._with_security_headers(HttpResponse(204, b"Allow: %b\r\n" % allowed.encode())),
         )
 
-    async def _answer(self, operation: Operation, request: Request, body: bytes) -> Answer:
+    async def _answer(self, operation: Operation, request: Request, body: bytes) -> HttpResponse:
         try:
             if operation.takes is not None:
                 request = request._replace(body=body_of(request.headers, body, operation.takes))
@@ -175,5 +175,5 @@ class AdminPort(HttpServer):
             text = "internal error in kvorum; see the event admin_failed in the node's log"
             return self.answer_problem(HttpProblem("failed", text))
 
-    def _with_security_headers(self, answer: Answer) -> Answer:
+    def _with_security_headers(self, answer: HttpResponse) -> HttpResponse:
         return answer._replace(fields=answer.fields + SECURITY_HEADERS)

@@ -21,7 +21,7 @@ from kvorum.model.rate_limits import table_of
 from kvorum.model.users import UserRegistry, removal_of
 from kvorum.wire.messages.users import UserAnswer, UserChange, UserList
 
-ANSWER_TIMEOUT: Final = 3_000_000
+RESPONSE_TIMEOUT_US: Final = 3_000_000
 REGISTERS_PER_REQUEST: Final = 1_000
 ROTATE: Final = "kvorum secure rotate cluster.pem --keys"
 
@@ -39,31 +39,31 @@ def read_users(client: Client, members: Sequence[int]) -> SavedUsers | None:
     Returns None if the nodes run an earlier release without TLS.
     """
     targets = members or [member.id for member in client.topology.members]
-    asks = [
+    requests = [
         ControlRequest(UserList(0, everything=True), UserAnswer, target=member)
         for member in targets
     ]
-    for ask in asks:
-        ask.timeout = ANSWER_TIMEOUT
-    results: list[UserAnswer | KvorumError] = client._run_many([*asks], True)
-    errors = [each for each in results if isinstance(each, KvorumError)]
-    answers = [each for each in results if isinstance(each, UserAnswer)]
+    for request in requests:
+        request.timeout = RESPONSE_TIMEOUT_US
+    results: list[UserAnswer | KvorumError] = client._run_many([*requests], True)
+    errors = [result for result in results if isinstance(result, KvorumError)]
+    responses = [result for result in results if isinstance(result, UserAnswer)]
     for error in errors:
         if not isinstance(error, (BadRequest, *PASSING)):
             raise error
-    if not answers:
+    if not responses:
         if not any(isinstance(error, BadRequest) for error in errors):
             raise errors[0]
         return None
     registry = UserRegistry()
-    for answer in answers:
-        for register in answer.users:
+    for response in responses:
+        for register in response.users:
             if not table_of(register.user):  # The limits of a table are saved with the table.
                 registry.merge(register)
     return SavedUsers(
         registry.all(),
-        has_removed=any(answer.is_everything for answer in answers),
-        secret_id=max(answer.secret_id for answer in answers),
+        has_removed=any(response.is_everything for response in responses),
+        secret_id=max(response.secret_id for response in responses),
     )
 
 
@@ -74,27 +74,31 @@ def restore_users(client: Client, backup: Backup) -> RestoredUsers:
     registry = _with_later_revocations([users for _, users in history])
     registers = registry.all()
     try:
-        there = client._run(ControlRequest(UserList(0, everything=True), UserAnswer))
+        current = client._run(ControlRequest(UserList(0, everything=True), UserAnswer))
     except BadRequest:  # The node runs an earlier release without TLS.
-        there = UserAnswer(0, [])
-    if registers and not there.is_everything:
+        current = UserAnswer(0, [])
+    if registers and not current.is_everything:
         warning = (
             "users were not restored, because the nodes run an earlier release. Upgrade them, "
             "and then run kvorum restore with --only-users"
         )
         return RestoredUsers([], [warning])
     unreached: tuple[int, ...] = ()
-    left = iter(registers)
-    while batch := list(islice(left, REGISTERS_PER_REQUEST)):
-        answer = client._run(
+    remaining = iter(registers)
+    while batch := list(islice(remaining, REGISTERS_PER_REQUEST)):
+        response = client._run(
             ControlRequest(UserChange(0, "", "restore", registers=batch), UserAnswer)
         )
-        unreached += tuple(answer.unreached)
-    warnings = _warnings(saved, registry.users(), there.secret_id)
+        unreached += tuple(response.unreached)
+    warnings = _warnings(saved, registry.users(), current.secret_id)
     if source != backup.path:
         warnings.insert(0, f"this backup contains no users, so they come from {source.name}")
-    if late := [member.name for member in client.topology.members if member.id in unreached]:
-        warnings.append(f"{', '.join(late)} will receive the restored users when reachable again")
+    if unreached_names := [
+        member.name for member in client.topology.members if member.id in unreached
+    ]:
+        warnings.append(
+            f"{', '.join(unreached_names)} will receive the restored users when reachable again"
+        )
     return RestoredUsers(registry.users(), warnings)
 
 

@@ -26,7 +26,7 @@ from kvorum.dynamodb.sigv4 import signature_of
 from kvorum.errors import BAD_CONTEXT, CONFLICT, OVERLOADED, THROTTLED, UNKNOWN_TABLE
 from kvorum.http.connection import HttpConnection
 from kvorum.http.errors import HttpProblem
-from kvorum.http.exchange import STATUS_LINES, Answer, Exchange
+from kvorum.http.exchange import STATUS_LINES, HttpExchange, HttpResponse
 from kvorum.http.headers import Headers
 from kvorum.model.key_hashing import blake2b
 from kvorum.model.records.record import Value
@@ -84,7 +84,7 @@ INTERNAL_ERROR_MESSAGE: Final = (
 )
 
 
-class ApiCall(Exchange):
+class ApiCall(HttpExchange):
     """One API call in progress.
 
     The call's operation builds requests with ``get_request``, ``scan_request`` and
@@ -631,9 +631,9 @@ def failure_for_code(code: int, text: str) -> Failure:
     return Failure("InternalServerError", text)
 
 
-def build_response(api: "ApiServerState", status: int, body: bytes) -> Answer:
+def build_response(api: "ApiServerState", status: int, body: bytes) -> HttpResponse:
     """Build a response with the headers that AWS SDKs check."""
-    return Answer(status, response_headers(api, zlib.crc32(body)), body)
+    return HttpResponse(status, response_headers(api, zlib.crc32(body)), body)
 
 
 def response_headers(api: "ApiServerState", checksum: int) -> bytes:
@@ -647,6 +647,6 @@ def response_headers(api: "ApiServerState", checksum: int) -> bytes:
     )
 
 
-def error_response(api: "ApiServerState", failure: Failure, status: int = 0) -> Answer:
+def error_response(api: "ApiServerState", failure: Failure, status: int = 0) -> HttpResponse:
     """Build the error response for a failure. A nonzero ``status`` overrides its HTTP status."""
     return build_response(api, status or failure.status, msgspec.json.encode(failure.document()))

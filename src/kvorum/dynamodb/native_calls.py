@@ -128,7 +128,7 @@ class NativeCalls:
         on_response: OnResponse,
     ) -> None:
         limit = self._turns.node.config.requests_in_flight_per_client_max
-        if client.in_flight >= limit or not self._api.keep_body(len(body)):
+        if client.in_flight >= limit or not self._api.reserve_body_bytes(len(body)):
             raise Overloaded(TOO_MANY_IN_FLIGHT)
         client.begin_request()
         self.open_count += 1

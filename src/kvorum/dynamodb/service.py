@@ -17,7 +17,7 @@ from kvorum.dynamodb.server_state import ApiServerState
 from kvorum.dynamodb.tables.maintenance import Maintenance
 from kvorum.http.connection import HttpConnection
 from kvorum.http.errors import HttpProblem
-from kvorum.http.exchange import Answer, Exchange, Fixed
+from kvorum.http.exchange import FixedExchange, HttpExchange, HttpResponse
 from kvorum.http.headers import Headers
 from kvorum.model.cluster.host_checks import is_loopback
 from kvorum.overrides import override
@@ -27,13 +27,15 @@ from kvorum.server.process import RunningNode
 # The metric label for unknown operations and for requests that the HTTP layer rejects.
 UNKNOWN_OPERATION: Final = "unknown"
 PLAIN_TEXT: Final = b"Content-Type: text/plain\r\n"
-ORIGIN_REFUSED: Final = Answer(
+ORIGIN_REFUSED: Final = HttpResponse(
     403,
     PLAIN_TEXT,
     b"Web pages from this origin may not call this port. To allow them, set the node's"
     b" dynamodb_cors_origin setting to their origin, or to * for all origins\n",
 )
-UNKNOWN_PATH: Final = Answer(404, PLAIN_TEXT, b"The DynamoDB API accepts only POST requests to /\n")
+UNKNOWN_PATH: Final = HttpResponse(
+    404, PLAIN_TEXT, b"The DynamoDB API accepts only POST requests to /\n"
+)
 
 
 class DynamoApi(ApiServerState):
@@ -61,7 +63,7 @@ class DynamoApi(ApiServerState):
         self.maintenance.start()
 
     @override
-    def answer_problem(self, problem: HttpProblem) -> Answer:
+    def answer_problem(self, problem: HttpProblem) -> HttpResponse:
         failure, status = self.failure_for(problem)
         self._counts_of(UNKNOWN_OPERATION).add(failure.outcome, failure.name)
         return error_response(self, failure, status)
@@ -76,21 +78,21 @@ class DynamoApi(ApiServerState):
     @override
     def exchange(
         self, connection: HttpConnection, method: bytes, url: bytes, headers: Headers
-    ) -> Exchange:
+    ) -> HttpExchange:
         if method in (b"GET", b"HEAD"):
             host = headers.get(b"host", b"")
             if url != b"/":
-                return Fixed(connection, UNKNOWN_PATH)
-            return Fixed(connection, Answer(200, PLAIN_TEXT, b"healthy: %b" % host))
+                return FixedExchange(connection, UNKNOWN_PATH)
+            return FixedExchange(connection, HttpResponse(200, PLAIN_TEXT, b"healthy: %b" % host))
         if method == b"OPTIONS" and b"origin" in headers:
-            return Fixed(connection, self._preflight_response(headers))
+            return FixedExchange(connection, self._preflight_response(headers))
         service, _, name = headers.get(b"x-amz-target", b"").partition(b".")
         operation = SERVICES.get(service, {}).get(name)
         call = ApiCall(self, connection, headers, operation or unknown_operation)
         call.counts = self._counts_of(UNKNOWN_OPERATION if operation is None else name.decode())
         return call
 
-    def _preflight_response(self, headers: Headers) -> Answer:
+    def _preflight_response(self, headers: Headers) -> HttpResponse:
         """Respond to a CORS preflight request, which asks whether a web page may call this port."""
         if self.config.dynamodb_cors_origin not in ("*", headers[b"origin"].decode("latin-1")):
             return ORIGIN_REFUSED
@@ -100,4 +102,4 @@ class DynamoApi(ApiServerState):
             if requested is not None:
                 plural = b"s" if kind == b"Method" else b""
                 fields += b"Access-Control-Allow-%b%b: %b\r\n" % (kind, plural, requested)
-        return Answer(200, fields)
+        return HttpResponse(200, fields)

@@ -54,5 +54,5 @@ def check(access: Access, caller: Caller, need: RequiredRight) -> None:
     """Raise ``HttpProblem`` if the caller lacks the required right or exceeds its rate limit."""
     if text := access.refusal(caller, need):
         raise HttpProblem("not_allowed", text)
-    if early := access.count(caller):
-        raise HttpProblem("throttled", str(early), wait_ms=early.wait_ms)
+    if throttled := access.count(caller):
+        raise HttpProblem("throttled", str(throttled), wait_ms=throttled.wait_ms)

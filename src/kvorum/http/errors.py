@@ -19,7 +19,7 @@ class HttpProblem(Exception):
         self.wait_ms = wait_ms
 
 
-def refusal_fields(code: str, allow: str = "", wait_ms: int = 0) -> bytes:
+def error_headers(code: str, allow: str = "", wait_ms: int = 0) -> bytes:
     """Return the header lines of an error response with the given code."""
     fields = b"Content-Type: application/problem+json\r\n"
     if allow:

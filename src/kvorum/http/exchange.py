@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from kvorum.http.connection import HttpConnection
 
 GZIP_BYTES_MIN: Final = 1024
-PACKED_TYPES: Final = (b"image/", b"video/", b"audio/", b"application/zip", b"application/gzip")
-_PACKED_STARTS: Final = tuple(b"Content-Type: " + kind for kind in PACKED_TYPES)
+COMPRESSED_TYPES: Final = (b"image/", b"video/", b"audio/", b"application/zip", b"application/gzip")
+_COMPRESSED_TYPE_HEADERS: Final = tuple(b"Content-Type: " + kind for kind in COMPRESSED_TYPES)
 STATUS_LINES: Final[dict[int, bytes]] = {
     code: b"HTTP/1.1 %d %b\r\n" % (code, reason)
     for code, reason in {
@@ -44,7 +44,7 @@ GZIP_INLINE_BYTES_MAX: Final = 32_768
 GZIP_LEVEL: Final = 1
 
 
-class Answer(NamedTuple):
+class HttpResponse(NamedTuple):
     """The status, headers and body of a response, without connection-specific headers."""
 
     status: int
@@ -53,13 +53,13 @@ class Answer(NamedTuple):
     compressible: bool = False
 
 
-def worth_packing(fields: bytes, size: int) -> bool:
+def worth_compressing(fields: bytes, size: int) -> bool:
     """Return whether to compress a body, given its size and headers (Content-Type comes first)."""
-    return size >= GZIP_BYTES_MIN and not fields.startswith(_PACKED_STARTS)
+    return size >= GZIP_BYTES_MIN and not fields.startswith(_COMPRESSED_TYPE_HEADERS)
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class Exchange(ABC):
+class HttpExchange(ABC):
     """One request and its response. An API defines a subclass for each of its operations."""
 
     __slots__ = (
@@ -123,12 +123,12 @@ class Exchange(ABC):
             self.connection.turns.begin()
             on_timeout()
 
-    def finish(self, answer: Answer) -> None:
+    def finish(self, answer: HttpResponse) -> None:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         status, fields, body, compressible = answer
-        if compressible and worth_packing(fields, len(body)):
+        if compressible and worth_compressing(fields, len(body)):
             if self.gzip:
                 self._compress(answer)
                 return
@@ -136,7 +136,7 @@ class Exchange(ABC):
             fields += b"Vary: Accept-Encoding\r\n"
         self._finish(status, fields, body)
 
-    def _compress(self, answer: Answer) -> None:
+    def _compress(self, answer: HttpResponse) -> None:
         fields = answer.fields + b"Content-Encoding: gzip\r\nVary: Accept-Encoding\r\n"
         body = answer.body
         if len(body) <= GZIP_INLINE_BYTES_MAX:
@@ -179,12 +179,12 @@ class Exchange(ABC):
             connection.advance()
 
 
-class Fixed(Exchange):
+class FixedExchange(HttpExchange):
     """A request whose response is known in advance."""
 
     __slots__ = ("_answer",)
 
-    def __init__(self, connection: "HttpConnection", answer: Answer) -> None:
+    def __init__(self, connection: "HttpConnection", answer: HttpResponse) -> None:
         super().__init__(connection)
         self._answer = answer
 

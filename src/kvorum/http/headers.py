@@ -17,7 +17,7 @@ DEFAULT_TYPES: Final = (
 Headers = dict[bytes, bytes]
 # The suffix that proxies append to the ETag of a response that they compress, and fail to remove
 # from conditional requests. Apache does this unless DeflateAlterETag is configured.
-ENCODED: Final = re.compile(rb'-(?:gzip|br|zstd|deflate)(?="$)')
+ETAG_ENCODING_SUFFIX: Final = re.compile(rb'-(?:gzip|br|zstd|deflate)(?="$)')
 _AUTHORITY: Final = re.compile(rb"[^/?#]*")
 
 
@@ -26,8 +26,10 @@ def etag_matches(condition: bytes, etag: bytes) -> bool:
     if condition.strip() == b"*":
         return True
     opaque = etag.removeprefix(b"W/")
-    asked = [one.strip().removeprefix(b"W/") for one in condition.split(b",")]
-    return any(opaque in (one, ENCODED.sub(b"", one)) for one in asked)
+    candidates = [candidate.strip().removeprefix(b"W/") for candidate in condition.split(b",")]
+    return any(
+        opaque in (candidate, ETAG_ENCODING_SUFFIX.sub(b"", candidate)) for candidate in candidates
+    )
 
 
 def accepts(header: bytes | None, wanted: bytes, over: bytes) -> bool:
@@ -54,7 +56,7 @@ def _quality(qualities: dict[bytes, float], media_type: bytes) -> float:
 
 
 def _qualities(header: bytes) -> dict[bytes, float]:
-    found: dict[bytes, float] = {}
+    qualities: dict[bytes, float] = {}
     for part in header.lower().split(b","):
         name, *parameters = part.split(b";")
         quality = 1.0
@@ -65,8 +67,8 @@ def _qualities(header: bytes) -> dict[bytes, float]:
                     quality = min(max(float(number), 0.0), 1.0)
                 except ValueError:
                     quality = 0.0
-        found[name.strip()] = quality
-    return found
+        qualities[name.strip()] = quality
+    return qualities
 
 
 def is_plain(text: bytes) -> bool:
@@ -103,8 +105,8 @@ def without_authority(target: bytes) -> tuple[bytes, bytes]:
 
     Proxies send such targets, and the ``Host`` header must then be ignored (RFC 9112, 3.2.2).
     """
-    scheme, found, rest = target.partition(b"://")
-    if not found or scheme.lower() not in (b"http", b"https"):
+    scheme, separator, rest = target.partition(b"://")
+    if not separator or scheme.lower() not in (b"http", b"https"):
         return b"", target
     authority = _AUTHORITY.match(rest)
     assert authority is not None  # The pattern also matches the empty string.

@@ -14,12 +14,12 @@ if TYPE_CHECKING:
     from kvorum.client.inspection_results import TableDescription
 
 Document = dict[str, Any]
-PLACE: Final = "#/components/schemas/"
+SCHEMA_REF_PREFIX: Final = "#/components/schemas/"
 
 
-def documented(**words: Any) -> Meta:
+def documented(**keywords: Any) -> Meta:
     """Return an annotation with extra JSON Schema keywords, which decoders do not enforce."""
-    return Meta(extra_json_schema=words)
+    return Meta(extra_json_schema=keywords)
 
 
 Yes = Annotated[bool, documented(const=True)]  # A field that is always true.
@@ -101,7 +101,7 @@ def table_fields(
 
 def schemas_of(*kinds: Any) -> dict[str, Any]:
     """Return the schemas of these types and of all their nested types, keyed by name."""
-    _, schemas = msgspec.json.schema_components(kinds, ref_template=f"{PLACE}{{name}}")
+    _, schemas = msgspec.json.schema_components(kinds, ref_template=f"{SCHEMA_REF_PREFIX}{{name}}")
     for schema in schemas.values():
         if schema.get("type") == "object":
             schema.setdefault("additionalProperties", False)
@@ -112,8 +112,10 @@ def schema_of(kind: Any) -> dict[str, Any]:
     """Return the schema of a type. Structs appear as references."""
     if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
         # Without this shortcut, schema generation would take a tenth of the node's startup time.
-        return {"$ref": f"{PLACE}{kind.__name__}"}
-    (schema,), _ = msgspec.json.schema_components([kind], ref_template=f"{PLACE}{{name}}")
+        return {"$ref": f"{SCHEMA_REF_PREFIX}{kind.__name__}"}
+    (schema,), _ = msgspec.json.schema_components(
+        [kind], ref_template=f"{SCHEMA_REF_PREFIX}{{name}}"
+    )
     return schema
 
 
@@ -128,12 +130,12 @@ def operation(
     body: Document | None = None,
 ) -> Document:
     """Return an OpenAPI operation, which describes one method of a path."""
-    found: Document = {"operationId": name, "summary": summary, "responses": answers}
+    document: Document = {"operationId": name, "summary": summary, "responses": answers}
     if parameters:
-        found["parameters"] = list(parameters)
+        document["parameters"] = list(parameters)
     if body is not None:
-        found["requestBody"] = body
-    return found
+        document["requestBody"] = body
+    return document
 
 
 def query(name: str, schema: Document, description: str) -> Document:
@@ -149,7 +151,10 @@ def body_of(kind: type) -> Document:
 def answer(kind: Any, *media_types: str) -> Document:
     """Return the description of a successful response. The default media type is JSON."""
     kinds = media_types or ("application/json",)
-    return {"description": "ok", "content": {each: {"schema": schema_of(kind)} for each in kinds}}
+    return {
+        "description": "ok",
+        "content": {media_type: {"schema": schema_of(kind)} for media_type in kinds},
+    }
 
 
 def problem(kind: type, description: str) -> Document:

@@ -22,7 +22,8 @@ def percent_decoded(text: bytes) -> bytes:
         escape = text[position + 1 : position + 3]
         if len(escape) != 2 or escape[0] not in _HEX or escape[1] not in _HEX:
             raise HttpProblem(
-                "bad_path", f"{shown(text[position : position + 3])} is not a percent-encoded byte"
+                "bad_path",
+                f"{printable_path(text[position : position + 3])} is not a percent-encoded byte",
             )
         position = text.find(b"%", position + 3)
     return unquote_to_bytes(text)
@@ -30,9 +31,9 @@ def percent_decoded(text: bytes) -> bytes:
 
 def parse_query(query: bytes, known: tuple[str, ...]) -> dict[str, bytes]:
     """Return the decoded parameters by name. Each must be in ``known`` and appear only once."""
-    found: dict[str, bytes] = {}
+    parameters: dict[str, bytes] = {}
     if not query:
-        return found
+        return parameters
     for part in query.split(b"&"):
         if not part:
             continue
@@ -43,30 +44,31 @@ def parse_query(query: bytes, known: tuple[str, ...]) -> dict[str, bytes]:
             raise HttpProblem(
                 "bad_query", f"parameter {text[:50]!r} is unknown; supported parameters: {options}"
             )
-        if text in found:
+        if text in parameters:
             raise HttpProblem("bad_query", f"parameter {text!r} is given twice")
         # As in HTML forms, "+" stands for a space. A literal plus sign is written %2B.
-        found[text] = percent_decoded(value.replace(b"+", b" "))
-    return found
+        parameters[text] = percent_decoded(value.replace(b"+", b" "))
+    return parameters
 
 
-def whole_number(
-    name: str, found: Mapping[str, bytes | str], least: int, most: int, otherwise: int
+def int_parameter(
+    name: str, parameters: Mapping[str, bytes | str], minimum: int, maximum: int, default: int
 ) -> int:
     """Return an integer parameter within the given bounds, or a default if it is absent."""
-    text = found.get(name)
+    text = parameters.get(name)
     if text is None:
-        return otherwise
+        return default
     # Accept at most twenty digits, and none of the signs or spaces that int() would allow.
     number = int(text) if text.isdigit() and text.isascii() and len(text) <= 20 else -1
-    if not least <= number <= most:
-        given = text if isinstance(text, str) else text.decode("latin-1")
+    if not minimum <= number <= maximum:
+        raw_value = text if isinstance(text, str) else text.decode("latin-1")
         raise HttpProblem(
-            "bad_query", f"{name}={given[:50]}: expected a whole number from {least} to {most}"
+            "bad_query",
+            f"{name}={raw_value[:50]}: expected a whole number from {minimum} to {maximum}",
         )
     return number
 
 
-def shown(path: bytes) -> str:
+def printable_path(path: bytes) -> str:
     """Return a truncated, ASCII-only form of a path for use in an error message."""
     return path[:100].decode("ascii", "backslashreplace")

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 import httptools
 
 from kvorum.http.errors import HttpProblem
-from kvorum.http.exchange import Exchange, Fixed
+from kvorum.http.exchange import FixedExchange, HttpExchange
 from kvorum.http.headers import Headers, without_authority
 
 if TYPE_CHECKING:
@@ -27,13 +27,19 @@ HEADERS_MAX: Final = 64
 LINE_BYTES: Final = 4  # Bytes in a header line in addition to the name and the value.
 HOSTS_KNOWN_MAX: Final = 64
 # The largest body of a rejected request that is read and discarded.
-THROWN_AWAY_MAX: Final = 65_536
-FINAL: Final = ("http_version", "unsupported", "too_large", "expectation_failed", "stopping")
+DISCARDED_BODY_BYTES_MAX: Final = 65_536
+CLOSING_ERROR_CODES: Final = (
+    "http_version",
+    "unsupported",
+    "too_large",
+    "expectation_failed",
+    "stopping",
+)
 NO_BODY: Final = "this request must not have a body"
 # Chunk framing may take FRAMING_BYTES, plus FRAMING_FACTOR bytes for each byte of the body.
 FRAMING_BYTES: Final = 65_536
 FRAMING_FACTOR: Final = 8
-BODY_RATE: Final = 16_384  # The minimum average rate at which a body must arrive.
+BODY_BYTES_PER_SECOND_MIN: Final = 16_384  # The minimum average rate at which a body must arrive.
 REPEATABLE: Final = (b"accept", b"accept-encoding", b"if-none-match")
 KNOWN_METHODS: Final = (b"GET", b"HEAD", b"POST", b"PUT", b"PATCH", b"DELETE", b"OPTIONS")
 SINGLE: Final = (
@@ -74,7 +80,7 @@ class RequestReader:
         self._head_bytes = 0
         self._url = b""
         self._headers: Headers = {}
-        self._request: Exchange | None = None
+        self._request: HttpExchange | None = None
         # The head to parse again, without its Upgrade header, if an upgrade request has a body.
         self._plain_head = b""
         # A body that arrives in pieces is collected in a BytesIO, which can return it without
@@ -91,7 +97,7 @@ class RequestReader:
             try:
                 parser.feed_data(data)
             except httptools.HttpParserUpgrade as offer:
-                self._pass_over(offer, data)
+                self._ignore_upgrade(offer, data)
         except httptools.HttpParserCallbackError as error:
             raise error.__context__ or error from None
         except httptools.HttpParserError as error:
@@ -113,7 +119,7 @@ class RequestReader:
                 self._raw_bytes += len(data)
                 self._check_bounds()
 
-    def _pass_over(self, offer: httptools.HttpParserUpgrade, data: bytes) -> None:
+    def _ignore_upgrade(self, offer: httptools.HttpParserUpgrade, data: bytes) -> None:
         """Continue parsing after an upgrade request, as if no upgrade had been requested.
 
         A server may ignore an Upgrade header (RFC 9110, section 7.8). However, the parser stops
@@ -139,7 +145,7 @@ class RequestReader:
     def close(self) -> None:
         """Release the parser, to break the reference cycle between it and this object."""
         self.ended = True
-        self._forget()
+        self._discard_request()
         self._parser = None
 
     def _on_malformed(self, text: str) -> None:
@@ -155,26 +161,26 @@ class RequestReader:
         """Reject the current request, and accept no more requests on this connection."""
         if self.ended:
             return
-        refused = Fixed(self._connection, self._server.answer_problem(problem))
+        refused = FixedExchange(self._connection, self._server.answer_problem(problem))
         if (request := self._request) is not None:
             refused.head_only = request.head_only
             refused.version_1_0 = request.version_1_0
         self._end_with(refused)
 
-    def _end_with(self, request: Exchange) -> None:
+    def _end_with(self, request: HttpExchange) -> None:
         """Queue ``request`` as the last request of this connection."""
         request.close = True
         self.ended = True
-        self._forget()
+        self._discard_request()
         self._connection.queue.append(request)
 
-    def _forget(self) -> None:
+    def _discard_request(self) -> None:
         """Discard the partly received request, and release its share of the body memory limit."""
         self.in_message = False
         self.continue_wanted = False
         self._request = None
         self.body = b""
-        self._server.forget_body(self.body_bytes)
+        self._server.release_body_bytes(self.body_bytes)
         self.body_bytes = 0
 
     def _check_bounds(self) -> None:
@@ -189,8 +195,10 @@ class RequestReader:
 
     def is_late(self, now: int) -> bool:
         """Return whether the partly received request has exceeded its deadline."""
-        patience = self._server.config.http_request_timeout_ms * 1000
-        return now - self.began > patience + self.body_bytes * 1_000_000 // BODY_RATE
+        timeout_us = self._server.config.http_request_timeout_ms * 1000
+        return (
+            now - self.began > timeout_us + self.body_bytes * 1_000_000 // BODY_BYTES_PER_SECOND_MIN
+        )
 
     # Parser callbacks.
 
@@ -235,9 +243,9 @@ class RequestReader:
         method = parser.get_method()
         host = headers.setdefault(b"host", b"")
         if not self._url.startswith(b"/"):
-            named, self._url = without_authority(self._url)
-            if named:
-                headers[b"host"] = host = named
+            target_host, self._url = without_authority(self._url)
+            if target_host:
+                headers[b"host"] = host = target_host
         length = 0
         chunked = False
         if len(headers) > 1:
@@ -245,12 +253,14 @@ class RequestReader:
             chunked = b"transfer-encoding" in headers
         has_body = chunked or length > 0
         if has_body and parser.should_upgrade() and method != b"CONNECT":
-            self._plain_head = self._without_offer(method, version, parser.should_keep_alive())
+            self._plain_head = self._head_without_upgrade(
+                method, version, parser.should_keep_alive()
+            )
             return
-        request: Exchange
+        request: HttpExchange
         is_last = False
         try:
-            self._judge(version, method, host, chunked)
+            self._validate_head(version, method, host, chunked)
             request = self._server.exchange(self._connection, method, self._url, headers)
             if has_body:
                 self.body_bytes_max = request.body_bytes_max
@@ -258,11 +268,11 @@ class RequestReader:
                     self._check_length(length)
                 self.continue_wanted = b"expect" in headers and version == "1.1"
         except HttpProblem as problem:
-            request = Fixed(self._connection, self._server.answer_problem(problem))
+            request = FixedExchange(self._connection, self._server.answer_problem(problem))
             # Read and discard a small body, so that the connection can be reused.
-            request.body_bytes_max = self.body_bytes_max = THROWN_AWAY_MAX
-            is_last = problem.code in FINAL or (
-                has_body and (length > THROWN_AWAY_MAX or b"expect" in headers)
+            request.body_bytes_max = self.body_bytes_max = DISCARDED_BODY_BYTES_MAX
+            is_last = problem.code in CLOSING_ERROR_CODES or (
+                has_body and (length > DISCARDED_BODY_BYTES_MAX or b"expect" in headers)
             )
         request.head_only = method == b"HEAD"
         request.version_1_0 = version == "1.0"
@@ -272,7 +282,7 @@ class RequestReader:
             self._request = request
             request.close = not parser.should_keep_alive()
 
-    def _without_offer(self, method: bytes, version: str, keep_alive: bool) -> bytes:
+    def _head_without_upgrade(self, method: bytes, version: str, keep_alive: bool) -> bytes:
         """Rebuild the head that was just parsed, without its Upgrade header."""
         lines = [b"%b %b HTTP/%b" % (method, self._url, version.encode())]
         for name, value in self._headers.items():
@@ -281,7 +291,7 @@ class RequestReader:
         lines.append(b"connection: keep-alive" if keep_alive else b"connection: close")
         return b"\r\n".join([*lines, b"", b""])
 
-    def _judge(self, version: str, method: bytes, host: bytes, chunked: bool) -> None:
+    def _validate_head(self, version: str, method: bytes, host: bytes, chunked: bool) -> None:
         """Reject requests that the parser accepts but that are ambiguous or unsupported."""
         headers = self._headers
         server = self._server
@@ -340,7 +350,7 @@ class RequestReader:
             text = f"the body has more than {self.body_bytes_max} bytes, which is the limit"
             self.fail(HttpProblem("too_large", text))
             return
-        if not self._server.keep_body(len(data)):
+        if not self._server.reserve_body_bytes(len(data)):
             text = (
                 "the node is receiving too much request data at once; nothing was written, "
                 "so try again later"

@@ -19,15 +19,15 @@ from kvorum.client.net.addresses import Address
 from kvorum.config import NodeConfig
 from kvorum.http.connection import HttpConnection
 from kvorum.http.errors import HttpProblem
-from kvorum.http.exchange import Answer, Exchange
+from kvorum.http.exchange import HttpExchange, HttpResponse
 from kvorum.http.headers import Headers, is_local_host
 from kvorum.server.net.listen import serve, stop_listening
 from kvorum.server.node_driver import Turns
 from kvorum.server.process import RunningNode
 
-LOOK_SECONDS: Final = 1.0
+TIMEOUT_CHECK_SECONDS: Final = 1.0
 # A connection counts as idle only after this long, because a request may be in transit.
-IDLE_AFTER: Final = 1_000_000
+IDLE_AFTER_US: Final = 1_000_000
 T = TypeVar("T")
 
 
@@ -54,12 +54,12 @@ class HttpServer(ABC):
         self._body_bytes = 0  # Total body size of all requests that are being received or executed.
         self._date_second = -1
         self._date_line = b""
-        self._looking: asyncio.TimerHandle | None = None
+        self._timeout_timer: asyncio.TimerHandle | None = None
         self._threads: ThreadPoolExecutor | None = None
         self._accept: Callable[[], object]  # ``accept``, wrapped in TLS if the node uses it.
         self._listening: list[tuple[asyncio.Server, socket.socket]] = []
         # Tasks that adopt the connections that were in the backlog when the shutdown began.
-        self._last: list[asyncio.Task[None]] = []
+        self._backlog_tasks: list[asyncio.Task[None]] = []
 
     # Startup and shutdown.
 
@@ -81,11 +81,11 @@ class HttpServer(ABC):
 
     def _stop_listening(self) -> None:
         for server, listening in self._listening:
-            for one in stop_listening(server, listening):
-                self._last.append(asyncio.create_task(self._take(one)))
+            for connection in stop_listening(server, listening):
+                self._backlog_tasks.append(asyncio.create_task(self._adopt(connection)))
         self._listening = []
 
-    async def _take(self, connection: socket.socket) -> None:
+    async def _adopt(self, connection: socket.socket) -> None:
         # Not checked at run time: kvorum's connections do not inherit from asyncio.Protocol.
         accept = cast(Callable[[], asyncio.Protocol], self._accept)
         with contextlib.suppress(OSError):  # The client may have disconnected.
@@ -101,24 +101,24 @@ class HttpServer(ABC):
         """
         if self.outlasts_requests:
             return False
-        since = self.turns.env.now - IDLE_AFTER
-        return any(not each.done() for each in self._last) or any(
+        since = self.turns.env.now - IDLE_AFTER_US
+        return any(not each.done() for each in self._backlog_tasks) or any(
             each.queue or each.unsent or each.is_in_use(since) for each in self._open
         )
 
     async def close(self) -> None:
         """Close all connections. Subclasses also release their own resources here."""
         self._stop_listening()
-        await asyncio.gather(*self._last)
+        await asyncio.gather(*self._backlog_tasks)
         self.end_all()
 
     def end_all(self) -> None:
         self.closing = True
         for connection in list(self._open):
             connection.end()
-        if self._looking is not None:
-            self._looking.cancel()
-            self._looking = None
+        if self._timeout_timer is not None:
+            self._timeout_timer.cancel()
+            self._timeout_timer = None
         if self._threads is not None:
             self._threads.shutdown()
 
@@ -131,8 +131,10 @@ class HttpServer(ABC):
         if len(self._open) >= self.connections_max:
             self.make_room(f"{len(self._open)} HTTP connections are open, which is the limit")
         self._open[connection] = None
-        if self._looking is None:
-            self._looking = self.turns.loop.call_later(LOOK_SECONDS, self._look)
+        if self._timeout_timer is None:
+            self._timeout_timer = self.turns.loop.call_later(
+                TIMEOUT_CHECK_SECONDS, self._check_timeouts
+            )
 
     @property
     def clients_open(self) -> int:
@@ -148,7 +150,7 @@ class HttpServer(ABC):
         outcome of its request.
         """
         self.turns.begin()
-        since = self.turns.env.now - IDLE_AFTER
+        since = self.turns.env.now - IDLE_AFTER_US
         quiet = [each for each in self._open if not each.queue and each.active_at <= since]
         idle = [each for each in quiet if each.idle]
         unread = [each for each in self._open if each.paused]
@@ -160,15 +162,17 @@ class HttpServer(ABC):
     def on_closed(self, connection: HttpConnection) -> None:
         self._open.pop(connection, None)
 
-    def _look(self) -> None:
-        self._looking = None
+    def _check_timeouts(self) -> None:
+        self._timeout_timer = None
         if not self._open:
             return
         self.turns.begin()
         now = self.turns.env.now
         for connection in list(self._open):
-            connection.look(now)
-        self._looking = self.turns.loop.call_later(LOOK_SECONDS, self._look)
+            connection.check_timeouts(now)
+        self._timeout_timer = self.turns.loop.call_later(
+            TIMEOUT_CHECK_SECONDS, self._check_timeouts
+        )
 
     def knows_host(self, host: bytes) -> bool:
         """Return whether requests for this ``Host`` are meant for this node."""
@@ -180,7 +184,7 @@ class HttpServer(ABC):
 
     # Memory accounting for request bodies.
 
-    def keep_body(self, size: int) -> bool:
+    def reserve_body_bytes(self, size: int) -> bool:
         """Reserve ``size`` bytes for a request body. Returns False if the limit
         would be exceeded.
         """
@@ -190,7 +194,7 @@ class HttpServer(ABC):
         self._body_bytes += size
         return True
 
-    def forget_body(self, size: int) -> None:
+    def release_body_bytes(self, size: int) -> None:
         self._body_bytes -= size
 
     # Services for exchanges.
@@ -223,9 +227,9 @@ class HttpServer(ABC):
     @abstractmethod
     def exchange(
         self, connection: HttpConnection, method: bytes, url: bytes, headers: Headers
-    ) -> Exchange:
+    ) -> HttpExchange:
         """Create the exchange for a request head. Raises ``HttpProblem`` to reject the request."""
 
     @abstractmethod
-    def answer_problem(self, problem: HttpProblem) -> Answer:
+    def answer_problem(self, problem: HttpProblem) -> HttpResponse:
         """Return the API's error response for ``problem``."""

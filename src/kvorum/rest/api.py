@@ -15,9 +15,9 @@ from kvorum.config import NodeConfig
 from kvorum.http.basic_auth import admit
 from kvorum.http.connection import HttpConnection
 from kvorum.http.errors import HttpProblem
-from kvorum.http.exchange import Answer, Exchange, Fixed
+from kvorum.http.exchange import FixedExchange, HttpExchange, HttpResponse
 from kvorum.http.headers import Headers
-from kvorum.http.request_parser import THROWN_AWAY_MAX
+from kvorum.http.request_parser import DISCARDED_BODY_BYTES_MAX
 from kvorum.http.server import HttpServer
 from kvorum.model.cluster.host_checks import is_loopback
 from kvorum.model.tables import TableSettings
@@ -34,7 +34,7 @@ from kvorum.server.node_driver import Turns
 from kvorum.server.process import RunningNode
 
 # For programs whose address of DynamoDB leads here; their SDKs show the message.
-FOR_DYNAMODB: Final = Answer(
+FOR_DYNAMODB: Final = HttpResponse(
     400,
     JSON_FIELDS,
     b'{"__type":"UnknownOperationException","message":"This is the port of kvorum\'s own HTTP API. '
@@ -52,7 +52,7 @@ class RestApi(HttpServer):
         self.names = Names(self._name_of)
         index = {"kvorum": turns.node.software, "node": turns.node.name, "api": "/openapi.json"}
         self.fixed = {  # answers that stay the same, by route
-            route: Answer(200, JSON_FIELDS, msgspec.json.encode(document) + b"\n")
+            route: HttpResponse(200, JSON_FIELDS, msgspec.json.encode(document) + b"\n")
             for route, document in ((INDEX, index), (OPENAPI, openapi(config)))
         }
 
@@ -77,7 +77,7 @@ class RestApi(HttpServer):
         return settings.id
 
     @override
-    def answer_problem(self, problem: HttpProblem) -> Answer:
+    def answer_problem(self, problem: HttpProblem) -> HttpResponse:
         return answer_problem(
             problem.code, problem.detail, allow=problem.allow, wait_ms=problem.wait_ms
         )
@@ -85,7 +85,7 @@ class RestApi(HttpServer):
     @override
     def exchange(
         self, connection: HttpConnection, method: bytes, url: bytes, headers: Headers
-    ) -> Exchange:
+    ) -> HttpExchange:
         head = parse_target(url)
         head.api, head.connection = self, connection
         head.method, head.headers = method, headers
@@ -102,10 +102,12 @@ class RestApi(HttpServer):
         if operation is None:
             allow = allowed(route)
             if method == b"OPTIONS":
-                return Fixed(connection, Answer(204, b"Allow: %b\r\n" % allow.encode()))
+                return FixedExchange(
+                    connection, HttpResponse(204, b"Allow: %b\r\n" % allow.encode())
+                )
             if b"x-amz-target" in headers:
-                told = Fixed(connection, FOR_DYNAMODB)
-                told.body_bytes_max = THROWN_AWAY_MAX
+                told = FixedExchange(connection, FOR_DYNAMODB)
+                told.body_bytes_max = DISCARDED_BODY_BYTES_MAX
                 return told
             shown = method.decode("latin-1")
             raise HttpProblem("method_not_allowed", f"{shown} is none of {allow}", allow)

@@ -3,7 +3,7 @@
 from abc import abstractmethod
 from typing import Any
 
-from kvorum.http.exchange import Exchange
+from kvorum.http.exchange import HttpExchange
 from kvorum.http.headers import accepts_gzip
 from kvorum.overrides import override
 from kvorum.rest.responses import answer_failure, answer_problem, problem_code
@@ -14,7 +14,7 @@ from kvorum.wire.messages import ControlRefused
 from kvorum.wire.messages.union import Control
 
 
-class NodeRequest(Exchange):
+class NodeRequest(HttpExchange):
     """A request about one table, for which the node is asked as by a native client."""
 
     __slots__ = ("_head", "_number", "_table", "api")

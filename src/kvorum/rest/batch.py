@@ -14,7 +14,7 @@ from kvorum.client.api.crdt_types import document_of
 from kvorum.client.ops.requests import decode_failure, decode_found, decode_stored
 from kvorum.http.basic_auth import check
 from kvorum.http.errors import HttpProblem
-from kvorum.http.exchange import Answer
+from kvorum.http.exchange import HttpResponse
 from kvorum.http.headers import require_json
 from kvorum.http.openapi_schemas import Ack
 from kvorum.model.quorum import Resolution
@@ -182,7 +182,7 @@ class Batch(NodeRequest):
         self._operations = []
         self._results = []
         self._next = 0
-        self.finish(Answer(200, fields, body, compressible=True))
+        self.finish(HttpResponse(200, fields, body, compressible=True))
 
     @override
     def cancel(self) -> None:

@@ -16,9 +16,9 @@ from msgspec import UNSET, UnsetType
 
 from kvorum.errors import BAD_REQUEST, FAILURES
 from kvorum.http.errors import HttpProblem
-from kvorum.http.exchange import Answer
+from kvorum.http.exchange import HttpResponse
 from kvorum.http.openapi_schemas import Bytes, Yes, bytes_document
-from kvorum.http.query_string import parse_query, whole_number
+from kvorum.http.query_string import int_parameter, parse_query
 from kvorum.model.key_hashing import SORT_KEY_OFFSET
 from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import partition_key_of, record_of
@@ -95,7 +95,7 @@ class TableChanges(NodeRequest):
 
     def __init__(self, head: Head) -> None:
         super().__init__(head)
-        wait = whole_number("wait", parse_query(head.query, ("wait",)), 0, WAIT_SECONDS_MAX, 0)
+        wait = int_parameter("wait", parse_query(head.query, ("wait",)), 0, WAIT_SECONDS_MAX, 0)
         self._until = self.connection.turns.env.now + wait * 1_000_000
         known = head.headers.get(b"last-event-id")
         self._position = decode_position(known) if known else [NOW]
@@ -117,7 +117,7 @@ class TableChanges(NodeRequest):
         """Let an ``EventSource`` connect once more, a little later."""
         comment = " ".join(reason.split()).encode()
         body = b"retry: 1000\n: %b\n\nid: %b\n\n" % (comment, self._last_id)
-        self.finish(Answer(200, FIELDS, body))
+        self.finish(HttpResponse(200, FIELDS, body))
 
     @override
     def _ask(self) -> None:
@@ -142,7 +142,7 @@ class TableChanges(NodeRequest):
         ]
         end = b"id: %b\n\n" % encode_position(message.position)
         head = RETRY + ANEW if self._is_anew else RETRY
-        self.finish(Answer(200, FIELDS, b"".join([head, *events, end])))
+        self.finish(HttpResponse(200, FIELDS, b"".join([head, *events, end])))
 
     def _on_refused(self, refusal: ControlRefused) -> None:
         if refusal.code == BAD_REQUEST and self._position[0] >= 0:

@@ -9,7 +9,7 @@ from binascii import unhexlify
 from typing import Final, NamedTuple
 
 from kvorum.http.errors import HttpProblem
-from kvorum.http.headers import ENCODED, Headers, is_plain
+from kvorum.http.headers import ETAG_ENCODING_SUFFIX, Headers, is_plain
 from kvorum.model.records.causal_context import ABSENT, CHECKSUM_BYTES, HEAD_BYTES
 from kvorum.model.records.record import CONTENT_TYPE_BYTES_MAX
 from kvorum.overrides import override
@@ -117,7 +117,7 @@ def condition_of(headers: Headers) -> bytes:
     # A proxy that compresses answers makes their ETags weak, or longer; they name the same version.
     text = wanted.strip().removeprefix(b"W/")
     if len(text) > ETAG_CHARS:
-        text = ENCODED.sub(b"", text)
+        text = ETAG_ENCODING_SUFFIX.sub(b"", text)
     if len(text) < 3 or not text.startswith(b'"') or not text.endswith(b'"') or b"," in text:
         refuse_conditions(headers)
     return decode_context(text[1:-1], "If-Match")

@@ -13,7 +13,7 @@ import msgspec
 from kvorum.client.ops.requests import decode_failure
 from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import GZIP_LEVEL, STATUS_LINES
-from kvorum.http.query_string import parse_query, whole_number
+from kvorum.http.query_string import int_parameter, parse_query
 from kvorum.overrides import override
 from kvorum.rest.base_request import NodeRequest
 from kvorum.rest.listing_sources import PARAMETERS, rows_of
@@ -46,7 +46,7 @@ class KeyListing(NodeRequest):
         super().__init__(head)
         found = parse_query(head.query, PARAMETERS)
         self._rows = rows_of(found, self.api.names)
-        self._limit = whole_number("limit", found, 1, LIMIT_MAX, LIMIT_DEFAULT)
+        self._limit = int_parameter("limit", found, 1, LIMIT_MAX, LIMIT_DEFAULT)
         self._after = b""
         if "after" in found:
             try:

@@ -14,7 +14,7 @@ from kvorum.features.list_keys import PAGE_KEYS_MAX
 from kvorum.features.ranges.range_read import PAGE_ROWS_MAX
 from kvorum.http.errors import HttpProblem
 from kvorum.http.openapi_schemas import bytes_document
-from kvorum.http.query_string import whole_number
+from kvorum.http.query_string import int_parameter
 from kvorum.model.key_hashing import SPACE_RECORDS
 from kvorum.model.tables import QUORUM_MAX
 from kvorum.overrides import override
@@ -102,7 +102,7 @@ class KeyRecords(Rows):
         self._end = found.get("end")
         self._reverse = flag("reverse", found, 0) != 0
         self._values = flag("values", found, 0) != 0
-        self._r = whole_number("r", found, 1, QUORUM_MAX, 0)
+        self._r = int_parameter("r", found, 1, QUORUM_MAX, 0)
         self._sloppy = flag("sloppy", found, DEFAULT)
 
     @override

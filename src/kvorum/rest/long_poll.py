@@ -5,7 +5,7 @@ key, and again whenever its mark has changed (``features/ranges/watch.py``).
 """
 
 from kvorum.http.errors import HttpProblem
-from kvorum.http.exchange import Answer
+from kvorum.http.exchange import HttpResponse
 from kvorum.http.headers import etag_matches
 from kvorum.overrides import override
 from kvorum.rest.keys import KeyGet
@@ -26,7 +26,7 @@ class WaitingGet(KeyGet):
         self._mark: int | None = None
         self._reads = False  # the node is asked for the key now, else for its mark
         self._until = self.connection.turns.env.now + options.wait * 1_000_000
-        self._known: Answer | None = None  # the last one, which tells the caller nothing new
+        self._known: HttpResponse | None = None  # the last one, which tells the caller nothing new
 
     @override
     def _ask(self) -> None:
@@ -60,7 +60,7 @@ class WaitingGet(KeyGet):
         else:
             self.finish(answer)
 
-    def _tells_nothing_new(self, answer: Answer) -> bool:
+    def _tells_nothing_new(self, answer: HttpResponse) -> bool:
         if self._condition is None:
             return answer.status == 404
         if answer.status == 300:  # which an If-None-Match does not change

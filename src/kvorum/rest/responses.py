@@ -19,8 +19,8 @@ from kvorum.client.arguments import BYTES
 from kvorum.client.ops.requests import decode_conflict, decode_failure, decode_found
 from kvorum.client.results import EPOCH, LEVEL_NAMES, Sibling
 from kvorum.errors import CONFLICT, REFUSALS
-from kvorum.http.errors import refusal_fields
-from kvorum.http.exchange import Answer, worth_packing
+from kvorum.http.errors import error_headers
+from kvorum.http.exchange import HttpResponse, worth_compressing
 from kvorum.http.headers import etag_matches, is_plain
 from kvorum.http.openapi_schemas import bytes_document
 from kvorum.model.quorum import Resolution
@@ -122,7 +122,9 @@ def etag_of(context: bytes, dots: bytes) -> bytes:
     return b'W/"%b"' % to_base64url(digest)
 
 
-def answer_get(frame: bytes, names: Names, condition: bytes | None, wants_json: bool) -> Answer:
+def answer_get(
+    frame: bytes, names: Names, condition: bytes | None, wants_json: bool
+) -> HttpResponse:
     """Return the answer to a GET.
 
     ``condition`` is an If-None-Match. It counts only where the answer is a success without it
@@ -186,7 +188,7 @@ def _answer_one(
     clock: int,
     readers: bytes,
     condition: bytes | None,
-) -> Answer:
+) -> HttpResponse:
     etag = etag_of(context, dots)
     # What was stored by another port may hold anything; here it would end the header line.
     shown = content_type if content_type and is_plain(content_type) else OCTETS
@@ -196,9 +198,9 @@ def _answer_one(
             _context_line(context),
             readers,
         )
-        if worth_packing(b"Content-Type: " + shown, len(value)):
+        if worth_compressing(b"Content-Type: " + shown, len(value)):
             fields += b"Vary: Accept-Encoding\r\n"  # As the answer with the value has it.
-        return Answer(304, fields)
+        return HttpResponse(304, fields)
     second, fraction = divmod(clock, 1_000_000)
     fields = b"Content-Type: %b\r\nETag: %b\r\n%bX-Kvorum-Context: %b\r\n%b%b" % (
         shown,
@@ -208,7 +210,7 @@ def _answer_one(
         readers,
         VALUE_TAIL,
     )
-    return Answer(200, fields, value, True)
+    return HttpResponse(200, fields, value, True)
 
 
 def nothing_found(known: bool, fallback_read: bool) -> tuple[str, str]:
@@ -219,15 +221,15 @@ def nothing_found(known: bool, fallback_read: bool) -> tuple[str, str]:
     return code, text
 
 
-def _answer_none(known: bool, fallback_read: bool, context: bytes, readers: bytes) -> Answer:
+def _answer_none(known: bool, fallback_read: bool, context: bytes, readers: bytes) -> HttpResponse:
     code, text = nothing_found(known, fallback_read)
     seen = _context_line(context) if known else b""
-    return Answer(404, refusal_fields(code) + seen + readers, problem_body(code, text))
+    return HttpResponse(404, error_headers(code) + seen + readers, problem_body(code, text))
 
 
 def _answer_several(
     frame: bytes, condition: bytes | None, wants_json: bool, readers: bytes, context: bytes
-) -> Answer:
+) -> HttpResponse:
     found = decode_found(frame[LENGTH_BYTES:])
     siblings = found.siblings
     if not found.values:
@@ -261,12 +263,12 @@ def _answer_several(
         readers,
         VALUE_TAIL,
     )
-    return Answer(300, fields, body, compressible=True)
+    return HttpResponse(300, fields, body, compressible=True)
 
 
 def _answer_elements(
     frame: bytes, condition: bytes | None, readers: bytes, context: bytes
-) -> Answer:
+) -> HttpResponse:
     """Return the answer to a GET of a set or map: all elements in one JSON document."""
     found = decode_found(frame[LENGTH_BYTES:])
     if not found.values:
@@ -337,7 +339,7 @@ def multipart(siblings: tuple[Sibling, ...]) -> tuple[bytes, bytes]:
     return boundary, b"".join(parts)
 
 
-def answer_put(frame: bytes, names: Names, put_id: str) -> Answer:
+def answer_put(frame: bytes, names: Names, put_id: str) -> HttpResponse:
     if frame[LENGTH_BYTES] != PUT_OK:
         return answer_failure(frame, "outcome_unknown", put_id)
     _, siblings, ack_count, _, coordinator, w, _ = unpack_put_ok(frame, LENGTH_BYTES)
@@ -358,7 +360,7 @@ def answer_put(frame: bytes, names: Names, put_id: str) -> Answer:
     )
     if siblings:
         fields += b"X-Kvorum-Sibling-Count: %d\r\n" % siblings
-    return Answer(204, fields)
+    return HttpResponse(204, fields)
 
 
 def problem_code(refusal: int) -> str:
@@ -366,7 +368,7 @@ def problem_code(refusal: int) -> str:
     return REFUSALS.get(refusal, "bad_request")
 
 
-def answer_failure(frame: bytes, unknown: str, put_id: str) -> Answer:
+def answer_failure(frame: bytes, unknown: str, put_id: str) -> HttpResponse:
     """Return the answer for a refusal, or for a write whose outcome is unknown."""
     code, text = decode_failure(frame[LENGTH_BYTES:])
     if frame[LENGTH_BYTES] == UNKNOWN:
@@ -382,9 +384,9 @@ def answer_failure(frame: bytes, unknown: str, put_id: str) -> Answer:
 
 def answer_problem(
     code: str, text: str, put_id: str = "", allow: str = "", wait_ms: int = 0
-) -> Answer:
-    fields = refusal_fields(code, allow, wait_ms)
+) -> HttpResponse:
+    fields = error_headers(code, allow, wait_ms)
     if put_id:
         fields += b"X-Kvorum-Put-Id: %b\r\n" % put_id.encode()
     body = problem_body(code, text, put_id)
-    return Answer(KINDS[code].status, fields, body)
+    return HttpResponse(KINDS[code].status, fields, body)

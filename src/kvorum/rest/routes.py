@@ -11,9 +11,9 @@ from typing import Final, NamedTuple
 from kvorum import __version__
 from kvorum.config import NodeConfig
 from kvorum.http.errors import RETRY_AFTER_SECONDS, HttpProblem
-from kvorum.http.exchange import Exchange, Fixed
+from kvorum.http.exchange import FixedExchange, HttpExchange
 from kvorum.http.openapi_schemas import (
-    PLACE,
+    SCHEMA_REF_PREFIX,
     Document,
     answer,
     body_of,
@@ -59,7 +59,7 @@ from kvorum.rest.url_parsing import (
 )
 from kvorum.wire.client_frames import SIBLING_COUNT_MAX
 
-Make = Callable[[Head], Exchange]
+Make = Callable[[Head], HttpExchange]
 _ANYWHERE: Final = (
     "malformed", "bad_header", "request_timeout", "uri_too_long", "misdirected", "head_too_large",
     "expectation_failed", "unsupported", "overloaded", "stopping",
@@ -282,7 +282,7 @@ _VALUE: Final[Document] = {
 
 
 def _wish(name: str) -> Document:
-    return {"content": {"application/json": {"schema": {"$ref": f"{PLACE}{name}"}}}}
+    return {"content": {"application/json": {"schema": {"$ref": f"{SCHEMA_REF_PREFIX}{name}"}}}}
 
 
 # Routes.
@@ -303,17 +303,17 @@ class Route(NamedTuple):
     writes: Level = Level.ADMIN  # what other methods need
 
 
-def _fixed(head: Head) -> Exchange:
+def _fixed(head: Head) -> HttpExchange:
     parse_query(head.query, ())
-    return Fixed(head.connection, head.api.fixed[head.route])
+    return FixedExchange(head.connection, head.api.fixed[head.route])
 
 
-def _get_key(head: Head) -> Exchange:
+def _get_key(head: Head) -> HttpExchange:
     options = parse_options(head.query, READ_OPTIONS)
     return (WaitingGet if options.wait else KeyGet)(head, options)
 
 
-def _refuse(head: Head) -> Exchange:
+def _refuse(head: Head) -> HttpExchange:
     raise HttpProblem("bad_path", "only OPTIONS may ask about *, the node itself")
 
 

@@ -11,7 +11,7 @@ import msgspec
 from kvorum.client.inspection_results import describe_tables
 from kvorum.errors import BAD_REQUEST
 from kvorum.http.errors import HttpProblem
-from kvorum.http.exchange import Answer
+from kvorum.http.exchange import HttpResponse
 from kvorum.http.headers import require_json
 from kvorum.http.query_string import parse_query
 from kvorum.overrides import override
@@ -37,9 +37,9 @@ _ID: Final = re.compile(rb"[0-9a-fA-F]{16}")
 JSON_FIELDS: Final = b"Content-Type: application/json\r\nCache-Control: no-cache\r\n"
 
 
-def json_answer(status: int, document: object) -> Answer:
+def json_answer(status: int, document: object) -> HttpResponse:
     body = msgspec.json.encode(document) + b"\n"
-    return Answer(status, JSON_FIELDS, body, compressible=True)
+    return HttpResponse(status, JSON_FIELDS, body, compressible=True)
 
 
 class TableRequest(NodeRequest):
@@ -62,7 +62,7 @@ class TableRequest(NodeRequest):
         else:
             super().on_message(message)
 
-    def answer(self, message: TableAnswer) -> Answer:
+    def answer(self, message: TableAnswer) -> HttpResponse:
         return json_answer(200, self.documents(message)[0])
 
     def documents(self, message: TableAnswer) -> list[Any]:
@@ -93,7 +93,7 @@ class TablesShow(TableShow):
         self._send(TableList(0))
 
     @override
-    def answer(self, message: TableAnswer) -> Answer:
+    def answer(self, message: TableAnswer) -> HttpResponse:
         return json_answer(200, Tables(self.documents(message)))
 
 
@@ -132,7 +132,7 @@ class TableChange(TableRequest):
             super().on_message(message)
 
     @override
-    def answer(self, message: TableAnswer) -> Answer:
+    def answer(self, message: TableAnswer) -> HttpResponse:
         created = self._creates and not self._existed
         return json_answer(201 if created else 200, self.documents(message)[0])
 
@@ -156,5 +156,5 @@ class TableEnd(TableRequest):
         self._send(TableDrop(0, self.name, self._table_id))
 
     @override
-    def answer(self, message: TableAnswer) -> Answer:
-        return Answer(204, b"")
+    def answer(self, message: TableAnswer) -> HttpResponse:
+        return HttpResponse(204, b"")

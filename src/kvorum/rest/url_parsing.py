@@ -9,7 +9,7 @@ twice.
 from typing import TYPE_CHECKING, Final
 
 from kvorum.http.errors import HttpProblem
-from kvorum.http.query_string import parse_query, percent_decoded, shown, whole_number
+from kvorum.http.query_string import int_parameter, parse_query, percent_decoded, printable_path
 from kvorum.model.quorum import Durability
 from kvorum.model.tables import LONGEST_TTL_SECONDS, QUORUM_MAX
 from kvorum.wire.client_frames import DEFAULT
@@ -99,7 +99,7 @@ def parse_target(target: bytes) -> Head:
             return Head(TABLE, table, query=query)
         case [_, b"" | b"tables" | b"openapi.json" as name]:
             return Head(f"/{name.decode()}", query=query)
-    text = f"nothing is at {shown(path)}; a slash within a key is written %2F"
+    text = f"nothing is at {printable_path(path)}; a slash within a key is written %2F"
     raise HttpProblem("no_route", text)
 
 
@@ -133,7 +133,7 @@ def parse_options(query: bytes, known: tuple[str, ...]) -> Options:
     options = Options()
     for name in found:
         if name in NUMBERS:
-            setattr(options, name, whole_number(name, found, *NUMBERS[name], 0))
+            setattr(options, name, int_parameter(name, found, *NUMBERS[name], 0))
         elif name == "durability":
             options.durability = _choice(name, found, DURABILITIES)
         elif name == "sloppy":

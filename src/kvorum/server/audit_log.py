@@ -22,7 +22,7 @@ class AuditFile:
         """Raises ``SettingsInvalid`` if the file cannot be written."""
         self._path = path
         self._node = node
-        self._fails = False
+        self._is_failing = False
         try:
             self._append(b"")
         except OSError as error:
@@ -34,10 +34,10 @@ class AuditFile:
         line = {"timestamp": moment, "node": self._node, "event": event, **detail}
         try:
             self._append(msgspec.json.encode(line) + b"\n")
-            self._fails = False
+            self._is_failing = False
         except OSError as error:
-            if not self._fails:  # Log the failure once, rather than for every lost line.
-                self._fails = True
+            if not self._is_failing:  # Log the failure once, rather than for every lost line.
+                self._is_failing = True
                 structlog.get_logger("kvorum").error(
                     "audit_not_written", file=str(self._path), reason=error.strerror
                 )

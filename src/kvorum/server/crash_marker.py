@@ -16,7 +16,7 @@ CRASH_FILE: Final = "crash"
 NO_FILE: Final = -1
 
 
-class CrashNote:
+class CrashMarker:
     """The file to which ``faulthandler`` writes when a signal such as SIGBUS kills the process."""
 
     __slots__ = ("_descriptor", "_path")
@@ -25,7 +25,7 @@ class CrashNote:
         self._path = os.path.join(folder, CRASH_FILE)
         self._descriptor = NO_FILE
 
-    def look_for_damage(self, kind: type[Engine], folder: str) -> None:
+    def check_after_crash(self, kind: type[Engine], folder: str) -> None:
         """Check the engine's files if the previous run crashed.
 
         Raises ``EngineFailed`` if they are corrupt. In that case the next start checks them again.

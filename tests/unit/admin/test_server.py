@@ -9,12 +9,12 @@ from typing import Any, cast
 
 from kvorum.admin.server import CoroutineExchange
 from kvorum.http.connection import HttpConnection
-from kvorum.http.exchange import Answer
+from kvorum.http.exchange import HttpResponse
 
 REQUESTS = 20
 
 
-async def all_at_once(answer: Callable[[int], Awaitable[Answer]]) -> None:
+async def all_at_once(answer: Callable[[int], Awaitable[HttpResponse]]) -> None:
     """Begin requests with the numbers from 0 on, and return when all are answered."""
     turn = asyncio.Lock()
     connection = SimpleNamespace(
@@ -24,7 +24,7 @@ async def all_at_once(answer: Callable[[int], Awaitable[Answer]]) -> None:
         server=SimpleNamespace(closing=False, date_line=lambda: b""),
     )
 
-    async def numbered(number: int, body: bytes) -> Answer:
+    async def numbered(number: int, body: bytes) -> HttpResponse:
         return await answer(number)
 
     made = [
@@ -42,9 +42,9 @@ def test_one_request_begins_in_a_turn_in_the_order_of_arrival() -> None:
     turns = 0
     begun: list[tuple[int, int]] = []
 
-    async def answer(number: int) -> Answer:
+    async def answer(number: int) -> HttpResponse:
         begun.append((number, turns))
-        return Answer(200, b"")
+        return HttpResponse(200, b"")
 
     def turn() -> None:
         nonlocal turns
@@ -65,13 +65,13 @@ def test_one_that_waits_for_others_keeps_nobody() -> None:
     answered: list[int] = []
     others = asyncio.Event()
 
-    async def answer(number: int) -> Answer:
+    async def answer(number: int) -> HttpResponse:
         if number == 0:
             await others.wait()
         answered.append(number)
         if len(answered) == REQUESTS - 1:
             others.set()
-        return Answer(200, b"")
+        return HttpResponse(200, b"")
 
     asyncio.run(all_at_once(answer))
     assert answered == [*range(1, REQUESTS), 0]
@@ -81,10 +81,10 @@ def test_the_answer_to_whoever_has_gone_is_nobodys() -> None:
     asked = asyncio.Event()
     connection: Any = SimpleNamespace(closed=False)
 
-    async def answer(body: bytes) -> Answer:
+    async def answer(body: bytes) -> HttpResponse:
         connection.closed = True
         asked.set()
-        return Answer(200, b"")
+        return HttpResponse(200, b"")
 
     async def scene() -> None:
         made = CoroutineExchange(connection, answer, asyncio.Lock())

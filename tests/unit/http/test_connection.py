@@ -6,10 +6,10 @@ import pytest
 from structlog.testing import capture_logs
 
 from kvorum.config import NodeConfig
-from kvorum.http.connection import LARGE_READ, WAITING_MAX
-from kvorum.http.exchange import Exchange
+from kvorum.http.connection import LARGE_READ_BYTES, QUEUED_REQUESTS_MAX
+from kvorum.http.exchange import HttpExchange
 from kvorum.http.request_parser import HEADERS_MAX
-from kvorum.http.server import IDLE_AFTER
+from kvorum.http.server import IDLE_AFTER_US
 from kvorum.wire.batch_client import OK
 from kvorum.wire.client_frames import refused_frame
 from kvorum.wire.codec import encode
@@ -76,25 +76,25 @@ def test_a_request_begins_when_the_one_before_it_is_answered(one: OneNode) -> No
 
 def test_reading_stops_while_too_much_waits(one: OneNode) -> None:
     client = HttpNode(one).client()
-    client.send(request("GET", GET) * (WAITING_MAX + 2))
+    client.send(request("GET", GET) * (QUEUED_REQUESTS_MAX + 2))
     assert not client.transport.reading
-    for _ in range(WAITING_MAX + 2):
+    for _ in range(QUEUED_REQUESTS_MAX + 2):
         one.accepts(2)
         client.http.turns.end()
     assert client.transport.reading
-    assert len(client.take_now()) == WAITING_MAX + 2
+    assert len(client.take_now()) == QUEUED_REQUESTS_MAX + 2
 
 
 def test_others_go_first_after_a_large_read(client: Client) -> None:
-    head, body = request("PUT", PUT, b"x" * (2 * LARGE_READ)).split(b"\r\n\r\n")
-    client.connection.data_received(head + b"\r\n\r\n" + body[: LARGE_READ + 1])
+    head, body = request("PUT", PUT, b"x" * (2 * LARGE_READ_BYTES)).split(b"\r\n\r\n")
+    client.connection.data_received(head + b"\r\n\r\n" + body[: LARGE_READ_BYTES + 1])
     assert not client.transport.reading
     client.http.turns.end()
     assert client.transport.reading
-    client.send(body[LARGE_READ + 1 :], request("GET", GET))
+    client.send(body[LARGE_READ_BYTES + 1 :], request("GET", GET))
     assert [(reply.status, len(reply.body)) for reply in client.take()] == [
         (204, 0),
-        (200, 2 * LARGE_READ),
+        (200, 2 * LARGE_READ_BYTES),
     ]
 
 
@@ -364,7 +364,7 @@ def test_a_stopping_node_waits_a_moment_for_requests_on_their_way() -> None:
         assert http.api.busy
         refused(client, request("PUT", PUT, b"w"), "stopping")
     assert http.api.busy
-    http.pass_time(IDLE_AFTER)
+    http.pass_time(IDLE_AFTER_US)
     assert not http.api.busy
     assert not idle.ended
     http.api.end_all()
@@ -387,7 +387,7 @@ def test_a_fault_of_ours_ends_only_the_connection() -> None:
     assert other.ask("GET", "/").status == 200
 
 
-class Unasking(Exchange):
+class Unasking(HttpExchange):
     """A request that asks the node nothing."""
 
     def begin(self) -> None:

@@ -5,7 +5,7 @@ from typing import Any, cast
 from kvorum.errors import FAILURES
 from kvorum.http.connection import HttpConnection
 from kvorum.http.errors import HttpProblem
-from kvorum.http.exchange import Answer, Exchange, Fixed
+from kvorum.http.exchange import FixedExchange, HttpExchange, HttpResponse
 from kvorum.http.headers import Headers
 from kvorum.http.server import HttpServer
 from kvorum.server.node_driver import Turns
@@ -19,14 +19,14 @@ class Echo(HttpServer):
 
     def exchange(
         self, connection: HttpConnection, method: bytes, url: bytes, headers: Headers
-    ) -> Exchange:
+    ) -> HttpExchange:
         if method == b"DELETE":
             raise HttpProblem("nothing_goes", "an echo cannot be deleted")
-        return Fixed(connection, Answer(200, b"X-Echo: 1\r\n", url))
+        return FixedExchange(connection, HttpResponse(200, b"X-Echo: 1\r\n", url))
 
-    def answer_problem(self, problem: HttpProblem) -> Answer:
+    def answer_problem(self, problem: HttpProblem) -> HttpResponse:
         status = FAILURES[problem.code].status if problem.code in FAILURES else 400
-        return Answer(status, b"", problem.code.encode())
+        return HttpResponse(status, b"", problem.code.encode())
 
 
 def echo() -> Client:

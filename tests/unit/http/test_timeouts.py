@@ -4,7 +4,7 @@ import pytest
 
 from kvorum.config import NodeConfig
 from kvorum.http.connection import DROPPED_BYTES_MAX, LINGER_MICROSECONDS
-from kvorum.http.server import IDLE_AFTER
+from kvorum.http.server import IDLE_AFTER_US
 from tests.support.fakes.http_node import Client, HttpNode, code_of, request
 from tests.support.fakes.recording import OneNode
 
@@ -177,7 +177,7 @@ def test_past_the_limit_one_that_has_just_come_stays() -> None:
     http = HttpNode(config=NodeConfig(clients_max=2))
     first = http.client().send(b"GET / HT")
     second = http.client()
-    http.pass_time(IDLE_AFTER)
+    http.pass_time(IDLE_AFTER_US)
     second.send(b"GET / HT")
     third = http.client()
     assert first.transport.closed
@@ -193,7 +193,7 @@ def test_past_the_limit_one_that_awaits_its_answer_goes_last(other: str) -> None
     waiting = http.client().send(request("GET", GET))
     if other == "dawdles":
         second = http.client().send(b"GET / HT")
-        http.pass_time(IDLE_AFTER)
+        http.pass_time(IDLE_AFTER_US)
     else:
         second = http.client().send(request("GET", GET))
         second.connection.pause_writing()

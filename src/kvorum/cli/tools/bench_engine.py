@@ -13,7 +13,7 @@ from kvorum.errors import CommandFailed
 from kvorum.storage.engine import StorageError
 
 if TYPE_CHECKING:
-    from kvorum.server.disk.engine_benchmark import Figures
+    from kvorum.server.disk.engine_benchmark import EngineResults
 
 # The label and number format of each measurement, in the order of the table.
 MEASURES: Final = {
@@ -78,7 +78,7 @@ def bench_engine(
             raise CommandFailed(
                 f"the engine {name} cannot be measured, because it does not store data on disk"
             )
-    results: dict[str, Figures] = {}
+    results: dict[str, EngineResults] = {}
     for name in names:
         with TemporaryDirectory(prefix="kvorum-bench-", dir=folder) as scratch:
             try:
@@ -95,7 +95,7 @@ def bench_engine(
     _show(results)
 
 
-def _show(results: "dict[str, Figures]") -> None:
+def _show(results: "dict[str, EngineResults]") -> None:
     rows = [
         [text, *(form.format(figures[key]) for figures in results.values())]
         for key, (text, form) in MEASURES.items()
@@ -103,7 +103,7 @@ def _show(results: "dict[str, Figures]") -> None:
     out.table(["measure", *(f">{name}" for name in results)], rows)
 
 
-def draw_bars(title: str, results: "dict[str, Figures]") -> str:
+def draw_bars(title: str, results: "dict[str, EngineResults]") -> str:
     """Render the results as SVG, with one bar chart per measurement, each on its own scale."""
     width = WIDTH // COLUMNS
     height = len(results) * BAR + 44

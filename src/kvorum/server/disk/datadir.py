@@ -16,7 +16,7 @@ from kvorum.config import NodeConfig
 from kvorum.errors import KvorumError, NotNow, SettingsInvalid
 from kvorum.model.cluster.topology import Member, Topology, encode_topology
 from kvorum.operating_system import has_file_open, sync_directory
-from kvorum.server.crash_marker import CrashNote
+from kvorum.server.crash_marker import CrashMarker
 from kvorum.server.disk.engine_registry import VOLATILE, find_engine, open_engine
 from kvorum.server.disk.filesystem import (
     LOCK_FILE,
@@ -42,26 +42,26 @@ TOPOLOGY_FILE: Final = "topology.json"
 class OpenedData:
     """An open store, together with its engine and its files."""
 
-    __slots__ = ("_crash_note", "_folder", "engine", "store")
+    __slots__ = ("_crash_marker", "_folder", "engine", "store")
 
     def __init__(
         self,
         store: Store,
         engine: Engine,
         folder: DiskFolder | None = None,
-        crash_note: CrashNote | None = None,
+        crash_marker: CrashMarker | None = None,
     ) -> None:
         self.store = store
         self.engine = engine
         self._folder = folder
-        self._crash_note = crash_note
+        self._crash_marker = crash_marker
 
     @property
     def path(self) -> str:
         """The path of the data directory, or an empty string if the node runs in memory."""
         return self._folder.path if self._folder is not None else ""
 
-    def notice_loss(self) -> bool:
+    def detect_loss(self) -> bool:
         """Fail the store if its directory was moved, removed or replaced; return True if it just
         did.
 
@@ -84,8 +84,8 @@ class OpenedData:
         """Close the store and the engine. Returns True if the shutdown was recorded as clean."""
         clean = self.store.close_clean(last_clock, checkpoint)
         self.engine.close()
-        if self._crash_note is not None:
-            self._crash_note.end()
+        if self._crash_marker is not None:
+            self._crash_marker.end()
         if self._folder is not None:
             self._folder.close()
         return clean
@@ -123,7 +123,7 @@ def holder_of(data: Path) -> int:
     return pid if has_file_open(pid, file) else 0
 
 
-def check_place(data: Path | None, engine: str) -> None:
+def check_engine_options(data: Path | None, engine: str) -> None:
     """Raise ``SettingsInvalid`` if the engine is unknown or lacks a required data directory."""
     if engine == VOLATILE:
         return
@@ -152,7 +152,7 @@ def open_data(
             )
         memory = MemoryEngine()
         return OpenedData(_open(topology, member, None, memory, config), memory)
-    check_place(data, name)  # Check this before creating any files.
+    check_engine_options(data, name)  # Check this before creating any files.
     assert data is not None
     try:
         folder = DiskFolder(str(data / STORE_FOLDER))
@@ -160,27 +160,27 @@ def open_data(
     except OSError as error:
         raise cannot_use(data, error) from error
     engine: Engine | None = None
-    crash_note = CrashNote(folder.path)
+    crash_marker = CrashMarker(folder.path)
     try:
         name = _choose_engine(data, folder, name)
-        crash_note.look_for_damage(find_engine(name), str(engine_folder(data, name)))
-        crash_note.begin()
+        crash_marker.check_after_crash(find_engine(name), str(engine_folder(data, name)))
+        crash_marker.begin()
         engine = _open_engine(data, name, folder, config.engine_url)
         engine.check_record(config.frame_bytes_max)
         store = _open(topology, member, folder, engine, config)
-        _keep_topology(data, topology)
-        return OpenedData(store, engine, folder, crash_note)
+        _save_topology(data, topology)
+        return OpenedData(store, engine, folder, crash_marker)
     except (KvorumError, StorageError, OSError) as error:
         if engine is not None:
             engine.close()
-        crash_note.end()
+        crash_marker.end()
         folder.close()
         if isinstance(error, KvorumError):
             raise
         raise cannot_use(data, error) from error
 
 
-def _keep_topology(data: Path, topology: Topology) -> None:
+def _save_topology(data: Path, topology: Topology) -> None:
     """Save the topology that the node was started with, so that a restart needs no other file."""
     document = encode_topology(topology)
     try:
@@ -227,20 +227,20 @@ def _choose_engine(data: Path, folder: DiskFolder, wanted: str) -> str:
 def _open_engine(data: Path, name: str, folder: DiskFolder, url: str) -> Engine:
     """Open the engine. Missing files are created only if the write-ahead log can rebuild them."""
     file = find_engine(name).capabilities.file
-    place = engine_folder(data, name)
-    if not file or ((place / file).exists() and (place / file).stat().st_size):
-        return open_engine(name, str(place), url)
+    engine_path = engine_folder(data, name)
+    if not file or ((engine_path / file).exists() and (engine_path / file).stat().st_size):
+        return open_engine(name, str(engine_path), url)
     first = first_position(folder)
     if first > 1:
         raise DirectoryRefused(
-            f"{place / file} is missing, and the write-ahead log only goes back to entry "
+            f"{engine_path / file} is missing, and the write-ahead log only goes back to entry "
             f"{first}. If you put the file back or mount its disk, no data is lost. If the file "
             "is lost, move the whole data directory away: the node then starts empty, and "
             "copies its data from the other replicas, if there are any"
         )
-    make_folder(str(place))
-    engine = open_engine(name, str(place), url)
-    sync_directory(str(place))
+    make_folder(str(engine_path))
+    engine = open_engine(name, str(engine_path), url)
+    sync_directory(str(engine_path))
     return engine
 
 

@@ -39,7 +39,7 @@ LOAD_ROWS: Final = 4_000  # Number of records written between two flushes into t
 DROPPED: Final = 16  # The drop benchmark removes one in this many records.
 LAST_WRITES: Final = 10_000  # Number of records written before the simulated crash.
 
-Figures = dict[str, float]
+EngineResults = dict[str, float]
 
 
 def measure(
@@ -49,56 +49,56 @@ def measure(
     records: int,
     value_bytes: int,
     seconds: float,
-    tell: Callable[[str], None],
-) -> Figures:
+    on_progress: Callable[[str], None],
+) -> EngineResults:
     """Benchmark one engine, and return the results by name.
 
     ``kvorum.cli.tools.bench_engine`` describes each result. Raises ``SettingsInvalid``,
     ``StorageError`` or ``OSError``.
     """
-    figures: Figures = {}
+    results: EngineResults = {}
     keys = [b"\x01" + Random(number).randbytes(16) for number in range(records)]
-    place = folder / "engine"
-    open_there = partial(open_engine, name, str(place), url)
-    with _store(folder, open_there) as store:
-        tell(f"{name}: puts")
+    engine_path = folder / "engine"
+    reopen = partial(open_engine, name, str(engine_path), url)
+    with _store(folder, reopen) as store:
+        on_progress(f"{name}: puts")
         for in_flight in IN_FLIGHT:
-            figures |= _measure_puts(store, folder, keys, value_bytes, in_flight, seconds)
-        tell(f"{name}: load")
-        figures["load"] = _measure_load(store, keys, value_bytes)
-        figures["space"] = store.buffer.engine.stats().used_bytes / (records * (17 + value_bytes))
-    tell(f"{name}: gets")
-    _forget_pages(place)
-    with closing(open_there()) as engine:
+            results |= _measure_puts(store, folder, keys, value_bytes, in_flight, seconds)
+        on_progress(f"{name}: load")
+        results["load"] = _measure_load(store, keys, value_bytes)
+        results["space"] = store.buffer.engine.stats().used_bytes / (records * (17 + value_bytes))
+    on_progress(f"{name}: gets")
+    _evict_page_cache(engine_path)
+    with closing(reopen()) as engine:
         chosen = Random(1).sample(keys, min(GETS, len(keys)))
-        figures["get_cold"] = _time_gets(engine, chosen)
+        results["get_cold"] = _time_gets(engine, chosen)
         hot = Random(2).choices(chosen[:HOT_KEYS], k=GETS)
-        figures["get_hot"] = _time_gets(engine, hot)
-        tell(f"{name}: scans")
-        figures["scan"] = _measure_scan(engine, reverse=False)
-        figures["scan_back"] = _measure_scan(engine, reverse=True)
-    tell(f"{name}: crash")
-    command = [*started_by(__name__), name, str(place), url, str(value_bytes)]
+        results["get_hot"] = _time_gets(engine, hot)
+        on_progress(f"{name}: scans")
+        results["scan"] = _measure_scan(engine, reverse=False)
+        results["scan_back"] = _measure_scan(engine, reverse=True)
+    on_progress(f"{name}: crash")
+    command = [*started_by(__name__), name, str(engine_path), url, str(value_bytes)]
     ended = subprocess.run(command, check=False, stderr=subprocess.PIPE, text=True)
     if ended.returncode != -signal.SIGKILL:
         raise OSError(
             f"the crash test process exited before it could be killed: {ended.stderr.strip()}"
         )
     start = perf_counter()
-    with closing(open_there()) as engine:
+    with closing(reopen()) as engine:
         engine.get(keys[0])
-        figures["open"] = (perf_counter() - start) * 1e3
-    with _store(folder, open_there) as store:
+        results["open"] = (perf_counter() - start) * 1e3
+    with _store(folder, reopen) as store:
         start = perf_counter()
         store.drop_range(b"\x01", b"\x01" + bytes([256 // DROPPED]))
         assert drain(store.buffer)
-        figures["drop"] = (perf_counter() - start) * 1e3
-    return figures
+        results["drop"] = (perf_counter() - start) * 1e3
+    return results
 
 
 @contextmanager
-def _store(folder: Path, open_there: Callable[[], Engine]) -> Iterator[Store]:
-    with closing(DiskFolder(str(folder / "store"))) as files, closing(open_there()) as engine:
+def _store(folder: Path, reopen: Callable[[], Engine]) -> Iterator[Store]:
+    with closing(DiskFolder(str(folder / "store"))) as files, closing(reopen()) as engine:
         store = open_store(
             files,
             engine,
@@ -115,7 +115,7 @@ def _store(folder: Path, open_there: Callable[[], Engine]) -> Iterator[Store]:
             store.close_clean(0)
 
 
-class _Turns:
+class _SynchronousDriver:
     """A stand-in for the storage side of a node's event loop, which waits for each sync."""
 
     def __init__(self, store: Store) -> None:
@@ -148,31 +148,31 @@ class _Turns:
 
 def _measure_puts(
     store: Store, folder: Path, keys: list[bytes], value_bytes: int, in_flight: int, seconds: float
-) -> Figures:
+) -> EngineResults:
     """Return the rate of durable puts, and its ratio to the rate of the raw disk."""
     random = Random(in_flight)
     ours: list[float] = []
     raw: list[float] = []
     file = os.open(folder / "raw", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
-    turns = _Turns(store)
+    driver = _SynchronousDriver(store)
     try:
         end = perf_counter() + seconds
         while perf_counter() < end or len(ours) < 3:
             rows = [
                 (key, random.randbytes(value_bytes)) for key in random.choices(keys, k=in_flight)
             ]
-            turns.wait_for_room()
+            driver.wait_for_room()
             start = perf_counter()
             for key, value in rows:
                 store.put(key, value)
-            turns.end()
+            driver.end()
             middle = perf_counter()
             os.write(file, b"".join([part for row in rows for part in row]))
             sync_data(file)
             raw.append(perf_counter() - middle)
             ours.append(middle - start)
     finally:
-        turns.stop()
+        driver.stop()
         os.close(file)
         os.unlink(folder / "raw")
     return {
@@ -196,7 +196,7 @@ def _measure_load(store: Store, keys: list[bytes], value_bytes: int) -> float:
     return 1 / median(times)
 
 
-def _forget_pages(folder: Path) -> None:
+def _evict_page_cache(folder: Path) -> None:
     """Evict the files in a folder from the operating system's page cache."""
     for path in folder.rglob("*") if folder.exists() else []:
         if path.is_file():
@@ -211,9 +211,9 @@ def _time_gets(engine: Engine, keys: list[bytes]) -> float:
     times: list[float] = []
     for key in keys:
         start = perf_counter()
-        found = engine.get(key)
+        value = engine.get(key)
         times.append(perf_counter() - start)
-        assert found is not None
+        assert value is not None
     return median(times) * 1e6
 
 
@@ -233,9 +233,9 @@ def _measure_scan(engine: Engine, reverse: bool) -> float:
             lo = rows[-1][0] + b"\0"
 
 
-def crash(name: str, place: str, url: str, value_bytes: int) -> None:
+def crash(name: str, engine_path: str, url: str, value_bytes: int) -> None:
     """Commit records and kill this process, so that the caller can time the engine's recovery."""
-    engine = open_engine(name, place, url)
+    engine = open_engine(name, engine_path, url)
     for first in range(0, LAST_WRITES, PAGE_ROWS):
         rows = [(b"\x01late%06d" % n, bytes(value_bytes)) for n in range(first, first + PAGE_ROWS)]
         engine.commit([], [], rows)

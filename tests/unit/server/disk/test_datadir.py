@@ -145,7 +145,7 @@ def test_a_folder_may_have_a_name_that_is_not_utf_8(tmp_path: Path) -> None:
 def test_a_directory_that_was_closed_is_not_looked_after(tmp_path: Path) -> None:
     opened = open_data(TOPOLOGY, TOPOLOGY.members[0], tmp_path, "lmdb", CONFIG)
     assert opened.close(0)
-    assert not opened.notice_loss()
+    assert not opened.detect_loss()
 
 
 def test_a_directory_that_cannot_be_looked_at_for_a_while_is_looked_after_on(
@@ -154,10 +154,10 @@ def test_a_directory_that_cannot_be_looked_at_for_a_while_is_looked_after_on(
     opened = open_data(TOPOLOGY, TOPOLOGY.members[0], tmp_path / "a", "lmdb", CONFIG)
     with monkeypatch.context() as patched:
         patched.setattr(os, "stat", Mock(side_effect=PermissionError(errno.EACCES, "denied")))
-        assert not opened.notice_loss()
-    assert not opened.notice_loss()
+        assert not opened.detect_loss()
+    assert not opened.detect_loss()
     (tmp_path / "a").rename(tmp_path / "b")
-    assert opened.notice_loss()
+    assert opened.detect_loss()
     opened.close(0)
 
 

@@ -12,7 +12,7 @@ from kvorum.admin.server import AdminPort
 from kvorum.client.ops.requests import decode_failure
 from kvorum.config import NodeConfig
 from kvorum.errors import NOT_OWNER
-from kvorum.http.server import IDLE_AFTER, HttpServer
+from kvorum.http.server import IDLE_AFTER_US, HttpServer
 from kvorum.model.records.stored_record import record_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.node import Node
@@ -368,7 +368,7 @@ def test_a_node_stops_only_when_what_it_has_answered_over_http_is_out() -> None:
             call()
         (reply,) = client.take_now()
         assert reply.status == 200
-        http.one.advance(IDLE_AFTER + 1)  # until when the client may ask once more
+        http.one.advance(IDLE_AFTER_US + 1)  # until when the client may ask once more
         await end
 
     asyncio.run(stop())
