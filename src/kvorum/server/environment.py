@@ -1,4 +1,4 @@
-"""The real world as the node sees it: clocks read once a turn, connections, the log for people."""
+"""The environment of a real node: system clocks, randomness, worker threads and logging."""
 
 import asyncio
 import contextlib
@@ -28,23 +28,24 @@ WARNINGS: Final = (
     "member_dead", "topology_refused", "login_refused", "not_allowed", "changes_forgotten",
     "dynamodb_backfill_delayed",
 )  # fmt: skip
-REPORTS_PER_SECOND: Final = 10  # of one kind; the rest is counted and told with the next
+# Limit per event name. Further events are counted, and the count is logged with a later event.
+REPORTS_PER_SECOND: Final = 10
 EVENTS_KEPT: Final = 500
-RANDOM_BYTES: Final = 1024  # asked of the kernel at once
+RANDOM_BYTES: Final = 1024  # Number of random bytes to fetch from the kernel at a time.
 
 
 class Event(NamedTuple):
-    """Something that was told to the log, kept for a while for whoever asks the node itself."""
+    """A logged event, kept in memory so that the admin API can return recent events."""
 
-    number: int  # counts up from 1
-    wall: int  # microseconds
+    number: int  # Sequence number, starting at 1.
+    wall: int  # Microseconds since the Unix epoch.
     warning: bool
     name: str
     detail: dict[str, Any]
 
 
 class ServerEnvironment(Environment):
-    """One node's world on a real machine."""
+    """The ``Environment`` of a node that runs on a real machine rather than in the simulator."""
 
     def __init__(self, ring: Ring, config: NodeConfig, me: int, data_path: str = "") -> None:
         """``data_path`` is empty if the data is in memory only."""
@@ -58,23 +59,25 @@ class ServerEnvironment(Environment):
         )
         self.stop_wanted = asyncio.Event()
         self.stop_reason = ""
-        self.left_because = ""  # why this node is not needed any more
+        self.left_because = ""  # The reason why this node has left the cluster, if it has.
         self._log = structlog.get_logger("kvorum")
         self.events: deque[Event] = deque(maxlen=EVENTS_KEPT)
         self._event_count = 0
         self.audit: AuditFile | None = None
-        self._reported: dict[str, tuple[int, int]] = {}  # event -> second, how many in it
-        self.call_turn: Callable[[Callable[[], None]], None]  # in a turn; set by ``Turns``
+        # For each event name, the second in which it last occurred and its count in that second.
+        self._reported: dict[str, tuple[int, int]] = {}
+        # Runs a callback in an event loop iteration. Set by ``NodeDriver``.
+        self.call_turn: Callable[[Callable[[], None]], None]
         self.read_clocks()
 
     def read_clocks(self) -> None:
-        """Read the clocks, once a turn."""
+        """Read the system clocks. Called once per event loop iteration."""
         self.now = time.monotonic_ns() // 1000
         self.wall = time.time_ns() // 1000
 
     @override
     def entropy(self, size: int) -> bytes:
-        if len(self._random_bytes) < size:  # Many at a time save system calls.
+        if len(self._random_bytes) < size:  # Fetch random bytes in bulk to save system calls.
             self._random_bytes = os.urandom(size + RANDOM_BYTES)
         drawn, self._random_bytes = self._random_bytes[:size], self._random_bytes[size:]
         return drawn
@@ -89,15 +92,17 @@ class ServerEnvironment(Environment):
 
     @override
     def run_in_thread(self, job: Callable[[], Any], then: Callable[[Any], None]) -> None:
-        """Run the job in a thread of its own; the interpreter switches to the turns in between."""
+        """Run ``job`` in a new thread, and pass its result to ``then`` on the event loop."""
         call_turn = self.call_turn
 
         def run() -> None:
             try:
                 end = partial(then, job())
-            except Exception as error:  # It fails the turn, as it would have done there.
+            except Exception as error:
+                # Re-raise the error on the event loop, as if the job had run there.
                 end = partial(_fail, error)
-            with contextlib.suppress(RuntimeError):  # The loop has ended, and nobody waits for it.
+            # The event loop has been closed, so the result is no longer needed.
+            with contextlib.suppress(RuntimeError):
                 call_turn(end)
 
         Thread(target=run, name="kvorum-worker", daemon=True).start()

@@ -1,7 +1,7 @@
-"""The node's log for people and machines: structlog, one event a line, on standard error.
+"""Configures the node's log: one structlog event per line, on standard error.
 
-What else would write there by itself goes the same way, the traceback of an exception that nobody
-caught and the lines of libraries: whoever reads the log as JSON meets nothing else.
+Uncaught exceptions and the log messages of libraries are also routed through structlog, so that a
+consumer of the JSON log never encounters a line in another format.
 """
 
 import contextlib
@@ -20,23 +20,23 @@ from structlog.typing import EventDict, Processor, WrappedLogger
 from kvorum.operating_system import path_of_descriptor
 from kvorum.overrides import override
 
-STANDARD_OUTPUT: Final = 1  # their numbers
+STANDARD_OUTPUT: Final = 1  # File descriptor numbers.
 STANDARD_ERROR: Final = 2
 
 
 class _Outlet:
-    """Standard error, whose lines are lost where they cannot be written, and the node goes on.
+    """A writer for standard error that drops events instead of blocking or raising.
 
-    The log's disk may be full, which is the very thing to tell; whoever reads it may be gone, or
-    may be there and not read, and clients are not to wait for that. The next event that can be
-    written says how many are missing before it.
+    The log's disk may be full, or the process that reads the log may have exited or stalled. None
+    of this must delay clients. The next event that can be written reports how many events were
+    dropped before it.
     """
 
     def __init__(self, encoding: str) -> None:
         self._encoding = encoding
         self._line = ""
-        self._rest = b""  # of an event that is written in part
-        self._lost = 0  # events, since the last that was written
+        self._rest = b""  # The unwritten remainder of a partly written event.
+        self._lost = 0  # Number of events dropped since the last event that was written.
         self._room = select.poll()
         self._room.register(STANDARD_ERROR, select.POLLOUT)
 
@@ -44,7 +44,7 @@ class _Outlet:
         self._line += text
 
     def flush(self) -> None:
-        """Write one event, all of which has come by now."""
+        """Write the buffered event. structlog calls this once after each event."""
         event = self._line.encode(self._encoding, "backslashreplace")
         self._line = ""
         self._lost += 1
@@ -58,7 +58,9 @@ class _Outlet:
                 self._rest = b""
 
     def _write_on(self) -> None:
-        """Write what there is room for. A pipe that has any takes so much without waiting."""
+        """Write as much as possible without blocking. A writable pipe accepts
+        ``PIPE_BUF`` bytes.
+        """
         with contextlib.suppress(OSError):
             while self._rest and self._room.poll(0):
                 written = os.write(STANDARD_ERROR, self._rest[: select.PIPE_BUF])
@@ -71,7 +73,7 @@ class _Outlet:
 
 
 def configure_logs(node: str, as_json: bool) -> None:
-    """Set up once per process; ``node`` stands in every line."""
+    """Configure logging once per process. The name ``node`` is added to every line."""
     renderers: list[Processor]
     if as_json:
         renderers = [
@@ -79,7 +81,8 @@ def configure_logs(node: str, as_json: bool) -> None:
             structlog.processors.JSONRenderer(),
         ]
     else:
-        # A plain traceback: the one made by rich shows locals, and so what clients have stored.
+        # Use plain tracebacks, because those of rich show local variables, which may contain user
+        # data.
         renderers = [
             structlog.dev.ConsoleRenderer(
                 colors=sys.stderr.isatty(), exception_formatter=structlog.dev.plain_traceback
@@ -107,21 +110,21 @@ def configure_logs(node: str, as_json: bool) -> None:
 
 
 class LogFile:
-    """The file that standard error goes to, if it goes to one, by the name that it has now."""
+    """The file to which standard error is redirected, if any. Supports log rotation."""
 
     def __init__(self) -> None:
         self.path = ""
         found = os.fstat(STANDARD_ERROR)
         if stat.S_ISREG(found.st_mode):
-            with contextlib.suppress(OSError):  # It may have lost its name.
+            with contextlib.suppress(OSError):  # The file may have been deleted.
                 path = path_of_descriptor(STANDARD_ERROR)
                 if os.path.samestat(os.stat(path), found):
                     self.path = path
 
     def reopen(self) -> bool:
-        """Go on in the file that has the name now, a new one if need be; False if it is the same.
+        """Reopen the log's path, creating the file if needed. Returns False if it was not rotated.
 
-        Raises ``OSError`` if it cannot be opened; the old one stays in use then.
+        Raises ``OSError`` if the file cannot be opened. The old file then remains in use.
         """
         if not self.path:
             return False
@@ -140,7 +143,7 @@ class LogFile:
 
 
 def log_traceback(error: BaseException) -> None:
-    """Say where an error came from, beside the event that says whom it has hit."""
+    """Log a traceback, to accompany an event that reports the effect of the error."""
     structlog.get_logger("kvorum").error("traceback", error=repr(error), exc_info=error)
 
 
@@ -169,7 +172,7 @@ def _on_uncaught(
 
 
 class _LibraryLines(logging.Handler):
-    """Hands on what asyncio and other libraries log."""
+    """Forwards the log records of asyncio and other libraries to structlog."""
 
     @override
     def emit(self, record: logging.LogRecord) -> None:

@@ -1,15 +1,17 @@
-"""One turn: read all that has arrived, step the node, write the log, flush each connection once.
+"""Drives a node on an asyncio event loop, one iteration (or "turn") at a time.
 
-Whatever arrives first opens a turn: the clocks are read, and its end is put behind everything
-else that is readable at this moment. What is read is only put down; the end of the turn steps
-through all of it. So batches of messages, one write to the log, and one write per connection
-are consequences of the turn, not features. (Stepping between the reads costs more: after each
-system call the processor has forgotten which way the interpreter branches.)
+An iteration reads all available input, steps the node, writes the write-ahead log, and flushes each
+connection once. The first event starts the iteration: the clocks are read, and the end of the
+iteration is scheduled after all other sockets that are readable at that moment. Input is only
+queued as it is read, and is processed at the end. Message batching, a single log write and a single
+write per connection all follow from this structure. Stepping the node between the reads would be
+slower, because each system call disturbs the CPU's branch prediction for the interpreter.
 
-If the disk refuses the turn's write, what was answered to members may not leave, since it claims
-what the log does not hold: those connections are cut instead, and what was asked on them is
-asked again. Everything else goes on: this node's own puts count on the other owners, new ones
-are refused with the reason, and reads are answered. The write is tried again with every turn.
+If the disk rejects the iteration's log write, the queued responses to other members must not be
+sent, because they acknowledge writes that the log does not contain. Those connections are closed
+instead, and the peers resend their requests. Everything else continues: puts that this node
+coordinates rely on the other replicas, new puts are rejected with the reason, and reads are served.
+The log write is retried in every iteration.
 """
 
 from asyncio import AbstractEventLoop, TimerHandle
@@ -28,7 +30,10 @@ if TYPE_CHECKING:
 
 
 class Turns:
-    """Drives one node on an event loop, with the connections of others and the disk."""
+    """Drives one node on an event loop, and connects it to its sockets and its disk.
+
+    Other components refer to the driver as ``turns``, after the iterations that it runs.
+    """
 
     def __init__(self, loop: AbstractEventLoop, env: ServerEnvironment, node: Node) -> None:
         self.loop = loop
@@ -36,21 +41,22 @@ class Turns:
         self.node = node
         self.under_way = False
         self.arrived: list[tuple[Connection, bytes]] = []
-        self.put_off: list[Connection] = []  # until all that has arrived is stepped through
+        # Connections with work to do after all input has been processed.
+        self.put_off: list[Connection] = []
         self.dirty: list[Connection] = []
         self.accepted = Listener(self, node.config)
         self._alarm: TimerHandle | None = None
         self._alarm_at = -1
         self._last_refusal = ""
-        self._quarantines = 0  # so many damaged records have been reported
+        self._quarantines = 0  # Number of quarantined records that have been logged.
         self._refused_writes = RefusedWrites()
-        # How late alarms rang, in the buckets of counters.py: how long what arrives may wait.
+        # Histogram of event loop lag (how late timers fire), with the buckets of counters.py.
         self.lags = OperationCounts().durations
         env.call_turn = self.call_turn
         self.committer = Committer(node.store.buffer, loop.call_soon_threadsafe, self.on_disk_news)
 
     def begin(self) -> None:
-        """Open a turn, unless one is under way."""
+        """Start an iteration, unless one is already in progress."""
         if not self.under_way:
             self.under_way = True
             self.env.read_clocks()
@@ -79,7 +85,7 @@ class Turns:
             self._flush()
         self.under_way = False
         if self.put_off:
-            self.begin()  # Something was answered while the turn ended.
+            self.begin()  # Flushing has deferred more work, which needs another iteration.
         self.committer.wake()
         self._arm()
 
@@ -97,7 +103,7 @@ class Turns:
             connection.flush()
 
     def _on_refused_write(self) -> None:
-        """Report that the log refuses writes, and let nobody be told that it has theirs."""
+        """Report a failed log write, and prevent its acknowledgments from being sent."""
         env = self.env
         refusal = self.node.store.refusal
         if refusal != self._last_refusal:
@@ -123,7 +129,7 @@ class Turns:
         self.lags[bucket_of(max(self.env.now - due, 0))] += 1
 
     def on_disk_news(self) -> None:
-        """Called when the committer has moved a position, or something has failed."""
+        """Handle the completion or failure of a sync or a flush."""
         self.begin()
         env = self.env
         node = self.node
@@ -140,7 +146,7 @@ class Turns:
         node.on_durable()
 
     def call_turn(self, job: Callable[[], None]) -> None:
-        """Run a job in a turn; from any thread."""
+        """Schedule a job to run in an iteration. Safe to call from any thread."""
         self.loop.call_soon_threadsafe(self._run_in_turn, job)
 
     def _run_in_turn(self, job: Callable[[], None]) -> None:

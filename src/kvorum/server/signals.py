@@ -1,13 +1,14 @@
-"""What signals mean to a node, from its first moment to its last.
+"""Signal handling for a node, including during startup.
 
-SIGTERM and SIGINT stop it cleanly; the second one ends it at once. While the node is still reading
-its data, SIGTERM ends it as a crash would, which the data survives. ``cli/main.py`` has a handler
-from the beginning, as the kernel hides signals without one from process 1, a container's node.
+SIGTERM and SIGINT cause a clean shutdown, and a second signal ends the process immediately. While
+the node is still loading its data, SIGTERM ends it like a crash, which loses no data.
+``cli/main.py`` installs a handler at the very beginning, because the kernel does not deliver
+unhandled signals to process 1, which is the node in a container.
 
-SIGHUP has two senders. Where it comes with the end of the terminal that the node was started from,
-it stops the node as Ctrl-C does: nobody would see any more that it runs. Every other one, such as
-logrotate's, has the node open its log anew and go on. Under nohup or a service manager there is no
-terminal whose end would matter.
+SIGHUP has two meanings. If the node's terminal was closed, it stops the node like Ctrl-C, because
+the node would otherwise keep running unnoticed. Any other SIGHUP, for example from logrotate, makes
+the node reopen its log and continue. Under nohup or a service manager, only the second meaning
+applies.
 """
 
 import asyncio
@@ -22,19 +23,20 @@ import structlog
 from kvorum.server.logging_setup import LogFile
 
 EXIT_INTERRUPTED: Final = 130
-# The kernel may take the terminal away a moment after the signal.
+# The kernel may detach the terminal shortly after it sends the signal, so wait before checking.
 HANGUP_SECONDS: Final = 0.1
 
 
 class StoppedEarly(BaseException):
-    """SIGTERM came before the node could stop cleanly. No ``except Exception`` is to catch it."""
+    """SIGTERM arrived during startup. ``except Exception`` must not catch this."""
 
 
 class Terminal:
-    """The terminal that this process was started from, if its end is to matter."""
+    """Detects whether the terminal that this process was started from has been closed."""
 
     def __init__(self, matters: bool = True) -> None:
-        ignored = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN  # as nohup has it
+        # nohup sets SIGHUP to be ignored.
+        ignored = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
         self._matters = matters and not ignored and _has_terminal()
 
     @property
@@ -52,10 +54,10 @@ def _has_terminal() -> bool:
 
 
 class Signals:
-    """Takes the signals of a node's process while inside; entered before anything slow."""
+    """A context manager that handles a node's signals. Enter it before any slow startup work."""
 
     def __init__(self, has_parent: bool = False) -> None:
-        """With ``has_parent``, a closed terminal is the affair of whoever started the node."""
+        """With ``has_parent``, the parent process is responsible for handling a closed terminal."""
         self._terminal = Terminal(not has_parent)
         self._log_file = LogFile()
         self._hung_up = False
@@ -77,17 +79,20 @@ class Signals:
     ) -> bool:
         for number, handler in self._before.items():
             signal.signal(number, handler)
-        return kind is StoppedEarly  # Before it has begun anything, a node has nothing to say.
+        return kind is StoppedEarly  # Exit quietly, because the node has not started anything yet.
 
     def _on_early_stop(self, number: int, frame: FrameType | None) -> None:
-        self._stopped_early = True  # Python drops what is raised within a destructor.
+        # Also set a flag, because Python discards an exception that is raised in a destructor.
+        self._stopped_early = True
         raise StoppedEarly
 
     def _on_early_hangup(self, number: int, frame: FrameType | None) -> None:
         self._hung_up = True
 
     def watch(self, loop: asyncio.AbstractEventLoop, stop: Callable[[str], None]) -> None:
-        """Hand signals to ``loop`` from now on, and call ``stop`` with the reason for an end."""
+        """Handle signals on ``loop`` from now on. ``stop`` is called with the
+        reason for stopping.
+        """
 
         def on_stop() -> None:
             self._stops += 1

@@ -1,13 +1,13 @@
-"""Moves the data of a stopped node into another engine.
+"""Migrates the data of a stopped node to another storage engine.
 
-The engine's rows are copied in the order of their keys, as they are: a damaged record stays one,
-and is repaired by the other owners later. The log knows nothing of engines and stays. The identity
-file decides which engine has the data, and is replaced at the end, so that a move can be
-interrupted at any moment.
+The engine's rows are copied unchanged in key order. A corrupt record stays corrupt, and is later
+repaired from the other replicas. The write-ahead log is independent of the engine and is left
+alone. The identity file determines which engine holds the data. It is replaced last, so a migration
+can be interrupted at any time.
 
-The first row names the start that last opened the engine. An interrupted move goes on behind the
-last key that the new engine has, if that row is still the same in both; else the node ran in
-between, and the move begins anew.
+The engine's first row identifies the node start that last opened it. If that row is the same in
+both engines, an interrupted migration resumes after the last key in the new engine. Otherwise the
+node has run in the meantime, and the migration starts over.
 """
 
 import shutil
@@ -40,26 +40,26 @@ from kvorum.storage.identity import (
     write_identity,
 )
 
-ROWS_MAX: Final = 1000  # in one commit
+ROWS_MAX: Final = 1000  # Maximum number of rows per commit.
 BYTES_MAX: Final = 1 << 20
-END: Final = b"\xff" * 8  # behind all keys
+END: Final = b"\xff" * 8  # Sorts after all keys.
 
 
 class Moved(NamedTuple):
     """The result of a migration."""
 
-    engine: str  # that had the data before
-    records: int  # copied by this run
+    engine: str  # The engine that held the data before.
+    records: int  # Number of rows copied by this run.
     resumed: bool
 
 
 def migrate(
     data: Path, target: str, config: NodeConfig, on_progress: Callable[[int, int], None]
 ) -> Moved:
-    """Move the data of a stopped node into the engine ``target``.
+    """Migrate the data of a stopped node to the engine ``target``.
 
-    ``on_progress`` is given the rows that are copied and about how many there are. Raises
-    ``InUse``, ``NotNow`` or ``SettingsInvalid``; then the node still has its data where it was.
+    ``on_progress`` is called with the number of rows copied and the approximate total. Raises
+    ``InUse``, ``NotNow`` or ``SettingsInvalid``, in which case the data remains in the old engine.
     """
     if not has_data(data):
         raise SettingsInvalid(f"{data} is not a node's data directory")
@@ -103,7 +103,9 @@ def _copy_all(
 def _copy(
     source: Engine, target: Engine, on_progress: Callable[[int, int], None]
 ) -> tuple[int, bool]:
-    """Copy all rows that the target lacks; return how many, and whether some were there."""
+    """Copy the rows that the target lacks; return their number, and whether this
+    was a resumption.
+    """
     at = b""
     last = target.scan(b"", END, 1, reverse=True)
     if last and source.get(KEY_ENGINE) == target.get(KEY_ENGINE) is not None:
@@ -129,17 +131,18 @@ def _copy(
 
 
 def _switch(files: FileSystem, identity: Identity, target: str) -> None:
-    """Let the next start find the data in the new engine, as clean as the last stop was."""
+    """Record the new engine in the identity file, preserving the clean-stop marker."""
     marker = read_clean_stop(files, identity)
     identity = with_engine(identity, target)
     write_identity(files, identity)
-    if marker is not None:  # It is only valid for one identity file.
+    if marker is not None:  # The marker is tied to the identity file, so it must be rewritten.
         write_clean_stop(files, identity, marker.position, marker.next_stamp, marker.last_clock)
 
 
 def _remove_others(data: Path, kept: str) -> None:
-    """Remove the files of all engines but the one that has the data."""
+    """Remove the files of all built-in engines other than ``kept``."""
     for name in OWN:
         folder = engine_folder(data, name)
         if name != kept and folder.is_dir():
-            shutil.rmtree(folder, ignore_errors=True)  # They only take space.
+            # Errors are ignored, because leftover files only waste space.
+            shutil.rmtree(folder, ignore_errors=True)

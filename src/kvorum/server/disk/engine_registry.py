@@ -1,12 +1,12 @@
-"""Finds a storage engine by its name, and opens it.
+"""Looks up a storage engine by name and opens it.
 
-kvorum's own engines stand in ``OWN``. Another package publishes one by an entry point, whose name
-is the engine's and whose object is a subclass of `kvorum.storage.engine.Engine`::
+The built-in engines are listed in ``BUILT_IN``. Another package can provide an engine through an
+entry point that maps the engine's name to a subclass of `kvorum.storage.engine.Engine`::
 
     [project.entry-points."kvorum.engines"]
     paper = "paper_engine:PaperEngine"
 
-An engine is only imported when it is asked for: most of them need a package that few have.
+Engines are imported on demand, because most of them depend on an optional package.
 """
 
 from collections.abc import Callable
@@ -19,7 +19,8 @@ from kvorum.storage.engine import Engine
 from kvorum.storage.engines.memory import MemoryEngine
 
 GROUP: Final = "kvorum.engines"
-# Name: module:class, and the package and the extra that bring what the module imports.
+# Maps each name to its "module:class", the package that it imports, and the extra that installs
+# that package.
 OWN: Final = {
     "lmdb": ("kvorum.storage.engines.lmdb:LmdbEngine", "lmdb", ""),
     "rocksdb": ("kvorum.storage.engines.rocksdb:RocksdbEngine", "rocksdict", "rocksdb"),
@@ -27,16 +28,16 @@ OWN: Final = {
     "mysql": ("kvorum.storage.engines.mysql:MysqlEngine", "PyMySQL", "mysql"),
     "sqlite": ("kvorum.storage.engines.sqlite:SqliteEngine", "sqlite3", ""),
 }
-VOLATILE: Final = "memory"  # for nodes that keep nothing
+VOLATILE: Final = "memory"  # The engine of nodes that do not persist their data.
 
 
 def published() -> dict[str, EntryPoint]:
-    """Return the engines of other packages by name."""
+    """Return the entry points of third-party engines by name."""
     return {each.name: each for each in entry_points(group=GROUP)}
 
 
 def engine_names() -> list[str]:
-    """Return the names of all engines that can be chosen, kvorum's own first."""
+    """Return the names of all known engines, starting with the built-in ones."""
     return [*OWN, VOLATILE, *sorted(set(published()) - {*OWN, VOLATILE})]
 
 
@@ -47,7 +48,9 @@ def check_name(name: str) -> None:
 
 
 def find_engine(name: str) -> type[Engine]:
-    """Return the class of an engine. ``SettingsInvalid`` says what is to be installed for it."""
+    """Return the class of an engine. Raises ``SettingsInvalid`` if it is unknown or
+    not installed.
+    """
     try:
         check_name(name)
     except ValueError as error:

@@ -1,4 +1,4 @@
-"""Real files for the log and the identity: one folder, locked against a second process."""
+"""The real file system for the write-ahead log and the identity file: one locked folder."""
 
 import os
 from typing import Final
@@ -20,9 +20,10 @@ RESERVED: Final = bytes(256 << 10)
 
 
 def make_folder(path: str) -> None:
-    """Make a folder, and those above it that are missing, so that a power loss leaves them there.
+    """Create a folder and its missing parents durably.
 
-    What is synced in a folder is lost with it if its own name never reached the disk.
+    The parents are synced because a power failure would otherwise lose the new folder, including
+    files that were synced inside it.
     """
     missing: list[str] = []
     at = os.path.abspath(path)
@@ -35,20 +36,21 @@ def make_folder(path: str) -> None:
 
 
 def file_number(found: os.stat_result) -> int:
-    """Return the number that a copy of a file does not share.
+    """Return a number that distinguishes a file from any copy of it.
 
-    Inode numbers are used again soon, and a copy over a file in place keeps its number; neither
-    brings back the time of the last change.
+    The inode number alone is not enough, because inode numbers are reused quickly, and overwriting
+    a file in place keeps its inode. Neither case preserves the ctime, so the two are combined.
     """
     return (found.st_ino << 40 ^ found.st_ctime_ns) & INODE_MASK
 
 
 class DiskFile(LogFile):
-    """A file descriptor and the place where the next bytes go.
+    """An append-only file with preallocation.
 
-    To sync a file that has grown takes twice as long, since the file system then also syncs what it
-    notes of the file. So the file grows by many zeros at once, over which later bytes are written.
-    It begins to do so when it was synced: before that, its length shows how much of it is there.
+    Syncing a file that has grown takes twice as long, because the file system must also sync its
+    metadata. The file is therefore extended with a block of zeros, which later appends overwrite.
+    Preallocation starts only after the first sync, so that until then the file's length shows how
+    much data it contains.
     """
 
     __slots__ = ("_descriptor", "_is_synced", "_reserved", "_size")
@@ -57,13 +59,14 @@ class DiskFile(LogFile):
         self._descriptor = descriptor
         self._size = os.fstat(descriptor).st_size
         self._is_synced = False
-        self._reserved = 0  # where the zeros end
+        self._reserved = 0  # The offset at which the preallocated zeros end.
 
     @override
     def append(self, data: bytes) -> None:
         descriptor, offset = self._descriptor, self._size
         written = os.pwrite(descriptor, data, offset)
-        if written < len(data):  # The disk is filling up; the next call says so.
+        # A short write means that the disk is filling up. If it is full, the next write raises.
+        if written < len(data):
             view = memoryview(data)
             while written < len(data):
                 written += os.pwrite(descriptor, view[written:], offset + written)
@@ -75,7 +78,8 @@ class DiskFile(LogFile):
         try:
             self._reserved = self._size + os.pwrite(self._descriptor, RESERVED, self._size)
         except OSError:
-            self._reserved = self._size  # Nothing is lost. If the disk is full, `append` says so.
+            # Preallocation is optional. If the disk is full, `append` will raise.
+            self._reserved = self._size
 
     @override
     def truncate(self, size: int) -> None:
@@ -99,7 +103,7 @@ class DiskFile(LogFile):
 
 
 class DiskFolder(FileSystem):
-    """A folder on disk, made if it is missing. `lock` it before anything else."""
+    """A folder on disk, created if it is missing. Call `lock` before modifying its files."""
 
     def __init__(self, path: str) -> None:
         self.path = path
@@ -108,7 +112,7 @@ class DiskFolder(FileSystem):
         self._lock = -1
 
     def lock(self) -> None:
-        """Keep every other process out until `close`; `InUse` if one is in already."""
+        """Lock the folder until `close`. Raises `InUse` if another process holds the lock."""
         flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
         descriptor = os.open(LOCK_FILE, flags, 0o600, dir_fd=self._folder)
         try:
@@ -126,13 +130,14 @@ class DiskFolder(FileSystem):
 
     @property
     def in_place(self) -> bool:
-        """Whether the next start would find this folder, by the lock that we hold in it."""
+        """Whether the folder is still at its path, determined by the identity of the lock file."""
         try:
             found = os.stat(os.path.join(self.path, LOCK_FILE))
         except (FileNotFoundError, NotADirectoryError):
             return False
         except OSError:
-            return True  # A folder that cannot be looked at is not lost; the next look may succeed.
+            # Other errors do not prove that the folder is lost, and the next check may succeed.
+            return True
         return os.path.samestat(found, os.fstat(self._lock))
 
     @override
@@ -177,7 +182,7 @@ class DiskFolder(FileSystem):
         return file_number(os.stat(name, dir_fd=self._folder))
 
     def close(self) -> None:
-        """Let go of the folder and the lock."""
+        """Close the folder and release the lock."""
         for descriptor in (self._lock, self._folder):
             if descriptor >= 0:
                 os.close(descriptor)

@@ -1,17 +1,18 @@
-"""Two threads that make writes durable and move them into the engine, off the loop.
+"""Two background threads that sync the write-ahead log and flush memtables into the engine.
 
-The *syncer* runs one sync after another while there is something to sync; whatever arrived
-meanwhile shares the next (group commit without a timer). The *mover* commits frozen overlays in
-slices, and has the engine give unused disk space back between two overlays. Each works on tickets
-that the loop made and sends its result back to the loop, which alone touches buffer and log; so two
-slow disks delay durability marks and nothing else.
+The *sync thread* runs one sync after another for as long as there are unsynced writes. All writes
+that arrive during a sync share the next one (group commit without a timer). The *flush thread*
+commits frozen memtables to the engine in slices, and lets the engine release unused disk space
+between two memtables. Both threads work on jobs that the event loop has prepared, and send their
+results back to it. Only the event loop touches the write buffer and the log, so a slow sync or
+flush does not block it.
 
-An overlay that removes something is moved soon, however small it is: what it takes in memory says
-nothing about the space that it frees on the disk.
+A memtable that contains removals is flushed soon even if it is small, because its size in memory
+says nothing about the disk space that it will free.
 
-What passes by itself is survived (``storage/engines/error_classification.py`` says what that is): the slice is
-tried again with growing pauses while the overlay fills and the buffer refuses puts. Everything else
-that fails is final and is told to the buffer, which stops acknowledging.
+After a transient error (see ``storage/engines/error_classification.py``), the slice is retried with
+exponential backoff. Meanwhile the memtable fills up, and the buffer eventually rejects puts. Any
+other error is permanent: the buffer is marked as failed and stops acknowledging writes.
 """
 
 from collections.abc import Callable
@@ -29,18 +30,18 @@ from kvorum.storage.write_buffer import Buffer, Overlay
 FIRST_PAUSE_SECONDS: Final = 0.1
 LAST_PAUSE_SECONDS: Final = 5.0
 TRIM_PAUSE_SECONDS: Final = 1.0
-REMOVAL_SECONDS: Final = 2.0  # a removal waits no longer for others before it is moved
+REMOVAL_SECONDS: Final = 2.0  # The longest time that a removal waits to be flushed.
 DISPOSE_KEYS: Final = 256
-# Compiled code keeps the interpreter lock, which the loop needs, until it is told to sleep.
+# Compiled code holds the GIL, which the event loop needs, until it calls sleep.
 GIVE_WAY: Final = 0.0
 
 Job = Callable[[], None]
-# Run a job on the loop; safe to call from a thread, and soon.
+# Schedules a job on the event loop. Safe to call from any thread.
 CallLoop = Callable[[Job], object]
 
 
 class Committer:
-    """Keeps one buffer's log synced and its overlay small. Made, woken and stopped on the loop."""
+    """Syncs a write buffer's log and flushes its memtables. Call it only from the event loop."""
 
     def __init__(
         self,
@@ -48,15 +49,19 @@ class Committer:
         call_loop: CallLoop,
         on_change: Callable[[], None],
     ) -> None:
-        """Begin. ``on_change`` is called on the loop when positions moved or something failed."""
+        """Start the threads. ``on_change`` is called on the event loop after
+        progress or failure.
+        """
         self._buffer = buffer
         self._call_loop = call_loop
         self._on_change = on_change
         self._syncs: SimpleQueue[Job | None] = SimpleQueue()
         self._moves: SimpleQueue[Job | None] = SimpleQueue()
-        self._results: SimpleQueue[Job] = SimpleQueue()  # threads -> loop
+        # Callbacks that the threads pass to the event loop.
+        self._results: SimpleQueue[Job] = SimpleQueue()
         self._moving = False
-        self._removes_since = 0.0  # when the active overlay was first seen to remove something
+        # When the active memtable was first seen to contain a removal, or 0.
+        self._removes_since = 0.0
         self._stopping = Event()
         self._threads = [
             Thread(target=_work, args=(self._syncs,), name="kvorum-syncer", daemon=True),
@@ -64,10 +69,14 @@ class Committer:
         ]
         for thread in self._threads:
             thread.start()
-        self._moves.put(self._trim)  # The run before may have ended before it had done so.
+        # The previous run may have stopped before it trimmed the engine.
+        self._moves.put(self._trim)
 
     def wake(self) -> None:
-        """Start whatever there is to do; called at the end of every turn, after its log write."""
+        """Start any pending sync or flush.
+
+        Called at the end of each iteration, after the log write.
+        """
         if self._stopping.is_set():
             return
         buffer = self._buffer
@@ -97,7 +106,7 @@ class Committer:
         else:
             self._moves.put(partial(self._move, frozen))
 
-    # On the loop, with what the threads bring back.
+    # Methods that run on the event loop and handle the threads' results.
 
     def _take_results(self) -> None:
         while not self._results.empty():
@@ -124,7 +133,9 @@ class Committer:
         self._on_change()
 
     def _move_on_loop(self, commit: Commit, frozen: Overlay) -> None:
-        """Commit one slice a turn, for engines whose commits cost less than a thread's wake-up."""
+        """Commit one slice per iteration, for engines whose commits cost less than
+        waking a thread.
+        """
         if self._stopping.is_set():
             self._moving = False
             return
@@ -138,7 +149,7 @@ class Committer:
         self._buffer.complaint = text
         self._on_change()
 
-    # In the threads.
+    # Methods that run in the threads.
 
     def _sync(self, ticket: SyncTicket) -> None:
         error = ""
@@ -161,20 +172,23 @@ class Committer:
                         pause = FIRST_PAUSE_SECONDS
                         self._report(partial(self._complain, ""))
                 except EngineFailed as failed:
-                    # Engines of others may say in `away` alone that it passes.
+                    # A third-party engine may signal a transient failure only by setting `away`.
                     if not (isinstance(failed, EngineFull) or self._buffer.engine.away):
                         raise
                     self._report(partial(self._complain, str(failed)))
                     self._stopping.wait(pause)
                     pause = min(pause * 2, LAST_PAUSE_SECONDS)
             if not commit.done:
-                return  # Stopped half way: the log still has all of it.
-        except Exception as failure:  # Whatever it is, the overlay cannot go on its way.
+                # The node is stopping. The write-ahead log still contains the unflushed writes.
+                return
+        except Exception as failure:  # Any other error means that the memtable cannot be flushed.
             error = str(failure) or type(failure).__name__
         self._report(partial(self._moved, frozen, error))
 
     def _trim(self) -> None:
-        """Let the engine tend its files, and try again later if it is of no use until then."""
+        """Let the engine release unused disk space, and retry later if it reports
+        that it is full.
+        """
         try:
             self._buffer.engine.trim()
         except EngineFull:
@@ -189,9 +203,10 @@ class Committer:
         self._call_loop(self._take_results)
 
     def stop(self) -> None:
-        """Let the work under way end and the threads with it; blocks for at most a sync or slice.
+        """Stop the threads. Blocks for at most one sync or one slice.
 
-        What they did is taken in before this returns; `Store.close_clean` syncs what is left.
+        Their results are applied before this method returns. `Store.close_clean` syncs the
+        remaining writes.
         """
         self._stopping.set()
         self._syncs.put(None)
@@ -207,7 +222,7 @@ def _work(jobs: "SimpleQueue[Job | None]") -> None:
 
 
 def _dispose(frozen: Overlay) -> None:
-    """Take a retired overlay apart a few keys at a time: freeing it at once would hold the loop."""
+    """Free a flushed memtable a few keys at a time, so that it does not stall the event loop."""
     entries = frozen.entries
     while entries:
         for _ in range(min(DISPOSE_KEYS, len(entries))):

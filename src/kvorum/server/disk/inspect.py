@@ -1,9 +1,9 @@
-"""Reads the data directory of a stopped node without changing a byte of it.
+"""Reads the data directory of a stopped node without modifying it.
 
-The log is replayed into memory over the engine, as a start would do it, so what is found is what
-the next start will have. LMDB's file is read where it lies. Other engines write when they are
-opened, so their files are copied to a temporary folder first; those that are never changed again
-are linked.
+The write-ahead log is replayed into memory on top of the engine, as it is at startup, so the result
+shows what the next start will see. LMDB's file is opened read-only in place. Other engines write
+when they are opened, so their files are first copied to a temporary folder, or symlinked if they
+are immutable.
 """
 
 import os
@@ -44,27 +44,30 @@ from kvorum.storage.wal_replay import apply_segment, read_segment, segment_numbe
 from kvorum.storage.write_buffer import Buffer
 
 ROWS: Final = 1000
-UNCHANGING: Final = (".sst",)  # names of files that an engine writes once and only reads afterwards
+# Suffixes of the files that an engine never modifies after writing them.
+UNCHANGING: Final = (".sst",)
 
 
 class TableFound(NamedTuple):
-    """The records of one table."""
+    """The number and total size of one table's records."""
 
-    name: str  # or its id, if the directory has no settings for it
+    name: str  # The table's name, or its id if the directory contains no settings for it.
     records: int
     bytes: int
 
 
 class Found(NamedTuple):
-    """The contents of a data directory, in figures."""
+    """Statistics about the contents of a data directory."""
 
     identity: Identity
     clean_stop: bool
-    epoch: int  # of the topology that was last in force here; 0: only that of the topology file
+    # Epoch of the last topology that the node stored, or 0 if it has only the topology file.
+    epoch: int
     log_bytes: int
-    first_position: int  # of the log
+    first_position: int  # The first position in the write-ahead log.
     last_position: int
-    moved_position: int  # the engine has everything up to here; 0: it does not say
+    # The log position up to which writes have been flushed to the engine, or 0 if unknown.
+    moved_position: int
     engine_bytes: int
     tables: list[TableFound]
     hints: int
@@ -73,7 +76,7 @@ class Found(NamedTuple):
 
 
 def look_into(data: Path, config: NodeConfig) -> Found:
-    """Return what a data directory has. Raises ``InUse``, ``NotNow`` or ``SettingsInvalid``."""
+    """Summarize a data directory. Raises ``InUse``, ``NotNow`` or ``SettingsInvalid``."""
     if not has_data(data):
         raise SettingsInvalid(f"{data} is not a node's data directory")
     try:
@@ -89,7 +92,7 @@ def look_into(data: Path, config: NodeConfig) -> Found:
 
 @contextmanager
 def _locked(data: Path) -> Iterator[None]:
-    """Keep nodes out while inside, through a lock file that is there already."""
+    """Prevent a node from starting, by holding a shared lock on the lock file if it exists."""
     path = data / STORE_FOLDER / LOCK_FILE
     if not path.exists():
         yield
@@ -141,7 +144,7 @@ def _look(files: FileSystem, engine: Engine) -> Found:
         log_bytes += len(content)
         segment = read_segment(name, content, identity.data_id)
         if segment is None:
-            break  # It was begun and never written to.
+            break  # The segment was created but never written.
         apply_segment(segment, content, buffer.replayed)
         first = first or segment.first
         last = segment.end

@@ -1,4 +1,4 @@
-"""Connects to an address on an event loop, though some of its endpoints may be out of reach."""
+"""Connects asynchronously to an address, some of whose endpoints may be unreachable."""
 
 import asyncio
 import errno
@@ -9,14 +9,15 @@ from typing import Final
 from kvorum.client.net.addresses import Address
 from kvorum.client.net.resolver import Endpoint, Unreachable, parse_numeric, resolve, text_of
 
-LATE_SECONDS: Final = 0.05  # An event loop that wakes later than this had too much to do.
+LATE_SECONDS: Final = 0.05  # An event loop that wakes up later than this is considered overloaded.
 
 
 async def connect(address: Address, next_seconds: float) -> socket.socket:
-    """Return a socket connected to the first endpoint that answers; raises ``Unreachable``.
+    """Return a socket connected to the first endpoint that responds. Raises ``Unreachable``.
 
-    As long as none answers, another attempt begins every ``next_seconds``, beside the earlier ones:
-    the kernel repeats what a cut has swallowed only after a second, and then ever more rarely.
+    While no endpoint responds, an additional attempt starts every ``next_seconds``. This recovers
+    from a network partition faster than the kernel, which retransmits a lost SYN only after a
+    second and then backs off.
     """
     loop = asyncio.get_running_loop()
     endpoints = parse_numeric(address) or await loop.run_in_executor(None, resolve, address, 0)
@@ -50,9 +51,10 @@ async def connect(address: Address, next_seconds: float) -> socket.socket:
 async def _first_ended(
     attempts: Iterable[asyncio.Task[socket.socket]], seconds: float
 ) -> set[asyncio.Task[socket.socket]]:
-    """Return the attempts that have ended, as soon as one has; none after so many seconds.
+    """Wait until an attempt finishes, and return the finished attempts, or none on timeout.
 
-    If the event loop has woken late, it has not looked at them before, and waits once more.
+    If the event loop woke up late, it may not have polled the sockets yet, so the wait is repeated
+    once.
     """
     loop = asyncio.get_running_loop()
     for _ in range(2):
@@ -67,7 +69,7 @@ async def _first_ended(
 
 async def _connect_one(loop: asyncio.AbstractEventLoop, endpoint: Endpoint) -> socket.socket:
     family, where = endpoint
-    # With the protocol named, the event loop sends what is small at once (TCP_NODELAY).
+    # The event loop enables TCP_NODELAY only if the protocol is specified explicitly.
     made = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     try:
         made.setblocking(False)

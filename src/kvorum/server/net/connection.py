@@ -1,12 +1,14 @@
-"""One TCP connection, whoever opened it: frames in, frames out once a turn.
+"""Inbound and outbound TCP connections, with output batched per event loop iteration.
 
-Nothing is written when it is sent: frames gather, and the turn's end writes each connection
-once (one system call instead of one per frame is worth more than anything else on this path).
-What the other side has yet to read is bounded: each kind of connection takes in no more that
-would add to it, or is cut off where that is not in its hands. What is said on connections that
-others open stands in ``protocol/connections/inbound.py``.
+Sending a frame only queues it. At the end of the iteration, each connection's frames are written
+with a single system call, which is the most important optimization on this path.
 
-Not a subclass of ``asyncio.Protocol``: the loop asks for the methods, not the type.
+Unread output is bounded. A connection stops reading input that would produce more output, and is
+closed if that is not enough to bound it. The protocol on inbound connections is implemented in
+``protocol/connections/inbound.py``.
+
+These classes do not inherit from ``asyncio.Protocol``, because the event loop only needs their
+methods.
 """
 
 from abc import abstractmethod
@@ -28,13 +30,14 @@ from kvorum.wire.framing import FrameInvalid
 if TYPE_CHECKING:
     from kvorum.server.node_driver import Turns
 
-CLOSE_SECONDS: Final = 5.0  # for what was written last to be read
-HELLO_SECONDS: Final = 5  # for the first frame of whoever connects
+# How long a closing connection waits for the peer to read the remaining output.
+CLOSE_SECONDS: Final = 5.0
+HELLO_SECONDS: Final = 5  # How long an inbound connection may take to send its first frame.
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Connection(SessionConnection):
-    """The part that accepted and outgoing connections share."""
+    """The base class of inbound and outbound connections."""
 
     __slots__ = ("_unread", "first", "is_put_off", "opened_at", "output", "transport", "turns")
 
@@ -42,14 +45,16 @@ class Connection(SessionConnection):
         super().__init__(output_bytes_max)
         self.turns = turns
         self.transport: Transport | None = None
-        # What the turn's end writes. Mostly that is one frame, which needs no list.
+        # The first frame queued in this iteration. It is usually the only one, so no list is
+        # needed.
         self.first = b""
-        self.output: list[bytes] = []  # after it
-        self.is_put_off = False  # it stands in ``turns.put_off``
+        self.output: list[bytes] = []  # The frames queued after the first.
+        # Whether the connection is in the driver's list of deferred connections.
+        self.is_put_off = False
         self.opened_at = 0
-        self._unread = 0  # what the other side had yet to read when that was last looked at
+        self._unread = 0  # Size of the unsent output at the last check.
 
-    # What the event loop calls.
+    # Callbacks of the event loop.
 
     def connection_made(self, transport: Transport) -> None:
         self.transport = transport
@@ -58,7 +63,7 @@ class Connection(SessionConnection):
         self.on_open()
 
     def data_received(self, data: bytes) -> None:
-        """Keep what has arrived; the turn steps through it once all connections are read."""
+        """Queue the input. The driver processes it after all connections have been read."""
         turns = self.turns
         if not turns.under_way:
             turns.begin()
@@ -72,11 +77,13 @@ class Connection(SessionConnection):
         self.transport = None
 
     def eof_received(self) -> bool:
-        """Let the loop close the connection, as it should."""
+        """Return False, so that the event loop closes the connection."""
         return False
 
     def pause_writing(self) -> None:
-        """Stop taking more from a client that does not keep up."""
+        """Apply backpressure: stop reading from a client that does not keep up with
+        its responses.
+        """
         self.paused = True
         self._unread = self.unsent
         if self.transport is not None and not self.transport.is_closing():
@@ -87,22 +94,22 @@ class Connection(SessionConnection):
         if self.transport is not None and not self.transport.is_closing():
             self.transport.resume_reading()
 
-    # What a kind of connection brings.
+    # Methods that subclasses implement.
 
     @abstractmethod
     def on_open(self) -> None: ...
 
     @abstractmethod
     def take_in(self, data: bytes) -> None:
-        """Take in what has arrived, in the middle of the turn."""
+        """Process received bytes. The driver calls this during an iteration."""
 
     def go_on(self) -> None:
-        """Do what ``put_off`` was called for, now that all that arrived is taken in."""
+        """Do the work deferred by ``schedule_held_frames``, after all input has been processed."""
 
     @abstractmethod
     def on_closed(self) -> None: ...
 
-    # What the node and the turn call.
+    # Methods called by the node and by the driver.
 
     @override
     def send(self, frame: bytes) -> None:
@@ -137,13 +144,13 @@ class Connection(SessionConnection):
 
     @override
     def schedule_held_frames(self) -> None:
-        """Have ``go_on`` called when the node is through with what it is at."""
+        """Schedule a call of ``run_deferred`` for when the node has finished its current work."""
         if not self.is_put_off:
             self.is_put_off = True
             self.turns.put_off.append(self)
 
     def flush(self) -> None:
-        """Write what has gathered. At the end of the turn, after its write to the log."""
+        """Write the queued frames. Called at the end of an iteration, after the write-ahead log."""
         self.dirty = False
         data = self.first
         self.first = b""
@@ -154,31 +161,33 @@ class Connection(SessionConnection):
         transport = self.transport
         if transport is None or transport.is_closing():
             return
-        was_paused = self.paused  # Else ``pause_writing`` counts what is added.
+        # If this write pauses the connection, ``pause_writing`` updates ``_unread`` instead.
+        was_paused = self.paused
         if was_paused:
             self._unread -= self.unsent
         try:
             transport.write(data)
         except RuntimeError:
-            # An attempt to connect was given up as it succeeded: uvloop has closed the transport
-            # and does not say so. Whoever made the attempt hears of that a moment later.
+            # A connection attempt was canceled just as it succeeded, and uvloop has closed the
+            # transport without reporting it. The connector is notified shortly afterward.
             self.abort()
-        if was_paused:  # What is added is not to hide what is read.
+        # Account for the new output, so that it does not mask the peer's progress in reading.
+        if was_paused:
             self._unread += self.unsent
 
     @property
     @override
     def unsent(self) -> int:
-        """Bytes that were written here, and that the other side had no room for yet."""
+        """The number of bytes in the transport's buffer that the socket has not accepted yet."""
         return 0 if self.transport is None else self.transport.get_write_buffer_size()
 
     def has_read(self) -> bool:
-        """Return whether the other side has read anything since this was last asked."""
+        """Return whether the peer has read any output since the previous call."""
         before, self._unread = self._unread, self.unsent
         return self._unread < before
 
     def bound_unread(self, reason: str) -> None:
-        """Cut off a connection that takes more than its other side reads."""
+        """Abort the connection if its unsent output exceeds the limit."""
         transport = self.transport
         if (
             self.paused
@@ -189,14 +198,14 @@ class Connection(SessionConnection):
 
     @override
     def cut_off(self, reason: str) -> None:
-        """End a connection whose other side takes more memory than it may."""
+        """Abort the connection because it uses too many resources, and log the reason."""
         if not self.closed:
             self.turns.env.report("client_cut_off", peer=self.peer_name(), reason=reason)
             self.abort()
 
     @override
     def end(self) -> None:
-        """Close, after what was written so far has gone out."""
+        """Close the connection after sending the pending output."""
         if self.closed:
             return
         self.closed = True
@@ -206,35 +215,35 @@ class Connection(SessionConnection):
         if self.transport is not None:
             self.transport.close()
             if self.transport.get_write_buffer_size():
-                # Whoever does not read must not keep it for ever.
+                # A peer that does not read must not keep the connection open forever.
                 self.turns.loop.call_later(CLOSE_SECONDS, self.transport.abort)
 
     def on_fault(self, error: Exception) -> None:
-        """End the connection after an unexpected exception. Others must not suffer for it."""
+        """Abort this connection after an unexpected exception, leaving the others unaffected."""
         self.report_fault(error)
         self.abort()
 
     def report_fault(self, error: Exception) -> None:
-        """Log an exception that some input has caused and nobody expected."""
+        """Log an unexpected exception that was caused by this connection's input."""
         self.turns.env.report("unexpected_input", peer=self.peer_name(), error=repr(error))
         log_traceback(error)
 
     @override
     def abort(self) -> None:
-        """Close at once; nothing of this turn leaves."""
+        """Close the connection immediately, discarding the queued output."""
         self.first = b""
         self.output = []
         if not self.closed:
             self.closed = True
             self.on_closed()
-        # Its transport may be closed and not say so, see ``flush``.
+        # Drop the transport, because it may be closed without reporting it (see ``flush``).
         transport, self.transport = self.transport, None
         if transport is not None:
             transport.abort()
 
     @override
     def proven_name(self) -> str | None:
-        # ``server/tls/transport.py`` knows it; other transports answer None.
+        # Only TLS transports (``server/tls/transport.py``) provide this name; others return None.
         return None if self.transport is None else self.transport.get_extra_info("node")
 
     @override
@@ -246,7 +255,7 @@ class Connection(SessionConnection):
 
 
 class FrameConnection(Connection):
-    """A connection on which a session is held, with a client or another member."""
+    """A connection that speaks the native protocol with a client or another node."""
 
     __slots__ = ("session",)
 
@@ -264,7 +273,7 @@ class FrameConnection(Connection):
         except (FrameInvalid, MessageInvalid) as error:
             session.on_invalid(str(error), data)
         except AssertionError:
-            raise  # A broken invariant is the whole node's affair.
+            raise  # A broken invariant must stop the whole node.
         except Exception as error:
             self.on_fault(error)
 
@@ -274,7 +283,7 @@ class FrameConnection(Connection):
 
 
 class Listener(InboundSessions):
-    """Accepts connections for the node that ``turns`` drive."""
+    """Accepts connections on a node's native port."""
 
     def __init__(self, turns: "Turns", config: NodeConfig) -> None:
         super().__init__(turns.node, config)
@@ -290,7 +299,7 @@ class Listener(InboundSessions):
 
 
 class Accepted(FrameConnection):
-    """One accepted connection, from its first byte to its end."""
+    """An inbound connection on the native port."""
 
     __slots__ = ("_accepted", "_timer", "_unread_seconds")
 
@@ -348,7 +357,9 @@ class Accepted(FrameConnection):
         self._timer = self.turns.loop.call_later(self._unread_seconds, self._on_unread)
 
     def _on_unread(self) -> None:
-        """Cut off who has read nothing for so long; who reads slowly may go on."""
+        """Abort the connection if the peer has read nothing since the last check,
+        however slowly.
+        """
         if self.closed:
             return
         if self.has_read():
@@ -363,7 +374,8 @@ class Accepted(FrameConnection):
         transport = self.transport
         kept_until = 0.0 if transport is None else transport.get_extra_info("kept_until", 0.0)
         if kept_until > monotonic() - HELLO_SECONDS:
-            # By this node, which has thousands of handshakes to do: they would all come again.
+            # This node delayed the TLS handshake because it has many to process. Extend the
+            # timeout, because closing the connections would only make their clients reconnect.
             self._timer = self.turns.loop.call_later(HELLO_SECONDS, self._on_patience)
         else:
             self.turns.begin()

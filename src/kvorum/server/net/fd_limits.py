@@ -1,9 +1,9 @@
-"""How many files the process may open, and which connection goes when they run short.
+"""Budgets the process's file descriptors, and evicts connections when they run short.
 
-A connection is an open file. If clients had all that the process may have, the log could begin no
-new segment, members could not come back, and health checks would find nobody. So some files are
-kept for these, and connections of clients share the rest: when it is used up, the port that has
-most of them ends the one that has been idle longest.
+Each connection uses a file descriptor. If clients used all of them, the write-ahead log could not
+create a segment, other nodes could not reconnect, and health checks would fail. Some descriptors
+are therefore reserved, and client connections share the rest. When those are used up, the port with
+the most connections closes the one that has been idle longest.
 """
 
 from typing import Final, Protocol
@@ -13,10 +13,12 @@ import structlog
 from kvorum.errors import SettingsInvalid
 from kvorum.operating_system import raise_open_files_limit
 
-OWN_FILES: Final = 64  # log, engine, loop, listening sockets, and a few for a copy or a module
-MEMBER_FILES: Final = 10  # connections with one other member, in both directions
-ON_CALL_FILES: Final = 2  # the same where they are opened when they are needed
-CONNECTIONS_LEAST: Final = 16  # with fewer for clients, a node is of no use
+# Reserved for the log, the engine, the event loop, listening sockets and briefly opened files.
+OWN_FILES: Final = 64
+MEMBER_FILES: Final = 10  # Reserved for the connections to and from one other member.
+ON_CALL_FILES: Final = 2  # Reserved for a member that is connected only on demand.
+# A node refuses to start if it can accept fewer client connections than this.
+CONNECTIONS_LEAST: Final = 16
 HOW_TO_RAISE: Final = (
     "raise the hard limit (LimitNOFILE= of a systemd unit, --ulimit nofile= of a container, "
     "nofile in /etc/security/limits.conf)"
@@ -24,28 +26,27 @@ HOW_TO_RAISE: Final = (
 
 
 class Port(Protocol):
-    """One port's part of the connections that clients share."""
+    """A listening port whose client connections count against the shared budget."""
 
     @property
     def clients_open(self) -> int: ...
 
     def make_room(self, reason: str) -> None:
-        """End the connection that is missed least."""
+        """Close the least valuable connection."""
 
 
 class OpenFiles:
-    """The share of a process's files that connections of clients may have."""
+    """The budget of file descriptors for client connections."""
 
     def __init__(self, limit: int, members: int, on_call: int = 0) -> None:
-        """``limit`` files in all; ``members`` is how many other nodes there are.
+        """Divide ``limit`` descriptors, given the number of other ``members``.
 
-        To ``on_demand`` of them connections are opened when they are needed.
-
-        Raises ``SettingsInvalid`` if that leaves next to nothing for clients.
+        ``on_call`` is the number of those members that are connected only on demand. Raises
+        ``SettingsInvalid`` if too few descriptors remain for clients.
         """
         self.limit = limit
         free = limit - OWN_FILES - MEMBER_FILES * (members - on_call) - ON_CALL_FILES * on_call
-        # The rest is for those that have made room, until the loop has closed them.
+        # Leave headroom for evicted connections that the event loop has not closed yet.
         self.connections_max = free * 7 // 8
         self._ports: list[Port] = []
         if self.connections_max < CONNECTIONS_LEAST:
@@ -55,11 +56,13 @@ class OpenFiles:
             )
 
     def share(self, port: Port) -> None:
-        """Count the connections of ``port`` too, and have it end some when there are too many."""
+        """Include the connections of ``port`` in the budget, and make them eligible
+        for eviction.
+        """
         self._ports.append(port)
 
     def make_room(self) -> None:
-        """Called for each connection that comes, before it is counted."""
+        """Evict connections until a new one fits. Called before each new connection is counted."""
         while (count := sum(port.clients_open for port in self._ports)) >= self.connections_max:
             fullest = max(self._ports, key=lambda port: port.clients_open)
             fullest.make_room(
@@ -68,10 +71,10 @@ class OpenFiles:
 
 
 def open_files(members: int, clients_max: int, on_call: int = 0) -> OpenFiles:
-    """Raise the limit of open files as far as it goes, and share out what that is.
+    """Raise the limit on open files as far as possible, and return the resulting budget.
 
-    The usual soft limit of 1024 is for programs that use ``select``; systemd's manual asks all
-    others to raise it themselves.
+    The usual soft limit of 1024 exists for programs that use ``select``. The systemd manual asks
+    all other programs to raise it themselves.
     """
     limit = raise_open_files_limit()
     files = OpenFiles(limit, members, on_call)

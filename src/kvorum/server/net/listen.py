@@ -1,7 +1,7 @@
-"""The sockets on which a node listens: one for each address that the name it was given has here.
+"""Opens a node's listening sockets, one for each local address of its host name.
 
-Python's own servers listen on all of them too. ``localhost`` is 127.0.0.1 and ::1 on most machines,
-and each of the two is what somebody connects to.
+Python's own servers do the same. For example, ``localhost`` resolves to both 127.0.0.1 and ::1 on
+most machines, and clients may connect to either.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ from kvorum.operating_system import enable_keepalive
 from kvorum.server.net.fd_limits import OpenFiles
 
 BACKLOG: Final = 1024
-# An address that an interface is yet to get, or of a family that this machine does not use.
+# Errors for an address that no interface has yet, or whose family this machine does not support.
 MISSING: Final = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
 UNRESOLVED: Final = (socket.EAI_AGAIN, socket.EAI_NONAME, socket.EAI_NODATA)
 
@@ -29,8 +29,9 @@ UNRESOLVED: Final = (socket.EAI_AGAIN, socket.EAI_NONAME, socket.EAI_NODATA)
 def listen(wanted: Address, node: str) -> list[socket.socket]:
     """Return listening sockets for every address of ``wanted`` that this machine has.
 
-    Raises ``InUse`` if another program has one of them, and ``NotNow`` if there is none yet: an
-    interface, a VPN or the name server may come up later than the node.
+    Raises ``InUse`` if another program is listening on one of them. Raises ``NotNow`` if there is
+    no such address yet, because an interface, a VPN or the name server may come up later than the
+    node.
     """
     sockets: list[socket.socket] = []
     missing: list[str] = []
@@ -59,7 +60,7 @@ def listen(wanted: Address, node: str) -> list[socket.socket]:
 
 
 def check_reachable(members: Sequence[Member]) -> None:
-    """Raise ``SettingsInvalid`` if a member is where only this machine gets, beside others."""
+    """Raise ``SettingsInvalid`` if local-only addresses are mixed with remote addresses."""
     here = [each for each in members if is_loopback(each.host) or is_wildcard(each.host)]
     for each in members if here else ():
         if each not in here and not _is_ours(each.host):
@@ -84,7 +85,7 @@ def _is_ours(host: str) -> bool:
 async def serve(
     accept: Callable[[], object], sockets: Iterable[socket.socket], files: OpenFiles
 ) -> list[asyncio.Server]:
-    """Accept connections from sockets that listen already, as long as there are files for them."""
+    """Accept connections on listening sockets, evicting others if file descriptors run short."""
 
     def accept_one() -> asyncio.BaseProtocol:
         files.make_room()
@@ -96,12 +97,13 @@ async def serve(
 
 
 def stop_listening(server: asyncio.Server, listening: socket.socket) -> list[socket.socket]:
-    """Close the server of a socket; return the connections that it was yet to accept.
+    """Close a server, and return the connections that were still waiting in its backlog.
 
-    The kernel would reset them, and who had sent a request would not know what became of it.
+    Otherwise the kernel would reset them, and a client that had sent a request would not know its
+    outcome.
     """
     waiting: list[socket.socket] = []
-    with contextlib.suppress(OSError):  # There are no more, or one is gone.
+    with contextlib.suppress(OSError):  # The backlog is empty, or a client has disconnected.
         while len(waiting) < BACKLOG:
             waiting.append(listening.accept()[0])
     server.close()
@@ -109,25 +111,26 @@ def stop_listening(server: asyncio.Server, listening: socket.socket) -> list[soc
 
 
 def _resolve(wanted: Address) -> list[tuple[int, tuple[object, ...]]]:
-    """Return family and address of each that the name has, without repetitions.
+    """Resolve a host name to distinct (family, socket address) pairs.
 
-    An address begins with host and port; what else it has depends on the family.
+    A socket address starts with the host and the port. Its other fields depend on the family.
     """
     try:
         found = socket.getaddrinfo(wanted.host, wanted.port, type=socket.SOCK_STREAM)
     except OSError as error:
-        if error.errno in UNRESOLVED:  # As where the name server starts later than we do.
+        # This can be transient, for example if the name server starts after the node.
+        if error.errno in UNRESOLVED:
             raise NotNow(f"cannot listen on {wanted} yet: {error.strerror}") from error
         raise SettingsInvalid(f"cannot listen on {wanted}: {error}") from error
     return list(dict.fromkeys((family, address) for family, _, _, _, address in found))
 
 
 def _listen(family: int, address: tuple[object, ...]) -> socket.socket:
-    """Take an address, by listening there: Linux lets several bind it until one of them does."""
+    """Bind an address and listen immediately, because Linux allows duplicate binds until then."""
     listening = socket.socket(family, socket.SOCK_STREAM)
     try:
         listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        enable_keepalive(listening)  # Accepted connections inherit it.
+        enable_keepalive(listening)  # Accepted connections inherit this option.
         listening.bind(address)
         listening.listen(BACKLOG)
     except OSError:
@@ -137,7 +140,7 @@ def _listen(family: int, address: tuple[object, ...]) -> socket.socket:
 
 
 def _warn_of_loopback(wanted: Address, addresses: list[str]) -> None:
-    """Warn of a name that leads only to this machine, as Debian's 127.0.1.1 for its own name."""
+    """Warn if a host name resolves only to loopback, like a machine's own name on Debian."""
     if is_loopback(wanted.host) or not all(map(is_loopback, addresses)):
         return
     structlog.get_logger("kvorum").warning(

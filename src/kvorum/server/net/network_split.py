@@ -1,10 +1,10 @@
-"""Cuts between the regions of a cluster on one machine, for people who try what happens then.
+"""Simulates network partitions between the regions of a local cluster, for experiments.
 
-A node that ``kvorum up --regions`` has started looks at a file that names the regions which are cut
-off. Between these and the others nothing arrives any more, as if a cable was broken: connections
-stand and are silent, and no new ones come about. What was on its way arrives after the cut, as TCP
-repeats it. All that two nodes say to each other goes over connections that one of them has opened,
-so each node holds up its own.
+A node started by ``kvorum up --regions`` polls a file that lists the isolated regions. No traffic
+passes between those regions and the others, as if a cable were unplugged: existing connections stay
+open but silent, and new connections cannot be established. Data in transit is delivered when the
+partition heals, as it would be by TCP retransmission. All traffic between two nodes uses
+connections that one of them has opened, so each node only needs to block its outbound connections.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ LOOK_SECONDS: Final = 0.2
 
 
 class HeldTransport(asyncio.Transport):
-    """Takes the place of a connection's transport in a cut, and keeps what is written."""
+    """Replaces a connection's transport during a network partition, and buffers its output."""
 
     def __init__(self, transport: asyncio.Transport) -> None:
         super().__init__()
@@ -55,14 +55,14 @@ class HeldTransport(asyncio.Transport):
         self.transport.abort()
 
     def go_on(self) -> None:
-        """Write what was kept, and read what has come in the meantime."""
+        """Send the buffered output and resume reading."""
         if not self.transport.is_closing():
             self.transport.write(b"".join(self._kept))
             self.transport.resume_reading()
 
 
 class Cuts:
-    """The regions that are cut off now, and this node's connections to the other side."""
+    """Blocks this node's connections to the other side of a simulated network partition."""
 
     def __init__(self, file: Path, turns: Turns, peers: OutgoingPeers) -> None:
         self._file = file
@@ -71,7 +71,7 @@ class Cuts:
         self._regions: list[str] = []
 
     def look(self) -> None:
-        """Hold up and let go what the file says, now and from time to time."""
+        """Block or unblock connections according to the file, and schedule the next poll."""
         text = ""
         with suppress(FileNotFoundError):
             text = self._file.read_text()
@@ -94,6 +94,6 @@ class Cuts:
         return (there in self._regions) != (here in self._regions)
 
     async def end_for(self, member: Member) -> None:
-        """Return once no cut stands between this node and a member."""
+        """Wait until no network partition separates this node from ``member``."""
         while self._is_cut_off(member):
             await asyncio.sleep(LOOK_SECONDS)

@@ -1,4 +1,4 @@
-"""Connects to the other members, for the connectors of ``protocol/connections/peer_connector.py``."""
+"""Opens TCP connections to other nodes for ``protocol/connections/peer_connector.py``."""
 
 import asyncio
 import contextlib
@@ -26,12 +26,13 @@ if TYPE_CHECKING:
     from kvorum.server.tls.node_identity import Security
 
 RECEIVE_BYTES: Final = 1 << 18
-TCP_INFO: Final = getattr(socket, "TCP_INFO", None)  # Linux has it
-REPEATS_AT: Final = 2  # in it: how often in a row what was sent last had to be repeated
+TCP_INFO: Final = getattr(socket, "TCP_INFO", None)  # Available only on Linux.
+# Offset of ``tcpi_retransmits`` in TCP_INFO: the number of consecutive retransmissions.
+REPEATS_AT: Final = 2
 
 
 class Outgoing(FrameConnection):
-    """One connection to one member, for one role."""
+    """An outbound connection to one member, for one role."""
 
     __slots__ = ("connected", "connecting", "connector")
 
@@ -50,7 +51,9 @@ class Outgoing(FrameConnection):
         super().connection_lost(error)
 
     def _read_rest(self) -> None:
-        """Read the answers that came before a write failed: they count."""
+        """Process the responses that arrived before a write failed, because they
+        are still valid.
+        """
         assert self.transport is not None
         decrypt = self.transport.get_extra_info("decrypt")
         with contextlib.suppress(OSError), self.transport.get_extra_info("socket").dup() as rest:
@@ -65,12 +68,12 @@ class Outgoing(FrameConnection):
         try:
             info = self.connected.getsockopt(socket.IPPROTO_TCP, TCP_INFO, REPEATS_AT + 1)
         except OSError:
-            return False  # It is closed, which is about to be told.
+            return False  # The socket is closed, and the event loop will report that shortly.
         return bool(info[REPEATS_AT])
 
     @override
     def pause_writing(self) -> None:
-        """Read on: the member may read none of ours until we have read its answers."""
+        """Keep reading, because the peer may not read our requests until we read its responses."""
         self.paused = True
 
     @override
@@ -90,17 +93,19 @@ class Outgoing(FrameConnection):
 
 
 class OutgoingPeers(PeerConnections):
-    """All connections of this node to other members."""
+    """All outbound connections of this node to other members."""
 
     def __init__(
         self, turns: Turns, moved: dict[int, Member], security: "Security | None" = None
     ) -> None:
-        """``moved`` members are elsewhere than the topology says (``EditedFile``)."""
+        """``moved`` holds the members whose address was changed by editing the topology file."""
         super().__init__(turns.node)
-        self.cuts: Cuts | None = None  # that people try out; None: they cannot
+        # Simulated network partitions, or None if they are not enabled.
+        self.cuts: Cuts | None = None
         self._turns = turns
-        self._security = security  # None: nothing is encrypted
-        self._plain: dict[Connector, None] = {}  # TLS has just failed there, and is not required
+        self._security = security  # None if TLS is not configured.
+        # Connectors whose next attempt is unencrypted, because TLS failed and is optional.
+        self._plain: dict[Connector, None] = {}
         self._connecting: dict[asyncio.Task[None], None] = {}
         ring = turns.node.ring
         self._moved = {
@@ -151,7 +156,7 @@ class OutgoingPeers(PeerConnections):
             connector.on_connected(attempt)
 
     def _fall_back(self, connector: Connector) -> None:
-        """Connect again at once, without TLS."""
+        """Reconnect immediately without TLS."""
         self._plain[connector] = None
         connector.call()
 

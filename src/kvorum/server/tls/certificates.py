@@ -1,11 +1,12 @@
-"""The cluster's own certificate authority, and the certificates that nodes make with it.
+"""The cluster's certificate authority (CA), and the node certificates that it issues.
 
-``cluster.pem`` has the CA's certificate and key, and a key for users. Each node has the same copy
-and issues its certificate itself, in memory. So nobody lists host names, signs requests or watches
-expiry dates, and whoever has the file owns the cluster.
+``cluster.pem`` contains the CA's certificate and key, and the secret from which user keys are
+derived. Every node has the same file and issues its own certificate in memory. Operators therefore
+do not need to list host names, sign requests or watch expiry dates, but anybody who has the file
+controls the cluster.
 
-A node can do without the CA's key. Then it has a certificate of its own, from ``kvorum secure
-node`` or from another CA, which names the member as any other does.
+A node can also run without the CA's key. It then needs its own certificate, from
+``kvorum secure node`` or from another CA, which must identify the member in the same way.
 """
 
 import contextlib
@@ -40,28 +41,32 @@ from kvorum.errors import SettingsInvalid
 if TYPE_CHECKING:
     from kvorum.server.process import SecureOptions
 
-# The CA holds for longer than any clock is wrong; a node's certificate is renewed daily, but has to
-# last as long as a node may run without its file.
+# The CA's validity period is wide enough for any wrong clock. A node's certificate is renewed
+# daily, but must remain valid for as long as the node may run without access to its file.
 _CA_BEGINS: Final = datetime.datetime(2020, 1, 1, tzinfo=datetime.UTC)
 _CA_ENDS: Final = datetime.datetime(2120, 1, 1, tzinfo=datetime.UTC)
 CLOCKS_DIFFER: Final = datetime.timedelta(days=2)
-HERE: Final = ("localhost", "127.0.0.1", "::1")  # names of every machine, for itself
-LASTS: Final = datetime.timedelta(days=397)  # browsers take no more
-COMMON_NAME_MAX: Final = 64  # characters (RFC 5280, ub-common-name)
+# The names by which every machine refers to itself.
+HERE: Final = ("localhost", "127.0.0.1", "::1")
+LASTS: Final = datetime.timedelta(days=397)  # The longest validity that browsers accept.
+COMMON_NAME_MAX: Final = 64  # In characters (RFC 5280, ub-common-name).
 
 
 class ClusterFile(NamedTuple):
-    """The contents of ``cluster.pem``. While the CA is changed it has the old one, too."""
+    """The contents of ``cluster.pem``. During a CA rotation it also contains the old CA."""
 
     ca: x509.Certificate
     ca_key: ec.EllipticCurvePrivateKey
-    users_keys: tuple[bytes, ...]  # the present one first
-    old_ca: x509.Certificate | None = None  # to be trusted as well
-    bridge: x509.Certificate | None = None  # for ``ca``, signed by the old one
+    # The secrets from which user keys are derived, with the current secret first.
+    users_keys: tuple[bytes, ...]
+    # The previous CA, which is still trusted during a rotation.
+    old_ca: x509.Certificate | None = None
+    # A certificate for ``ca`` that is cross-signed by the old CA.
+    bridge: x509.Certificate | None = None
 
     @property
     def trusted(self) -> bytes:
-        """The CAs to be trusted, in DER."""
+        """The trusted CA certificates, in DER format."""
         found = [self.ca] if self.old_ca is None else [self.ca, self.old_ca]
         return b"".join(each.public_bytes(serialization.Encoding.DER) for each in found)
 
@@ -75,25 +80,25 @@ class ClusterFile(NamedTuple):
 
 
 class Issued(NamedTuple):
-    """A certificate with its key, as one PEM text each."""
+    """A certificate and its private key, both in PEM format."""
 
-    certificate: bytes  # and others that lead from it to a CA
+    certificate: bytes  # Includes any intermediate certificates.
     key: bytes
 
 
 class Credentials(NamedTuple):
-    """The certificate that one node shows, and the CAs that it accepts."""
+    """The certificate that a node presents, and the CAs that it trusts."""
 
     issued: Issued
-    trusted: bytes  # CAs in DER
-    ca: bytes  # those of them that new logins have
+    trusted: bytes  # The trusted CA certificates, in DER format.
+    ca: bytes  # The CAs that new connection URLs refer to.
     users_keys: tuple[bytes, ...]
-    ends: datetime.datetime  # when the certificate does
-    is_own: bool  # it was made here, and will be again
+    ends: datetime.datetime  # When the certificate expires.
+    is_own: bool  # Whether the node issued the certificate itself, and can therefore renew it.
 
 
 def new_cluster() -> ClusterFile:
-    """Return what a new ``cluster.pem`` is to hold."""
+    """Generate the contents of a new ``cluster.pem``."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = f"{CA_NAME}{os.urandom(4).hex()}"
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
@@ -101,9 +106,10 @@ def new_cluster() -> ClusterFile:
 
 
 def rotated(old: ClusterFile, *, new_keys: bool) -> ClusterFile:
-    """Return the file with a new CA, which those who only know the old one accept, too.
+    """Start a rotation: add a new CA, cross-signed for peers that only trust the old CA.
 
-    With ``new_keys`` there is another key for users, and all logins end with ``finished``.
+    With ``new_keys``, the secret for user keys is also replaced, and all existing user keys become
+    invalid when the rotation is finished.
     """
     new = new_cluster()
     bridge = _make_ca(new.ca.subject, new.ca_key, old.ca.subject, old.ca_key, 0)
@@ -114,7 +120,7 @@ def rotated(old: ClusterFile, *, new_keys: bool) -> ClusterFile:
 
 
 def finished(cluster: ClusterFile) -> ClusterFile:
-    """Return the file without what was old."""
+    """Finish a rotation: return the file without the old CA and the old secret."""
     return ClusterFile(cluster.ca, cluster.ca_key, cluster.users_keys[:1])
 
 
@@ -129,7 +135,7 @@ def _make_ca(
     issuer_key: ec.EllipticCurvePrivateKey,
     path_length: int,
 ) -> x509.Certificate:
-    """Return the certificate of a CA, which may have ``path_length`` others below it."""
+    """Create a CA certificate that allows up to ``path_length`` intermediate CAs below it."""
     constraints = x509.BasicConstraints(ca=True, path_length=path_length)
     identifier = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
     authority = x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer_key.public_key())
@@ -150,9 +156,9 @@ def _make_ca(
 
 
 def credentials_of(options: "SecureOptions", member: str, hosts: Iterable[str]) -> Credentials:
-    """Return a node's certificate, as it is given or made now.
+    """Load a node's certificate, or issue one if the file contains the CA's key.
 
-    Raises ``SettingsInvalid`` if it is missing, or another node's.
+    Raises ``SettingsInvalid`` if the certificate is missing, invalid or meant for another node.
     """
     file, certificate = options.file, options.certificate
     text = _read(file, "--secure")
@@ -201,10 +207,9 @@ def _uris_of(certificate: x509.Certificate) -> list[str]:
 
 
 def node_file(cluster: ClusterFile, member: str, hosts: Iterable[str], days: int) -> bytes:
-    """Return the text of a file for one node, which can make no certificates with it.
+    """Return the contents of a file for one node, which does not include the CA's key.
 
-    For HTTPS its certificate holds for ``hosts``, and on the node's own machine; for so many
-    ``days`` from now on.
+    The certificate expires after ``days``. For HTTPS, it is valid for ``hosts`` and for localhost.
     """
     lasts = CLOCKS_DIFFER + datetime.timedelta(days=days)
     issued = issue(cluster, member, (*hosts, *HERE), lasts=lasts)
@@ -214,7 +219,7 @@ def node_file(cluster: ClusterFile, member: str, hosts: Iterable[str], days: int
 
 
 def foreign_file(cas: Iterable[bytes]) -> bytes:
-    """Return the text of the file of a new cluster whose certificates come from other CAs."""
+    """Return the contents of the file for a new cluster whose certificates come from other CAs."""
     return ("".join(map(pem_of, cas)) + _encode_users_keys((_new_users_key(),))).encode()
 
 
@@ -226,7 +231,7 @@ def _read(file: Path, option: str) -> str:
 
 
 def read_cluster_file(file: Path) -> ClusterFile:
-    """Return what a ``cluster.pem`` holds; ``SettingsInvalid`` says what is wrong with it."""
+    """Read a ``cluster.pem``. Raises ``SettingsInvalid`` if it is unreadable or invalid."""
     return _cluster_in(_read(file, "--secure"), file)
 
 
@@ -237,7 +242,7 @@ def _cluster_in(text: str, file: Path) -> ClusterFile:
         raise SettingsInvalid(f"{file} has a CA without its key: have that CA make certificates")
     try:
         found = _decode(text)
-    except (ValueError, TypeError, IndexError):  # A key that is encrypted is a TypeError.
+    except (ValueError, TypeError, IndexError):  # An encrypted key raises TypeError.
         raise SettingsInvalid(
             f"--secure {file}: is not a whole cluster.pem; copy it again from another node, or "
             "make one for a new cluster with kvorum secure init"
@@ -248,7 +253,7 @@ def _cluster_in(text: str, file: Path) -> ClusterFile:
 
 
 def _decode(text: str) -> ClusterFile:
-    """Read the text of a cluster's file; raises ``ValueError`` and the like."""
+    """Parse a ``cluster.pem``. Raises ``ValueError``, ``TypeError`` or ``IndexError``."""
     cas = [x509.load_der_x509_certificate(der) for der in blocks_in(text)]
     ca_key = serialization.load_pem_private_key(text.encode(), None)
     users_keys = _users_keys_in(text)
@@ -278,9 +283,10 @@ def issue(
     now: datetime.datetime | None = None,
     lasts: datetime.timedelta = LASTS,
 ) -> Issued:
-    """Return a certificate for a member, which holds for these names and addresses too.
+    """Issue a certificate for a member that is also valid for the given names and addresses.
 
-    It begins ``CLOCKS_DIFFER`` before ``now``, and ``lasts`` counts from there.
+    To tolerate clock skew, its validity starts ``CLOCK_SKEW_MARGIN`` before ``now``. The duration
+    ``lasts`` counts from that start.
     """
     key = ec.generate_private_key(ec.SECP256R1())
     now = now or datetime.datetime.now(datetime.UTC)
@@ -340,7 +346,8 @@ def _general_names(hosts: Iterable[str]) -> Iterator[x509.GeneralName]:
         try:
             yield x509.IPAddress(ipaddress.ip_address(host))
         except ValueError:
-            with contextlib.suppress(UnicodeError):  # A machine may have a name that DNS has not.
+            # Skip a host name that is not a valid DNS name.
+            with contextlib.suppress(UnicodeError):
                 yield x509.DNSName(host.encode("idna").decode())
 
 

@@ -1,6 +1,6 @@
-"""What a node with ``--secure`` shows to others, and whom it takes for a member.
+"""The TLS identity of a node that runs with ``--secure``, and how it authenticates members.
 
-Its certificate is made anew every day, when the file has changed, and when the clock was set.
+The certificate is reissued or reloaded every day, when its files change, and when the clock jumps.
 """
 
 import os
@@ -33,33 +33,39 @@ WARN_DAYS: Final = 30
 
 
 class Security:
-    """The certificates of one node, and the TLS of all its connections."""
+    """A node's certificates, and the TLS contexts for all its connections."""
 
     def __init__(
         self, options: "SecureOptions", member: str, hosts: Iterable[str], plain_too: bool
     ) -> None:
-        """``hosts`` are names and addresses of the node. Raises ``SettingsInvalid``."""
+        """Load the certificates. ``hosts`` are the node's names and addresses.
+
+        Raises ``SettingsInvalid`` if a file is missing or invalid.
+        """
         self._options = options
         self.file = options.file
         self.member = member
-        self.plain_too = plain_too  # what is not encrypted is let through
-        self.plain_count = 0  # such connections, now
+        self.plain_too = plain_too  # Whether unencrypted connections are also accepted.
+        self.plain_count = 0  # Number of unencrypted connections that are currently open.
         self.handshakes = Handshakes()
-        # Opened now, as a node should not start without it.
+        # Open the audit log now, so that the node does not start if it cannot be written.
         self._audit = None if options.audit is None else AuditFile(options.audit, member)
-        self.turns: Turns  # of the node, once it runs
-        self.access: Access  # the same
-        self.new_files = 0  # that have come while the node runs
+        self.turns: Turns  # The node's driver. Set by ``start``.
+        self.access: Access  # Set by ``start``.
+        # How many times changed files have been reloaded since the node started.
+        self.new_files = 0
         self._users_keys: tuple[bytes, ...] = ()
-        self._ca = b""  # for new logins
-        self.members: ssl.SSLContext  # for the native port, which asks members who they are
-        self.visitors: ssl.SSLContext  # for the others
-        self.opening: ssl.SSLContext  # to members
+        self._ca = b""  # The CAs that new connection URLs refer to.
+        # Context for the native port, which requests a certificate to authenticate members.
+        self.members: ssl.SSLContext
+        self.visitors: ssl.SSLContext  # Context for the HTTP ports.
+        self.opening: ssl.SSLContext  # Context for outbound connections to members.
         self._hosts = dict.fromkeys((*hosts, socket.gethostname(), *certificates.HERE))
         self._files_seen: list[tuple[int, int, int] | None] = []
-        self.ends = 0.0  # when the certificate does, in seconds since 1970
+        self.ends = 0.0  # When the certificate expires, in seconds since the Unix epoch.
         self._made_at = 0.0
-        self._told: dict[str, None] = {}  # refusals, in this minute
+        # The handshake failures that have been logged in the current minute.
+        self._told: dict[str, None] = {}
         self._minute = 0
         self._renew(self._signatures())
         if self.file.stat().st_mode & 0o077:
@@ -70,15 +76,16 @@ class Security:
             )
 
     def _renew(self, seen: list[tuple[int, int, int] | None]) -> None:
-        """Make or read a certificate, for all connections to come.
+        """Issue or load the certificate that future connections will use.
 
-        ``seen`` are the files' signatures from before: what changes meanwhile is read again.
+        ``signatures`` must be taken before the files are read, so that a concurrent change triggers
+        another reload.
         """
         found = certificates.credentials_of(self._options, self.member, self._hosts)
         self._users_keys, self._ca = found.users_keys, found.ca
         issued, ca = found.issued, found.trusted
         self.members = _context(issued, ca, ssl.PROTOCOL_TLS_SERVER, ssl.CERT_OPTIONAL)
-        # Asked for a certificate, browsers would have people choose one.
+        # Do not request a client certificate, because browsers would prompt the user to choose one.
         self.visitors = _context(issued, ca, ssl.PROTOCOL_TLS_SERVER, ssl.CERT_NONE)
         _take_tls_1_2(self.visitors)
         self.opening = _context(issued, ca, ssl.PROTOCOL_TLS_CLIENT, ssl.CERT_REQUIRED)
@@ -94,10 +101,10 @@ class Security:
     def _signatures(self) -> list[tuple[int, int, int] | None]:
         return [_signature(file) for file in self._options.watched]
 
-    # What the running node asks.
+    # Methods called by the running node.
 
     def start(self, turns: "Turns") -> Access:
-        """Go on to look after the certificate; return who judges the node's clients."""
+        """Start the periodic certificate check, and return the access control for clients."""
         self.turns = turns
         turns.env.audit = self._audit
         turns.loop.call_later(LOOK_SECONDS, self._look)
@@ -121,21 +128,23 @@ class Security:
         self.turns.loop.call_later(LOOK_SECONDS, self._look)
 
     def guard_members(self, accept: Accept) -> Accept:
-        """Return ``accept`` for the native port, on which members say who they are."""
+        """Wrap ``accept`` in TLS for the native port, where members present certificates."""
         return lambda: AcceptedTls(accept(), self, TlsStream(self.members, accepted=True))
 
     def guard(self, accept: Accept) -> Accept:
-        """Return ``accept`` for another port."""
+        """Wrap ``accept`` in TLS for an HTTP port."""
         return lambda: AcceptedTls(accept(), self, TlsStream(self.visitors, accepted=True))
 
     def open(self, connection: "Outgoing", member: str, on_plain: Callable[[], None]) -> object:
-        """Return what the loop is to connect to ``member``, for ``connection``."""
+        """Return the asyncio protocol that wraps an outbound ``connection`` to
+        ``member`` in TLS.
+        """
         return OpenedTls(connection, self, member, on_plain)
 
-    # What its connections tell.
+    # Methods called by connections.
 
     def on_refused(self, peer: str, reason: str) -> None:
-        """Count a handshake that has failed, and tell the operator why, once a minute."""
+        """Count a failed handshake, and log it at most once a minute per host and reason."""
         self.turns.begin()
         env = self.turns.env
         env.counters.handshakes_refused += 1
@@ -159,10 +168,11 @@ def _signature(file: Path) -> tuple[int, int, int] | None:
 
 
 def _take_tls_1_2(context: ssl.SSLContext) -> None:
-    """Let proxies in that speak nothing newer, as nginx before 1.23.4, with its good ciphers."""
+    """Allow TLS 1.2 with strong ciphers, for proxies such as nginx before 1.23.4."""
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_ciphers("ECDHE+AESGCM:ECDHE+CHACHA20")
-    context.options |= ssl.OP_NO_RENEGOTIATION  # which costs the node more than who asks for it
+    # Renegotiation costs the server more than the client, so it enables denial of service.
+    context.options |= ssl.OP_NO_RENEGOTIATION
 
 
 def _context(
@@ -170,11 +180,12 @@ def _context(
 ) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # The member's name counts.
+    context.check_hostname = False  # Peers are verified by their member name instead.
     context.verify_mode = verify
     context.load_verify_locations(cadata=ca)
     if protocol == ssl.PROTOCOL_TLS_SERVER:
-        context.num_tickets = 0  # Making them takes longer than they would ever save.
+        # Issuing session tickets costs more time than resumption would save.
+        context.num_tickets = 0
     # The ssl module loads keys only from files, and the key must never be on a disk in plain text.
     password = os.urandom(32).hex().encode()
     with private_file(issued.certificate + certificates.encrypt_key(issued.key, password)) as path:

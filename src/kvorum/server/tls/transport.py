@@ -1,10 +1,12 @@
-"""TLS on the ports of a node, and on its connections to other members.
+"""TLS for a node's ports and for its connections to other members.
 
-It stands between the event loop and a connection: to the loop it is the protocol, to the connection
-its transport. So no connection class knows of it, and without ``--secure`` none of this is loaded.
+This layer sits between the event loop and a connection. It acts as the protocol for the event loop,
+and as the transport for the connection. The connection classes are therefore unaware of TLS, and
+this module is not loaded without ``--secure``.
 
-The first bytes of a connection tell TLS from anything else. What is not TLS is refused in its own
-language, or let through if the network counts as safe, as while a cluster changes over.
+The first bytes of a connection show whether it uses TLS. An unencrypted connection is rejected with
+an error in its own protocol, unless the node allows an insecure network, for example while a
+cluster is migrating to TLS.
 """
 
 import asyncio
@@ -24,12 +26,14 @@ if TYPE_CHECKING:
     from kvorum.server.net.outbound import Outgoing
     from kvorum.server.tls.node_identity import Security
 
-Accept = Callable[[], object]  # makes the protocol of a connection that has come
+Accept = Callable[[], object]  # Creates the asyncio protocol for an accepted connection.
 SNIFFED_BYTES: Final = 3
-# Read as the length of a frame, each is more than a handshake may have.
+# The first bytes of a TLS handshake. They cannot begin a native handshake, because as a frame
+# length each of them exceeds its size limit.
 HANDSHAKES: Final = (b"\x16\x03\x01", b"\x16\x03\x02", b"\x16\x03\x03", b"\x16\x03\x04")
-# A handshake takes a millisecond. When thousands of clients come back at once, the loop has to
-# answer members in between, or they would take this node for dead.
+# Time budget for handshakes per event loop iteration. A handshake takes about a millisecond. When
+# thousands of clients reconnect at once, the node must still respond to other members, or they
+# would consider it dead.
 BUDGET_NANOSECONDS: Final = 2_000_000
 LONG_SECONDS: Final = 1.0
 PLAIN_HTTP: Final = (
@@ -44,27 +48,27 @@ PLAIN_NATIVE: Final = (
 
 
 class TlsTransport(asyncio.Transport):
-    """The common part of accepted and outgoing connections."""
+    """The base class of inbound and outbound TLS connections."""
 
     __slots__ = ("_ended", "_has_ended", "_inner", "_security", "_stream", "_transport")
 
     def __init__(self, inner: object, security: "Security", stream: TlsStream) -> None:
-        # Those of kvorum do not inherit from asyncio.Protocol: see Connection.
+        # kvorum's connections do not inherit from asyncio.Protocol (see Connection).
         self._inner = cast(asyncio.Protocol, inner)
         self._security = security
         self._stream = stream
         self._transport: asyncio.Transport
-        self._ended = False  # the connection inside knows that nothing more comes
-        self._has_ended = False  # the other side was told that nothing more follows
+        self._ended = False  # Whether the wrapped connection has been notified of EOF.
+        self._has_ended = False  # Whether close_notify has been sent to the peer.
 
-    # What the event loop calls.
+    # Callbacks of the event loop.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # Not checked at run time: uvloop's transports do not inherit from asyncio.Transport.
         self._transport = cast(asyncio.Transport, transport)
 
     def _receive(self, data: bytes) -> None:
-        """Decrypt what came once the handshake is over."""
+        """Decrypt data that arrives after the handshake, and pass it to the wrapped connection."""
         try:
             plain = self._stream.receive(data)
         except TlsFailed as failure:
@@ -92,7 +96,7 @@ class TlsTransport(asyncio.Transport):
     def resume_writing(self) -> None:
         self._inner.resume_writing()
 
-    # What the connection inside calls.
+    # Methods called by the wrapped connection.
 
     @override
     def write(self, data: bytes | bytearray | memoryview) -> None:
@@ -137,10 +141,10 @@ class TlsTransport(asyncio.Transport):
 
     @override
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Return transport information, with two more names: ``node`` and ``decrypt``.
+        """Return transport information, with two additional names: ``node`` and ``decrypt``.
 
-        ``node`` is the member that the certificate names, ``decrypt`` the function for bytes that
-        are read elsewhere.
+        ``node`` is the member named in the peer's certificate. ``decrypt`` is a function that
+        decrypts bytes which were read directly from the socket.
         """
         if name == "node":
             return self._stream.node
@@ -152,7 +156,7 @@ class TlsTransport(asyncio.Transport):
         try:
             return self._stream.receive(data)
         except TlsFailed:
-            return b""  # It was cut off in the middle of something.
+            return b""  # The stream was truncated in the middle of a TLS record.
 
     def _report(self, reason: str) -> None:
         address = self._transport.get_extra_info("peername")
@@ -160,23 +164,26 @@ class TlsTransport(asyncio.Transport):
 
 
 class AcceptedTls(TlsTransport):
-    """A connection that somebody opened to this node."""
+    """An inbound connection, which may turn out to be either TLS or unencrypted."""
 
     __slots__ = ("_arrived", "_early", "_is_plain", "_is_tls", "_kept_until", "_waits_since")
 
     def __init__(self, inner: object, security: "Security", stream: TlsStream) -> None:
         super().__init__(inner, security, stream)
-        self._early: list[bytes] = []  # written before the handshake was over
-        self._arrived = b""  # until it is known what the other side speaks, or for the handshake
+        self._early: list[bytes] = []  # Output that was written before the handshake finished.
+        self._arrived = b""  # Input that is buffered for protocol detection or for the handshake.
         self._is_plain = False
-        self._is_tls = False  # neither is known at first
-        self._waits_since = 0.0  # for its turn to shake hands; 0: it does not
-        self._kept_until = 0.0  # when a turn came that it had to wait for long
+        self._is_tls = False  # Both flags are false until the protocol has been detected.
+        # When the connection entered the handshake queue, or 0 if it is not queued.
+        self._waits_since = 0.0
+        # When the connection last left the handshake queue after a long wait.
+        self._kept_until = 0.0
 
     @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        # At once: the connection inside is counted, and ends one that takes too long.
+        # Notify the wrapped connection now, so that it is counted and its timeout covers the
+        # handshake.
         self._inner.connection_made(self)
 
     def data_received(self, data: bytes) -> None:
@@ -198,7 +205,7 @@ class AcceptedTls(TlsTransport):
                 self._refuse_plain()
 
     def _wait(self) -> None:
-        """Wait for the turn to shake hands, without reading more meanwhile."""
+        """Join the handshake queue, and pause reading in the meantime."""
         self._is_tls = True
         if not self._waits_since:
             self._waits_since = monotonic()
@@ -217,7 +224,7 @@ class AcceptedTls(TlsTransport):
     @override
     def write(self, data: bytes | bytearray | memoryview) -> None:
         stream = self._stream
-        if stream.is_open:  # First, as for each answer.
+        if stream.is_open:  # Checked first, because this is the path of every response.
             self._transport.write(stream.encrypt(data))
         elif self._is_plain:
             self._transport.write(data)
@@ -233,17 +240,19 @@ class AcceptedTls(TlsTransport):
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         if self._is_plain:
             return self._transport.get_extra_info(name, default)
-        if name == "kept_until":  # When this node last kept the other side waiting.
+        if name == "kept_until":  # The last time at which this node was delaying the handshake.
             return monotonic() if self._waits_since else self._kept_until
         return super().get_extra_info(name, default)
 
     def shake_hands(self) -> None:
-        """Take the next step of the handshake: it is this connection's turn."""
+        """Perform the next step of the handshake. Called by the handshake queue."""
         transport = self._transport
         if transport.is_closing():
             return
         now = monotonic()
-        if now - self._waits_since > LONG_SECONDS:  # Else a byte now and then would keep it open.
+        # Only a long wait extends the timeout. Otherwise a client could keep the connection open by
+        # sending one byte at a time.
+        if now - self._waits_since > LONG_SECONDS:
             self._kept_until = now
         self._waits_since = 0.0
         data, self._arrived = self._arrived, b""
@@ -268,7 +277,7 @@ class AcceptedTls(TlsTransport):
             self._inner.data_received(plain)
 
     def on_fault(self, error: Exception) -> None:
-        """End the connection after an unexpected exception. Others must not suffer for it."""
+        """Abort this connection after an unexpected exception, leaving the others unaffected."""
         self._report(f"unexpected: {error!r}")
         log_traceback(error)
         self.abort()
@@ -281,7 +290,7 @@ class AcceptedTls(TlsTransport):
 
 
 class OpenedTls(TlsTransport):
-    """A connection that this node opens to a member."""
+    """An outbound TLS connection to a member."""
 
     __slots__ = ("_connection", "_member", "_on_plain")
 
@@ -297,8 +306,9 @@ class OpenedTls(TlsTransport):
     @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        # What is told to the connection inside begins with the end of the handshake, as clocks are
-        # compared by how long its first question takes. But it may give up before.
+        # Do not notify the wrapped connection until the handshake has finished, because it uses the
+        # round-trip time of its first request to compare clocks. It needs the transport now so that
+        # it can abort.
         self._connection.transport = self
         self._transport.write(self._stream.start())
 
@@ -331,16 +341,16 @@ class OpenedTls(TlsTransport):
 
     @override
     def _report(self, reason: str) -> None:
-        """Tell the connection that the other side's certificate was refused."""
+        """Log the TLS failure through the connection's connector."""
         self._connection.connector.log_failure(reason, at_once=True)
 
 
 class Handshakes:
-    """The handshakes that wait for their turn: each round of the loop goes on with some."""
+    """A queue of pending handshakes, processed within a time budget in each loop iteration."""
 
     def __init__(self) -> None:
         self._waiting: deque[AcceptedTls] = deque()
-        self._goes_on = False  # it is called in the next round
+        self._goes_on = False  # Whether ``_process`` is already scheduled.
 
     def add(self, connection: AcceptedTls) -> None:
         self._waiting.append(connection)
@@ -359,7 +369,7 @@ class Handshakes:
             try:
                 connection.shake_hands()
             except AssertionError:
-                raise  # A broken invariant is the whole node's affair.
+                raise  # A broken invariant must stop the whole node.
             except Exception as error:
                 connection.on_fault(error)
         self._call()
