@@ -64,7 +64,7 @@ def migrate(
     if not has_data(data):
         raise SettingsInvalid(f"{data} is not a node's data directory")
     if target == VOLATILE:
-        raise SettingsInvalid("the memory engine keeps nothing: choose another one")
+        raise SettingsInvalid("the memory engine does not persist data: choose another engine")
     find_engine(target)
     try:
         with closing(DiskFolder(str(data / STORE_FOLDER))) as files:

@@ -44,7 +44,9 @@ def engine_names() -> list[str]:
 def check_name(name: str) -> None:
     """Raise ``ValueError`` if no engine has this name."""
     if name not in OWN and name != VOLATILE and name not in published():
-        raise ValueError(f"engine {name!r} is unknown; there are {', '.join(engine_names())}")
+        raise ValueError(
+            f"engine {name!r} is unknown; the known engines are {', '.join(engine_names())}"
+        )
 
 
 def find_engine(name: str) -> type[Engine]:
@@ -60,7 +62,9 @@ def find_engine(name: str) -> type[Engine]:
     if name not in OWN:
         found = published()[name].load()
         if not (isinstance(found, type) and issubclass(found, Engine)):
-            raise SettingsInvalid(f"the entry point {name!r} of {GROUP} names no storage engine")
+            raise SettingsInvalid(
+                f"the entry point {name!r} of {GROUP} does not refer to a storage engine class"
+            )
         return found
     place, package, extra = OWN[name]
     module, _, kind = place.partition(":")
@@ -82,8 +86,8 @@ def open_engine(name: str, folder: str, url: str) -> Engine:
     kind = find_engine(name)
     if not kind.capabilities.file and not url:
         raise SettingsInvalid(
-            f"the engine {name} keeps its data in a server: say where, with the setting engine_url "
-            "or the environment variable KVORUM_ENGINE_URL"
+            f"the engine {name} keeps its data in a database server: specify the server with the "
+            "setting engine_url or the environment variable KVORUM_ENGINE_URL"
         )
     make = cast("Callable[[str], Engine]", kind)
     return make(folder if kind.capabilities.file else url)

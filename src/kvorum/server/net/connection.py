@@ -366,7 +366,7 @@ class Accepted(FrameConnection):
             self._arm_unread()
         else:
             self.turns.begin()
-            self.cut_off("it does not read its answers")
+            self.cut_off("the client does not read its responses")
 
     def _on_patience(self) -> None:
         if self.closed or self._accepted.is_established:
@@ -379,4 +379,6 @@ class Accepted(FrameConnection):
             self._timer = self.turns.loop.call_later(HELLO_SECONDS, self._on_patience)
         else:
             self.turns.begin()
-            self._accepted.on_handshake_timeout(f"no Hello came within {HELLO_SECONDS} seconds")
+            self._accepted.on_handshake_timeout(
+                f"no Hello message arrived within {HELLO_SECONDS} seconds"
+            )

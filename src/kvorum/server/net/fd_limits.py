@@ -51,8 +51,8 @@ class OpenFiles:
         self._ports: list[Port] = []
         if self.connections_max < CONNECTIONS_LEAST:
             raise SettingsInvalid(
-                f"this process may open {limit} files, too few for a node with {members} others: "
-                f"{HOW_TO_RAISE}"
+                f"this process may open only {limit} files, too few for a node with {members} "
+                f"peers: {HOW_TO_RAISE}"
             )
 
     def share(self, port: Port) -> None:
@@ -66,7 +66,8 @@ class OpenFiles:
         while (count := sum(port.clients_open for port in self._ports)) >= self.connections_max:
             fullest = max(self._ports, key=lambda port: port.clients_open)
             fullest.make_room(
-                f"{count} connections are open, and no more files are left for them: {HOW_TO_RAISE}"
+                f"{count} connections are open, and no more file descriptors are available: "
+                f"{HOW_TO_RAISE}"
             )
 
 

@@ -42,14 +42,17 @@ def listen(wanted: Address, node: str) -> list[socket.socket]:
             except OSError as error:
                 if error.errno == errno.EADDRINUSE:
                     text = f"port {wanted.port} on {wanted.host} is in use by another program"
-                    raise InUse(f"{text}; stop that, or give node {node} another port") from error
+                    raise InUse(
+                        f"{text}; stop that program, or give node {node} another port"
+                    ) from error
                 if error.errno not in MISSING:
                     raise SettingsInvalid(f"cannot listen on {wanted}: {error}") from error
                 missing.append(str(address[0]))
         if not sockets:
             raise NotNow(
                 f"cannot listen on {wanted} yet: no interface of this machine has the address "
-                f"{' or '.join(missing)}. If one is to get it, start the node again then"
+                f"{' or '.join(missing)}. Check the address, or start the node again when the "
+                "interface is up"
             )
     except BaseException:
         for one in sockets:
@@ -65,9 +68,9 @@ def check_reachable(members: Sequence[Member]) -> None:
     for each in members if here else ():
         if each not in here and not _is_ours(each.host):
             raise SettingsInvalid(
-                f"only its own machine can reach node {here[0].name} at {here[0].address}, and "
-                f"{each.name} is elsewhere. Give {here[0].name} the address at which other nodes "
-                "and clients reach it"
+                f"only its own machine can reach node {here[0].name} at {here[0].address}, but "
+                f"{each.name} is on another machine. Give {here[0].name} an address at which "
+                "other nodes and clients can reach it"
             )
 
 

@@ -83,7 +83,7 @@ class Outgoing(FrameConnection):
     @override
     def flush(self) -> None:
         super().flush()
-        self.bound_unread("it does not read what it is sent")
+        self.bound_unread("the peer does not read the data that is sent to it")
 
     @override
     def on_closed(self) -> None:
@@ -149,7 +149,7 @@ class OutgoingPeers(PeerConnections):
         except (Unreachable, OSError, TimeoutError) as error:
             self._turns.begin()
             refused = isinstance(error, Unreachable) and error.refused
-            reason = str(error) or "no answer to the connection attempt"
+            reason = str(error) or "the connection attempt timed out"
             connector.on_failed(attempt, reason, refused)
         else:
             self._turns.begin()

@@ -177,21 +177,23 @@ def credentials_of(options: "SecureOptions", member: str, hosts: Iterable[str]) 
         return Credentials(issued, cluster.trusted, ca, cluster.users_keys, ends, True)
     else:
         raise SettingsInvalid(
-            f"--secure {file}: has a CA without its key; give this node's certificate with "
-            "--certificate FILE --key FILE"
+            f"--secure {file}: the file has a CA without its key; give this node's certificate "
+            "with --certificate FILE --key FILE"
         )
     try:
         own = x509.load_der_x509_certificate(chain[0])
         private = serialization.load_pem_private_key(key.encode(), None)
         users_keys = _users_keys_in(text)
     except (ValueError, TypeError, IndexError, UnsupportedAlgorithm):
-        raise SettingsInvalid(f"{source}: has no whole certificate and key") from None
+        raise SettingsInvalid(
+            f"{source}: the certificate or its key is missing or damaged"
+        ) from None
     if own.public_key() != private.public_key():
-        raise SettingsInvalid(f"{source}: the key is not that of the certificate")
+        raise SettingsInvalid(f"{source}: the key does not match the certificate")
     if NODE_URI + member not in _uris_of(own):
         raise SettingsInvalid(
-            f"{source}: is not for node {member}: a certificate for it has the URI "
-            f"{NODE_URI}{member} among its alternative names"
+            f"{source}: the certificate is not for node {member}: it must have the URI "
+            f"{NODE_URI}{member} among its subject alternative names"
         )
     issued = Issued("".join(map(pem_of, chain)).encode(), _pem_of(private))
     trusted = b"".join(blocks_in(text))
@@ -237,18 +239,24 @@ def read_cluster_file(file: Path) -> ClusterFile:
 
 def _cluster_in(text: str, file: Path) -> ClusterFile:
     if f"BEGIN {NODE}" in text:
-        raise SettingsInvalid(f"{file} is one node's, and cannot make certificates")
+        raise SettingsInvalid(
+            f"{file} belongs to a single node and cannot issue certificates; use the "
+            "cluster's cluster.pem"
+        )
     if "PRIVATE KEY-----" not in text and USERS_KEY in text:
-        raise SettingsInvalid(f"{file} has a CA without its key: have that CA make certificates")
+        raise SettingsInvalid(
+            f"{file} has a CA without its key, so it cannot issue certificates: request them "
+            "from that CA"
+        )
     try:
         found = _decode(text)
     except (ValueError, TypeError, IndexError):  # An encrypted key raises TypeError.
         raise SettingsInvalid(
-            f"--secure {file}: is not a whole cluster.pem; copy it again from another node, or "
-            "make one for a new cluster with kvorum secure init"
+            f"--secure {file}: the file is not a complete cluster.pem; copy it again from "
+            "another node, or create one for a new cluster with kvorum secure init"
         ) from None
     if found.ca.public_key() != found.ca_key.public_key():
-        raise SettingsInvalid(f"--secure {file}: has the certificate of one CA and another's key")
+        raise SettingsInvalid(f"--secure {file}: the CA's key does not match its certificate")
     return found
 
 
@@ -258,7 +266,7 @@ def _decode(text: str) -> ClusterFile:
     ca_key = serialization.load_pem_private_key(text.encode(), None)
     users_keys = _users_keys_in(text)
     if not isinstance(ca_key, ec.EllipticCurvePrivateKey):
-        raise ValueError("it is another kind of key")
+        raise ValueError("the CA's key is not an elliptic curve key")
     if len(cas) == 1:
         return ClusterFile(cas[0], ca_key, users_keys)
     [bridge] = blocks_in(text, BRIDGE)

@@ -95,7 +95,9 @@ class Security:
         days = int((self.ends - self._made_at) // RENEW_SECONDS)
         if not found.is_own and days < WARN_DAYS:
             structlog.get_logger("kvorum").warning(
-                "certificate_ends", days=days, advice="replace its file; the node takes it over"
+                "certificate_ends",
+                days=days,
+                advice="replace the certificate file; the node reloads it without a restart",
             )
 
     def _signatures(self) -> list[tuple[int, int, int] | None]:

@@ -42,8 +42,8 @@ PLAIN_HTTP: Final = (
     b"curl --cacert ca.pem https://...    # kvorum secure ca > ca.pem\n"
 )
 PLAIN_NATIVE: Final = (
-    "this cluster takes only TLS: set KVORUM_SECURE to its cluster.pem or ca.pem, or put its "
-    "kvorum:// address into KVORUM_NODES"
+    "this cluster accepts only TLS connections: set KVORUM_SECURE to its cluster.pem or ca.pem, "
+    "or put its kvorum:// address into KVORUM_NODES"
 )
 
 
@@ -283,7 +283,7 @@ class AcceptedTls(TlsTransport):
         self.abort()
 
     def _refuse_plain(self) -> None:
-        self._report("it speaks no TLS")
+        self._report("the peer does not use TLS")
         is_http = self._arrived[:SNIFFED_BYTES] in [start[:SNIFFED_BYTES] for start in HTTP_STARTS]
         self._transport.write(PLAIN_HTTP if is_http else encode(Reject("tls", PLAIN_NATIVE)))
         self._transport.close()
@@ -323,7 +323,9 @@ class OpenedTls(TlsTransport):
         try:
             plain = stream.receive(data)
             if stream.is_open and stream.node != self._member:
-                raise TlsFailed(f"the node there is {stream.node or 'none'}, not {self._member}")
+                raise TlsFailed(
+                    f"the peer's certificate is for {stream.node or 'no node'}, not {self._member}"
+                )
         except TlsFailed as failure:
             if self._security.plain_too:
                 self._on_plain()
