@@ -16,8 +16,8 @@ from kvorum.protocol.connections.authorization import Caller
 from kvorum.protocol.connections.inbound import InboundSession
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.requests.validation import TOO_MANY_IN_FLIGHT
-from kvorum.server.net.connection import Accepted
-from kvorum.server.node_driver import Turns
+from kvorum.server.net.connection import InboundConnection
+from kvorum.server.node_driver import NodeDriver
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import TableDrop
 from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
@@ -59,7 +59,7 @@ class _SingleCall(HttpConnection):
 class NativeCalls:
     """The DynamoDB operations that one node is running for native clients."""
 
-    def __init__(self, turns: Turns) -> None:
+    def __init__(self, turns: NodeDriver) -> None:
         self._turns = turns
         self._api = DynamoApi(turns, turns.node.config, loopback=True)
         self._api.stalls.start()
@@ -151,7 +151,7 @@ class NativeCalls:
 
 def _caller_of(client: ClientChannel) -> Caller | None:
     """Return the user of a native connection, or None if it needs no authentication."""
-    if not isinstance(client, Accepted) or not isinstance(client.session, InboundSession):
+    if not isinstance(client, InboundConnection) or not isinstance(client.session, InboundSession):
         # Without the session there is no way to know whose rights apply.
         raise Overloaded("this node cannot run DynamoDB operations at the moment; try again")
     return client.session.caller

@@ -21,7 +21,7 @@ from kvorum.overrides import override
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature
 from kvorum.protocol.request_handlers import RequestHandler, anybody
-from kvorum.server.node_driver import Turns
+from kvorum.server.node_driver import NodeDriver
 from kvorum.wire.messages import Message, TableCreate, TableDrop, TableQuery, TableSet
 from kvorum.wire.messages.dynamodb import DynamoQuery
 
@@ -32,14 +32,14 @@ if TYPE_CHECKING:
 class NativePort(Feature):
     """The node feature through which native clients reach DynamoDB tables."""
 
-    def __init__(self, turns: Turns) -> None:
+    def __init__(self, turns: NodeDriver) -> None:
         self._turns = turns
         self._registry = turns.node.registry
         self._core_handlers = dict(turns.node.request_handlers)
         self._has_calls = False
 
     @classmethod
-    def add_to(cls, turns: Turns) -> None:
+    def add_to(cls, turns: NodeDriver) -> None:
         """Add this feature and the API's leader functions to a node that has no connections yet."""
         register_functions()
         feature = cls(turns)

@@ -16,7 +16,7 @@ from kvorum.errors import FAILURES
 from kvorum.http.errors import HttpProblem
 from kvorum.http.server import HttpServer
 from kvorum.overrides import override
-from kvorum.server.node_driver import Turns
+from kvorum.server.node_driver import NodeDriver
 
 # HTTP errors that are not the client's fault. They are reported so that SDKs retry.
 TRANSIENT_PROBLEMS: Final = ("stopping", "overloaded", "request_timeout")
@@ -30,7 +30,7 @@ CORS_HEADERS: Final = (
 class ApiServerState(HttpServer):
     """The part of the DynamoDB API server that calls use. ``DynamoApi`` adds request routing."""
 
-    def __init__(self, turns: Turns, config: NodeConfig, loopback: bool) -> None:
+    def __init__(self, turns: NodeDriver, config: NodeConfig, loopback: bool) -> None:
         super().__init__(turns, config, loopback)
         self.catalog = Catalog(turns)
         self.backfills = BackfillSchedule()

@@ -21,7 +21,7 @@ from kvorum.http.exchange import FixedExchange, HttpExchange, HttpResponse
 from kvorum.http.headers import Headers
 from kvorum.model.cluster.host_checks import is_loopback
 from kvorum.overrides import override
-from kvorum.server.node_driver import Turns
+from kvorum.server.node_driver import NodeDriver
 from kvorum.server.process import RunningNode
 
 # The metric label for unknown operations and for requests that the HTTP layer rejects.
@@ -44,7 +44,7 @@ class DynamoApi(ApiServerState):
     event = "listening_dynamodb"
     single_headers = (b"authorization", b"x-amz-target")
 
-    def __init__(self, turns: Turns, config: NodeConfig, loopback: bool) -> None:
+    def __init__(self, turns: NodeDriver, config: NodeConfig, loopback: bool) -> None:
         super().__init__(turns, config, loopback)
         self.maintenance = Maintenance(self)
 

@@ -7,7 +7,7 @@ although the cluster may have applied the retries and already forgotten their id
 
 from typing import Final
 
-from kvorum.server.node_driver import Turns
+from kvorum.server.node_driver import NodeDriver
 
 TICK_SECONDS: Final = 1.0
 # For this long after a stall, a request may still come from the kernel's buffers.
@@ -17,7 +17,7 @@ DRAIN_TIME_US: Final = 2_000_000
 class StallDetector:
     """Notices when the event loop has not run for longer than the retry window."""
 
-    def __init__(self, turns: Turns) -> None:
+    def __init__(self, turns: NodeDriver) -> None:
         self._turns = turns
         self._limit_us = turns.node.config.retry_window_ms * 1000 + int(TICK_SECONDS * 1_000_000)
         self._is_started = False

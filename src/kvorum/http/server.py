@@ -22,7 +22,7 @@ from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import HttpExchange, HttpResponse
 from kvorum.http.headers import Headers, is_local_host
 from kvorum.server.net.listen import serve, stop_listening
-from kvorum.server.node_driver import Turns
+from kvorum.server.node_driver import NodeDriver
 from kvorum.server.process import RunningNode
 
 TIMEOUT_CHECK_SECONDS: Final = 1.0
@@ -40,7 +40,7 @@ class HttpServer(ABC):
     # If true, the port keeps serving until the node has stopped, and does not delay the shutdown.
     outlasts_requests: ClassVar[bool] = False
 
-    def __init__(self, turns: Turns, config: NodeConfig, loopback: bool) -> None:
+    def __init__(self, turns: NodeDriver, config: NodeConfig, loopback: bool) -> None:
         self.turns = turns
         self.config = config
         self.access = turns.accepted.access  # None if no authentication is required.

@@ -30,7 +30,7 @@ from kvorum.rest.responses import Names, answer_problem
 from kvorum.rest.routes import ROUTES, allowed, need_of, openapi
 from kvorum.rest.tables import JSON_FIELDS
 from kvorum.rest.url_parsing import INDEX, OPENAPI, TABLE, parse_target
-from kvorum.server.node_driver import Turns
+from kvorum.server.node_driver import NodeDriver
 from kvorum.server.process import RunningNode
 
 # For programs whose address of DynamoDB leads here; their SDKs show the message.
@@ -45,7 +45,7 @@ FOR_DYNAMODB: Final = HttpResponse(
 class RestApi(HttpServer):
     """The REST API of one node."""
 
-    def __init__(self, turns: Turns, config: NodeConfig, loopback: bool) -> None:
+    def __init__(self, turns: NodeDriver, config: NodeConfig, loopback: bool) -> None:
         super().__init__(turns, config, loopback)
         self.single_headers = SINGLE if self.access is None else (*SINGLE, b"authorization")
         self.put_ids = PutIds(turns.env.entropy)

@@ -79,8 +79,8 @@ class ServerEnvironment(Environment):
     def entropy(self, size: int) -> bytes:
         if len(self._random_bytes) < size:  # Fetch random bytes in bulk to save system calls.
             self._random_bytes = os.urandom(size + RANDOM_BYTES)
-        drawn, self._random_bytes = self._random_bytes[:size], self._random_bytes[size:]
-        return drawn
+        result, self._random_bytes = self._random_bytes[:size], self._random_bytes[size:]
+        return result
 
     @override
     def resources(self) -> tuple[int, int]:

@@ -24,7 +24,7 @@ STANDARD_OUTPUT: Final = 1  # File descriptor numbers.
 STANDARD_ERROR: Final = 2
 
 
-class _Outlet:
+class _NonBlockingStderr:
     """A writer for standard error that drops events instead of blocking or raising.
 
     The log's disk may be full, or the process that reads the log may have exited or stalled. None
@@ -37,8 +37,8 @@ class _Outlet:
         self._line = ""
         self._rest = b""  # The unwritten remainder of a partly written event.
         self._lost = 0  # Number of events dropped since the last event that was written.
-        self._room = select.poll()
-        self._room.register(STANDARD_ERROR, select.POLLOUT)
+        self._poller = select.poll()
+        self._poller.register(STANDARD_ERROR, select.POLLOUT)
 
     def write(self, text: str) -> None:
         self._line += text
@@ -48,25 +48,25 @@ class _Outlet:
         event = self._line.encode(self._encoding, "backslashreplace")
         self._line = ""
         self._lost += 1
-        self._write_on()
+        self._write_pending()
         if not self._rest:
             self._rest = event
-            self._write_on()
+            self._write_pending()
             if len(self._rest) < len(event):
                 self._lost = 0
             else:
                 self._rest = b""
 
-    def _write_on(self) -> None:
+    def _write_pending(self) -> None:
         """Write as much as possible without blocking. A writable pipe accepts
         ``PIPE_BUF`` bytes.
         """
         with contextlib.suppress(OSError):
-            while self._rest and self._room.poll(0):
+            while self._rest and self._poller.poll(0):
                 written = os.write(STANDARD_ERROR, self._rest[: select.PIPE_BUF])
                 self._rest = self._rest[written:]
 
-    def tell_lost(self, _logger: WrappedLogger, _method: str, event: EventDict) -> EventDict:
+    def add_lost_count(self, _logger: WrappedLogger, _method: str, event: EventDict) -> EventDict:
         if self._lost:
             event["events_lost"] = self._lost
         return event
@@ -93,20 +93,20 @@ def configure_logs(node: str, as_json: bool) -> None:
         event["node"] = node
         return event
 
-    outlet = _Outlet(sys.stderr.encoding)
+    stderr = _NonBlockingStderr(sys.stderr.encoding)
     structlog.configure(
         processors=[
             add_node,
-            outlet.tell_lost,
+            stderr.add_lost_count,
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="iso", utc=True),
             *renderers,
         ],
         wrapper_class=structlog.make_filtering_bound_logger(logging.INFO),
-        logger_factory=structlog.PrintLoggerFactory(cast(TextIO, outlet)),
+        logger_factory=structlog.PrintLoggerFactory(cast(TextIO, stderr)),
         cache_logger_on_first_use=True,
     )
-    _take_what_others_write()
+    _capture_other_output()
 
 
 class LogFile:
@@ -114,11 +114,11 @@ class LogFile:
 
     def __init__(self) -> None:
         self.path = ""
-        found = os.fstat(STANDARD_ERROR)
-        if stat.S_ISREG(found.st_mode):
+        status = os.fstat(STANDARD_ERROR)
+        if stat.S_ISREG(status.st_mode):
             with contextlib.suppress(OSError):  # The file may have been deleted.
                 path = path_of_descriptor(STANDARD_ERROR)
-                if os.path.samestat(os.stat(path), found):
+                if os.path.samestat(os.stat(path), status):
                     self.path = path
 
     def reopen(self) -> bool:
@@ -147,8 +147,8 @@ def log_traceback(error: BaseException) -> None:
     structlog.get_logger("kvorum").error("traceback", error=repr(error), exc_info=error)
 
 
-def _take_what_others_write() -> None:
-    logging.basicConfig(handlers=[_LibraryLines()], level=logging.WARNING, force=True)
+def _capture_other_output() -> None:
+    logging.basicConfig(handlers=[_LibraryLogHandler()], level=logging.WARNING, force=True)
     logging.captureWarnings(True)
     sys.excepthook = _on_uncaught
     threading.excepthook = lambda end: _on_uncaught(
@@ -171,7 +171,7 @@ def _on_uncaught(
     )
 
 
-class _LibraryLines(logging.Handler):
+class _LibraryLogHandler(logging.Handler):
     """Forwards the log records of asyncio and other libraries to structlog."""
 
     @override

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 from kvorum.counters import OperationCounts, bucket_of
 from kvorum.protocol.connections.session import RefusedWrites
 from kvorum.protocol.node import Node
-from kvorum.server.disk.flush_threads import Committer
+from kvorum.server.disk.flush_threads import FlushThreads
 from kvorum.server.environment import ServerEnvironment
 from kvorum.server.net.connection import Listener
 
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from kvorum.server.net.connection import Connection
 
 
-class Turns:
+class NodeDriver:
     """Drives one node on an event loop, and connects it to its sockets and its disk.
 
     Other components refer to the driver as ``turns``, after the iterations that it runs.
@@ -42,18 +42,20 @@ class Turns:
         self.under_way = False
         self.arrived: list[tuple[Connection, bytes]] = []
         # Connections with work to do after all input has been processed.
-        self.put_off: list[Connection] = []
+        self.deferred: list[Connection] = []
         self.dirty: list[Connection] = []
         self.accepted = Listener(self, node.config)
-        self._alarm: TimerHandle | None = None
-        self._alarm_at = -1
+        self._timer: TimerHandle | None = None
+        self._timer_deadline = -1
         self._last_refusal = ""
         self._quarantines = 0  # Number of quarantined records that have been logged.
         self._refused_writes = RefusedWrites()
         # Histogram of event loop lag (how late timers fire), with the buckets of counters.py.
         self.lags = OperationCounts().durations
         env.call_turn = self.call_turn
-        self.committer = Committer(node.store.buffer, loop.call_soon_threadsafe, self.on_disk_news)
+        self.committer = FlushThreads(
+            node.store.buffer, loop.call_soon_threadsafe, self.on_storage_change
+        )
 
     def begin(self) -> None:
         """Start an iteration, unless one is already in progress."""
@@ -69,25 +71,25 @@ class Turns:
         self.arrived = []
         for connection, data in arrived:
             if not connection.closed:
-                connection.take_in(data)
+                connection.process_input(data)
         deadline = node.next_deadline()
         if 0 <= deadline <= env.now:
             node.advance()
-        while self.put_off:
-            put_off = self.put_off
-            self.put_off = []
-            for connection in put_off:
-                connection.go_on()
+        while self.deferred:
+            deferred = self.deferred
+            self.deferred = []
+            for connection in deferred:
+                connection.run_deferred()
         store = node.store
         if not store.end_turn():
             self._on_refused_write()
         while env.dirty or self.dirty:
             self._flush()
         self.under_way = False
-        if self.put_off:
+        if self.deferred:
             self.begin()  # Flushing has deferred more work, which needs another iteration.
         self.committer.wake()
-        self._arm()
+        self._schedule_timer()
 
     def _flush(self) -> None:
         now = self.env.now
@@ -111,24 +113,24 @@ class Turns:
             env.report("log_refused", reason=refusal)
         self._refused_writes.on_refused(self.node, self.dirty)
 
-    def _arm(self) -> None:
+    def _schedule_timer(self) -> None:
         deadline = self.node.next_deadline()
-        if deadline < 0 or (self._alarm is not None and 0 <= self._alarm_at <= deadline):
+        if deadline < 0 or (self._timer is not None and 0 <= self._timer_deadline <= deadline):
             return
-        if self._alarm is not None:
-            self._alarm.cancel()
-        self._alarm_at = deadline
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer_deadline = deadline
         delay = max(deadline - self.env.now, 0) / 1_000_000
-        self._alarm = self.loop.call_later(delay, self._ring)
+        self._timer = self.loop.call_later(delay, self._on_timer)
 
-    def _ring(self) -> None:
-        due = self._alarm_at
-        self._alarm = None
-        self._alarm_at = -1
+    def _on_timer(self) -> None:
+        due = self._timer_deadline
+        self._timer = None
+        self._timer_deadline = -1
         self.begin()
         self.lags[bucket_of(max(self.env.now - due, 0))] += 1
 
-    def on_disk_news(self) -> None:
+    def on_storage_change(self) -> None:
         """Handle the completion or failure of a sync or a flush."""
         self.begin()
         env = self.env
@@ -154,6 +156,6 @@ class Turns:
         job()
 
     def stop(self) -> None:
-        if self._alarm is not None:
-            self._alarm.cancel()
+        if self._timer is not None:
+            self._timer.cancel()
         self.committer.stop()

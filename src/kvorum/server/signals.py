@@ -63,12 +63,12 @@ class Signals:
         self._hung_up = False
         self._stopped_early = False
         self._stops = 0
-        self._before: dict[int, Any] = {}
+        self._previous_handlers: dict[int, Any] = {}
 
     def __enter__(self) -> Self:
         handlers = {signal.SIGTERM: self._on_early_stop, signal.SIGHUP: self._on_early_hangup}
         for number, handler in handlers.items():
-            self._before[number] = signal.signal(number, handler)
+            self._previous_handlers[number] = signal.signal(number, handler)
         return self
 
     def __exit__(
@@ -77,7 +77,7 @@ class Signals:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> bool:
-        for number, handler in self._before.items():
+        for number, handler in self._previous_handlers.items():
             signal.signal(number, handler)
         return kind is StoppedEarly  # Exit quietly, because the node has not started anything yet.
 

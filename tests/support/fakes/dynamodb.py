@@ -24,7 +24,7 @@ from kvorum.features.atomic.mutations import is_alive
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SPACE_HINTS, SPACE_RECORDS, TABLE_ID_OFFSET
 from kvorum.model.records.record import HEAD_BYTES, Value
 from kvorum.model.records.stored_record import record_of
-from kvorum.server.node_driver import Turns
+from kvorum.server.node_driver import NodeDriver
 from tests.support.fakes.http_node import Client, HttpNode, request
 from tests.support.fakes.recording import OneNode
 from tests.support.processes.http import Answer
@@ -127,7 +127,7 @@ class DynamoNode(HttpNode):
         self.open_port()
 
     def open_port(self) -> None:
-        self.api: Any = cast(Any, DynamoApi(cast(Turns, self.turns), self.one.config, True))
+        self.api: Any = cast(Any, DynamoApi(cast(NodeDriver, self.turns), self.one.config, True))
         self.api._threads = cast(Any, SimpleNamespace(submit=_Work))
 
     def call(self, operation: str, body: bytes, **headers: str) -> Answer:

@@ -9,7 +9,7 @@ from kvorum.config import NodeConfig
 from kvorum.http.connection import HttpConnection
 from kvorum.rest.api import RestApi
 from kvorum.server.net.connection import Connection
-from kvorum.server.node_driver import Turns
+from kvorum.server.node_driver import NodeDriver
 from tests.support.fakes.recording import OneNode
 from tests.support.processes.http import Answer
 
@@ -108,11 +108,11 @@ class FakeTurns:
         arrived, self.arrived = self.arrived, []
         for connection, data in arrived:
             if not connection.closed:
-                connection.take_in(data)
+                connection.process_input(data)
         while self.put_off:
             put_off, self.put_off = self.put_off, []
             for connection in put_off:
-                connection.go_on()
+                connection.run_deferred()
         while self.dirty:
             dirty, self.dirty = self.dirty, []
             for connection in dirty:
@@ -177,7 +177,7 @@ class HttpNode:
     ) -> None:
         self.one = one or OneNode(count=1, n=1, durable=False, config=config)
         self.turns = FakeTurns(self.one)
-        self.api = RestApi(cast(Turns, self.turns), self.one.config, loopback)
+        self.api = RestApi(cast(NodeDriver, self.turns), self.one.config, loopback)
 
     def client(self) -> Client:
         return Client(self)

@@ -82,7 +82,7 @@ def looks_at_its_files_often() -> None:
     """It takes over a new certificate sooner than others do."""
     from kvorum.server.tls import node_identity
 
-    node_identity.LOOK_SECONDS = 0.2
+    node_identity.FILE_CHECK_SECONDS = 0.2
 
 
 BREAKS: dict[str, Callable[[], None]] = {

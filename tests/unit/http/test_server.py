@@ -8,7 +8,7 @@ from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import FixedExchange, HttpExchange, HttpResponse
 from kvorum.http.headers import Headers
 from kvorum.http.server import HttpServer
-from kvorum.server.node_driver import Turns
+from kvorum.server.node_driver import NodeDriver
 from tests.support.fakes.http_node import Client, HttpNode
 
 
@@ -31,7 +31,7 @@ class Echo(HttpServer):
 
 def echo() -> Client:
     http = HttpNode()
-    http.api = cast(Any, Echo(cast(Turns, http.turns), http.one.config, loopback=True))
+    http.api = cast(Any, Echo(cast(NodeDriver, http.turns), http.one.config, loopback=True))
     return http.client()
 
 

@@ -8,7 +8,7 @@ from kvorum.cli.framework.output import out, records_text, size_text
 from kvorum.cli.node.settings import SettingsFile, read_config
 
 if TYPE_CHECKING:
-    from kvorum.server.disk.inspect import Found
+    from kvorum.server.disk.inspect import DataDirSummary
 
 
 NodeDirectory = Annotated[Path, "DIR", "The node's data directory.", {"check": directory}]
@@ -21,9 +21,9 @@ def inspect(data: NodeDirectory, config: SettingsFile = None) -> None:
     first copies the files to the temporary directory.
     """
     # Imported here so that usage errors are reported quickly.
-    from kvorum.server.disk.inspect import look_into
+    from kvorum.server.disk.inspect import inspect_data_dir
 
-    summary = look_into(data, read_config(config))
+    summary = inspect_data_dir(data, read_config(config))
     identity = summary.identity
     out.json(_document(summary))
     stop = "stopped cleanly" if summary.clean_stop else "not stopped cleanly"
@@ -46,7 +46,7 @@ def inspect(data: NodeDirectory, config: SettingsFile = None) -> None:
     )
 
 
-def _document(summary: "Found") -> dict[str, object]:
+def _document(summary: "DataDirSummary") -> dict[str, object]:
     identity = summary.identity
     return {
         "node": identity.name,

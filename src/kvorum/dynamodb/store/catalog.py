@@ -32,7 +32,7 @@ from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.leader_scan import decode_scan_result
 from kvorum.model.users import MONITOR, Level
 from kvorum.protocol.requests.range_chunks import end_of_key
-from kvorum.server.node_driver import Turns
+from kvorum.server.node_driver import NodeDriver
 from kvorum.wire.messages import TableAnswer, TableCreate, TableDrop
 
 CATALOG: Final = "dynamodb"
@@ -278,7 +278,7 @@ def not_found(name: str = "") -> Failure:
 class Catalog:
     """Reads and changes table descriptions, and caches the open tables of one node."""
 
-    def __init__(self, turns: Turns) -> None:
+    def __init__(self, turns: NodeDriver) -> None:
         self._node = turns.node
         self._open: dict[str, DynamoTable] = {}
         # The topology epoch in which the cached tables were read.

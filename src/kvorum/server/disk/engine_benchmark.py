@@ -25,7 +25,7 @@ from kvorum.config import NodeConfig
 from kvorum.operating_system import drop_cached_pages, sync_data
 from kvorum.server.disk.engine_registry import open_engine
 from kvorum.server.disk.filesystem import DiskFolder
-from kvorum.server.disk.flush_threads import Committer, Job
+from kvorum.server.disk.flush_threads import FlushThreads, Job
 from kvorum.storage.engine import Engine
 from kvorum.storage.flush import drain, sync_now
 from kvorum.storage.store import Store, open_store
@@ -121,7 +121,7 @@ class _SynchronousDriver:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._jobs: SimpleQueue[Job] = SimpleQueue()
-        self._committer = Committer(store.buffer, self._jobs.put, lambda: None)
+        self._committer = FlushThreads(store.buffer, self._jobs.put, lambda: None)
 
     def end(self) -> None:
         """End an iteration, and wait until its writes are on disk."""

@@ -27,7 +27,7 @@ from kvorum.server.disk.datadir import (
     has_data,
     used_folder,
 )
-from kvorum.server.disk.engine_registry import OWN, VOLATILE, find_engine, open_engine
+from kvorum.server.disk.engine_registry import BUILT_IN, VOLATILE, find_engine, open_engine
 from kvorum.server.disk.filesystem import DiskFolder, make_folder
 from kvorum.storage.engine import Engine, StorageError
 from kvorum.storage.filesystem import FileSystem
@@ -45,7 +45,7 @@ BYTES_MAX: Final = 1 << 20
 END: Final = b"\xff" * 8  # Sorts after all keys.
 
 
-class Moved(NamedTuple):
+class MigrationResult(NamedTuple):
     """The result of a migration."""
 
     engine: str  # The engine that held the data before.
@@ -55,7 +55,7 @@ class Moved(NamedTuple):
 
 def migrate(
     data: Path, target: str, config: NodeConfig, on_progress: Callable[[int, int], None]
-) -> Moved:
+) -> MigrationResult:
     """Migrate the data of a stopped node to the engine ``target``.
 
     ``on_progress`` is called with the number of rows copied and the approximate total. Raises
@@ -71,12 +71,12 @@ def migrate(
             files.lock()
             identity = read_identity(files)
             assert identity is not None
-            moved = Moved(identity.engine, 0, False)
+            result = MigrationResult(identity.engine, 0, False)
             if identity.engine != target:
-                moved = _copy_all(data, identity.engine, target, config, on_progress)
+                result = _copy_all(data, identity.engine, target, config, on_progress)
                 _switch(files, identity, target)
             _remove_others(data, target)
-            return moved
+            return result
     except (StorageError, OSError) as error:
         raise cannot_use(data, error) from error
 
@@ -87,7 +87,7 @@ def _copy_all(
     target_name: str,
     config: NodeConfig,
     on_progress: Callable[[int, int], None],
-) -> Moved:
+) -> MigrationResult:
     source_folder, target_folder = used_folder(data, source_name), engine_folder(data, target_name)
     make_folder(str(target_folder))
     with (
@@ -97,7 +97,7 @@ def _copy_all(
         sync_directory(target_folder)
         target.check_record(config.frame_bytes_max)
         copied, resumed = _copy(source, target, on_progress)
-    return Moved(source_name, copied, resumed)
+    return MigrationResult(source_name, copied, resumed)
 
 
 def _copy(
@@ -106,15 +106,15 @@ def _copy(
     """Copy the rows that the target lacks; return their number, and whether this
     was a resumption.
     """
-    at = b""
+    start_key = b""
     last = target.scan(b"", END, 1, reverse=True)
     if last and source.get(KEY_ENGINE) == target.get(KEY_ENGINE) is not None:
-        at = last[0][0] + b"\0"
+        start_key = last[0][0] + b"\0"
     elif last:
         target.commit([(b"", END)], [], [])
-    resumed = at != b""
+    resumed = start_key != b""
     total, copied = source.stats().records, 0
-    while rows := source.scan(at, END, ROWS_MAX):
+    while rows := source.scan(start_key, END, ROWS_MAX):
         first = 0
         while first < len(rows):
             size = end = 0
@@ -125,7 +125,7 @@ def _copy(
             target.commit([], [], rows[first : end + 1])
             first = end + 1
         copied += len(rows)
-        at = rows[-1][0] + b"\0"
+        start_key = rows[-1][0] + b"\0"
         on_progress(copied, total)
     return copied, resumed
 
@@ -141,7 +141,7 @@ def _switch(files: FileSystem, identity: Identity, target: str) -> None:
 
 def _remove_others(data: Path, kept: str) -> None:
     """Remove the files of all built-in engines other than ``kept``."""
-    for name in OWN:
+    for name in BUILT_IN:
         folder = engine_folder(data, name)
         if name != kept and folder.is_dir():
             # Errors are ignored, because leftover files only waste space.

@@ -21,7 +21,7 @@ from kvorum.storage.engines.memory import MemoryEngine
 GROUP: Final = "kvorum.engines"
 # Maps each name to its "module:class", the package that it imports, and the extra that installs
 # that package.
-OWN: Final = {
+BUILT_IN: Final = {
     "lmdb": ("kvorum.storage.engines.lmdb:LmdbEngine", "lmdb", ""),
     "rocksdb": ("kvorum.storage.engines.rocksdb:RocksdbEngine", "rocksdict", "rocksdb"),
     "bdb": ("kvorum.storage.engines.bdb:BdbEngine", "berkeleydb", "bdb"),
@@ -33,17 +33,17 @@ VOLATILE: Final = "memory"  # The engine of nodes that do not persist their data
 
 def published() -> dict[str, EntryPoint]:
     """Return the entry points of third-party engines by name."""
-    return {each.name: each for each in entry_points(group=GROUP)}
+    return {entry_point.name: entry_point for entry_point in entry_points(group=GROUP)}
 
 
 def engine_names() -> list[str]:
     """Return the names of all known engines, starting with the built-in ones."""
-    return [*OWN, VOLATILE, *sorted(set(published()) - {*OWN, VOLATILE})]
+    return [*BUILT_IN, VOLATILE, *sorted(set(published()) - {*BUILT_IN, VOLATILE})]
 
 
 def check_name(name: str) -> None:
     """Raise ``ValueError`` if no engine has this name."""
-    if name not in OWN and name != VOLATILE and name not in published():
+    if name not in BUILT_IN and name != VOLATILE and name not in published():
         raise ValueError(
             f"engine {name!r} is unknown; the known engines are {', '.join(engine_names())}"
         )
@@ -59,17 +59,17 @@ def find_engine(name: str) -> type[Engine]:
         raise SettingsInvalid(str(error)) from None
     if name == VOLATILE:
         return MemoryEngine
-    if name not in OWN:
-        found = published()[name].load()
-        if not (isinstance(found, type) and issubclass(found, Engine)):
+    if name not in BUILT_IN:
+        engine_class = published()[name].load()
+        if not (isinstance(engine_class, type) and issubclass(engine_class, Engine)):
             raise SettingsInvalid(
                 f"the entry point {name!r} of {GROUP} does not refer to a storage engine class"
             )
-        return found
-    place, package, extra = OWN[name]
-    module, _, kind = place.partition(":")
+        return engine_class
+    class_path, package, extra = BUILT_IN[name]
+    module, _, class_name = class_path.partition(":")
     try:
-        return cast("type[Engine]", getattr(import_module(module), kind))
+        return cast("type[Engine]", getattr(import_module(module), class_name))
     except ImportError as error:
         wanted = f"kvorum with the extra [{extra}]" if extra else package
         raise SettingsInvalid(
@@ -83,11 +83,11 @@ def open_engine(name: str, folder: str, url: str) -> Engine:
 
     Raises ``SettingsInvalid`` or ``EngineFailed``.
     """
-    kind = find_engine(name)
-    if not kind.capabilities.file and not url:
+    engine_class = find_engine(name)
+    if not engine_class.capabilities.file and not url:
         raise SettingsInvalid(
             f"the engine {name} keeps its data in a database server: specify the server with the "
             "setting engine_url or the environment variable KVORUM_ENGINE_URL"
         )
-    make = cast("Callable[[str], Engine]", kind)
-    return make(folder if kind.capabilities.file else url)
+    constructor = cast("Callable[[str], Engine]", engine_class)
+    return constructor(folder if engine_class.capabilities.file else url)

@@ -26,22 +26,22 @@ def make_folder(path: str) -> None:
     files that were synced inside it.
     """
     missing: list[str] = []
-    at = os.path.abspath(path)
-    while not os.path.isdir(at):
-        missing.append(at)
-        at = os.path.dirname(at)
+    ancestor = os.path.abspath(path)
+    while not os.path.isdir(ancestor):
+        missing.append(ancestor)
+        ancestor = os.path.dirname(ancestor)
     os.makedirs(path, mode=0o700, exist_ok=True)
-    for made in missing:
-        sync_directory(os.path.dirname(made))
+    for created in missing:
+        sync_directory(os.path.dirname(created))
 
 
-def file_number(found: os.stat_result) -> int:
+def file_number(status: os.stat_result) -> int:
     """Return a number that distinguishes a file from any copy of it.
 
     The inode number alone is not enough, because inode numbers are reused quickly, and overwriting
     a file in place keeps its inode. Neither case preserves the ctime, so the two are combined.
     """
-    return (found.st_ino << 40 ^ found.st_ctime_ns) & INODE_MASK
+    return (status.st_ino << 40 ^ status.st_ctime_ns) & INODE_MASK
 
 
 class DiskFile(LogFile):
@@ -132,13 +132,13 @@ class DiskFolder(FileSystem):
     def in_place(self) -> bool:
         """Whether the folder is still at its path, determined by the identity of the lock file."""
         try:
-            found = os.stat(os.path.join(self.path, LOCK_FILE))
+            status = os.stat(os.path.join(self.path, LOCK_FILE))
         except (FileNotFoundError, NotADirectoryError):
             return False
         except OSError:
             # Other errors do not prove that the folder is lost, and the next check may succeed.
             return True
-        return os.path.samestat(found, os.fstat(self._lock))
+        return os.path.samestat(status, os.fstat(self._lock))
 
     @override
     def create(self, name: str) -> LogFile:

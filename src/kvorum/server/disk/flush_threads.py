@@ -33,14 +33,14 @@ TRIM_PAUSE_SECONDS: Final = 1.0
 REMOVAL_SECONDS: Final = 2.0  # The longest time that a removal waits to be flushed.
 DISPOSE_KEYS: Final = 256
 # Compiled code holds the GIL, which the event loop needs, until it calls sleep.
-GIVE_WAY: Final = 0.0
+YIELD_GIL_SECONDS: Final = 0.0
 
 Job = Callable[[], None]
 # Schedules a job on the event loop. Safe to call from any thread.
 CallLoop = Callable[[Job], object]
 
 
-class Committer:
+class FlushThreads:
     """Syncs a write buffer's log and flushes its memtables. Call it only from the event loop."""
 
     def __init__(
@@ -56,21 +56,21 @@ class Committer:
         self._call_loop = call_loop
         self._on_change = on_change
         self._syncs: SimpleQueue[Job | None] = SimpleQueue()
-        self._moves: SimpleQueue[Job | None] = SimpleQueue()
+        self._flushes: SimpleQueue[Job | None] = SimpleQueue()
         # Callbacks that the threads pass to the event loop.
         self._results: SimpleQueue[Job] = SimpleQueue()
-        self._moving = False
+        self._flushing = False
         # When the active memtable was first seen to contain a removal, or 0.
         self._removes_since = 0.0
         self._stopping = Event()
         self._threads = [
             Thread(target=_work, args=(self._syncs,), name="kvorum-syncer", daemon=True),
-            Thread(target=_work, args=(self._moves,), name="kvorum-mover", daemon=True),
+            Thread(target=_work, args=(self._flushes,), name="kvorum-mover", daemon=True),
         ]
         for thread in self._threads:
             thread.start()
         # The previous run may have stopped before it trimmed the engine.
-        self._moves.put(self._trim)
+        self._flushes.put(self._trim)
 
     def wake(self) -> None:
         """Start any pending sync or flush.
@@ -87,44 +87,44 @@ class Committer:
         ticket = buffer.begin_sync()
         if ticket is not None:
             self._syncs.put(partial(self._sync, ticket))
-        if buffer.frozen is not None and not self._moving and not buffer.failed:
-            self._begin_move()
+        if buffer.frozen is not None and not self._flushing and not buffer.failed:
+            self._begin_flush()
 
     def _removal_is_due(self) -> bool:
         now = monotonic()
         self._removes_since = self._removes_since or now
         return now - self._removes_since >= REMOVAL_SECONDS
 
-    def _begin_move(self) -> None:
+    def _begin_flush(self) -> None:
         frozen = self._buffer.committable
         if frozen is None:
             return
-        self._moving = True
+        self._flushing = True
         if self._buffer.engine.capabilities.instant:
             commit = Commit(self._buffer.engine, frozen)
-            self._call_loop(partial(self._move_on_loop, commit, frozen))
+            self._call_loop(partial(self._flush_on_loop, commit, frozen))
         else:
-            self._moves.put(partial(self._move, frozen))
+            self._flushes.put(partial(self._flush, frozen))
 
     # Methods that run on the event loop and handle the threads' results.
 
-    def _take_results(self) -> None:
+    def _apply_results(self) -> None:
         while not self._results.empty():
             self._results.get()()
 
-    def _synced(self, ticket: SyncTicket, error: str) -> None:
+    def _on_synced(self, ticket: SyncTicket, error: str) -> None:
         self._buffer.finish_sync(ticket, error)
         self._on_change()
         self.wake()
 
-    def _moved(self, frozen: Overlay, error: str) -> None:
-        self._moving = False
+    def _on_flushed(self, frozen: Overlay, error: str) -> None:
+        self._flushing = False
         if error:
             self._fail(error)
         else:
             self._buffer.retire()
-            self._moves.put(partial(_dispose, frozen))
-            self._moves.put(self._trim)
+            self._flushes.put(partial(_dispose, frozen))
+            self._flushes.put(self._trim)
             self._on_change()
         self.wake()
 
@@ -132,20 +132,20 @@ class Committer:
         self._buffer.fail(f"the engine has failed: {error}")
         self._on_change()
 
-    def _move_on_loop(self, commit: Commit, frozen: Overlay) -> None:
+    def _flush_on_loop(self, commit: Commit, frozen: Overlay) -> None:
         """Commit one slice per iteration, for engines whose commits cost less than
         waking a thread.
         """
         if self._stopping.is_set():
-            self._moving = False
+            self._flushing = False
             return
         if not commit.done:
             commit.commit_slice()
-            self._call_loop(partial(self._move_on_loop, commit, frozen))
+            self._call_loop(partial(self._flush_on_loop, commit, frozen))
         else:
-            self._moved(frozen, "")
+            self._on_flushed(frozen, "")
 
-    def _complain(self, text: str) -> None:
+    def _set_transient_error(self, text: str) -> None:
         self._buffer.complaint = text
         self._on_change()
 
@@ -157,9 +157,9 @@ class Committer:
             ticket.run()
         except OSError as failure:
             error = str(failure) or type(failure).__name__
-        self._report(partial(self._synced, ticket, error))
+        self._report(partial(self._on_synced, ticket, error))
 
-    def _move(self, frozen: Overlay) -> None:
+    def _flush(self, frozen: Overlay) -> None:
         error = ""
         pause = FIRST_PAUSE_SECONDS
         try:
@@ -167,15 +167,15 @@ class Committer:
             while not commit.done and not self._stopping.is_set():
                 try:
                     commit.commit_slice()
-                    sleep(GIVE_WAY)
+                    sleep(YIELD_GIL_SECONDS)
                     if pause > FIRST_PAUSE_SECONDS:
                         pause = FIRST_PAUSE_SECONDS
-                        self._report(partial(self._complain, ""))
+                        self._report(partial(self._set_transient_error, ""))
                 except EngineFailed as failed:
                     # A third-party engine may signal a transient failure only by setting `away`.
                     if not (isinstance(failed, EngineFull) or self._buffer.engine.away):
                         raise
-                    self._report(partial(self._complain, str(failed)))
+                    self._report(partial(self._set_transient_error, str(failed)))
                     self._stopping.wait(pause)
                     pause = min(pause * 2, LAST_PAUSE_SECONDS)
             if not commit.done:
@@ -183,7 +183,7 @@ class Committer:
                 return
         except Exception as failure:  # Any other error means that the memtable cannot be flushed.
             error = str(failure) or type(failure).__name__
-        self._report(partial(self._moved, frozen, error))
+        self._report(partial(self._on_flushed, frozen, error))
 
     def _trim(self) -> None:
         """Let the engine release unused disk space, and retry later if it reports
@@ -192,15 +192,15 @@ class Committer:
         try:
             self._buffer.engine.trim()
         except EngineFull:
-            if self._moves.empty():
+            if self._flushes.empty():
                 self._stopping.wait(TRIM_PAUSE_SECONDS)
-                self._moves.put(self._trim)
+                self._flushes.put(self._trim)
         except Exception as failure:
             self._report(partial(self._fail, str(failure) or type(failure).__name__))
 
     def _report(self, result: Job) -> None:
         self._results.put(result)
-        self._call_loop(self._take_results)
+        self._call_loop(self._apply_results)
 
     def stop(self) -> None:
         """Stop the threads. Blocks for at most one sync or one slice.
@@ -210,10 +210,10 @@ class Committer:
         """
         self._stopping.set()
         self._syncs.put(None)
-        self._moves.put(None)
+        self._flushes.put(None)
         for thread in self._threads:
             thread.join()
-        self._take_results()
+        self._apply_results()
 
 
 def _work(jobs: "SimpleQueue[Job | None]") -> None:
@@ -227,4 +227,4 @@ def _dispose(frozen: Overlay) -> None:
     while entries:
         for _ in range(min(DISPOSE_KEYS, len(entries))):
             entries.popitem()
-        sleep(GIVE_WAY)
+        sleep(YIELD_GIL_SECONDS)

@@ -43,12 +43,12 @@ from kvorum.storage.identity import Identity, read_clean_stop, read_identity
 from kvorum.storage.wal_replay import apply_segment, read_segment, segment_number
 from kvorum.storage.write_buffer import Buffer
 
-ROWS: Final = 1000
+SCAN_ROWS: Final = 1000
 # Suffixes of the files that an engine never modifies after writing them.
-UNCHANGING: Final = (".sst",)
+IMMUTABLE_SUFFIXES: Final = (".sst",)
 
 
-class TableFound(NamedTuple):
+class TableUsage(NamedTuple):
     """The number and total size of one table's records."""
 
     name: str  # The table's name, or its id if the directory contains no settings for it.
@@ -56,7 +56,7 @@ class TableFound(NamedTuple):
     bytes: int
 
 
-class Found(NamedTuple):
+class DataDirSummary(NamedTuple):
     """Statistics about the contents of a data directory."""
 
     identity: Identity
@@ -69,13 +69,13 @@ class Found(NamedTuple):
     # The log position up to which writes have been flushed to the engine, or 0 if unknown.
     moved_position: int
     engine_bytes: int
-    tables: list[TableFound]
+    tables: list[TableUsage]
     hints: int
     stale_copies: int
     damaged: int
 
 
-def look_into(data: Path, config: NodeConfig) -> Found:
+def inspect_data_dir(data: Path, config: NodeConfig) -> DataDirSummary:
     """Summarize a data directory. Raises ``InUse``, ``NotNow`` or ``SettingsInvalid``."""
     if not has_data(data):
         raise SettingsInvalid(f"{data} is not a node's data directory")
@@ -85,7 +85,7 @@ def look_into(data: Path, config: NodeConfig) -> Found:
             closing(DiskFolder(str(data / STORE_FOLDER))) as files,
             _unchanged_engine(data, files, config) as engine,
         ):
-            return _look(files, engine)
+            return _summarize(files, engine)
     except (StorageError, OSError) as error:
         raise cannot_use(data, error) from error
 
@@ -126,13 +126,13 @@ def _unchanged_engine(data: Path, files: FileSystem, config: NodeConfig) -> Iter
 
 
 def _copy_or_link(source: str, target: str) -> None:
-    if source.endswith(UNCHANGING):
+    if source.endswith(IMMUTABLE_SUFFIXES):
         os.symlink(os.path.abspath(source), target)
     else:
         shutil.copyfile(source, target)
 
 
-def _look(files: FileSystem, engine: Engine) -> Found:
+def _summarize(files: FileSystem, engine: Engine) -> DataDirSummary:
     identity = read_identity(files)
     assert identity is not None
     buffer = Buffer(engine)
@@ -154,7 +154,7 @@ def _look(files: FileSystem, engine: Engine) -> Found:
     topology = buffer.get(KEY_TOPOLOGY)
     counts, sizes = _count_tables(buffer)
     names = _table_names(buffer)
-    return Found(
+    return DataDirSummary(
         identity=identity,
         clean_stop=read_clean_stop(files, identity) is not None,
         epoch=decode_topology(topology).epoch if topology else 0,
@@ -164,7 +164,7 @@ def _look(files: FileSystem, engine: Engine) -> Found:
         moved_position=moved_up_to(engine)[1],
         engine_bytes=engine.stats().used_bytes,
         tables=[
-            TableFound(names.get(table_id, table_id.hex()), count, sizes[table_id])
+            TableUsage(names.get(table_id, table_id.hex()), count, sizes[table_id])
             for table_id, count in sorted(counts.items())
         ],
         hints=sum(1 for _ in _rows(buffer, SPACE_HINTS, BEYOND_HINTS)),
@@ -173,10 +173,10 @@ def _look(files: FileSystem, engine: Engine) -> Found:
     )
 
 
-def _rows(buffer: Buffer, at: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-    while rows := buffer.scan(at, end, ROWS):
+def _rows(buffer: Buffer, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+    while rows := buffer.scan(start, end, SCAN_ROWS):
         yield from rows
-        at = rows[-1][0] + b"\0"
+        start = rows[-1][0] + b"\0"
 
 
 def _count_tables(buffer: Buffer) -> tuple[Counter[bytes], Counter[bytes]]:

@@ -68,13 +68,13 @@ async def _first_ended(
 
 
 async def _connect_one(loop: asyncio.AbstractEventLoop, endpoint: Endpoint) -> socket.socket:
-    family, where = endpoint
+    family, address = endpoint
     # The event loop enables TCP_NODELAY only if the protocol is specified explicitly.
-    made = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
+    sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     try:
-        made.setblocking(False)
-        await loop.sock_connect(made, where)
+        sock.setblocking(False)
+        await loop.sock_connect(sock, address)
     except BaseException:
-        made.close()
+        sock.close()
         raise
-    return made
+    return sock

@@ -28,7 +28,7 @@ from kvorum.wire.codec import MessageInvalid
 from kvorum.wire.framing import FrameInvalid
 
 if TYPE_CHECKING:
-    from kvorum.server.node_driver import Turns
+    from kvorum.server.node_driver import NodeDriver
 
 # How long a closing connection waits for the peer to read the remaining output.
 CLOSE_SECONDS: Final = 5.0
@@ -39,9 +39,9 @@ HELLO_SECONDS: Final = 5  # How long an inbound connection may take to send its 
 class Connection(SessionConnection):
     """The base class of inbound and outbound connections."""
 
-    __slots__ = ("_unread", "first", "is_put_off", "opened_at", "output", "transport", "turns")
+    __slots__ = ("_unread", "first", "is_deferred", "opened_at", "output", "transport", "turns")
 
-    def __init__(self, turns: "Turns", output_bytes_max: int) -> None:
+    def __init__(self, turns: "NodeDriver", output_bytes_max: int) -> None:
         super().__init__(output_bytes_max)
         self.turns = turns
         self.transport: Transport | None = None
@@ -50,7 +50,7 @@ class Connection(SessionConnection):
         self.first = b""
         self.output: list[bytes] = []  # The frames queued after the first.
         # Whether the connection is in the driver's list of deferred connections.
-        self.is_put_off = False
+        self.is_deferred = False
         self.opened_at = 0
         self._unread = 0  # Size of the unsent output at the last check.
 
@@ -100,10 +100,10 @@ class Connection(SessionConnection):
     def on_open(self) -> None: ...
 
     @abstractmethod
-    def take_in(self, data: bytes) -> None:
+    def process_input(self, data: bytes) -> None:
         """Process received bytes. The driver calls this during an iteration."""
 
-    def go_on(self) -> None:
+    def run_deferred(self) -> None:
         """Do the work deferred by ``schedule_held_frames``, after all input has been processed."""
 
     @abstractmethod
@@ -145,9 +145,9 @@ class Connection(SessionConnection):
     @override
     def schedule_held_frames(self) -> None:
         """Schedule a call of ``run_deferred`` for when the node has finished its current work."""
-        if not self.is_put_off:
-            self.is_put_off = True
-            self.turns.put_off.append(self)
+        if not self.is_deferred:
+            self.is_deferred = True
+            self.turns.deferred.append(self)
 
     def flush(self) -> None:
         """Write the queued frames. Called at the end of an iteration, after the write-ahead log."""
@@ -266,7 +266,7 @@ class FrameConnection(Connection):
         self.session.begin()
 
     @override
-    def take_in(self, data: bytes) -> None:
+    def process_input(self, data: bytes) -> None:
         session = self.session
         try:
             session.handle_frames(session.reader.feed(data))
@@ -285,12 +285,12 @@ class FrameConnection(Connection):
 class Listener(InboundSessions):
     """Accepts connections on a node's native port."""
 
-    def __init__(self, turns: "Turns", config: NodeConfig) -> None:
+    def __init__(self, turns: "NodeDriver", config: NodeConfig) -> None:
         super().__init__(turns.node, config)
         self.turns = turns
 
-    def accept(self) -> "Accepted":
-        return Accepted(self)
+    def accept(self) -> "InboundConnection":
+        return InboundConnection(self)
 
     @override
     def make_room(self, reason: str) -> None:
@@ -298,7 +298,7 @@ class Listener(InboundSessions):
         super().make_room(reason)
 
 
-class Accepted(FrameConnection):
+class InboundConnection(FrameConnection):
     """An inbound connection on the native port."""
 
     __slots__ = ("_accepted", "_timer", "_unread_seconds")
@@ -307,14 +307,14 @@ class Accepted(FrameConnection):
         config = listener.config
         super().__init__(listener.turns, config.client_output_bytes_max)
         self.session = self._accepted = InboundSession(listener, self)
-        self._timer = listener.turns.loop.call_later(HELLO_SECONDS, self._on_patience)
+        self._timer = listener.turns.loop.call_later(HELLO_SECONDS, self._on_handshake_timeout)
         self._unread_seconds = config.unread_timeout_ms / 1000
 
     @override
-    def go_on(self) -> None:
-        self.is_put_off = False
+    def run_deferred(self) -> None:
+        self.is_deferred = False
         if not self.closed:
-            self.take_in(b"")
+            self.process_input(b"")
             self._accepted.resume_if_ready()
 
     @override
@@ -368,7 +368,7 @@ class Accepted(FrameConnection):
             self.turns.begin()
             self.cut_off("the client does not read its responses")
 
-    def _on_patience(self) -> None:
+    def _on_handshake_timeout(self) -> None:
         if self.closed or self._accepted.is_established:
             return
         transport = self.transport
@@ -376,7 +376,7 @@ class Accepted(FrameConnection):
         if kept_until > monotonic() - HELLO_SECONDS:
             # This node delayed the TLS handshake because it has many to process. Extend the
             # timeout, because closing the connections would only make their clients reconnect.
-            self._timer = self.turns.loop.call_later(HELLO_SECONDS, self._on_patience)
+            self._timer = self.turns.loop.call_later(HELLO_SECONDS, self._on_handshake_timeout)
         else:
             self.turns.begin()
             self._accepted.on_handshake_timeout(

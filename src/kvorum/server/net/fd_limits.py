@@ -14,11 +14,11 @@ from kvorum.errors import SettingsInvalid
 from kvorum.operating_system import raise_open_files_limit
 
 # Reserved for the log, the engine, the event loop, listening sockets and briefly opened files.
-OWN_FILES: Final = 64
+RESERVED_FILES: Final = 64
 MEMBER_FILES: Final = 10  # Reserved for the connections to and from one other member.
-ON_CALL_FILES: Final = 2  # Reserved for a member that is connected only on demand.
+ON_DEMAND_MEMBER_FILES: Final = 2  # Reserved for a member that is connected only on demand.
 # A node refuses to start if it can accept fewer client connections than this.
-CONNECTIONS_LEAST: Final = 16
+CONNECTIONS_MIN: Final = 16
 HOW_TO_RAISE: Final = (
     "raise the hard limit (LimitNOFILE= of a systemd unit, --ulimit nofile= of a container, "
     "nofile in /etc/security/limits.conf)"
@@ -45,11 +45,16 @@ class OpenFiles:
         ``SettingsInvalid`` if too few descriptors remain for clients.
         """
         self.limit = limit
-        free = limit - OWN_FILES - MEMBER_FILES * (members - on_call) - ON_CALL_FILES * on_call
+        free = (
+            limit
+            - RESERVED_FILES
+            - MEMBER_FILES * (members - on_call)
+            - ON_DEMAND_MEMBER_FILES * on_call
+        )
         # Leave headroom for evicted connections that the event loop has not closed yet.
         self.connections_max = free * 7 // 8
         self._ports: list[Port] = []
-        if self.connections_max < CONNECTIONS_LEAST:
+        if self.connections_max < CONNECTIONS_MIN:
             raise SettingsInvalid(
                 f"this process may open only {limit} files, too few for a node with {members} "
                 f"peers: {HOW_TO_RAISE}"

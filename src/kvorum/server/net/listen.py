@@ -55,21 +55,23 @@ def listen(wanted: Address, node: str) -> list[socket.socket]:
                 "interface is up"
             )
     except BaseException:
-        for one in sockets:
-            one.close()
+        for sock in sockets:
+            sock.close()
         raise
-    _warn_of_loopback(wanted, [one.getsockname()[0] for one in sockets])
+    _warn_of_loopback(wanted, [sock.getsockname()[0] for sock in sockets])
     return sockets
 
 
 def check_reachable(members: Sequence[Member]) -> None:
     """Raise ``SettingsInvalid`` if local-only addresses are mixed with remote addresses."""
-    here = [each for each in members if is_loopback(each.host) or is_wildcard(each.host)]
-    for each in members if here else ():
-        if each not in here and not _is_ours(each.host):
+    local_only = [
+        member for member in members if is_loopback(member.host) or is_wildcard(member.host)
+    ]
+    for member in members if local_only else ():
+        if member not in local_only and not _is_ours(member.host):
             raise SettingsInvalid(
-                f"only its own machine can reach node {here[0].name} at {here[0].address}, but "
-                f"{each.name} is on another machine. Give {here[0].name} an address at which "
+                f"only its own machine can reach node {local_only[0].name} at {local_only[0].address}, but "
+                f"{member.name} is on another machine. Give {local_only[0].name} an address at which "
                 "other nodes and clients can reach it"
             )
 
@@ -78,8 +80,8 @@ def _is_ours(host: str) -> bool:
     """Return whether an address is one of this machine's."""
     try:
         for family, address in _resolve(Address(host, 0)):
-            with socket.socket(family, socket.SOCK_DGRAM) as tried:
-                tried.bind(address)
+            with socket.socket(family, socket.SOCK_DGRAM) as probe:
+                probe.bind(address)
     except (OSError, NotNow, SettingsInvalid):
         return False
     return True
@@ -96,7 +98,7 @@ async def serve(
         return cast(asyncio.BaseProtocol, accept())
 
     loop = asyncio.get_running_loop()
-    return [await loop.create_server(accept_one, sock=one, backlog=BACKLOG) for one in sockets]
+    return [await loop.create_server(accept_one, sock=sock, backlog=BACKLOG) for sock in sockets]
 
 
 def stop_listening(server: asyncio.Server, listening: socket.socket) -> list[socket.socket]:
@@ -119,13 +121,13 @@ def _resolve(wanted: Address) -> list[tuple[int, tuple[object, ...]]]:
     A socket address starts with the host and the port. Its other fields depend on the family.
     """
     try:
-        found = socket.getaddrinfo(wanted.host, wanted.port, type=socket.SOCK_STREAM)
+        results = socket.getaddrinfo(wanted.host, wanted.port, type=socket.SOCK_STREAM)
     except OSError as error:
         # This can be transient, for example if the name server starts after the node.
         if error.errno in UNRESOLVED:
             raise NotNow(f"cannot listen on {wanted} yet: {error.strerror}") from error
         raise SettingsInvalid(f"cannot listen on {wanted}: {error}") from error
-    return list(dict.fromkeys((family, address) for family, _, _, _, address in found))
+    return list(dict.fromkeys((family, address) for family, _, _, _, address in results))
 
 
 def _listen(family: int, address: tuple[object, ...]) -> socket.socket:

@@ -15,10 +15,10 @@ from typing import Any, Final, cast
 from kvorum.model.cluster.regions import region_name
 from kvorum.model.cluster.topology import Member
 from kvorum.overrides import override
-from kvorum.server.net.outbound import Outgoing, OutgoingPeers
-from kvorum.server.node_driver import Turns
+from kvorum.server.net.outbound import OutboundConnection, OutgoingPeers
+from kvorum.server.node_driver import NodeDriver
 
-LOOK_SECONDS: Final = 0.2
+POLL_SECONDS: Final = 0.2
 
 
 class HeldTransport(asyncio.Transport):
@@ -27,16 +27,16 @@ class HeldTransport(asyncio.Transport):
     def __init__(self, transport: asyncio.Transport) -> None:
         super().__init__()
         self.transport = transport
-        self._kept: list[bytes] = []
+        self._buffered: list[bytes] = []
         transport.pause_reading()
 
     @override
     def write(self, data: Any) -> None:
-        self._kept.append(data)
+        self._buffered.append(data)
 
     @override
     def get_write_buffer_size(self) -> int:
-        return self.transport.get_write_buffer_size() + sum(map(len, self._kept))
+        return self.transport.get_write_buffer_size() + sum(map(len, self._buffered))
 
     @override
     def get_extra_info(self, name: str, default: Any = None) -> Any:
@@ -54,46 +54,49 @@ class HeldTransport(asyncio.Transport):
     def abort(self) -> None:
         self.transport.abort()
 
-    def go_on(self) -> None:
+    def release(self) -> None:
         """Send the buffered output and resume reading."""
         if not self.transport.is_closing():
-            self.transport.write(b"".join(self._kept))
+            self.transport.write(b"".join(self._buffered))
             self.transport.resume_reading()
 
 
-class Cuts:
+class NetworkSplits:
     """Blocks this node's connections to the other side of a simulated network partition."""
 
-    def __init__(self, file: Path, turns: Turns, peers: OutgoingPeers) -> None:
+    def __init__(self, file: Path, turns: NodeDriver, peers: OutgoingPeers) -> None:
         self._file = file
         self._turns = turns
         self._peers = peers
         self._regions: list[str] = []
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Block or unblock connections according to the file, and schedule the next poll."""
         text = ""
         with suppress(FileNotFoundError):
             text = self._file.read_text()
         self._regions = text.split()
         for connection in self._peers.connections:
-            outgoing = cast(Outgoing, connection)
+            outgoing = cast(OutboundConnection, connection)
             transport = outgoing.transport
             is_held = isinstance(transport, HeldTransport)
             if transport is None or is_held == self._is_cut_off(outgoing.connector.member):
                 continue
             if isinstance(transport, HeldTransport):
                 outgoing.transport = transport.transport
-                transport.go_on()
+                transport.release()
             else:
                 outgoing.transport = HeldTransport(transport)
-        self._turns.loop.call_later(LOOK_SECONDS, self.look)
+        self._turns.loop.call_later(POLL_SECONDS, self.poll)
 
     def _is_cut_off(self, member: Member) -> bool:
-        there, here = region_name(member.region), region_name(self._turns.node.ring.region)
-        return (there in self._regions) != (here in self._regions)
+        peer_region, local_region = (
+            region_name(member.region),
+            region_name(self._turns.node.ring.region),
+        )
+        return (peer_region in self._regions) != (local_region in self._regions)
 
-    async def end_for(self, member: Member) -> None:
+    async def wait_until_reachable(self, member: Member) -> None:
         """Wait until no network partition separates this node from ``member``."""
         while self._is_cut_off(member):
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(POLL_SECONDS)

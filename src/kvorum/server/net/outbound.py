@@ -19,24 +19,24 @@ from kvorum.protocol.connections.peer_connector import (
 from kvorum.protocol.connections.session import SessionConnection
 from kvorum.server.net.connect import connect
 from kvorum.server.net.connection import FrameConnection
-from kvorum.server.node_driver import Turns
+from kvorum.server.node_driver import NodeDriver
 
 if TYPE_CHECKING:
-    from kvorum.server.net.network_split import Cuts
+    from kvorum.server.net.network_split import NetworkSplits
     from kvorum.server.tls.node_identity import Security
 
 RECEIVE_BYTES: Final = 1 << 18
 TCP_INFO: Final = getattr(socket, "TCP_INFO", None)  # Available only on Linux.
 # Offset of ``tcpi_retransmits`` in TCP_INFO: the number of consecutive retransmissions.
-REPEATS_AT: Final = 2
+RETRANSMITS_OFFSET: Final = 2
 
 
-class Outgoing(FrameConnection):
+class OutboundConnection(FrameConnection):
     """An outbound connection to one member, for one role."""
 
     __slots__ = ("connected", "connecting", "connector")
 
-    def __init__(self, turns: Turns, connector: Connector) -> None:
+    def __init__(self, turns: NodeDriver, connector: Connector) -> None:
         super().__init__(turns, turns.node.config.peer_queue_bytes_max)
         self.connector = connector
         self.session = open_session(self, connector)
@@ -58,7 +58,7 @@ class Outgoing(FrameConnection):
         decrypt = self.transport.get_extra_info("decrypt")
         with contextlib.suppress(OSError), self.transport.get_extra_info("socket").dup() as rest:
             while not self.closed and (data := rest.recv(RECEIVE_BYTES)):
-                self.take_in(data if decrypt is None else decrypt(data))
+                self.process_input(data if decrypt is None else decrypt(data))
 
     @property
     @override
@@ -66,10 +66,10 @@ class Outgoing(FrameConnection):
         if TCP_INFO is None or self.connected is None:
             return False
         try:
-            info = self.connected.getsockopt(socket.IPPROTO_TCP, TCP_INFO, REPEATS_AT + 1)
+            info = self.connected.getsockopt(socket.IPPROTO_TCP, TCP_INFO, RETRANSMITS_OFFSET + 1)
         except OSError:
             return False  # The socket is closed, and the event loop will report that shortly.
-        return bool(info[REPEATS_AT])
+        return bool(info[RETRANSMITS_OFFSET])
 
     @override
     def pause_writing(self) -> None:
@@ -96,12 +96,12 @@ class OutgoingPeers(PeerConnections):
     """All outbound connections of this node to other members."""
 
     def __init__(
-        self, turns: Turns, moved: dict[int, Member], security: "Security | None" = None
+        self, turns: NodeDriver, moved: dict[int, Member], security: "Security | None" = None
     ) -> None:
         """``moved`` holds the members whose address was changed by editing the topology file."""
         super().__init__(turns.node)
         # Simulated network partitions, or None if they are not enabled.
-        self.cuts: Cuts | None = None
+        self.cuts: NetworkSplits | None = None
         self._turns = turns
         self._security = security  # None if TLS is not configured.
         # Connectors whose next attempt is unencrypted, because TLS failed and is optional.
@@ -121,13 +121,13 @@ class OutgoingPeers(PeerConnections):
 
     @override
     def dial(self, connector: Connector) -> SessionConnection:
-        attempt = Outgoing(self._turns, connector)
+        attempt = OutboundConnection(self._turns, connector)
         attempt.connecting = task = self._turns.loop.create_task(self._connect(connector, attempt))
         self._connecting[task] = None
         task.add_done_callback(self._connecting.pop)
         return attempt
 
-    async def _connect(self, connector: Connector, attempt: Outgoing) -> None:
+    async def _connect(self, connector: Connector, attempt: OutboundConnection) -> None:
         protocol: object = attempt
         member = connector.member
         if self._security is not None and connector not in self._plain:
@@ -136,7 +136,7 @@ class OutgoingPeers(PeerConnections):
         try:
             async with asyncio.timeout(HANDSHAKE_TIMEOUT_US / 1_000_000):
                 if self.cuts is not None:
-                    await self.cuts.end_for(member)
+                    await self.cuts.wait_until_reachable(member)
                 address, pause = (
                     Address(member.host, member.port),
                     self.backoff_limit_us / 1_000_000,

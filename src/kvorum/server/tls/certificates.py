@@ -43,12 +43,14 @@ if TYPE_CHECKING:
 
 # The CA's validity period is wide enough for any wrong clock. A node's certificate is renewed
 # daily, but must remain valid for as long as the node may run without access to its file.
-_CA_BEGINS: Final = datetime.datetime(2020, 1, 1, tzinfo=datetime.UTC)
-_CA_ENDS: Final = datetime.datetime(2120, 1, 1, tzinfo=datetime.UTC)
-CLOCKS_DIFFER: Final = datetime.timedelta(days=2)
+_CA_NOT_BEFORE: Final = datetime.datetime(2020, 1, 1, tzinfo=datetime.UTC)
+_CA_NOT_AFTER: Final = datetime.datetime(2120, 1, 1, tzinfo=datetime.UTC)
+CLOCK_SKEW_MARGIN: Final = datetime.timedelta(days=2)
 # The names by which every machine refers to itself.
-HERE: Final = ("localhost", "127.0.0.1", "::1")
-LASTS: Final = datetime.timedelta(days=397)  # The longest validity that browsers accept.
+LOCAL_HOSTS: Final = ("localhost", "127.0.0.1", "::1")
+CERTIFICATE_LIFETIME: Final = datetime.timedelta(
+    days=397
+)  # The longest validity that browsers accept.
 COMMON_NAME_MAX: Final = 64  # In characters (RFC 5280, ub-common-name).
 
 
@@ -67,8 +69,10 @@ class ClusterFile(NamedTuple):
     @property
     def trusted(self) -> bytes:
         """The trusted CA certificates, in DER format."""
-        found = [self.ca] if self.old_ca is None else [self.ca, self.old_ca]
-        return b"".join(each.public_bytes(serialization.Encoding.DER) for each in found)
+        authorities = [self.ca] if self.old_ca is None else [self.ca, self.old_ca]
+        return b"".join(
+            authority.public_bytes(serialization.Encoding.DER) for authority in authorities
+        )
 
     def encode(self) -> bytes:
         """Return the text of the file."""
@@ -79,7 +83,7 @@ class ClusterFile(NamedTuple):
         return (text + _encode_users_keys(self.users_keys)).encode()
 
 
-class Issued(NamedTuple):
+class IssuedCertificate(NamedTuple):
     """A certificate and its private key, both in PEM format."""
 
     certificate: bytes  # Includes any intermediate certificates.
@@ -89,7 +93,7 @@ class Issued(NamedTuple):
 class Credentials(NamedTuple):
     """The certificate that a node presents, and the CAs that it trusts."""
 
-    issued: Issued
+    issued: IssuedCertificate
     trusted: bytes  # The trusted CA certificates, in DER format.
     ca: bytes  # The CAs that new connection URLs refer to.
     users_keys: tuple[bytes, ...]
@@ -145,8 +149,8 @@ def _make_ca(
         .issuer_name(issuer)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
-        .not_valid_before(_CA_BEGINS)
-        .not_valid_after(_CA_ENDS)
+        .not_valid_before(_CA_NOT_BEFORE)
+        .not_valid_after(_CA_NOT_AFTER)
         .add_extension(constraints, critical=True)
         .add_extension(_usage(signs_certificates=True), critical=True)
         .add_extension(identifier, critical=False)
@@ -173,7 +177,7 @@ def credentials_of(options: "SecureOptions", member: str, hosts: Iterable[str]) 
         cluster = _cluster_in(text, file)
         now = datetime.datetime.now(datetime.UTC)
         issued = issue(cluster, member, hosts, now)
-        ends = now - CLOCKS_DIFFER + LASTS
+        ends = now - CLOCK_SKEW_MARGIN + CERTIFICATE_LIFETIME
         return Credentials(issued, cluster.trusted, ca, cluster.users_keys, ends, True)
     else:
         raise SettingsInvalid(
@@ -195,7 +199,7 @@ def credentials_of(options: "SecureOptions", member: str, hosts: Iterable[str]) 
             f"{source}: the certificate is not for node {member}: it must have the URI "
             f"{NODE_URI}{member} among its subject alternative names"
         )
-    issued = Issued("".join(map(pem_of, chain)).encode(), _pem_of(private))
+    issued = IssuedCertificate("".join(map(pem_of, chain)).encode(), _pem_of(private))
     trusted = b"".join(blocks_in(text))
     return Credentials(issued, trusted, ca, users_keys, own.not_valid_after_utc, False)
 
@@ -213,8 +217,8 @@ def node_file(cluster: ClusterFile, member: str, hosts: Iterable[str], days: int
 
     The certificate expires after ``days``. For HTTPS, it is valid for ``hosts`` and for localhost.
     """
-    lasts = CLOCKS_DIFFER + datetime.timedelta(days=days)
-    issued = issue(cluster, member, (*hosts, *HERE), lasts=lasts)
+    lasts = CLOCK_SKEW_MARGIN + datetime.timedelta(days=days)
+    issued = issue(cluster, member, (*hosts, *LOCAL_HOSTS), lasts=lasts)
     chain = issued.certificate.decode().replace(" CERTIFICATE-", f" {NODE}-")
     cas = "".join(map(pem_of, blocks_in(cluster.encode().decode())))
     return (cas + chain + issued.key.decode() + _encode_users_keys(cluster.users_keys)).encode()
@@ -249,15 +253,15 @@ def _cluster_in(text: str, file: Path) -> ClusterFile:
             "from that CA"
         )
     try:
-        found = _decode(text)
+        cluster = _decode(text)
     except (ValueError, TypeError, IndexError):  # An encrypted key raises TypeError.
         raise SettingsInvalid(
             f"--secure {file}: the file is not a complete cluster.pem; copy it again from "
             "another node, or create one for a new cluster with kvorum secure init"
         ) from None
-    if found.ca.public_key() != found.ca_key.public_key():
+    if cluster.ca.public_key() != cluster.ca_key.public_key():
         raise SettingsInvalid(f"--secure {file}: the CA's key does not match its certificate")
-    return found
+    return cluster
 
 
 def _decode(text: str) -> ClusterFile:
@@ -274,10 +278,10 @@ def _decode(text: str) -> ClusterFile:
 
 
 def _users_keys_in(text: str) -> tuple[bytes, ...]:
-    found = blocks_in(text, USERS_KEY)
-    if not found:
+    users_keys = blocks_in(text, USERS_KEY)
+    if not users_keys:
         raise ValueError("the key for users is missing")
-    return tuple(found)
+    return tuple(users_keys)
 
 
 def _encode_users_keys(users_keys: Iterable[bytes]) -> str:
@@ -289,8 +293,8 @@ def issue(
     member: str,
     hosts: Iterable[str],
     now: datetime.datetime | None = None,
-    lasts: datetime.timedelta = LASTS,
-) -> Issued:
+    lasts: datetime.timedelta = CERTIFICATE_LIFETIME,
+) -> IssuedCertificate:
     """Issue a certificate for a member that is also valid for the given names and addresses.
 
     To tolerate clock skew, its validity starts ``CLOCK_SKEW_MARGIN`` before ``now``. The duration
@@ -313,8 +317,8 @@ def issue(
         .issuer_name(cluster.ca.subject)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
-        .not_valid_before(now - CLOCKS_DIFFER)
-        .not_valid_after(now - CLOCKS_DIFFER + lasts)
+        .not_valid_before(now - CLOCK_SKEW_MARGIN)
+        .not_valid_after(now - CLOCK_SKEW_MARGIN + lasts)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(_usage(signs_certificates=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
@@ -325,7 +329,7 @@ def issue(
         .sign(cluster.ca_key, hashes.SHA256())
     )
     chain = _text_of(certificate) + ("" if cluster.bridge is None else _text_of(cluster.bridge))
-    return Issued(chain.encode(), _pem_of(key))
+    return IssuedCertificate(chain.encode(), _pem_of(key))
 
 
 def _text_of(certificate: x509.Certificate) -> str:

@@ -19,16 +19,16 @@ from kvorum.operating_system import private_file
 from kvorum.protocol.connections.authorization import Access
 from kvorum.server.audit_log import AuditFile
 from kvorum.server.tls import certificates
-from kvorum.server.tls.transport import Accept, AcceptedTls, Handshakes, OpenedTls
+from kvorum.server.tls.transport import Accept, HandshakeQueue, InboundTls, OutboundTls
 
 if TYPE_CHECKING:
-    from kvorum.server.net.outbound import Outgoing
-    from kvorum.server.node_driver import Turns
+    from kvorum.server.net.outbound import OutboundConnection
+    from kvorum.server.node_driver import NodeDriver
     from kvorum.server.process import SecureOptions
 
-LOOK_SECONDS: Final = 10.0
+FILE_CHECK_SECONDS: Final = 10.0
 RENEW_SECONDS: Final = 86_400
-TOLD_MAX: Final = 1000
+LOGGED_FAILURES_MAX: Final = 1000
 WARN_DAYS: Final = 30
 
 
@@ -47,25 +47,25 @@ class Security:
         self.member = member
         self.plain_too = plain_too  # Whether unencrypted connections are also accepted.
         self.plain_count = 0  # Number of unencrypted connections that are currently open.
-        self.handshakes = Handshakes()
+        self.handshakes = HandshakeQueue()
         # Open the audit log now, so that the node does not start if it cannot be written.
         self._audit = None if options.audit is None else AuditFile(options.audit, member)
-        self.turns: Turns  # The node's driver. Set by ``start``.
+        self.turns: NodeDriver  # The node's driver. Set by ``start``.
         self.access: Access  # Set by ``start``.
         # How many times changed files have been reloaded since the node started.
         self.new_files = 0
         self._users_keys: tuple[bytes, ...] = ()
         self._ca = b""  # The CAs that new connection URLs refer to.
         # Context for the native port, which requests a certificate to authenticate members.
-        self.members: ssl.SSLContext
-        self.visitors: ssl.SSLContext  # Context for the HTTP ports.
-        self.opening: ssl.SSLContext  # Context for outbound connections to members.
-        self._hosts = dict.fromkeys((*hosts, socket.gethostname(), *certificates.HERE))
+        self.native_context: ssl.SSLContext
+        self.http_context: ssl.SSLContext  # Context for the HTTP ports.
+        self.outbound_context: ssl.SSLContext  # Context for outbound connections to members.
+        self._hosts = dict.fromkeys((*hosts, socket.gethostname(), *certificates.LOCAL_HOSTS))
         self._files_seen: list[tuple[int, int, int] | None] = []
         self.ends = 0.0  # When the certificate expires, in seconds since the Unix epoch.
-        self._made_at = 0.0
+        self._renewed_at = 0.0
         # The handshake failures that have been logged in the current minute.
-        self._told: dict[str, None] = {}
+        self._logged_failures: dict[str, None] = {}
         self._minute = 0
         self._renew(self._signatures())
         if self.file.stat().st_mode & 0o077:
@@ -75,25 +75,25 @@ class Security:
                 advice=f"chmod 600 {self.file}",
             )
 
-    def _renew(self, seen: list[tuple[int, int, int] | None]) -> None:
+    def _renew(self, signatures: list[tuple[int, int, int] | None]) -> None:
         """Issue or load the certificate that future connections will use.
 
         ``signatures`` must be taken before the files are read, so that a concurrent change triggers
         another reload.
         """
-        found = certificates.credentials_of(self._options, self.member, self._hosts)
-        self._users_keys, self._ca = found.users_keys, found.ca
-        issued, ca = found.issued, found.trusted
-        self.members = _context(issued, ca, ssl.PROTOCOL_TLS_SERVER, ssl.CERT_OPTIONAL)
+        credentials = certificates.credentials_of(self._options, self.member, self._hosts)
+        self._users_keys, self._ca = credentials.users_keys, credentials.ca
+        issued, ca = credentials.issued, credentials.trusted
+        self.native_context = _context(issued, ca, ssl.PROTOCOL_TLS_SERVER, ssl.CERT_OPTIONAL)
         # Do not request a client certificate, because browsers would prompt the user to choose one.
-        self.visitors = _context(issued, ca, ssl.PROTOCOL_TLS_SERVER, ssl.CERT_NONE)
-        _take_tls_1_2(self.visitors)
-        self.opening = _context(issued, ca, ssl.PROTOCOL_TLS_CLIENT, ssl.CERT_REQUIRED)
-        self._files_seen = seen
-        self._made_at = time.time()
-        self.ends = found.ends.timestamp()
-        days = int((self.ends - self._made_at) // RENEW_SECONDS)
-        if not found.is_own and days < WARN_DAYS:
+        self.http_context = _context(issued, ca, ssl.PROTOCOL_TLS_SERVER, ssl.CERT_NONE)
+        _allow_tls_1_2(self.http_context)
+        self.outbound_context = _context(issued, ca, ssl.PROTOCOL_TLS_CLIENT, ssl.CERT_REQUIRED)
+        self._files_seen = signatures
+        self._renewed_at = time.time()
+        self.ends = credentials.ends.timestamp()
+        days = int((self.ends - self._renewed_at) // RENEW_SECONDS)
+        if not credentials.is_own and days < WARN_DAYS:
             structlog.get_logger("kvorum").warning(
                 "certificate_ends",
                 days=days,
@@ -105,43 +105,45 @@ class Security:
 
     # Methods called by the running node.
 
-    def start(self, turns: "Turns") -> Access:
+    def start(self, turns: "NodeDriver") -> Access:
         """Start the periodic certificate check, and return the access control for clients."""
         self.turns = turns
         turns.env.audit = self._audit
-        turns.loop.call_later(LOOK_SECONDS, self._look)
+        turns.loop.call_later(FILE_CHECK_SECONDS, self._check_certificate)
         self.access = Access(turns.node, self._users_keys, not self.plain_too, self._ca)
         return self.access
 
-    def _look(self) -> None:
-        age = time.time() - self._made_at
-        seen = self._signatures()
-        is_new = seen != self._files_seen
+    def _check_certificate(self) -> None:
+        age = time.time() - self._renewed_at
+        signatures = self._signatures()
+        is_new = signatures != self._files_seen
         if is_new or not 0 <= age < RENEW_SECONDS:
             self.turns.begin()
             try:
-                self._renew(seen)
+                self._renew(signatures)
                 if is_new:
                     self.access.renew(self._users_keys, self._ca)
                     self.new_files += 1
                 self.turns.env.report("certificate_renewed", file=str(self.file))
             except SettingsInvalid as error:
                 self.turns.env.report("certificate_not_renewed", reason=str(error))
-        self.turns.loop.call_later(LOOK_SECONDS, self._look)
+        self.turns.loop.call_later(FILE_CHECK_SECONDS, self._check_certificate)
 
     def guard_members(self, accept: Accept) -> Accept:
         """Wrap ``accept`` in TLS for the native port, where members present certificates."""
-        return lambda: AcceptedTls(accept(), self, TlsStream(self.members, accepted=True))
+        return lambda: InboundTls(accept(), self, TlsStream(self.native_context, accepted=True))
 
     def guard(self, accept: Accept) -> Accept:
         """Wrap ``accept`` in TLS for an HTTP port."""
-        return lambda: AcceptedTls(accept(), self, TlsStream(self.visitors, accepted=True))
+        return lambda: InboundTls(accept(), self, TlsStream(self.http_context, accepted=True))
 
-    def open(self, connection: "Outgoing", member: str, on_plain: Callable[[], None]) -> object:
+    def open(
+        self, connection: "OutboundConnection", member: str, on_plain: Callable[[], None]
+    ) -> object:
         """Return the asyncio protocol that wraps an outbound ``connection`` to
         ``member`` in TLS.
         """
-        return OpenedTls(connection, self, member, on_plain)
+        return OutboundTls(connection, self, member, on_plain)
 
     # Methods called by connections.
 
@@ -151,25 +153,25 @@ class Security:
         env = self.turns.env
         env.counters.handshakes_refused += 1
         minute = env.now // 60_000_000
-        if minute != self._minute or len(self._told) > TOLD_MAX:
+        if minute != self._minute or len(self._logged_failures) > LOGGED_FAILURES_MAX:
             self._minute = minute
-            self._told.clear()
-        told = f"{peer.rpartition(':')[0]} {reason}"
-        if told not in self._told:
-            self._told[told] = None
+            self._logged_failures.clear()
+        failure = f"{peer.rpartition(':')[0]} {reason}"
+        if failure not in self._logged_failures:
+            self._logged_failures[failure] = None
             env.report("handshake_refused", code="tls", peer=peer, text=reason)
 
 
 def _signature(file: Path) -> tuple[int, int, int] | None:
     """Return a value that changes whenever the file is replaced; None if there is no file."""
     try:
-        found = file.stat()
+        status = file.stat()
     except OSError:
         return None
-    return found.st_ino, found.st_mtime_ns, found.st_size
+    return status.st_ino, status.st_mtime_ns, status.st_size
 
 
-def _take_tls_1_2(context: ssl.SSLContext) -> None:
+def _allow_tls_1_2(context: ssl.SSLContext) -> None:
     """Allow TLS 1.2 with strong ciphers, for proxies such as nginx before 1.23.4."""
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_ciphers("ECDHE+AESGCM:ECDHE+CHACHA20")
@@ -178,7 +180,7 @@ def _take_tls_1_2(context: ssl.SSLContext) -> None:
 
 
 def _context(
-    issued: certificates.Issued, ca: bytes, protocol: int, verify: ssl.VerifyMode
+    issued: certificates.IssuedCertificate, ca: bytes, protocol: int, verify: ssl.VerifyMode
 ) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_3

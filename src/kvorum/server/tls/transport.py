@@ -23,19 +23,19 @@ from kvorum.wire.framing import HTTP_STARTS
 from kvorum.wire.messages import Reject
 
 if TYPE_CHECKING:
-    from kvorum.server.net.outbound import Outgoing
+    from kvorum.server.net.outbound import OutboundConnection
     from kvorum.server.tls.node_identity import Security
 
 Accept = Callable[[], object]  # Creates the asyncio protocol for an accepted connection.
 SNIFFED_BYTES: Final = 3
 # The first bytes of a TLS handshake. They cannot begin a native handshake, because as a frame
 # length each of them exceeds its size limit.
-HANDSHAKES: Final = (b"\x16\x03\x01", b"\x16\x03\x02", b"\x16\x03\x03", b"\x16\x03\x04")
+TLS_PREFIXES: Final = (b"\x16\x03\x01", b"\x16\x03\x02", b"\x16\x03\x03", b"\x16\x03\x04")
 # Time budget for handshakes per event loop iteration. A handshake takes about a millisecond. When
 # thousands of clients reconnect at once, the node must still respond to other members, or they
 # would consider it dead.
 BUDGET_NANOSECONDS: Final = 2_000_000
-LONG_SECONDS: Final = 1.0
+LONG_WAIT_SECONDS: Final = 1.0
 PLAIN_HTTP: Final = (
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
     b"This port speaks HTTPS only: use https:// and the cluster's CA, as in\n"
@@ -50,7 +50,14 @@ PLAIN_NATIVE: Final = (
 class TlsTransport(asyncio.Transport):
     """The base class of inbound and outbound TLS connections."""
 
-    __slots__ = ("_ended", "_has_ended", "_inner", "_security", "_stream", "_transport")
+    __slots__ = (
+        "_close_notify_sent",
+        "_eof_delivered",
+        "_inner",
+        "_security",
+        "_stream",
+        "_transport",
+    )
 
     def __init__(self, inner: object, security: "Security", stream: TlsStream) -> None:
         # kvorum's connections do not inherit from asyncio.Protocol (see Connection).
@@ -58,8 +65,8 @@ class TlsTransport(asyncio.Transport):
         self._security = security
         self._stream = stream
         self._transport: asyncio.Transport
-        self._ended = False  # Whether the wrapped connection has been notified of EOF.
-        self._has_ended = False  # Whether close_notify has been sent to the peer.
+        self._eof_delivered = False  # Whether the wrapped connection has been notified of EOF.
+        self._close_notify_sent = False  # Whether close_notify has been sent to the peer.
 
     # Callbacks of the event loop.
 
@@ -81,8 +88,8 @@ class TlsTransport(asyncio.Transport):
             self.eof_received()
 
     def eof_received(self) -> bool:
-        if self._stream.is_open and not self._ended:
-            self._ended = True
+        if self._stream.is_open and not self._eof_delivered:
+            self._eof_delivered = True
             if not self._inner.eof_received():
                 self.close()
         return self._stream.is_open
@@ -105,18 +112,18 @@ class TlsTransport(asyncio.Transport):
 
     @override
     def write_eof(self) -> None:
-        self._say_end()
+        self._send_close_notify()
         self._transport.write_eof()
 
     @override
     def close(self) -> None:
         if not self._transport.is_closing():
-            self._say_end()
+            self._send_close_notify()
             self._transport.close()
 
-    def _say_end(self) -> None:
-        if not self._has_ended:
-            self._has_ended = True
+    def _send_close_notify(self) -> None:
+        if not self._close_notify_sent:
+            self._close_notify_sent = True
             self._transport.write(self._stream.end())
 
     @override
@@ -163,7 +170,7 @@ class TlsTransport(asyncio.Transport):
         self._security.on_refused(f"{address[0]}:{address[1]}" if address else "", reason)
 
 
-class AcceptedTls(TlsTransport):
+class InboundTls(TlsTransport):
     """An inbound connection, which may turn out to be either TLS or unencrypted."""
 
     __slots__ = ("_arrived", "_early", "_is_plain", "_is_tls", "_kept_until", "_waits_since")
@@ -193,8 +200,8 @@ class AcceptedTls(TlsTransport):
             self._inner.data_received(data)
         else:
             self._arrived += data
-            if self._is_tls or self._arrived.startswith(HANDSHAKES):
-                self._wait()
+            if self._is_tls or self._arrived.startswith(TLS_PREFIXES):
+                self._queue_handshake()
             elif len(self._arrived) < SNIFFED_BYTES:
                 return
             elif self._security.plain_too:
@@ -204,7 +211,7 @@ class AcceptedTls(TlsTransport):
             else:
                 self._refuse_plain()
 
-    def _wait(self) -> None:
+    def _queue_handshake(self) -> None:
         """Join the handshake queue, and pause reading in the meantime."""
         self._is_tls = True
         if not self._waits_since:
@@ -232,9 +239,9 @@ class AcceptedTls(TlsTransport):
             self._early.append(bytes(data))
 
     @override
-    def _say_end(self) -> None:
+    def _send_close_notify(self) -> None:
         if not self._is_plain:
-            super()._say_end()
+            super()._send_close_notify()
 
     @override
     def get_extra_info(self, name: str, default: Any = None) -> Any:
@@ -252,7 +259,7 @@ class AcceptedTls(TlsTransport):
         now = monotonic()
         # Only a long wait extends the timeout. Otherwise a client could keep the connection open by
         # sending one byte at a time.
-        if now - self._waits_since > LONG_SECONDS:
+        if now - self._waits_since > LONG_WAIT_SECONDS:
             self._kept_until = now
         self._waits_since = 0.0
         data, self._arrived = self._arrived, b""
@@ -289,16 +296,20 @@ class AcceptedTls(TlsTransport):
         self._transport.close()
 
 
-class OpenedTls(TlsTransport):
+class OutboundTls(TlsTransport):
     """An outbound TLS connection to a member."""
 
     __slots__ = ("_connection", "_member", "_on_plain")
 
     def __init__(
-        self, inner: "Outgoing", security: "Security", member: str, on_plain: Callable[[], None]
+        self,
+        inner: "OutboundConnection",
+        security: "Security",
+        member: str,
+        on_plain: Callable[[], None],
     ) -> None:
         """``on_plain`` is called if the handshake fails, and TLS is not required."""
-        super().__init__(inner, security, TlsStream(security.opening))
+        super().__init__(inner, security, TlsStream(security.outbound_context))
         self._connection = inner
         self._member = member
         self._on_plain = on_plain
@@ -347,24 +358,24 @@ class OpenedTls(TlsTransport):
         self._connection.connector.log_failure(reason, at_once=True)
 
 
-class Handshakes:
+class HandshakeQueue:
     """A queue of pending handshakes, processed within a time budget in each loop iteration."""
 
     def __init__(self) -> None:
-        self._waiting: deque[AcceptedTls] = deque()
-        self._goes_on = False  # Whether ``_process`` is already scheduled.
+        self._waiting: deque[InboundTls] = deque()
+        self._is_scheduled = False  # Whether ``_process`` is already scheduled.
 
-    def add(self, connection: AcceptedTls) -> None:
+    def add(self, connection: InboundTls) -> None:
         self._waiting.append(connection)
-        self._call()
+        self._schedule()
 
-    def _call(self) -> None:
-        if self._waiting and not self._goes_on:
-            self._goes_on = True
-            asyncio.get_running_loop().call_soon(self._go_on)
+    def _schedule(self) -> None:
+        if self._waiting and not self._is_scheduled:
+            self._is_scheduled = True
+            asyncio.get_running_loop().call_soon(self._process)
 
-    def _go_on(self) -> None:
-        self._goes_on = False
+    def _process(self) -> None:
+        self._is_scheduled = False
         until = monotonic_ns() + BUDGET_NANOSECONDS
         while self._waiting and monotonic_ns() < until:
             connection = self._waiting.popleft()
@@ -374,4 +385,4 @@ class Handshakes:
                 raise  # A broken invariant must stop the whole node.
             except Exception as error:
                 connection.on_fault(error)
-        self._call()
+        self._schedule()

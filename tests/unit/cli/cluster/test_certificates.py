@@ -8,7 +8,7 @@ from cryptography import x509
 
 from kvorum.client.net.credentials import NODE, blocks_in, read_connection_config
 from kvorum.model.users import key_of
-from kvorum.server.tls.certificates import HERE, read_cluster_file
+from kvorum.server.tls.certificates import LOCAL_HOSTS, read_cluster_file
 from tests.support.command_line import kvorum
 
 
@@ -28,10 +28,10 @@ def test_node_certificate_lists_hosts_for_https(
     monkeypatch.chdir(tmp_path)
     assert kvorum("secure", "init").code == 0
     assert "add for example --host" in kvorum("secure", "node", "a").err
-    assert names_in(tmp_path / "a.pem") == HERE
+    assert names_in(tmp_path / "a.pem") == LOCAL_HOSTS
     result = kvorum("secure", "node", "a", "--host", "db1:7480", "--host", "10.0.0.1")
     assert (result.code, result.err) == (0, "")
-    assert names_in(tmp_path / "a.pem") == ("db1", "10.0.0.1", *HERE)
+    assert names_in(tmp_path / "a.pem") == ("db1", "10.0.0.1", *LOCAL_HOSTS)
     for host in ("0.0.0.0", "https://db1", 64 * "a"):
         code, _, stderr = kvorum("secure", "node", "a", "--host", host)
         assert (code, "--host: " in stderr) == (2, True)

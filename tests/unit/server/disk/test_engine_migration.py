@@ -12,7 +12,7 @@ from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.server.disk import engine_migration
 from kvorum.server.disk.datadir import OpenedData, open_data
 from kvorum.server.disk.engine_migration import migrate
-from kvorum.server.disk.inspect import look_into
+from kvorum.server.disk.inspect import inspect_data_dir
 from kvorum.storage.flush import drain
 from tests.support.members import some_topology
 
@@ -98,7 +98,7 @@ def test_only_the_data_of_a_stopped_node_is_touched(tmp_path: Path) -> None:
     node = opened(tmp_path)
     uses: list[Callable[[], object]] = [
         lambda: migrate(tmp_path, "sqlite", CONFIG, note_nothing),
-        lambda: look_into(tmp_path, CONFIG),
+        lambda: inspect_data_dir(tmp_path, CONFIG),
     ]
     for use in uses:
         with pytest.raises(InUse, match="in use by another process"):
@@ -114,7 +114,7 @@ def test_looking_changes_no_byte(tmp_path: Path, engine: str) -> None:
 
     fill(tmp_path, engine)
     before = files()
-    found = look_into(tmp_path, CONFIG)
+    found = inspect_data_dir(tmp_path, CONFIG)
     assert files() == before
     assert found.clean_stop
     assert [(table.name, table.records) for table in found.tables] == [("default", len(RECORDS))]

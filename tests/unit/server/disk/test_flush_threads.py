@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from kvorum.server.disk.flush_threads import Committer
+from kvorum.server.disk.flush_threads import FlushThreads
 from kvorum.simulator.runtime.disk import Disk, DiskFile
 from kvorum.storage.engine import Capabilities, EngineFailed, EngineFull, Ranges, Rows
 from kvorum.storage.engines.memory import DurableMemoryEngine, MemoryEngine
@@ -70,7 +70,7 @@ class Loop:
             found = replay(self.files, b"datadata", self.buffer.replayed)
             self.buffer.attach(Log(self.files, b"datadata", bytes, found))
         self.changes = 0
-        self.committer = Committer(self.buffer, self.jobs.put, self.changed)
+        self.committer = FlushThreads(self.buffer, self.jobs.put, self.changed)
 
     def changed(self) -> None:
         self.changes += 1
@@ -133,7 +133,7 @@ def test_a_slow_disk_stalls_neither_turns_nor_reads(begin: Begin) -> None:
     engine.gate.clear()
     loop.turn(b"a", b"b", b"c")
     loop.settle()
-    loop.run_until(lambda: loop.committer._moving)
+    loop.run_until(lambda: loop.committer._flushing)
     loop.files.gate.clear()
     for number in range(10):
         loop.turn(b"%d" % number)
@@ -214,7 +214,7 @@ def test_a_broken_engine_ends_acknowledging_with_its_reason(begin: Begin) -> Non
     assert loop.buffer.refusal == "the engine has failed: broken page"
     assert loop.buffer.get(b"a") == bytes(300)
     loop.committer.wake()
-    assert not loop.committer._moving
+    assert not loop.committer._flushing
 
 
 def test_a_volatile_node_moves_on_the_loop(begin: Begin) -> None:
@@ -232,4 +232,4 @@ def test_a_stop_takes_in_what_was_under_way(begin: Begin) -> None:
     loop.committer.stop()
     assert loop.buffer.begin_sync() is not None or loop.buffer.durable_position == 1
     loop.committer.wake()
-    assert not loop.committer._moving
+    assert not loop.committer._flushing

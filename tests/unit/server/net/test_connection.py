@@ -17,9 +17,9 @@ from kvorum.model.records.stored_record import record_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.node import Node
 from kvorum.protocol.tables.table_service import CONFIRM_TIMEOUT_US
-from kvorum.server.net.connection import HELLO_SECONDS, Accepted, Connection, Listener
-from kvorum.server.net.outbound import Outgoing
-from kvorum.server.node_driver import Turns
+from kvorum.server.net.connection import HELLO_SECONDS, Connection, InboundConnection, Listener
+from kvorum.server.net.outbound import OutboundConnection
+from kvorum.server.node_driver import NodeDriver
 from kvorum.server.process import _Process
 from kvorum.wire.batch_client import OK
 from kvorum.wire.client_frames import get_frame, get_ok_frame, put_frame, unpack_request_number
@@ -46,10 +46,10 @@ class Caller:
     ) -> None:
         config = NodeConfig(client_output_bytes_max=BOUND)
         self.one = one or OneNode(count=1, n=1, durable=False, config=config)
-        self.listener = listener or Listener(cast(Turns, FakeTurns(self.one)), config)
+        self.listener = listener or Listener(cast(NodeDriver, FakeTurns(self.one)), config)
         self.turns = cast(FakeTurns, self.listener.turns)
         self.transport = FakeTransport()
-        self.connection: Accepted = self.listener.accept()
+        self.connection: InboundConnection = self.listener.accept()
         self.connection.connection_made(cast(Any, self.transport))
         self.reader = FrameReader(1 << 30)
         self.send(encode(hello or client_hello()))
@@ -347,7 +347,7 @@ def finishing(caller: Caller, *services: HttpServer) -> asyncio.Task[None]:
     process = _Process.__new__(_Process)
     process._config = caller.one.config
     process._http = [*services]
-    return asyncio.create_task(process._finish(turns, caller.listener))
+    return asyncio.create_task(process._drain_requests(turns, caller.listener))
 
 
 def test_a_node_stops_only_when_what_it_has_answered_over_http_is_out() -> None:
@@ -394,8 +394,8 @@ def test_a_node_stops_only_when_who_has_changed_a_table_is_answered() -> None:
 def test_a_node_reads_its_members_answers_while_they_do_not_read_what_it_asks() -> None:
     """Else two that have much to say to each other would both wait for ever."""
     transport = FakeTransport()
-    outgoing = Outgoing.__new__(Outgoing)
-    Connection.__init__(outgoing, cast(Turns, None), BOUND)
+    outgoing = OutboundConnection.__new__(OutboundConnection)
+    Connection.__init__(outgoing, cast(NodeDriver, None), BOUND)
     outgoing.transport = cast(Any, transport)
     outgoing.pause_writing()
     assert transport.reading
@@ -406,7 +406,7 @@ def test_a_node_reads_its_members_answers_while_they_do_not_read_what_it_asks() 
 
 def test_who_waits_for_this_node_to_shake_hands_is_not_taken_for_slow() -> None:
     one = OneNode(count=1, n=1, durable=False)
-    listener = Listener(cast(Turns, FakeTurns(one)), one.config)
+    listener = Listener(cast(NodeDriver, FakeTurns(one)), one.config)
     turns = cast(FakeTurns, listener.turns)
     kept_until = [monotonic()]
 

@@ -3,7 +3,7 @@
 import socket
 from typing import Any, cast
 
-from kvorum.server.net.outbound import Outgoing
+from kvorum.server.net.outbound import OutboundConnection
 from kvorum.wire.client_frames import put_ok_frame, unpack_request_number
 from kvorum.wire.codec import encode
 from kvorum.wire.framing import FrameReader
@@ -25,14 +25,14 @@ class SocketTransport(FakeTransport):
         return self.mine if name == "socket" else None
 
 
-def forwarding_to(one: OneNode, member: int) -> tuple[Outgoing, SocketTransport]:
+def forwarding_to(one: OneNode, member: int) -> tuple[OutboundConnection, SocketTransport]:
     """A connection that stands, for what ``one`` forwards to a member."""
     turns = cast(Any, FakeTurns(one))
-    peers = FakePeers(one, lambda connector: Outgoing(turns, connector))
+    peers = FakePeers(one, lambda connector: OutboundConnection(turns, connector))
     peers.keep(one.topology.members[member - 1 :])
     assert peers.forward(member) is None
     connection = peers.dialled[-1]
-    assert isinstance(connection, Outgoing)
+    assert isinstance(connection, OutboundConnection)
     connection.connector.on_welcomed(connection)
     cast(Any, connection.session).is_welcomed = True
     assert peers.forward(member) is connection

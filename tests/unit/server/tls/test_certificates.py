@@ -38,8 +38,8 @@ def security_of(folder: Path, name: str, cluster: ClusterFile) -> Security:
 
 def meet(caller: Security, accepted: Security) -> tuple[str, str]:
     """Whom each side of a connection between two nodes sees in the other's certificate."""
-    one = TlsStream(caller.opening)
-    other = TlsStream(accepted.members, accepted=True)
+    one = TlsStream(caller.outbound_context)
+    other = TlsStream(accepted.native_context, accepted=True)
     to_other = one.start()
     while to_other:
         other.receive(to_other)
@@ -78,7 +78,7 @@ def test_old_logins_hold_until_the_end(tmp_path: Path) -> None:
     # A client that trusts the old one alone is shown the way to it.
     trust = logins[0].trust()
     assert trust is not None
-    node = TlsStream(security_of(tmp_path, "b", both).visitors, accepted=True)
+    node = TlsStream(security_of(tmp_path, "b", both).http_context, accepted=True)
     client = trust.connect(logins[0].addresses[0])
     node.receive(client.start())
     client.receive(node.take_output())
@@ -98,7 +98,7 @@ def test_half_a_file_is_refused(tmp_path: Path, cut: int) -> None:
 
 def test_only_todays_tls_is_spoken(tmp_path: Path) -> None:
     security = security_of(tmp_path, "a", new_cluster())
-    for context in (security.members, security.opening):
+    for context in (security.native_context, security.outbound_context):
         assert context.minimum_version == ssl.TLSVersion.TLSv1_3
 
 
@@ -115,7 +115,7 @@ def test_proxies_may_speak_tls_1_2_with_its_good_ciphers(tmp_path: Path) -> None
         with warnings.catch_warnings(action="ignore"):  # The last one is obsolete.
             context.minimum_version = context.maximum_version = version
         context.set_ciphers(ciphers)
-        client, node = TlsStream(context), TlsStream(security.visitors, accepted=True)
+        client, node = TlsStream(context), TlsStream(security.http_context, accepted=True)
         said = client.start()
         with nullcontext() if is_taken else pytest.raises(TlsFailed):
             node.receive(said)
@@ -130,7 +130,7 @@ def test_a_login_without_its_end_leads_to_a_question(tmp_path: Path) -> None:
     trust = read_connection_config("kvorum://localhost:1").trust()
     assert trust is not None
     client = trust.connect(Address("localhost", 1))
-    node = TlsStream(security_of(tmp_path, "a", new_cluster()).members, accepted=True)
+    node = TlsStream(security_of(tmp_path, "a", new_cluster()).native_context, accepted=True)
     node.receive(client.start())
     with pytest.raises(TlsFailed, match=r"\?ca=\.\.\.; check that it was copied completely"):
         client.receive(node.take_output())
@@ -138,7 +138,10 @@ def test_a_login_without_its_end_leads_to_a_question(tmp_path: Path) -> None:
 
 def test_an_end_that_both_sides_tell_each_other_is_none_that_failed(tmp_path: Path) -> None:
     security = security_of(tmp_path, "a", new_cluster())
-    client, node = TlsStream(security.opening), TlsStream(security.visitors, accepted=True)
+    client, node = (
+        TlsStream(security.outbound_context),
+        TlsStream(security.http_context, accepted=True),
+    )
     node.receive(client.start())
     client.receive(node.take_output())
     node.receive(client.take_output())
@@ -215,7 +218,7 @@ def test_a_file_that_comes_while_a_certificate_is_renewed_counts_at_the_next_loo
     access = SimpleNamespace(renew=lambda keys, ca: told.append(keys))
     monkeypatch.setattr(security, "turns", turns, raising=False)
     monkeypatch.setattr(security, "access", access, raising=False)
-    monkeypatch.setattr(security, "_made_at", 0.0)
+    monkeypatch.setattr(security, "_renewed_at", 0.0)
     look = Security._signatures
 
     def look_and_replace(security: Security) -> list[tuple[int, int, int] | None]:
@@ -225,6 +228,6 @@ def test_a_file_that_comes_while_a_certificate_is_renewed_counts_at_the_next_loo
         return seen
 
     monkeypatch.setattr(Security, "_signatures", look_and_replace)
-    security._look()
-    security._look()
+    security._check_certificate()
+    security._check_certificate()
     assert told == [new.users_keys]

@@ -18,7 +18,7 @@ from kvorum.client.net.tls import TlsFailed, TlsStream
 from kvorum.server.process import SecureOptions
 from kvorum.server.tls.certificates import new_cluster
 from kvorum.server.tls.node_identity import Security
-from kvorum.server.tls.transport import AcceptedTls
+from kvorum.server.tls.transport import InboundTls
 from kvorum.wire.codec import decode_reply
 from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages import Reject
@@ -108,9 +108,9 @@ def security(tmp_path: Path) -> Security:
     return security_of(tmp_path, plain_too=False)
 
 
-def accepted(security: Security) -> tuple[AcceptedTls, Inside, FakeTransport]:
+def accepted(security: Security) -> tuple[InboundTls, Inside, FakeTransport]:
     inside, transport = Inside(), FakeTransport()
-    connection = AcceptedTls(inside, security, TlsStream(security.members, accepted=True))
+    connection = InboundTls(inside, security, TlsStream(security.native_context, accepted=True))
     connection.connection_made(cast(Any, transport))
     return connection, inside, transport
 
@@ -150,7 +150,7 @@ def test_only_a_long_wait_for_its_turn_gives_a_connection_more_time(
 
     async def kept_until(waited: float) -> float:
         connection, _, _ = accepted(security)
-        connection.data_received(TlsStream(security.opening).start())
+        connection.data_received(TlsStream(security.outbound_context).start())
         clock[0] += waited
         assert connection.get_extra_info("kept_until") == clock[0]
         connection.shake_hands()
@@ -163,7 +163,7 @@ def test_only_a_long_wait_for_its_turn_gives_a_connection_more_time(
 def test_a_fault_at_one_connection_does_not_keep_the_next_from_its_turn(security: Security) -> None:
 
     async def run() -> None:
-        hello = TlsStream(security.opening).start()
+        hello = TlsStream(security.outbound_context).start()
         broken, _, ended = accepted(security)
         following, _, transport = accepted(security)
         cast(Any, broken)._stream = BrokenStream()
@@ -182,18 +182,18 @@ def test_damaged_handshakes_end_their_connection_and_keep_nobody_waiting(
 ) -> None:
     random = Random(SEED)
     spent: list[int] = []  # by each call, in nanoseconds of CPU time
-    honest = AcceptedTls.shake_hands
+    honest = InboundTls.shake_hands
 
-    def shake_hands(connection: AcceptedTls) -> None:
+    def shake_hands(connection: InboundTls) -> None:
         begun = thread_time_ns()
         honest(connection)
         spent.append(thread_time_ns() - begun)
 
-    monkeypatch.setattr(AcceptedTls, "shake_hands", shake_hands)
+    monkeypatch.setattr(InboundTls, "shake_hands", shake_hands)
 
     async def run() -> None:
         for _ in range(ROUNDS):
-            caller = DamagedHandshake(security.opening, random)
+            caller = DamagedHandshake(security.outbound_context, random)
             connection, inside, transport = accepted(security)
             assert connection.get_extra_info("kept_until") == 0
             said = caller.begin()
