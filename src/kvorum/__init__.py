@@ -1,12 +1,13 @@
-"""An always-writable, replicated key-value store after Amazon's Dynamo.
+"""An always-writable, replicated key-value store, based on Amazon's Dynamo.
 
-``connect`` and ``aconnect`` give a client of a running cluster:
+``connect`` returns a blocking client for a running cluster, and ``aconnect`` an asyncio client:
 
     with kvorum.connect() as client:
         carts = client.table("default")
         carts["alice"] = b"book"
 
-What becomes of a request is told by a ``KvorumError``; that a key has no value by a ``KeyError``.
+A failed request raises a subclass of ``KvorumError``. Indexing a table with a key that has no value
+raises ``KeyError``.
 """
 
 __version__ = "0.2.0.dev0"
@@ -15,7 +16,8 @@ import os
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
-from kvorum import libraries as libraries  # Selects the pure or the compiled build, so it is first.
+# This import selects the pure or the compiled build, so it must come first.
+from kvorum import libraries as libraries
 from kvorum.errors import (
     BadContext,
     BadRequest,
@@ -57,8 +59,8 @@ if TYPE_CHECKING:
     from kvorum.client.results import Ack, Found, Sibling, Stored
     from kvorum.client.sync_client import Client, Table
 
-# Imported when they are first asked for: who uses one client need not wait for the other's
-# libraries, and a command that uses neither waits for none.
+# The module of each public name that is imported on first use. A program that uses one client then
+# does not load the libraries of the other client, and a command that uses neither starts faster.
 _PLACES: Final = {
     "AsyncTable": "kvorum.client.async_client",
     "AsyncClient": "kvorum.client.async_client",
@@ -80,8 +82,8 @@ _PLACES: Final = {
     ),
 }
 
-# What ``connect`` and ``aconnect`` make in the stead of each kind of client: a test that has a
-# cluster of its own (``kvorum.testing``) puts clients of it here.
+# Factories that ``connect`` and ``aconnect`` call instead of each client class. The simulated
+# cluster of ``kvorum.testing`` registers its clients here.
 made_by: dict[type, Any] = {}
 
 
@@ -107,22 +109,28 @@ def connect(
     zone: str | None = None,
     region: str | None = None,
 ) -> "Client":
-    """Connect to a cluster through one or several of its nodes, ``host:port`` each.
+    """Connect to a cluster, and return a blocking client that threads may share.
 
-    Without an address these are the nodes that the environment variable ``KVORUM_NODES`` names,
-    separated by commas; else those at 127.0.0.1:7401 to 7403, as ``kvorum up`` starts them.
-    The client may be shared between threads. ``timeout_seconds`` is how long one request may
-    take, other nodes and all. Requests go to an owner of their key; with ``only_given`` they go
-    to the nodes of ``addresses`` alone, which then forward what is not theirs.
+    ``addresses`` names one or more nodes as ``host:port``. The client discovers the other nodes.
+    The default is the comma-separated list in the environment variable ``KVORUM_NODES``, or else
+    127.0.0.1:7401 to 7403, where ``kvorum up`` starts its nodes.
 
-    A cluster with TLS is reached by a ``kvorum://`` address, or with ``secure``, a file with the
-    cluster's CA; else with the one that the environment variable ``KVORUM_SECURE`` names.
+    ``timeout_seconds`` limits the total time of one request, including retries on other nodes.
 
-    ``zone`` is where the program runs, else the one that ``KVORUM_ZONE`` names. Gets then go to an
-    owner in that zone, if one answers.
+    The client normally sends each request to an owner of its key. With ``only_given``, it connects
+    only to ``addresses``, and those nodes forward requests for keys that they do not own.
 
-    Requests go to ``region``, or to the one that ``KVORUM_REGION`` names, or else to the region of
-    the first address. Other regions are used only while no node of that region responds.
+    To connect with TLS, pass a ``kvorum://`` connection URL as the address, or set ``secure`` to a
+    file with the cluster's CA certificate. The default for ``secure`` is ``KVORUM_SECURE``.
+
+    ``zone`` is the zone in which the application runs, by default ``KVORUM_ZONE``. Reads prefer a
+    responsive owner in that zone.
+
+    ``region`` is the region that receives the requests, by default ``KVORUM_REGION``, or else the
+    region of the first address. Other regions are used only while no node of that region responds.
+
+    Raises ``NoNodeReachable`` if no node responds, ``NotAllowed`` if TLS or authentication fails,
+    and ``BadRequest`` if an argument is invalid.
     """
     from kvorum.client.sync_client import Client
 
@@ -147,10 +155,10 @@ def aconnect(
     zone: str | None = None,
     region: str | None = None,
 ) -> "AsyncClient":
-    """Return a client for asyncio. The arguments are those of ``connect``.
+    """Return an asyncio client. The arguments are the same as for ``connect``.
 
-    Use it as ``async with kvorum.aconnect() as client``, or as ``client = await kvorum.aconnect()``
-    with a later ``await client.close()``.
+    Use it as ``async with kvorum.aconnect() as client``. Alternatively, write
+    ``client = await kvorum.aconnect()`` and call ``await client.close()`` when you are done.
     """
     from kvorum.client.async_client import AsyncClient
 

@@ -1,4 +1,4 @@
-"""``python -m kvorum``: the command line where no script is installed."""
+"""Runs the command line as ``python -m kvorum``, without the ``kvorum`` script."""
 
 from kvorum.cli.main import main
 

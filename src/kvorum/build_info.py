@@ -22,10 +22,11 @@ def is_pure(software: str) -> bool:
 
 
 def started_by(module: str) -> list[str]:
-    """Return the command that runs a module of this kvorum in a process of its own.
+    """Return the command that runs a module of this kvorum installation in a new process.
 
-    Python's ``-P`` keeps the current folder out of the search for modules, since a project may have
-    a ``queue.py`` there. It is left out only where kvorum itself lies in that folder.
+    Python's ``-P`` option keeps the current directory off the module search path, because a
+    project's own files, such as a ``queue.py``, could shadow other modules. The option is omitted
+    only if the kvorum package itself is in the current directory.
     """
     is_here = Path(__file__).parent.parent.samefile(".")
     return [sys.executable, *([] if is_here else ["-P"]), "-m", module]

@@ -1,8 +1,9 @@
-"""Every knob of a node: typed, with its unit in its name, checked once.
+"""The settings of a node, with their defaults, descriptions and validation.
 
-Only values are checked here; files and environment variables are the command line's affair.
-Settings of tables stand in ``model/tables.py``, those of a cluster in its topology document.
-The reference page of settings is made from ``SECTIONS``.
+This module only validates values. The command line reads them from files and environment variables.
+Table settings are in ``model/tables.py``, and cluster settings are in the topology.
+
+``docs/reference/settings.md`` is generated from ``SECTIONS``.
 """
 
 import re
@@ -12,27 +13,28 @@ import msgspec
 
 from kvorum.errors import SettingsInvalid
 
-# What a table lets a record grow to, if nothing else is set for it: two values of the largest
-# size side by side, their heads, and the longest vector that three owners can bring together.
+# A table's default limit on the size of a record. It leaves room for two siblings of the maximum
+# value size, their headers, and the longest version vector that three owners can produce.
 RECORD_BYTES: Final = (32 << 20) + (1 << 20)
-GOSSIP_BYTES_LEAST: Final = 300  # the longest rumour, the settings of one table, must fit
+# The largest gossip update, which contains the settings of one table, must fit into a message.
+GOSSIP_BYTES_LEAST: Final = 300
 
 
 class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The settings of one node. The defaults are right for most."""
+    """The settings of one node. ``SECTIONS`` describes each of them."""
 
-    # Sizes of what clients may send.
+    # Size limits for requests.
     partition_key_bytes_max: int = 2048
     sort_key_bytes_max: int = 1024
     value_bytes_max: int = 16 << 20
     context_bytes_max: int = 1 << 20
 
-    # Bounds. Past one of them the answer is Overloaded, at once.
+    # Resource limits. A request that would exceed a limit is refused immediately with Overloaded.
     requests_in_flight_max: int = 20_000
     requests_in_flight_per_client_max: int = 4096
     clients_max: int = 4096
-    client_output_bytes_max: int = 64 << 20  # unread answers, before no more is taken
-    unread_timeout_ms: int = 10_000  # for how long a client may leave answers unread
+    client_output_bytes_max: int = 64 << 20
+    unread_timeout_ms: int = 10_000
     http_head_bytes_max: int = 64 << 10
     http_body_bytes_max: int = 256 << 20
     http_request_timeout_ms: int = 10_000
@@ -44,7 +46,7 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     hint_bytes_per_peer_max: int = 256 << 20
     remembered_puts_max: int = 1_000_000
 
-    # Times.
+    # Timeouts and intervals.
     request_timeout_ms: int = 5_000
     retry_window_ms: int = 60_000
     max_clock_skew_ms: int = 10_000
@@ -58,7 +60,7 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     exchange_interval_ms: int = 5_000
     scrub_interval_s: int = 7 * 24 * 3600
 
-    # Background work gives way when clients' 99th percentile passes the limit.
+    # Background work, which slows down when the 99th percentile of request latency nears the limit.
     background_latency_limit_ms: int = 20
     background_share_min_percent: int = 5
     background_share_max_percent: int = 40
@@ -72,40 +74,46 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     gossip_bytes_max: int = 1_000
     mesh_members_max: int = 64
 
-    # Where values begin to travel on a connection of their own.
+    # Larger records use a separate connection, so that they do not delay small ones.
     large_bytes: int = 64 << 10
 
-    # Memory for the overlay before it is moved into the engine.
+    # The size at which the write buffer is flushed to the storage engine.
     flush_bytes: int = 64 << 20
 
-    # What keeps the records.
+    # The storage engine.
     engine: str = ""
     engine_url: str = ""
 
-    # Whose pages browsers let call DynamoDB's API.
+    # The origin of web pages that may call the DynamoDB API from a browser.
     dynamodb_cors_origin: str = ""
 
     @property
     def frame_bytes_max(self) -> int:
-        """The longest payload between nodes.
+        """The maximum payload of a frame between nodes.
 
-        It takes a record that three owners have each let grow to the bound below, and then met.
+        It is large enough for the merge of three replicas that have each independently grown to
+        ``record_bytes_max``.
         """
         return max(8 * self.value_bytes_max, 4 * RECORD_BYTES)
 
     @property
     def record_bytes_max(self) -> int:
-        """The largest record that this node makes, whatever a table allows: peers must take it."""
+        """The largest record that this node creates, regardless of the table's limit.
+
+        Peers might be unable to receive a larger record.
+        """
         return min(self.frame_bytes_max // 4, self.peer_queue_bytes_max // 2)
 
     @property
     def client_frame_bytes_max(self) -> int:
-        """The longest payload of a client: a put at all its limits."""
+        """The maximum payload of a client's frame: a put whose fields all have
+        their maximum size.
+        """
         keys = self.partition_key_bytes_max + self.sort_key_bytes_max
         return max(self.value_bytes_max + self.context_bytes_max + keys + 1024, 1 << 16)
 
 
-# What each setting means, in the sections of the reference.
+# The description of each setting, grouped by the sections of the reference page.
 SECTIONS: Final[dict[str, dict[str, str]]] = {
     "Settings that people change": {
         "engine": "the storage engine, if --engine names none",
@@ -173,7 +181,7 @@ MEANINGS: Final[dict[str, str]] = {
     name: meaning for section in SECTIONS.values() for name, meaning in section.items()
 }
 
-# All other numbers must be above 0.
+# All other numeric settings must be positive.
 _MAY_BE_ZERO: Final = (
     "sort_key_bytes_max",
     "hint_bytes_max",
@@ -181,12 +189,12 @@ _MAY_BE_ZERO: Final = (
     "replace_after_s",
 )
 
-# Nothing, all, or what browsers send in the header Origin.
+# Matches the empty string, "*", or a value of the HTTP header Origin.
 _ORIGIN: Final = re.compile(r"|\*|[a-z][a-z0-9+.-]*://[a-z0-9.:\[\]_-]+")
 
 
 def check_config(config: NodeConfig) -> None:
-    """Raise ``SettingsInvalid`` naming the first setting that cannot be."""
+    """Validate the settings. Raises ``SettingsInvalid`` for the first invalid setting."""
     for name, value in msgspec.structs.asdict(config).items():
         if name in _MAY_BE_ZERO and value < 0:
             raise SettingsInvalid(f"{name} must not be negative")

@@ -1,12 +1,12 @@
-"""Named counts of what a node has done and met: the operator's metrics, and the tests' probes.
+"""A node's event counters, which operators read as metrics and tests use as probes.
 
-Each node has one ``Counters`` of its own, handed to whoever counts; nothing here is global.
-Every name has its meaning beside it, and the reference page of counters is made from these.
+Each node has its own ``Counters`` object, so nothing here is global. ``MEANINGS`` describes each
+counter, and the metrics reference is generated from it.
 
-Beside the plain counts stand those of each table and operation: how many requests were refused
-or in doubt, and how long each answered one took. Counting one costs its coordinator a look into
-a table of bytes and one increment in a list, so the durations lie in buckets: 64 us wide at
-first, then four to an octave.
+Requests are also counted by table and operation: how many were refused, how many had an unknown
+outcome, and how long each successful request took. Durations go into a histogram, so that recording
+one costs only a table lookup and an increment. The first buckets are 64 microseconds wide. After
+those, there are four buckets for each doubling of the duration.
 """
 
 from typing import Final
@@ -116,7 +116,7 @@ MEANINGS: Final[dict[str, str]] = {
 
 _STEP_BITS: Final = 6
 _OVERFLOW: Final = 72
-# Where the buckets of durations end, in microseconds, the end not included; the last has none.
+# The exclusive upper bound of each histogram bucket, in microseconds. The last bucket is unbounded.
 DURATION_BOUNDS: Final = tuple(
     (index + 1) << _STEP_BITS if index < 4 else ((index & 3) + 5) << (_STEP_BITS + (index >> 2) - 1)
     for index in range(_OVERFLOW)
@@ -124,7 +124,10 @@ DURATION_BOUNDS: Final = tuple(
 
 
 def bucket_of(duration: int) -> int:
-    """The bucket of a duration in microseconds. Coordinators look it up in ``BUCKETS``."""
+    """Return the histogram bucket of a duration in microseconds.
+
+    Coordinators use the precomputed table ``BUCKETS`` instead, which is faster.
+    """
     steps = duration >> _STEP_BITS
     shift = steps.bit_length() - 3
     if shift <= 0:
@@ -133,7 +136,8 @@ def bucket_of(duration: int) -> int:
 
 
 BUCKETS: Final = bytes(bucket_of(steps << _STEP_BITS) for steps in range(4096))
-BUCKETS_END: Final = len(BUCKETS) << _STEP_BITS  # what lasted longer is asked of ``bucket_of``
+# Durations from here on are not in ``BUCKETS``, and need a call of ``bucket_of``.
+BUCKETS_END: Final = len(BUCKETS) << _STEP_BITS
 
 
 class OperationCounts:
@@ -142,7 +146,7 @@ class OperationCounts:
     __slots__ = ("conflicts", "denied", "durations", "refused", "unknown")
 
     def __init__(self) -> None:
-        self.durations = [0] * (_OVERFLOW + 1)  # of what was answered ok; bucket -> how many
+        self.durations = [0] * (_OVERFLOW + 1)  # The number of successful requests in each bucket.
         self.refused = 0
         self.unknown = 0
         self.conflicts = 0  # The condition of an atomic write did not hold.
@@ -175,7 +179,10 @@ class TableCounts:
 
 
 class TablesCounts(dict[bytes, TableCounts]):
-    """The counts of each table by its id, which must exist: a look-up makes what is missing."""
+    """The counts of each table, by table id.
+
+    A lookup creates a missing entry, so callers must only use the ids of existing tables.
+    """
 
     __slots__ = ()
 
@@ -191,7 +198,8 @@ class DynamoCounts:
 
     def __init__(self) -> None:
         self.durations = [0] * (_OVERFLOW + 1)  # The number of responses in each bucket.
-        self.results: dict[tuple[str, str], int] = {}  # By outcome and error name.
+        # The number of requests for each outcome and error name.
+        self.results: dict[tuple[str, str], int] = {}
 
     def add(self, outcome: str, error: str = "", duration: int = -1) -> None:
         """Count a request. ``duration`` is in microseconds, or negative if it is not known."""
@@ -201,7 +209,7 @@ class DynamoCounts:
 
 
 class Counters:
-    """One node's counts, by attribute."""
+    """The counters of one node. Each name in ``MEANINGS`` is an attribute."""
 
     __slots__ = (*MEANINGS, "dynamodb", "tables")
 
@@ -290,7 +298,7 @@ class Counters:
         for name in MEANINGS:
             setattr(self, name, 0)
         self.tables = TablesCounts()
-        self.dynamodb: dict[str, DynamoCounts] = {}  # By the name of the operation.
+        self.dynamodb: dict[str, DynamoCounts] = {}  # Keyed by the name of the DynamoDB operation.
 
     def snapshot(self) -> dict[str, int]:
         return {name: getattr(self, name) for name in MEANINGS}

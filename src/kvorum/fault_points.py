@@ -1,12 +1,15 @@
-"""Named fault points: places where the code lets itself be hurt, if its world says so.
+"""Named points in the code at which the simulator can inject a fault.
 
-Some misfortunes cannot be brought about from outside, or hardly ever: a crash between two
-statements, an answer that takes one turn more, a fact that is another one at the second look. So
-the code asks at such a place, ``if env.faults.hit("repair.drop"): ...``, and does there what the
-misfortune would do. In production nothing is ever hit. The simulator draws for each seed which
-points are live, and counts them; a point that no seed has hit shows that its place is dead.
+Some faults are hard or impossible to cause from outside, such as a crash between two statements, a
+response that takes one more event loop iteration, or a state that changes between two checks. At
+such a point the code calls ``if env.faults.hit("repair.drop"): ...`` and acts out the fault itself.
+In production no point ever fires.
 
-Every point has its name and meaning here and is used in one place; a test sees to both.
+The simulator enables a random subset of the points for each seed, and counts how often they fire. A
+point that fires in no seed reveals code that the simulation does not reach.
+
+``POINTS`` describes every point. A test checks that each point is listed here and used in exactly
+one place.
 """
 
 from typing import Final
@@ -37,16 +40,21 @@ POINTS: Final[dict[str, str]] = {
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Faults:
-    """Decides whether a fault point hits. This one, the real world's, never does."""
+    """Decides whether a fault point fires. This base class is used in production,
+    and never fires.
+    """
 
     __slots__ = ()
 
     def hit(self, name: str) -> bool:
-        """Whether to fail here and now; the caller does it."""
+        """Return whether the caller should act out the named fault now."""
         return False
 
     def crash(self, name: str) -> None:
-        """A point at which the process may die; it does not come back from here if it does."""
+        """Mark a point at which the simulator may crash the process.
+
+        After a crash, this does not return.
+        """
 
 
 NO_FAULTS: Final = Faults()

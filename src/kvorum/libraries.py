@@ -29,12 +29,16 @@ from kvorum.overrides import override
 
 DIRECTORY: Final = "_compiled"
 MANIFEST: Final = "manifest.json"
-SHARED_LIBRARY: Final = "kvorum__mypyc"  # It has all the code. The other libraries only call it.
-SUFFIX: Final = EXTENSION_SUFFIXES[0]  # It names the Python version and the platform.
+# This library contains all compiled code. The other libraries only call into it.
+SHARED_LIBRARY: Final = "kvorum__mypyc"
+SUFFIX: Final = EXTENSION_SUFFIXES[0]  # The suffix identifies the Python version and the platform.
 
 
 class Manifest(NamedTuple):
-    """Describes a set of libraries. It is written last, so its presence means they are complete."""
+    """Describes a set of libraries.
+
+    The manifest is written last, so it proves that they are complete.
+    """
 
     suffix: str
     # The file name of the library for each compiled module.

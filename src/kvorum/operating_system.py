@@ -3,8 +3,8 @@
 Nodes run on Linux and macOS. Clients, the client commands and the simulated test cluster also run
 on Windows. Code that needs a call which one of these systems lacks uses a function of this module.
 
-Every command imports this module. Therefore modules that are slow to import, like those that do not
-exist everywhere, are imported by the functions that need them.
+Every command imports this module. To keep startup fast, modules that are slow to import are
+imported inside the functions that need them. So are modules that do not exist on every system.
 """
 
 import errno
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
 
 IS_POSIX: Final = hasattr(os, "fork")
-PROC: Final = "/proc"  # Only Linux has it.
+PROC: Final = "/proc"  # This file system exists only on Linux.
 # Flags of os.open that Windows lacks.
 O_DIRECTORY: Final[int] = getattr(os, "O_DIRECTORY", 0)
 O_NOFOLLOW: Final[int] = getattr(os, "O_NOFOLLOW", 0)
@@ -112,7 +112,7 @@ def flush_drive_cache(descriptor: int) -> None:
 
 
 def drop_cached_pages(descriptor: int) -> None:
-    """Evict a synced file from the page cache. Only Linux can do this; elsewhere it stays there."""
+    """Evict a synced file from the page cache. This does nothing on systems other than Linux."""
     if sys.platform == "linux":
         os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
@@ -171,7 +171,7 @@ def free_disk_bytes(path: str | os.PathLike[str]) -> int:
 
 
 def path_of_descriptor(descriptor: int) -> str:
-    """Return the current path of an open file. Raises ``OSError`` if the system does not tell."""
+    """Return the current path of an open file. Raises ``OSError`` if the path is not available."""
     if sys.platform == "darwin":
         import fcntl
 
@@ -243,7 +243,7 @@ def user_name(uid: int) -> str:
 
 
 def change_owner(descriptor: int, uid: int, gid: int) -> None:
-    """Give an open file to another user and group. This does nothing on Windows."""
+    """Change the owner and group of an open file. This does nothing on Windows."""
     if sys.platform != "win32" and IS_POSIX:
         os.fchown(descriptor, uid, gid)
 
@@ -289,7 +289,7 @@ def usable_cores() -> int:
 def resident_memory_bytes() -> int:
     """Return the physical memory that this process uses, or 0 if that is unknown.
 
-    On macOS this is the highest value so far.
+    On macOS this is the peak usage.
     """
     if sys.platform == "darwin":
         import resource
@@ -306,7 +306,7 @@ def resident_memory_bytes() -> int:
 def busy_seconds(pid: int) -> float:
     """Return the CPU time of a process. On Linux, add the time that it has waited for a core.
 
-    Returns 0 if the process does not exist or the system does not tell.
+    Returns 0 if the process does not exist or the system does not report the time.
     """
     seconds = 0.0
     if sys.platform == "darwin":
@@ -334,7 +334,8 @@ def has_file_open(pid: int, path: str | os.PathLike[str]) -> bool:
         else:
             wanted = os.stat(path)
             for descriptor in os.listdir(f"{PROC}/{pid}/fd"):
-                with suppress(FileNotFoundError):  # It was closed in the meantime.
+                # The descriptor may have been closed in the meantime.
+                with suppress(FileNotFoundError):
                     if os.path.samestat(os.stat(f"{PROC}/{pid}/fd/{descriptor}"), wanted):
                         return True
             return False
@@ -362,9 +363,9 @@ def _output_of(*command: str) -> str:
 
 @contextmanager
 def interrupts_deferred() -> Iterator[None]:
-    """Hold back Ctrl-C inside the block. Windows cannot do this.
+    """Defer Ctrl-C until the end of the block. This does nothing on Windows.
 
-    A process that is started inside the block holds it back until it calls ``accept_interrupts``.
+    A process that is started inside the block defers Ctrl-C until it calls ``accept_interrupts``.
     """
     if sys.platform != "win32" and IS_POSIX:
         import signal

@@ -1,6 +1,6 @@
-"""How long to wait for what other processes do: a limit on time without progress.
+"""Retries, and timeouts that limit the time without progress.
 
-A limit on the whole time fails on a busy machine although all goes well, only slowly.
+A limit on the total time would fail on a busy machine, where work is slow but still progresses.
 """
 
 import time
@@ -10,13 +10,15 @@ from typing import Final, TypeVar
 from kvorum.errors import PASSING, KvorumError
 from kvorum.operating_system import busy_seconds
 
-AGAIN_SECONDS: Final = 0.2  # between two attempts
+AGAIN_SECONDS: Final = 0.2
 T = TypeVar("T")
-WORK_SECONDS: Final = 0.5  # on a processor, or waiting for one; an idle node takes longer
+# The CPU time, including waits for a core, that counts as one step of progress. An idle node takes
+# a long time to use this much.
+WORK_SECONDS: Final = 0.5
 
 
 class Patience:
-    """Time that may pass without progress; each sign of progress starts the clock anew."""
+    """A timeout that restarts whenever there is progress."""
 
     def __init__(self, seconds: float) -> None:
         self.seconds = seconds
@@ -24,7 +26,10 @@ class Patience:
         self._since = time.monotonic()
 
     def is_over(self, state: object = None) -> bool:
-        """Return whether ``state``, which changes with every progress, has stood still too long."""
+        """Return whether ``state`` has not changed for longer than the timeout.
+
+        ``state`` is any value that changes when there is progress.
+        """
         now = time.monotonic()
         if state != self._state:
             self._state = state
@@ -35,9 +40,10 @@ class Patience:
 def insist(
     call: Callable[[], T], seconds: float, tell: Callable[[KvorumError], object] | None = None
 ) -> T:
-    """Return what ``call`` does, tried again as long as it fails by what may pass.
+    """Return the result of ``call``, and retry the call while it raises a transient error.
 
-    ``tell`` is given the first error. After so many ``seconds`` the last one is raised.
+    ``tell`` is called with the first transient error. After ``seconds``, the latest error is
+    raised.
     """
     patience = Patience(seconds)
     while True:
@@ -53,9 +59,10 @@ def insist(
 
 
 def work_done(pid: int) -> int:
-    """Return how long a process has computed, or waited for a processor: a ``Patience``'s state.
+    """Return a number that grows while a process is busy, as the state for a ``ProgressTimeout``.
 
-    On a busy machine a process that goes on well may wait nearly all the time. Returns 0 where the
-    system does not tell, and for a process that is gone.
+    Time spent waiting for a core counts too, because on a busy machine a healthy process may wait
+    nearly all the time. Returns 0 if the process does not exist or the system does not report the
+    time.
     """
     return int(busy_seconds(pid) / WORK_SECONDS)

@@ -1,7 +1,7 @@
-"""Text as people save it, and bytes as text.
+"""Conversions for text files, environment variables and base64url.
 
-Editors on some systems write UTF-16, or a byte-order mark. Contexts, cursors and keys are base64url
-without padding, wherever they are shown (RFC 4648, section 5).
+Editors on some systems save text as UTF-16, or with a byte-order mark. Contexts, cursors and keys
+are shown as base64url without padding (RFC 4648, section 5).
 """
 
 from binascii import a2b_base64, b2a_base64
@@ -14,23 +14,25 @@ _FROM_URL: Final = bytes.maketrans(b"-_", b"+/")
 
 
 def to_base64url(data: bytes) -> bytes:
-    """Return bytes as base64url."""
+    """Encode bytes as base64url without padding."""
     return b2a_base64(data, newline=False).translate(_TO_URL).rstrip(b"=")
 
 
 def from_base64url(text: bytes) -> bytes:
-    """Return what base64url stands for, with padding or without. Raises ``ValueError``."""
+    """Decode base64url with or without padding. Raises ``ValueError`` if the text is invalid."""
     if b"+" in text or b"/" in text:
         raise ValueError("it is base64, not base64url")
-    # Not urlsafe_b64decode: that passes over all other characters.
+    # urlsafe_b64decode is not used, because it silently skips invalid characters.
     plain = text.rstrip(b"=").translate(_FROM_URL)
     return a2b_base64(plain + b"=" * (-len(plain) % 4), strict_mode=True)
 
 
 def as_utf8(data: bytes) -> bytes:
-    """Return text in UTF-8 without a byte-order mark. Text that has no mark is returned as it is.
+    """Convert text to UTF-8 without a byte-order mark.
 
-    Raises ``UnicodeDecodeError`` if the mark says UTF-16 and the text is not.
+    Text without such a mark is returned unchanged.
+
+    Raises ``UnicodeDecodeError`` if the text has a UTF-16 byte-order mark but is not valid UTF-16.
     """
     if data.startswith(UTF16_MARKS):
         return data.decode("utf-16").encode()
@@ -38,17 +40,18 @@ def as_utf8(data: bytes) -> bytes:
 
 
 def cut_text(data: bytes, length: int) -> bytes:
-    """Return the beginning of long bytes, cut between two characters if they are UTF-8."""
+    """Truncate bytes to at most ``length``, without splitting a UTF-8 character."""
     end = length
     while end > length - 3 and data[end : end + 1] and data[end] & 0xC0 == 0x80:
-        end -= 1  # Within a character, which has at most four bytes.
+        end -= 1  # Skip back over a continuation byte. A character has at most three of them.
     return data[:end]
 
 
 def bare(text: str) -> str:
-    """Return the value of an environment variable without what an ``.env`` file leaves around it.
+    """Strip surrounding quotes and whitespace from the value of an environment variable.
 
-    Docker and systemd hand over quotes, spaces and the carriage return of a line as they stand.
+    Docker and systemd can pass on the quotes, spaces and carriage returns of an ``.env`` file
+    unchanged.
     """
     text = text.strip()
     inner = text[1:-1]

@@ -76,7 +76,8 @@ def _run(arguments: list[str], workspace: Path, progress: Progress, failure: str
     """Run Python on the copy of the package, and pass each line of its output to ``progress``."""
     # Killed compilers leave their temporary files in the workspace, which is removed.
     environment = os.environ | {"TMPDIR": str(workspace)}
-    for name in ("PYTHONSAFEPATH", "MYPYPATH"):  # Either would hide the copy.
+    # Either variable could keep Python or mypy from finding the copy of the package.
+    for name in ("PYTHONSAFEPATH", "MYPYPATH"):
         environment.pop(name, None)
     log = workspace / "errors.log"
     with (

@@ -12,7 +12,7 @@ from kvorum.testing import Cluster
 
 
 def check_modules() -> None:
-    """Exit with an error unless every module of the list is imported from a library."""
+    """Exit with an error unless every compiled module is imported from a library."""
     if not ACTIVE.is_compiled:
         sys.exit(f"The new libraries are not used, because {ACTIVE.problem}.")
     for file in compiled_modules():

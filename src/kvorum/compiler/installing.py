@@ -123,7 +123,7 @@ def _locked(package: Path) -> Iterator[None]:
 
 
 def _write_new(file: Path, data: bytes, mode: int) -> None:
-    """Write a file under a new inode: the old one may be mapped, or linked to uv's cache."""
+    """Write a file with a new inode, because the old file may be mapped or hard-linked by uv."""
     file.unlink(missing_ok=True)
     with file.open("xb") as stream:
         file.chmod(mode)

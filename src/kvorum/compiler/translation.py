@@ -26,7 +26,8 @@ from kvorum.libraries import DIRECTORY, MANIFEST, SHARED_LIBRARY, SUFFIX, Manife
 
 PACKAGE: Final = Path("kvorum")
 GENERATED: Final = Path("c")
-UNITS: Final = 12  # Generated files are combined into this many, of about two megabytes each.
+# The number of C files, about two megabytes each, into which the generated files are combined.
+UNITS: Final = 12
 
 # Types are checked during development. On a user's machine, other versions of libraries must not
 # stop the build with type errors in modules that are not compiled. mypyc cannot use mypy's cache.
@@ -117,7 +118,7 @@ def compile_in_parallel(
 
 
 def build_shared_library(toolchain: Toolchain, extension: Any, jobs: int) -> None:
-    """Build the library that has the code of all modules."""
+    """Build the shared library that contains the code of all compiled modules."""
     sources = combine_sources(extension.sources)
     options = extension.extra_compile_args + SHARED_LIBRARY_OPTIONS
     finished = count(1)
@@ -189,7 +190,7 @@ def report(progress: str) -> None:
 
 
 def stop_with_parent() -> None:
-    """Kill this process group, with its compilers, when the parent's end closes standard input."""
+    """Kill this process group, including the compilers, when the parent closes standard input."""
     os.read(sys.stdin.fileno(), 1)
     os.killpg(os.getpid(), signal.SIGKILL)
 

@@ -1,12 +1,12 @@
-"""Sessions of web frameworks: a map for each browser, in a table that all web servers share.
+"""Session storage for web frameworks. Each session is a map in a table that all web servers share.
 
-A request writes only the fields that it has changed. So requests of one browser that overlap keep
-each other's changes, unless both change one field. ``kvorum.sessions.flask`` and
-``kvorum.sessions.django`` fit this to their frameworks, which decide when a session ends.
+A request writes only the fields that it has changed. Concurrent requests from one browser therefore
+keep each other's changes, unless they change the same field. ``kvorum.sessions.flask`` and
+``kvorum.sessions.django`` adapt this module to their frameworks, and decide when a session expires.
 
-Two fields are not the program's. ``_saved`` is the time of the last save. ``_saved_first`` is
-written when a session begins, and never again: if somebody has logged out while another request
-was under way, what that one writes at its end lacks this field, and is no session.
+Two fields are reserved. ``_saved`` is the time of the last save. ``_saved_first`` is written only
+when the session is created. If the user logs out while another request is in progress, the fields
+which that request saves afterwards lack ``_saved_first``, so they do not revive the session.
 """
 
 import json
@@ -25,51 +25,63 @@ from kvorum.model.tables import LONGEST_TTL_SECONDS, SIBLINGS_MAX
 SAVED: Final = "_saved"
 SAVED_FIRST: Final = "_saved_first"
 KEY_LENGTH_MAX: Final = 250
-KEPT_AFTER_END: Final = 60  # seconds for which the table keeps a session that is saved as ended
+# The time to live of a session that has already expired when it is saved.
+KEPT_AFTER_END: Final = 60
 
-# When a session ends, by its fields and the time when it was saved last, in seconds since 1970.
+# A function that returns when a session expires, given its fields and the time of its last save.
+# Both times are Unix times in seconds.
 End = Callable[[Mapping[Any, Any], float], float]
 
 
 class Saved(NamedTuple):
-    """A session as a request has found or saved it last."""
+    """The stored state of a session, as a request last read or saved it."""
 
-    stored: dict[str, bytes]  # the encoded fields
-    at: float  # when it was saved; 0: by another program
-    is_begun: bool  # has ``_saved_first``, which older releases did not write
+    stored: dict[str, bytes]  # The encoded fields.
+    at: float  # The Unix time of the last save, or 0 if another program wrote the map.
+    # Whether the session has the field ``_saved_first``, which older releases did not write.
+    is_begun: bool
 
 
 class SessionTable:
-    """All sessions. Each has a lifetime of its own, from its last save on."""
+    """The table that stores the sessions. The lifetime of a session restarts
+    whenever it is saved.
+    """
 
     def __init__(
         self, client: Client, name: str, ttl_seconds: float, values: Codec[Any] = JSON
     ) -> None:
-        """Create the table if there is none, for sessions of up to ``SIBLINGS_MAX`` fields.
+        """Create the table if it does not exist. A session can have up to ``SIBLINGS_MAX`` fields.
 
-        ``ttl_seconds`` is for what other programs write there. Threads share ``client``, and a
-        process has connections of its own after a fork.
+        ``ttl_seconds`` becomes the table's default time to live, which applies to maps that other
+        programs write. Threads share ``client``, and a forked process opens its own connections.
         """
         if not client.create_table(name, resolution="map").ttl_seconds:
             most = min(math.ceil(ttl_seconds), LONGEST_TTL_SECONDS)
-            with suppress(NotAllowed):  # Who has made the table may have wanted it so.
+            # Without the right to change the table, keep the settings that its creator chose.
+            with suppress(NotAllowed):
                 client.set_table(name, ttl_seconds=most, max_siblings=SIBLINGS_MAX)
         self._values = values
         self._maps = client.maps(name, values=Codec(_same, _same, values.content_type))
 
     def find(self, key: str | None) -> Saved | None:
-        """Return what is stored of a session, even if its time is over; None: there is none."""
+        """Return the stored state of a session, even if it has expired, or None if
+        there is none.
+        """
         if key is None or not is_valid_key(key):
             return None
         stored = self._maps[key].read()
         saved, is_begun = stored.pop(SAVED, b""), stored.pop(SAVED_FIRST, None) is not None
-        # Releases that do not know ``_saved_first`` write whole seconds.
+        # Older releases did not write ``_saved_first``. Their sessions are recognized by a
+        # ``_saved`` in whole seconds.
         if not is_begun and (b"." in saved or not (saved or stored)):
             return None
         return Saved(stored, float(saved or 0), is_begun)
 
     def load(self, key: str | None, end: End) -> tuple[dict[str, Any], Saved] | None:
-        """Return the fields of a session, and how they are stored; None: it is over."""
+        """Return a session's decoded fields and its stored state.
+
+        Returns None if the session does not exist, has expired or cannot be decoded.
+        """
         saved = self.find(key)
         if saved is None:
             return None
@@ -78,8 +90,9 @@ class SessionTable:
                 _program_name(name): self._values.decode(data)
                 for name, data in saved.stored.items()
             }
-        except Exception as error:  # A codec may raise what it likes.
-            # As in the frameworks' own sessions: else each request of the browser would fail.
+        except Exception as error:  # A codec may raise any exception.
+            # Discard the session, as the frameworks' own backends do. Otherwise every request from
+            # this browser would fail.
             logging.getLogger("kvorum.sessions").warning("a session cannot be read: %r", error)
             return None
         if saved.at and end(fields, saved.at) <= time.time():
@@ -89,14 +102,15 @@ class SessionTable:
     def save(
         self, key: str, before: Saved | None, fields: Mapping[Any, Any], end: End, always: bool
     ) -> Saved | None:
-        """Write what a request has changed, and let the lifetime begin anew.
+        """Write the fields that a request has changed, and restart the session's lifetime.
 
-        ``before`` is None for a new session. Return None if nothing has changed; it is saved then
-        only with ``always``.
+        ``before`` is the stored state that the request read, or None for a new session. Returns the
+        new state, or None if no field has changed. An unchanged session is saved only if ``always``
+        is set.
         """
         if not is_valid_key(key):
             raise BadRequest(f"a session key must have 1 to {KEY_LENGTH_MAX} ASCII characters")
-        at = float(time.time())  # in tests perhaps whole seconds
+        at = float(time.time())  # A test's fake clock may return an integer.
         now = {_stored_name(name): self._values.encoded(value) for name, value in fields.items()}
         known = before.stored if before else {}
         written = {name: data for name, data in now.items() if self._differs(known.get(name), data)}
@@ -112,7 +126,7 @@ class SessionTable:
         return Saved(now, at, True) if is_changed else None
 
     def _differs(self, known: bytes | None, data: bytes) -> bool:
-        """Return whether a field has changed, and not only the way in which it is encoded."""
+        """Return whether the value of a field has changed, ignoring differences in encoding."""
         if known is None or known == data:
             return known is None
         return self._values.encoded(self._values.decode(known)) != data
@@ -132,9 +146,10 @@ def _same(data: bytes) -> bytes:
 
 
 def _stored_name(name: object) -> str:
-    """Return the name under which a field is stored: what JSON makes of it, as for 7 "7".
+    """Return the name under which a field is stored.
 
-    One that looks like a field of ours has another underscore.
+    A name that is not a string is converted as JSON does it, for example 7 to "7". A name that
+    could collide with a reserved field gets an additional leading underscore.
     """
     text = name if isinstance(name, str) else str(next(iter(json.loads(json.dumps({name: 0})))))
     return f"_{text}" if _is_taken(text) else text

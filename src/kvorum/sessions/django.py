@@ -1,7 +1,7 @@
-"""Django's sessions in kvorum: ``SESSION_ENGINE = "kvorum.sessions.django"``.
+"""A session backend for Django. To use it, set ``SESSION_ENGINE = "kvorum.sessions.django"``.
 
-They are in the table ``django_sessions``, or the one that the setting ``SESSION_KVORUM_TABLE``
-names, of the cluster that ``kvorum.connect()`` reaches.
+The backend finds the cluster as ``kvorum.connect()`` does. Sessions are stored in the table named
+by the setting ``SESSION_KVORUM_TABLE``, by default ``django_sessions``.
 """
 
 import json
@@ -19,20 +19,23 @@ from kvorum.client.arguments import JSON, Codec
 from kvorum.client.sync_client import Client
 from kvorum.sessions import Saved, SessionTable, is_valid_key
 
-OTHER = b"\0"  # begins what another serializer than Django's JSON has made; no JSON begins so
+# The prefix of values from a serializer other than Django's JSON serializer. JSON never starts with
+# this byte.
+OTHER = b"\0"
 
 
 @lru_cache(maxsize=1)
 def _connected(name: str, serializer: type[Any], made_by: object) -> SessionTable:
-    """Return the sessions of all browsers. The first request connects.
+    """Return the session table. The first call connects to the cluster.
 
-    ``made_by`` makes the clients: each simulated cluster of a test has its own.
+    ``made_by`` is only part of the cache key, so that each simulated test cluster gets a new
+    client.
     """
     return SessionTable(kvorum.connect(), name, settings.SESSION_COOKIE_AGE, _codec(serializer()))
 
 
 def _codec(serializer: Any) -> Codec[Any]:
-    """Return the codec of ``SESSION_SERIALIZER``, which may take nothing but a dictionary."""
+    """Return a codec for ``SESSION_SERIALIZER``. Some serializers accept only dictionaries."""
 
     def encode(value: Any) -> bytes:
         if type(serializer) is JSONSerializer:
@@ -48,7 +51,7 @@ def _codec(serializer: Any) -> Codec[Any]:
 class SessionStore(SessionBase):
     """The session of one browser."""
 
-    _before: Saved | None = None  # as it was read or saved last
+    _before: Saved | None = None  # The stored state when the session was last read or saved.
 
     @property
     def _table(self) -> SessionTable:
@@ -60,7 +63,9 @@ class SessionStore(SessionBase):
         return bool(super()._validate_session_key(key)) and is_valid_key(key)
 
     def _end(self, fields: Mapping[str, Any], saved_at: float) -> float:
-        """Return when a session ends; ``set_expiry`` may have set a time or a duration."""
+        """Return when a session expires. ``set_expiry`` may have set either a time
+        or a duration.
+        """
         expiry = fields.get("_session_expiry")
         if isinstance(expiry, str):
             expiry = datetime.fromisoformat(expiry)
@@ -71,7 +76,7 @@ class SessionStore(SessionBase):
     def load(self) -> dict[str, Any]:
         found = self._table.load(self.session_key, self._end)
         if found is None:
-            self._session_key = None  # It gets a key that nobody else has chosen.
+            self._session_key = None  # Never adopt a key that the browser may have chosen.
             return {}
         fields, self._before = found
         return fields
@@ -93,7 +98,7 @@ class SessionStore(SessionBase):
             raise CreateError
         if there is None and not must_create:
             raise UpdateError
-        # What was never read, as before ``clear()``, is replaced as a whole.
+        # A session that was never read, for example before ``clear()``, is replaced entirely.
         self._write(there and (self._before or there), fields)
 
     def _write(self, before: Saved | None, fields: dict[Any, Any]) -> None:
@@ -106,4 +111,4 @@ class SessionStore(SessionBase):
 
     @classmethod
     def clear_expired(cls) -> None:
-        """Do nothing: kvorum removes what has expired."""
+        """Do nothing, because kvorum removes expired sessions automatically."""

@@ -1,4 +1,4 @@
-"""Flask's sessions in kvorum: ``app.session_interface = Sessions()``."""
+"""A session backend for Flask. To use it, set ``app.session_interface = Sessions()``."""
 
 import logging
 import secrets
@@ -18,16 +18,18 @@ from kvorum.errors import PASSING, KvorumError
 from kvorum.overrides import override
 from kvorum.sessions import Saved, SessionTable, is_valid_key
 
-_tagged: Final = TaggedJSONSerializer()  # for all that Flask's own sessions take
+_tagged: Final = TaggedJSONSerializer()  # Supports the same types as Flask's own sessions.
 VALUES: Final = Codec[Any](
     lambda value: _tagged.dumps(value).encode(),
     lambda data: _tagged.loads(data.decode()),
     JSON.content_type,
 )
-UNSAVED_MAX: Final = 60  # seconds of use that need not prolong a session
-# After a failure, requests that do not use their session leave the cluster alone for this long.
+# A session that is in use but unchanged is saved at least this often, to extend its lifetime.
+UNSAVED_MAX: Final = 60
+# After a failure, requests that do not use their session skip extending its lifetime for this long.
 REFRESH_PAUSE_SECONDS: Final = 30
-LOGIN_FIELDS: Final = ("_user_id", "user_id")  # of Flask-Login, and of Flask's tutorial
+# The fields in which Flask-Login and Flask's tutorial store the user.
+LOGIN_FIELDS: Final = ("_user_id", "user_id")
 FRESH: Final = "_fresh"  # Flask-Login sets this field when a user has entered the password.
 # Flask-Login looks for this field after every request, even for a static file. It sets and removes
 # the field within one request, so the lookup does not need the stored session.
@@ -52,8 +54,8 @@ class Session(SecureCookieSession):
         self._token = token
         self._loader = loader
         self._load_error: KvorumError | None = None
-        self.before = before  # how the session was stored when it was read
-        self.replaced = ""  # the token that it had before ``renew``
+        self.before = before  # The stored state when the session was read.
+        self.replaced = ""  # The token that ``renew`` replaced.
 
     @property
     def is_loaded(self) -> bool:
@@ -65,7 +67,10 @@ class Session(SecureCookieSession):
         return self._load_error is not None
 
     def load(self) -> None:
-        """Read the session unless that was done. After a failure, raise again without waiting."""
+        """Read the session if it has not been read yet.
+
+        If reading failed before, raise the same error.
+        """
         if self._loader is None:
             return
         if self._load_error is not None:
@@ -94,7 +99,7 @@ class Session(SecureCookieSession):
         self._token = token
 
     def renew(self) -> None:
-        """Give the session a new token and end the old one, to prevent session fixation."""
+        """Give the session a new token and invalidate the old one, to prevent session fixation."""
         self.replaced = self.replaced or self.token
         self.token, self.before = "", None
         self.modified = True
@@ -133,7 +138,7 @@ for _name in (
 
 
 class Sessions(SessionInterface):
-    """Keeps sessions in a table of resolution ``map``, and their tokens in cookies."""
+    """Stores sessions in a table with the resolution ``map``, and their tokens in cookies."""
 
     def __init__(
         self,
@@ -143,12 +148,13 @@ class Sessions(SessionInterface):
         ttl_seconds: Lifetime = 1800,
         login_fields: Iterable[str] = LOGIN_FIELDS,
     ) -> None:
-        """Without a client this connects as ``kvorum.connect()`` does.
+        """Open the session table ``table``, and create it if necessary.
 
-        If the cluster is unavailable, the first request that needs a session connects instead.
+        Without a ``client``, this connects as ``kvorum.connect()`` does. If the cluster is
+        unavailable, the first request that needs a session connects instead.
 
-        A session ends ``ttl_seconds`` after the last request that used it, or up to a minute
-        earlier; a permanent one has the application's ``permanent_session_lifetime`` instead.
+        A session expires ``ttl_seconds`` after the last request that used it, or up to a minute
+        earlier. A permanent session uses the application's ``permanent_session_lifetime`` instead.
         A session gets a new token whenever one of its ``login_fields`` changes.
         """
         self._ttl_seconds = ttl_microseconds(ttl_seconds) / 1_000_000
@@ -166,7 +172,8 @@ class Sessions(SessionInterface):
         if self._opened is None:
             if self._client is None:
                 client = kvorum.connect()
-                # No lock, which a fork could inherit while it is held. Another thread may have won.
+                # There is no lock here, because a fork could inherit it in the locked state. If
+                # another thread has connected in the meantime, use its client.
                 self._client = self._client or client
                 if self._client is not client:
                     client.close()
@@ -194,11 +201,12 @@ class Sessions(SessionInterface):
         if session.accessed:
             response.vary.add("Cookie")
         if session.has_failed:
-            return  # The view has had the error, and cannot have changed anything.
+            return  # The view has already received the error, and cannot have changed the session.
         if session.is_loaded or session.modified:
             self._store(app, session, response)
         elif not _is_static_file() and time.monotonic() >= self._refresh_paused_until:
-            # The request did not need the session, so it must not fail for extending its life.
+            # The request did not use the session, so a failure to extend the session's lifetime
+            # must not fail the request.
             try:
                 self._store(app, session, response)
             except PASSING as error:
@@ -246,7 +254,7 @@ class Sessions(SessionInterface):
         return any(session.get(name) != earlier(name) for name in self._login_fields)
 
     def _save(self, app: flask.Flask, session: Session) -> bool:
-        """Write what has changed; return whether the browser needs the cookie."""
+        """Write the changed fields, and return whether the response must set the cookie."""
         before, end = session.before, partial(self._end, app)
         is_due = False
         if before is not None and self._is_prolonged_by_use(app, session):

@@ -1,6 +1,8 @@
-"""A cluster inside one's tests: the real nodes and clients on virtual time, with failures by name.
+"""Clusters for testing applications.
 
-With pytest a test asks for the fixture ``kvorum_cluster``; elsewhere:
+``Cluster`` runs the real node and client code in one process on virtual time, and lets a test
+inject failures. ``Processes`` runs real node processes. With pytest, use the fixtures
+``kvorum_cluster`` and ``kvorum_processes``. Without pytest:
 
     with kvorum.testing.Cluster(nodes=4) as cluster:
         cluster.partition("ab", "cd")
@@ -14,7 +16,8 @@ if TYPE_CHECKING:
     from kvorum.testing.cluster import Cluster
     from kvorum.testing.processes import Processes
 
-# Imported when a test asks for them: pytest loads this package wherever kvorum is installed.
+# These names are imported on first use, because pytest loads this package in every project that has
+# kvorum installed.
 _PLACES: Final = {"Cluster": "kvorum.testing.cluster", "Processes": "kvorum.testing.processes"}
 
 

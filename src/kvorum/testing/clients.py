@@ -1,4 +1,6 @@
-"""The blocking client with a simulated cluster behind it: whoever waits lets time pass."""
+"""The blocking client, connected to a simulated cluster. Virtual time advances
+while a call waits.
+"""
 
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -26,9 +28,11 @@ OVER: Final = (
     "this client belongs to the simulated cluster of a test that has ended: connect in each test, "
     "and import anew there what connects when it is imported"
 )
-# The virtual time, in microseconds, that may pass at once while there are only long polls:
-POLL_ALLOWANCE: Final = 10_000  # after a poll is sent, in case that it is answered immediately
-DELIVERY_ALLOWANCE: Final = 120_000  # after a write to a polled table, until nodes report it
+# The virtual time, in microseconds, that may pass without delay while only long polls are waiting.
+# Granted after a poll is sent, because the response may be immediate.
+POLL_ALLOWANCE: Final = 10_000
+# Granted after a write to a polled table, so that the nodes can report the change.
+DELIVERY_ALLOWANCE: Final = 120_000
 
 
 def refuse_tls(addresses: str | list[str], secure: str) -> None:
@@ -120,7 +124,7 @@ class SimulatedClient(Client):
 
 
 def submit(cluster: "Cluster", shell: SimulatedIoAdapter, made: list[Any], call: Call) -> None:
-    """Send requests, and count them as open for the call."""
+    """Send requests, and count them as pending in ``call``."""
 
     def send(session: ClientSession) -> None:
         for request in made:
@@ -148,7 +152,7 @@ def are_long_polls(made: list[Any]) -> bool:
 
 
 def start_timer(cluster: "Cluster", shell: SimulatedIoAdapter, duration: int, call: Call) -> None:
-    """Keep a call open for so many microseconds of virtual time."""
+    """Keep a call pending for ``duration`` microseconds of virtual time."""
     if cluster.is_over:
         raise Refused(OVER)
     call.open += 1
@@ -157,7 +161,7 @@ def start_timer(cluster: "Cluster", shell: SimulatedIoAdapter, duration: int, ca
 
 
 def tell(cluster: "Cluster", shell: SimulatedIoAdapter, made: list[Any]) -> None:
-    """Add to the trace what has become of requests for keys."""
+    """Add the outcomes of finished key requests to the trace."""
     for request in made:
         if isinstance(request, requests.Put) and request.table in cluster.polled_tables:
             cluster.turns.allow_idle(DELIVERY_ALLOWANCE)

@@ -45,7 +45,10 @@ class DynamoDB:
         return self._node.address
 
     def variables(self) -> dict[str, str]:
-        """Return the environment variables that lead AWS SDKs to the node. A set region is kept."""
+        """Return the environment variables that point AWS SDKs to the node.
+
+        A region that is already set in the environment is kept.
+        """
         region = os.environ.get("AWS_DEFAULT_REGION") or os.environ.get("AWS_REGION")
         return {
             "AWS_ENDPOINT_URL_DYNAMODB": self.endpoint_url,

@@ -1,6 +1,7 @@
-"""The pytest plugin of everybody who has kvorum installed: fixtures, an option and a marker.
+"""The pytest plugin, which provides fixtures, command-line options and the ``kvorum`` marker.
 
-It imports the rest of this package when a test asks for a cluster, and not before.
+pytest loads it in every project that has kvorum installed, so it imports the rest of this package
+only when a test uses a fixture.
 """
 
 from collections.abc import Generator, Iterator
@@ -13,7 +14,7 @@ if TYPE_CHECKING:
     from kvorum.testing.dynamodb import DynamoDB
     from kvorum.testing.processes import Processes
 
-LINES_SHOWN: Final = 40  # of what has happened before a test failed
+LINES_SHOWN: Final = 40  # The number of most recent steps that the report of a failed test shows.
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -41,7 +42,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.fixture
 def kvorum_cluster(request: pytest.FixtureRequest) -> Iterator["Cluster"]:
-    """A simulated cluster of the test's own, which ``kvorum.connect()`` leads to."""
+    """A new simulated cluster for the test. ``kvorum.connect()`` connects to it."""
     from kvorum.testing.cluster import Cluster
 
     if "benchmark" in request.fixturenames:
@@ -57,7 +58,9 @@ def kvorum_cluster(request: pytest.FixtureRequest) -> Iterator["Cluster"]:
 
 @pytest.fixture
 def kvorum_processes(request: pytest.FixtureRequest) -> Iterator["Processes"]:
-    """Real nodes of the test's own, with HTTP; ``KVORUM_NODES`` names them to other programs."""
+    """A new cluster of real node processes with HTTP. ``KVORUM_NODES`` is set to
+    their addresses.
+    """
     from kvorum.testing.processes import Processes
 
     with Processes(**_options(request, "nodes", "engine")) as processes:
@@ -78,7 +81,7 @@ def kvorum_dynamodb(_kvorum_dynamodb_node: "DynamoDB") -> Iterator["DynamoDB"]:
     """A DynamoDB API without tables. AWS clients that are created during the test use it."""
     from kvorum.testing.dynamodb import UNSET_VARIABLES
 
-    # Not the fixture monkeypatch: a test that undoes its own patches must not undo these.
+    # The monkeypatch fixture is not used here, because a test may call its ``undo``.
     with pytest.MonkeyPatch.context() as patch:
         for name in UNSET_VARIABLES:
             patch.delenv(name, raising=False)
@@ -102,9 +105,9 @@ def _options(request: pytest.FixtureRequest, *known: str) -> dict[str, Any]:
     return dict(marker.kwargs)
 
 
-@pytest.hookimpl(hookwrapper=True)  # Releases of pluggy below 1.2 have no other wrappers.
+@pytest.hookimpl(hookwrapper=True)  # pluggy before 1.2 supports only this style of wrapper.
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
-    """Show what had happened to a simulated cluster when its test failed."""
+    """Add the simulated cluster's history to the report of a failed test."""
     report = (yield).get_result()
     cluster = getattr(item, "funcargs", {}).get("kvorum_cluster")
     if report.failed and report.when == "call" and cluster is not None:

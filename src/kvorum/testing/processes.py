@@ -1,4 +1,4 @@
-"""Real nodes that a test holds: for programs in other languages, for HTTP, and for speed."""
+"""Real node processes for tests of HTTP clients, programs in other languages, and performance."""
 
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -37,13 +37,14 @@ def running(
     secure: str = "",
     prepare: Callable[[C], None] | None = None,
 ) -> Iterator[C]:
-    """A cluster of node processes that is ready, in a folder that goes, on ports that are free.
+    """Start a cluster of node processes on free ports in a temporary directory, and yield it when
+    ready.
 
-    ``config`` sets what ``NodeConfig`` has, the same on every node. With ``admin`` each node has an
-    administration port, ``processes["a"].admin``; with ``http`` one for HTTP, and with ``dynamodb``
-    one for DynamoDB's API, likewise. ``secure`` is the file by which they speak TLS. ``prepare`` is
-    called before the nodes start. The durability of the default table is ``none`` with the memory
-    engine and else ``one``.
+    ``config`` has ``NodeConfig`` settings for all nodes. ``admin``, ``http`` and ``dynamodb`` open
+    the corresponding port on each node, whose address is then, for example,
+    ``processes["a"].admin``. ``secure`` is the file that enables TLS. ``prepare`` is called before
+    the nodes start. Unless ``durability`` is given, the default table has the durability ``none``
+    with the memory engine, and ``one`` otherwise.
     """
     if durability is None:
         durability = Durability.NONE if engine == "memory" else Durability.ONE
@@ -72,14 +73,14 @@ def running(
                     cluster.wait_until_ready(whole=True)
                 except NodeFailed as failure:
                     if failure.exit_code == IN_USE and attempt < ATTEMPTS:
-                        continue  # Somebody was faster to take a port that was free just now.
+                        continue  # Another process took one of the free ports first.
                     raise
                 yield cluster
                 return
 
 
 def start_again(cluster: LocalCluster, nodes: Sequence[NodeProcess]) -> None:
-    """Start nodes that were stopped or killed, and wait until all that run are connected."""
+    """Restart stopped or killed nodes, and wait until all running nodes are connected."""
     for attempt in range(1, ATTEMPTS + 1):
         for node in nodes:
             if not node.running:
@@ -88,7 +89,7 @@ def start_again(cluster: LocalCluster, nodes: Sequence[NodeProcess]) -> None:
             cluster.wait_until_ready()
             return
         except NodeFailed as failure:
-            # The kernel may have lent the port to somebody's outgoing connection meanwhile.
+            # The kernel may have assigned the port to an outgoing connection in the meantime.
             if failure.exit_code != IN_USE or "port" not in str(failure) or attempt == ATTEMPTS:
                 raise
 
@@ -102,10 +103,11 @@ def _settings(folder: Path, config: Mapping[str, int] | None) -> list[str]:
 
 
 class Processes:
-    """Nodes as processes on this machine, each with HTTP.
+    """A cluster of real node processes on this machine, each with an HTTP port.
 
-    Within ``with``, ``kvorum.connect()`` and the command ``kvorum`` find them: ``KVORUM_NODES``
-    names them. Nodes are named by letters, as in a simulated cluster.
+    Inside the ``with`` block, ``KVORUM_NODES`` is set to their addresses, so that
+    ``kvorum.connect()`` and the ``kvorum`` command use them. Nodes are named a, b, c and so on, as
+    in a simulated cluster.
     """
 
     def __init__(self, nodes: int = 3, *, engine: str = "lmdb") -> None:
@@ -132,32 +134,33 @@ class Processes:
 
     @property
     def addresses(self) -> list[str]:
-        """Every node's address, for kvorum's own clients."""
+        """The native addresses of all nodes, for kvorum's own clients."""
         return self._cluster.addresses
 
     def address(self, node: str) -> str:
+        """Return the native address of a node."""
         return self._node(node).address
 
     def url(self, node: str = "a") -> str:
-        """Return where a node serves HTTP, as ``http://127.0.0.1:45123``."""
+        """Return the URL of a node's HTTP API, such as ``http://127.0.0.1:45123``."""
         return f"http://{self._node(node).http}"
 
     def client(self, node: str = "a", *, timeout_seconds: float = 10.0) -> Client:
-        """Return a new client that was given the address of one node."""
+        """Return a new client that connects through ``node``."""
         return Client(self.address(node), timeout_seconds=timeout_seconds)
 
     def kill(self, nodes: str) -> None:
-        """Kill processes with SIGKILL; their disks keep what they have."""
+        """Kill nodes with SIGKILL. The data on their disks survives."""
         for node in self._named(nodes):
             node.kill()
 
     def pause(self, nodes: str) -> None:
-        """Stop processes with SIGSTOP, as a machine does that hangs."""
+        """Freeze nodes with SIGSTOP, as if their machines hung."""
         for node in self._named(nodes):
             node.pause()
 
     def start(self, nodes: str) -> None:
-        """Start nodes that were killed, and let paused ones go on; return when all are ready."""
+        """Restart killed nodes and resume paused nodes, then wait until all are ready."""
         named = self._named(nodes)
         for node in named:
             node.resume()
@@ -172,7 +175,7 @@ class Processes:
 
     @property
     def trace(self) -> str:
-        """The ends of the nodes' logs."""
+        """The last lines of each node's log."""
         nodes = self._cluster.processes.values()
         return "\n".join(f"--- log of {node.name}\n{node.log_tail()}" for node in nodes)
 

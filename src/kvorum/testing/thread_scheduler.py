@@ -1,33 +1,38 @@
-"""Lets the threads of a program use a simulated cluster one after the other.
+"""Schedules an application's threads so that they use a simulated cluster one at a time.
 
-Virtual time goes on only while nobody computes: while every thread waits for the cluster, or sleeps
-in the kernel, for a lock or for another thread. Those that wait for the cluster are let go one at a
-time, the oldest thread first. So a run depends on its seed, and not on what a machine is busy with.
-New threads wait for a turn before they begin, since they may take their work from one queue.
+Virtual time advances only while no thread is running: every thread either waits for the cluster or
+sleeps in the kernel, for example on a lock. Threads that wait for the cluster are released one at a
+time, oldest thread first. A run therefore depends only on its seed, and not on the machine's load.
+New threads also wait for their turn before they start, because they may take work from a shared
+queue.
 
 A long poll, such as that of a background worker in ``changes()``, is an *idle* wait. While there
 are only idle waits and some other thread or task could still act, virtual time advances no faster
 than real time. Otherwise a lock would expire while the test sleeps for a millisecond.
 
-Linux says which thread sleeps. Elsewhere threads work all the same, in an order of their own.
+Only Linux reports which threads are sleeping. On other systems threads still work, but their order
+is not deterministic.
 """
 
 import os
 import sys
 import threading
 from collections.abc import Callable
-from time import monotonic, sleep  # A test may replace those of the module.
+from time import monotonic, sleep  # Imported by name, because a test may patch the time module.
 from types import FrameType
 from typing import Any, Final, Self
 
 from kvorum.simulator.runtime.scheduler import Schedule
 
-GLANCE_SECONDS: Final = 0.00005  # between two looks at threads that may fall asleep
-PATIENCE_SECONDS: Final = 1.0  # of processor time, for a thread that never sleeps
+# The interval between checks of whether the other threads are asleep.
+GLANCE_SECONDS: Final = 0.00005
+# The CPU time after which the scheduler stops waiting for a thread that never sleeps.
+PATIENCE_SECONDS: Final = 1.0
 TICKS_A_SECOND: Final = os.sysconf("SC_CLK_TCK") if hasattr(os, "sysconf") else 100
 FOR_EVER: Final = 1 << 62
-# During idle waits, virtual time advances in steps of this length, each after as much real time.
-# Shorter pauses of a test move no time at all, so that they do not make its runs differ.
+# During idle waits, virtual time advances in steps of this length, each after the same amount of
+# real time. A shorter pause in a test does not advance virtual time at all, so it cannot make runs
+# differ.
 IDLE_STEP_SECONDS: Final = 0.25
 IDLE_CHECK_SECONDS: Final = 0.01
 TASKS: Final = "/proc/self/task"
@@ -44,7 +49,7 @@ def _read(path: str) -> bytes:
 
 
 class _Turn:
-    """A thread that waits for its turn: for a condition, and then for all others to be quiet."""
+    """A thread that waits until its condition holds and all other threads are asleep."""
 
     __slots__ = ("condition", "is_given", "is_idle", "signal")
 
@@ -52,29 +57,33 @@ class _Turn:
         self.condition = condition
         self.is_idle = is_idle
         self.is_given = False
-        self.signal = threading.Lock()  # held while the thread sleeps
+        self.signal = threading.Lock()  # The thread sleeps by blocking on this lock.
         self.signal.acquire()
 
 
 class Turns:
-    """Gives turns; one of the threads that wait for theirs, the driver, moves time forward.
+    """Releases waiting threads one at a time. One of them, the driver, advances virtual time.
 
-    ``with turns:`` stands around everything that changes the world.
+    Code that changes the simulation must run inside ``with scheduler:``.
     """
 
     def __init__(self, schedule: Schedule) -> None:
         self._schedule = schedule
         self._waiting: dict[threading.Thread, _Turn] = {}
         self._driver: _Turn | None = None
-        self._guard = threading.Lock()  # of the two above
-        self._world = threading.Lock()  # held while the world changes
-        self._asleep: dict[str, bytes] = {}  # by thread, what the last look has found
-        self._busy: dict[str, float] = {}  # its processor time when first seen so
+        self._guard = threading.Lock()  # Protects ``_waiting`` and ``_driver``.
+        self._world = threading.Lock()  # Held while the simulation runs or is changed.
+        # The result of the latest ``_sleep_state`` for each thread id.
+        self._asleep: dict[str, bytes] = {}
+        # The CPU time of each running thread when it was first seen running.
+        self._busy: dict[str, float] = {}
         self._profiler: Any = None
-        self._bystanders: set[threading.Thread] = set()  # threads that are older than the cluster
-        self._arrival = threading.Event()  # set when a thread begins to wait
-        self._idle_limit = 0  # the virtual time up to which idle waits may advance the clock
-        self._standstill = (-1, 0.0)  # a virtual time, and the real time when it was first seen
+        # The threads that existed before the cluster started.
+        self._bystanders: set[threading.Thread] = set()
+        self._arrival = threading.Event()  # Set when a thread begins to wait.
+        self._idle_limit = 0  # The virtual time up to which idle waits may advance the clock.
+        # The current virtual time, and the real time at which it was first observed.
+        self._standstill = (-1, 0.0)
 
     def watch_new_threads(self) -> None:
         self._bystanders = set(threading.enumerate()) - {threading.current_thread()}
@@ -97,11 +106,11 @@ class Turns:
         self._world.release()
 
     def allow_idle(self, duration: int) -> None:
-        """Let idle waits advance the clock by so many microseconds without delay."""
+        """Let idle waits advance the clock by ``duration`` microseconds without delay."""
         self._idle_limit = max(self._idle_limit, self._schedule.now + duration)
 
     def idle_limit(self) -> int | None:
-        """Return the time up to which idle waits may advance the clock now; None if not at all."""
+        """Return the virtual time up to which idle waits may advance, or None if they must wait."""
         now = self._schedule.now
         if now >= self._idle_limit:
             if now != self._standstill[0]:
@@ -123,11 +132,12 @@ class Turns:
         """Return at a virtual time, or earlier if the condition holds."""
         schedule = self._schedule
         with self:
-            schedule.at(max(time, schedule.now), lambda: None)  # Conditions are checked per event.
+            # Conditions are checked only after events, so schedule an empty event.
+            schedule.at(max(time, schedule.now), lambda: None)
         self.wait_until(lambda: schedule.now >= time or condition())
 
     def wait_until(self, condition: Condition, is_idle: bool = False) -> None:
-        """Return when the condition holds and it is this thread's turn; time passes meanwhile."""
+        """Advance virtual time until the condition holds and it is this thread's turn."""
         turn = _Turn(condition, is_idle)
         thread = threading.current_thread()
         with self._guard:
@@ -150,7 +160,7 @@ class Turns:
                         self._driver.signal.release()
 
     def _drive(self, own: _Turn) -> None:
-        """Give turns to others, and let time pass, until it is the driver's own turn."""
+        """Release other threads and advance virtual time until it is the driver's own turn."""
         while True:
             while not self._is_quiet():
                 sleep(GLANCE_SECONDS)
@@ -182,15 +192,17 @@ class Turns:
         return any(turn.condition() for turn in list(self._waiting.values()))
 
     def _is_quiet(self) -> bool:
-        """Return whether every other thread has slept all the time between two looks.
+        """Return whether every other thread has slept continuously since the previous check.
 
-        Whoever waits for the interpreter gets it in between, or somebody else who does, and that
-        may be one who has just come to wait for a turn, or who is about to end.
+        One check is not enough, because a thread that waits for the GIL also appears to sleep.
+        Between two checks, that thread or another one gets the GIL and runs. This can be a thread
+        that has just begun to wait for its turn, or one that is about to exit, so all threads are
+        checked.
         """
         if threading.active_count() == 1:
             return True
         if any(thread.native_id is None for thread in threading.enumerate()):
-            return False  # It has yet to begin.
+            return False  # The thread has not started running yet.
         own = str(threading.get_native_id())
         try:
             tasks = [task for task in os.listdir(TASKS) if task != own]
@@ -200,7 +212,10 @@ class Turns:
         return all(seen and seen == before.get(task) for task, seen in self._asleep.items())
 
     def _look_at(self, task: str) -> bytes:
-        """Return how often a thread that sleeps has done so; nothing for one that does not."""
+        """Return a value that stays the same while a thread sleeps, or ``b""`` if it is running.
+
+        For a sleeping thread, the value is its number of voluntary context switches.
+        """
         try:
             status = _read(f"{TASKS}/{task}/status")
             if b"\nState:\tS" in status:
@@ -209,6 +224,6 @@ class Turns:
             figures = _read(f"{TASKS}/{task}/stat").rpartition(b")")[2].split()
         except OSError:
             return b"ended"
-        used = (int(figures[11]) + int(figures[12])) / TICKS_A_SECOND  # in and for the program
+        used = (int(figures[11]) + int(figures[12])) / TICKS_A_SECOND  # User time plus system time.
         began = self._busy.setdefault(task, used)
         return b"never sleeps" if used - began > PATIENCE_SECONDS else b""
