@@ -186,7 +186,7 @@ def _zone(given: str | None) -> str:
     if given is None:
         return bare(os.environ.get("KVORUM_ZONE", ""))
     if not isinstance(given, str):
-        raise BadRequest(f"zone is the name that nodes give theirs, a text, not {given!r}")
+        raise BadRequest(f"zone must be the name of a zone, as a str, not {given!r}")
     return given
 
 

@@ -115,66 +115,107 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
 
 # The description of each setting, grouped by the sections of the reference page.
 SECTIONS: Final[dict[str, dict[str, str]]] = {
-    "Settings that people change": {
-        "engine": "the storage engine, if --engine names none",
-        "engine_url": "the database of an engine that has a server",
-        "value_bytes_max": "longest value that is taken",
-        "overlay_bytes_max": "memory for writes not yet in the engine",
-        "clients_max": "connections of clients",
-        "request_timeout_ms": "after which the outcome of a request is unknown",
-        "replace_after_s": "silence of a node after which others copy what it had; 0: never",
+    "Commonly changed settings": {
+        "engine": "Storage engine to use if --engine is not given.",
+        "engine_url": "URL of the database, for a storage engine that uses a database server.",
+        "value_bytes_max": "Maximum size of a value.",
+        "overlay_bytes_max": (
+            "Maximum memory for recent writes that have not been flushed to the storage engine yet."
+        ),
+        "clients_max": "Maximum number of client connections.",
+        "request_timeout_ms": (
+            "Time after which the node gives up on a request. The outcome of a write is then "
+            "unknown."
+        ),
+        "replace_after_s": (
+            "Time that a node may be unreachable before its data is re-replicated to other "
+            "nodes. 0 disables this."
+        ),
     },
     "Requests": {
-        "partition_key_bytes_max": "longest partition key that is taken",
-        "sort_key_bytes_max": "longest sort key that is taken; 0: none is",
-        "context_bytes_max": "longest context that is taken",
-        "requests_in_flight_max": "requests of all clients under way, forwarded ones included",
-        "requests_in_flight_per_client_max": "requests of one connection under way",
-        "client_output_bytes_max": "unread answers past which a client's requests wait",
-        "unread_timeout_ms": "how long a client may leave its answers unread",
-        "remembered_puts_max": "put ids remembered, to recognise repetitions",
-        "retry_window_ms": "how long a put may be sent again under its id",
-        "stop_timeout_ms": "how long a stopping node lets requests finish",
-        "http_head_bytes_max": "longest path and headers of an HTTP request",
-        "http_body_bytes_max": "bodies of all HTTP requests together",
-        "http_request_timeout_ms": "how long an HTTP request may take to arrive; large bodies "
-        "longer",
-        "http_idle_timeout_ms": "how long an HTTP connection may be idle",
-        "dynamodb_cors_origin": "origin of web pages that may call DynamoDB's API, such as "
-        "http://localhost:3000; *: all",
+        "partition_key_bytes_max": "Maximum size of a partition key.",
+        "sort_key_bytes_max": "Maximum size of a sort key. 0 disallows sort keys.",
+        "context_bytes_max": "Maximum size of the causal context in a request.",
+        "requests_in_flight_max": (
+            "Maximum number of requests in progress for all clients, including forwarded requests."
+        ),
+        "requests_in_flight_per_client_max": "Maximum number of requests in progress on one client connection.",
+        "client_output_bytes_max": (
+            "Size of a client's unread responses at which the node pauses that client's requests."
+        ),
+        "unread_timeout_ms": "Time after which a client that does not read its responses is disconnected.",
+        "remembered_puts_max": "Maximum number of put ids that the node remembers in order to recognize retries.",
+        "retry_window_ms": "Time during which a put can be retried with the same put id.",
+        "stop_timeout_ms": "Time that a stopping node waits for requests in progress to finish.",
+        "http_head_bytes_max": "Maximum combined size of the path and headers of an HTTP request.",
+        "http_body_bytes_max": "Maximum combined size of the bodies of all HTTP requests in progress.",
+        "http_request_timeout_ms": "Time limit for receiving an HTTP request. Large bodies get additional time.",
+        "http_idle_timeout_ms": "Time after which an idle HTTP connection is closed.",
+        "dynamodb_cors_origin": (
+            "Origin of the web pages that may call the DynamoDB API (CORS), such as "
+            "http://localhost:3000, or * for any origin."
+        ),
     },
-    "Copies and repair": {
-        "hint_bytes_max": "hints kept for all absent nodes",
-        "hint_bytes_per_peer_max": "hints accepted for one of them; a move may bring it more",
-        "background_latency_limit_ms": "99th percentile of clients' latency; background work "
-        "gives way from half of it on",
-        "background_share_min_percent": "least share of its time for background work",
-        "background_share_max_percent": "greatest share",
-        "exchange_interval_ms": "how often two owners compare equal copies",
-        "scrub_interval_s": "in which every record is read and checked once",
-        "reap_interval_ms": "how often tombstones that can go are looked for",
-        "flush_bytes": "writes gathered before they move into the engine; at most half of "
-        "overlay_bytes_max",
+    "Replication and repair": {
+        "hint_bytes_max": "Maximum total size of the hints that this node stores for unavailable nodes.",
+        "hint_bytes_per_peer_max": (
+            "Maximum size of the hints accepted for one unavailable node. Rebalancing can "
+            "reassign hints beyond this limit."
+        ),
+        "background_latency_limit_ms": (
+            "Limit for the 99th percentile of request latency. Background work slows down "
+            "once the latency reaches half of it."
+        ),
+        "background_share_min_percent": "Minimum share of the node's time for background work, such as anti-entropy.",
+        "background_share_max_percent": "Maximum share of the node's time for background work.",
+        "exchange_interval_ms": (
+            "Interval between anti-entropy rounds with another owner while the replicas are "
+            "in sync."
+        ),
+        "scrub_interval_s": "Period in which the node reads and verifies every stored record once.",
+        "reap_interval_ms": "Interval between checks for tombstones that can be removed.",
+        "flush_bytes": (
+            "Size of buffered writes at which they are flushed to the storage engine. At "
+            "most half of overlay_bytes_max is used."
+        ),
     },
-    "Between nodes": {
-        "max_clock_skew_ms": "how far clocks may differ before puts that depend on them are "
-        "refused",
-        "peer_queue_bytes_max": "what may wait for one other node",
-        "batch_bytes_max": "bytes of one batch to another node",
-        "large_bytes": "size from which records travel on a connection of their own",
-        "probe_interval_ms": "how often another node is probed",
-        "probe_timeout_ms": "how long it has to answer until others probe it, too",
-        "indirect_probes": "how many others probe a node that does not answer",
-        "suspicion_factor": "probe intervals, times log10 of the number of nodes, that a suspect "
-        "has to refute a confirmed suspicion",
-        "suspicion_max_factor": "how many times as long it has for one that is not confirmed",
-        "push_pull_interval_ms": "how often all beliefs are compared with one member",
-        "gossip_bytes_max": "bytes of gossip in one message between nodes",
-        "mesh_members_max": "in larger clusters a node stays connected only to those with which it "
-        "shares data, and a few more",
-        "peer_dead_timeout_ms": "silence that ends a connection to another node",
-        "reconnect_first_ms": "first pause before a lost connection is opened again",
-        "reconnect_last_ms": "longest pause; each is twice the one before",
+    "Communication between nodes": {
+        "max_clock_skew_ms": (
+            "Maximum clock skew. A node whose clock is further off refuses writes that "
+            "depend on the time."
+        ),
+        "peer_queue_bytes_max": "Maximum size of the data that is queued for one other node.",
+        "batch_bytes_max": "Maximum size of a batch of requests to another node.",
+        "large_bytes": (
+            "Record size above which replication uses a separate connection, so that small "
+            "records are not delayed."
+        ),
+        "probe_interval_ms": (
+            "Interval between probes of the failure detector. Each probe goes to one other node."
+        ),
+        "probe_timeout_ms": (
+            "Time to wait for the response to a probe before other nodes are asked to probe "
+            "as well."
+        ),
+        "indirect_probes": "Number of other nodes that are asked to probe an unresponsive node.",
+        "suspicion_factor": (
+            "Time that a suspected node has to refute a suspicion that other nodes confirm, "
+            "in probe intervals times log10 of the number of nodes."
+        ),
+        "suspicion_max_factor": (
+            "Factor by which the time to refute a suspicion is longer if no other node "
+            "confirms the suspicion."
+        ),
+        "push_pull_interval_ms": "Interval between full exchanges of membership state with one other node.",
+        "gossip_bytes_max": "Maximum size of the gossip in one message between nodes.",
+        "mesh_members_max": (
+            "Largest cluster in which all nodes stay connected to each other. In a larger "
+            "cluster, a node stays connected to the nodes with which it shares data, and to "
+            "a few others."
+        ),
+        "peer_dead_timeout_ms": "Time without any data from another node after which the connection is closed.",
+        "reconnect_first_ms": "Initial delay before reconnecting to another node.",
+        "reconnect_last_ms": "Maximum delay before reconnecting. The delay doubles after each failed attempt.",
     },
 }
 MEANINGS: Final[dict[str, str]] = {
@@ -206,17 +247,23 @@ def check_config(config: NodeConfig) -> None:
             "a path"
         )
     if config.partition_key_bytes_max > 0xFFFF:
-        raise SettingsInvalid("partition_key_bytes_max must be at most 65535: its field is 16 bits")
+        raise SettingsInvalid(
+            "partition_key_bytes_max must be at most 65535, because key lengths are stored "
+            "in 16 bits"
+        )
     if config.sort_key_bytes_max > 1024:
-        raise SettingsInvalid("sort_key_bytes_max must be at most 1024: engines count on it")
+        raise SettingsInvalid(
+            "sort_key_bytes_max must be at most 1024, because the storage engines rely on "
+            "this limit"
+        )
     if config.value_bytes_max > 256 << 20:
         raise SettingsInvalid("value_bytes_max must be at most 268435456 (256 MiB)")
     if config.peer_queue_bytes_max < 2 * config.value_bytes_max:
         raise SettingsInvalid("peer_queue_bytes_max must be at least twice value_bytes_max")
     if config.batch_bytes_max > config.frame_bytes_max // 4:
         raise SettingsInvalid(
-            f"batch_bytes_max must be at most {config.frame_bytes_max // 4}: other nodes take no "
-            "longer frames; they would with a larger value_bytes_max"
+            f"batch_bytes_max must be at most {config.frame_bytes_max // 4}, because other nodes "
+            "do not accept larger frames. Raising value_bytes_max also raises this limit"
         )
     if config.reconnect_last_ms < config.reconnect_first_ms:
         raise SettingsInvalid("reconnect_last_ms must be at least reconnect_first_ms")

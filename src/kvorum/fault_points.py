@@ -17,24 +17,32 @@ from typing import Final
 from mypy_extensions import mypyc_attr
 
 POINTS: Final[dict[str, str]] = {
-    "connection.goes_on": "what a cut has held up is confirmed right after the node has looked",
-    "engine.comes_back": "a record cannot be read, and the engine is back before it is asked why",
-    "exchange.question_lost": "a question of an exchange does not reach the other owner",
-    "exchange.record_lost": "a record that exchange would send is not sent",
-    "get.hedge_at_once": "a get asks one owner more than it needs, from the start",
-    "handoff.before_send": "the node dies between two hints on their way home",
-    "handoff.send_again": "a hint that its owner has is kept, and sent once more",
-    "hint.before_ack": "a fallback dies between writing a hint and answering",
-    "hint.before_drop": "the node dies before it notes that an owner has taken its hint",
-    "hint.before_shed": "the node dies before it lets go of a hint that owners cover",
-    "log.sync_fails": "a sync of the log is reported as failed, though it was none",
-    "log.write_refused": "the disk takes nothing of what a turn writes to the log",
-    "put.before_replicate": "the node dies between minting a dot and sending the record out",
-    "reap.before_commit": "the node dies before it asks all holders to note that its round drops",
-    "reap.before_state": "a holder dies between entering a generation and stating what it holds",
-    "reap.drop_lost": "an owner is not told what a round has proven unneeded",
+    "connection.goes_on": (
+        "data delayed by a network partition is acknowledged just after the node checks the "
+        "connection"
+    ),
+    "engine.comes_back": (
+        "a read fails, but the storage engine recovers before the node checks whether it is "
+        "available"
+    ),
+    "exchange.question_lost": "an anti-entropy request does not reach the other owner",
+    "exchange.record_lost": "anti-entropy fails to send a record",
+    "get.hedge_at_once": "a get immediately queries one more owner than it needs",
+    "handoff.before_send": "the node crashes between the deliveries of two hints",
+    "handoff.send_again": "a hint that was already delivered is kept and sent again",
+    "hint.before_ack": "a fallback node crashes after writing a hint but before acknowledging it",
+    "hint.before_drop": "the node crashes before it records that a hint was delivered",
+    "hint.before_shed": "the node crashes before it evicts a hint whose write enough owners have",
+    "log.sync_fails": "a successful sync of the write-ahead log is reported as failed",
+    "log.write_refused": "the disk refuses all writes to the write-ahead log in one event loop iteration",
+    "put.before_replicate": "the node crashes after creating a version but before replicating it",
+    "reap.before_commit": "the node crashes before it commits a round of tombstone removal",
+    "reap.before_state": (
+        "a replica crashes after entering a new reap generation but before reporting its records"
+    ),
+    "reap.drop_lost": "an owner is not told which tombstones a round has made removable",
     "repair.drop": "a read repair is not sent",
-    "replica.answer_later": "a replica answers the puts of one batch with: ask again",
+    "replica.answer_later": "a replica responds to the puts of one batch by asking for a retry",
 }
 
 

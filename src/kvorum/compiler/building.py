@@ -29,8 +29,8 @@ def missing_tools() -> list[str]:
     missing = []
     if _version_of("mypy") != MYPY_VERSION or not _version_of("setuptools"):
         missing.append(
-            f"It needs mypy {MYPY_VERSION} and setuptools. Install kvorum with the extra "
-            f"[compile], or run: {shlex.quote(sys.executable)} -m pip install "
+            f"Compilation needs mypy {MYPY_VERSION} and setuptools. Install kvorum with the "
+            f"extra [compile], or run: {shlex.quote(sys.executable)} -m pip install "
             f"mypy=={MYPY_VERSION} setuptools"
         )
     compiler = [*os.environ.get("CC", sysconfig.get_config_var("CC") or "cc").split(), '""'][0]

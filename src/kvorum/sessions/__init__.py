@@ -93,7 +93,9 @@ class SessionTable:
         except Exception as error:  # A codec may raise any exception.
             # Discard the session, as the frameworks' own backends do. Otherwise every request from
             # this browser would fail.
-            logging.getLogger("kvorum.sessions").warning("a session cannot be read: %r", error)
+            logging.getLogger("kvorum.sessions").warning(
+                "a session cannot be read, and is treated as empty: %r", error
+            )
             return None
         if saved.at and end(fields, saved.at) <= time.time():
             return None

@@ -25,8 +25,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 OVER: Final = (
-    "this client belongs to the simulated cluster of a test that has ended: connect in each test, "
-    "and import anew there what connects when it is imported"
+    "this client belongs to the simulated cluster of a test that has ended: connect in each "
+    "test, and reload any module that connects when it is imported"
 )
 # The virtual time, in microseconds, that may pass without delay while only long polls are waiting.
 # Granted after a poll is sent, because the response may be immediate.
@@ -40,8 +40,8 @@ def refuse_tls(addresses: str | list[str], secure: str) -> None:
         map(is_connection_url, [addresses] if isinstance(addresses, str) else addresses)
     ):
         raise BadRequest(
-            "a simulated cluster has no TLS and no logins: connect without them here, and try them "
-            "with real nodes, which kvorum up --secure starts"
+            "a simulated cluster has no TLS and no credentials: connect without them, or test "
+            "with real nodes started by kvorum up --secure"
         )
 
 

@@ -23,20 +23,20 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         type=int,
         default=1,
         metavar="N",
-        help="what decides all chances in simulated clusters (default: 1)",
+        help="seed for all random choices in simulated clusters (default: 1)",
     )
     parser.getgroup("kvorum").addoption(
         "--kvorum-trace",
         action="store_true",
-        help="show also what the nodes of a simulated cluster did when its test failed",
+        help="when a test fails, also show the events of the simulated cluster's nodes",
     )
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
         "markers",
-        "kvorum(nodes=3, engine='lmdb', regions=()): the cluster of this test, simulated or real; "
-        "only a simulated one has regions",
+        "kvorum(nodes=3, engine='lmdb', regions=()): configure this test's simulated or real "
+        "cluster; only a simulated cluster supports regions",
     )
 
 
@@ -47,8 +47,8 @@ def kvorum_cluster(request: pytest.FixtureRequest) -> Iterator["Cluster"]:
 
     if "benchmark" in request.fixturenames:
         pytest.fail(
-            "a simulated cluster lives on virtual time, so its speed says nothing: measure with "
-            "the fixture kvorum_processes, which has real nodes, or with kvorum bench",
+            "a simulated cluster runs on virtual time, so its speed is meaningless: measure "
+            "with the fixture kvorum_processes, which has real nodes, or with kvorum bench",
             pytrace=False,
         )
     seed = request.config.getoption("--kvorum-seed")
@@ -98,7 +98,7 @@ def _options(request: pytest.FixtureRequest, *known: str) -> dict[str, Any]:
     unknown = [*map(repr, marker.args), *(marker.kwargs.keys() - {*known})]
     if unknown:
         pytest.fail(
-            f"@pytest.mark.kvorum does not know {', '.join(unknown)}; it takes "
+            f"@pytest.mark.kvorum does not accept {', '.join(unknown)}; it takes "
             f"{', '.join(f'{each}=' for each in known)}",
             pytrace=False,
         )
@@ -112,10 +112,13 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     cluster = getattr(item, "funcargs", {}).get("kvorum_cluster")
     if report.failed and report.when == "call" and cluster is not None:
         seed = item.config.getoption("--kvorum-seed")
-        title = f"simulated cluster, seconds and steps; --kvorum-seed {seed} repeats them"
+        title = (
+            f"simulated cluster: steps with their time in seconds; --kvorum-seed {seed} "
+            "repeats them"
+        )
         if item.config.getoption("--kvorum-trace"):
             text = cluster.trace
         else:
             text = "\n".join(cluster.steps.splitlines()[-LINES_SHOWN:])
-            title += ", --kvorum-trace shows its nodes"
+            title += ", --kvorum-trace adds node events"
         report.sections.append((title, text))

@@ -182,7 +182,9 @@ class Processes:
     def _named(self, nodes: str) -> list[NodeProcess]:
         known = self._cluster.processes
         if not nodes or any(name not in known for name in nodes):
-            raise ValueError(f"{nodes!r}: the nodes are {', '.join(known)}")
+            raise ValueError(
+                f"{nodes!r} is not a valid selection of nodes: the nodes are {', '.join(known)}"
+            )
         return [known[name] for name in nodes]
 
     def _node(self, node: str) -> NodeProcess:
