@@ -27,7 +27,7 @@ from kvorum.model.cluster.topology import (
 )
 from kvorum.model.quorum import Durability
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.retry import Patience, work_done
+from kvorum.retry import ProgressTimeout, work_done
 from kvorum.wire.client_frames import DEFAULT, put_frame
 from kvorum.wire.codec import encode
 from kvorum.wire.framing import PUT_OK, REFUSED, UNKNOWN, WELCOME, FrameReader
@@ -206,7 +206,7 @@ def kvorum_cluster(
 
 def wait_until_ready(process: subprocess.Popen[str], port: int, count: int = NODES) -> None:
     """Wait until the node at ``port`` has replicated a put to ``count`` nodes."""
-    patience = Patience(START_TIMEOUT_SECONDS)
+    patience = ProgressTimeout(START_TIMEOUT_SECONDS)
     problem = "no response"
     while process.poll() is None and not patience.is_over((problem, work_done(process.pid))):
         try:

@@ -61,7 +61,7 @@ if TYPE_CHECKING:
 
 # The module of each public name that is imported on first use. A program that uses one client then
 # does not load the libraries of the other client, and a command that uses neither starts faster.
-_PLACES: Final = {
+_LAZY_IMPORTS: Final = {
     "AsyncTable": "kvorum.client.async_client",
     "AsyncClient": "kvorum.client.async_client",
     "Client": "kvorum.client.sync_client",
@@ -90,14 +90,14 @@ made_by: dict[type, Any] = {}
 if not TYPE_CHECKING:  # Type checkers would otherwise accept every misspelled name.
 
     def __getattr__(name):
-        if name not in _PLACES:
+        if name not in _LAZY_IMPORTS:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        found = globals()[name] = getattr(import_module(_PLACES[name]), name)
-        return found
+        value = globals()[name] = getattr(import_module(_LAZY_IMPORTS[name]), name)
+        return value
 
 
 def __dir__() -> list[str]:
-    return sorted({*globals(), *_PLACES})
+    return sorted({*globals(), *_LAZY_IMPORTS})
 
 
 def connect(
@@ -134,8 +134,8 @@ def connect(
     """
     from kvorum.client.sync_client import Client
 
-    kind: type[Client] = made_by.get(Client, Client)
-    return kind(
+    client_class: type[Client] = made_by.get(Client, Client)
+    return client_class(
         _nodes(addresses),
         timeout_seconds=timeout_seconds,
         only_given=only_given,
@@ -162,8 +162,8 @@ def aconnect(
     """
     from kvorum.client.async_client import AsyncClient
 
-    kind: type[AsyncClient] = made_by.get(AsyncClient, AsyncClient)
-    return kind(
+    client_class: type[AsyncClient] = made_by.get(AsyncClient, AsyncClient)
+    return client_class(
         _nodes(addresses),
         timeout_seconds=timeout_seconds,
         only_given=only_given,
@@ -182,20 +182,20 @@ def _nodes(addresses: str | list[str] | None) -> str | list[str]:
     return bare(os.environ.get("KVORUM_NODES", "")) or DEFAULT_NODES
 
 
-def _zone(given: str | None) -> str:
-    if given is None:
+def _zone(zone: str | None) -> str:
+    if zone is None:
         return bare(os.environ.get("KVORUM_ZONE", ""))
-    if not isinstance(given, str):
-        raise BadRequest(f"zone must be the name of a zone, as a str, not {given!r}")
-    return given
+    if not isinstance(zone, str):
+        raise BadRequest(f"zone must be the name of a zone, as a str, not {zone!r}")
+    return zone
 
 
-def _region(given: str | None) -> str:
-    if given is None:
+def _region(region: str | None) -> str:
+    if region is None:
         return bare(os.environ.get("KVORUM_REGION", ""))
-    if not isinstance(given, str):
-        raise BadRequest(f"region must be the name of a region, as a str, not {given!r}")
-    return given
+    if not isinstance(region, str):
+        raise BadRequest(f"region must be the name of a region, as a str, not {region!r}")
+    return region
 
 
 def _secure_file(file: str | None) -> str:

@@ -7,17 +7,17 @@ import time
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from kvorum.errors import PASSING, KvorumError
+from kvorum.errors import TRANSIENT_ERRORS, KvorumError
 from kvorum.operating_system import busy_seconds
 
-AGAIN_SECONDS: Final = 0.2
+RETRY_DELAY_SECONDS: Final = 0.2
 T = TypeVar("T")
 # The CPU time, including waits for a core, that counts as one step of progress. An idle node takes
 # a long time to use this much.
-WORK_SECONDS: Final = 0.5
+WORK_STEP_SECONDS: Final = 0.5
 
 
-class Patience:
+class ProgressTimeout:
     """A timeout that restarts whenever there is progress."""
 
     def __init__(self, seconds: float) -> None:
@@ -37,7 +37,7 @@ class Patience:
         return now - self._since > self.seconds
 
 
-def insist(
+def retry_transient(
     call: Callable[[], T], seconds: float, tell: Callable[[KvorumError], object] | None = None
 ) -> T:
     """Return the result of ``call``, and retry the call while it raises a transient error.
@@ -45,17 +45,17 @@ def insist(
     ``tell`` is called with the first transient error. After ``seconds``, the latest error is
     raised.
     """
-    patience = Patience(seconds)
+    timeout = ProgressTimeout(seconds)
     while True:
         try:
             return call()
-        except PASSING as error:
-            if patience.is_over():
+        except TRANSIENT_ERRORS as error:
+            if timeout.is_over():
                 raise
             if tell is not None:
                 tell(error)
                 tell = None
-            time.sleep(AGAIN_SECONDS)
+            time.sleep(RETRY_DELAY_SECONDS)
 
 
 def work_done(pid: int) -> int:
@@ -65,4 +65,4 @@ def work_done(pid: int) -> int:
     nearly all the time. Returns 0 if the process does not exist or the system does not report the
     time.
     """
-    return int(busy_seconds(pid) / WORK_SECONDS)
+    return int(busy_seconds(pid) / WORK_STEP_SECONDS)

@@ -8,14 +8,14 @@ from pathlib import Path
 import pytest
 
 from kvorum import operating_system
-from kvorum.retry import Patience, work_done
+from kvorum.retry import ProgressTimeout, work_done
 from tests.support.requirements import requires
 
 
 def test_only_time_without_progress_counts(monkeypatch: pytest.MonkeyPatch) -> None:
     clock = count()
     monkeypatch.setattr(time, "monotonic", lambda: next(clock))
-    two_seconds = Patience(2)
+    two_seconds = ProgressTimeout(2)
     looks = [two_seconds.is_over(state) for state in "aabbbccccc"]
     assert looks == [False] * 8 + [True] * 2
 

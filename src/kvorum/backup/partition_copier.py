@@ -28,12 +28,12 @@ from typing import Final, NamedTuple
 from kvorum.backup.data_file import BackupRow, DataFile, LeafSnapshot
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.sync_client import Client
-from kvorum.errors import PASSING, CommandFailed, KvorumError, Overloaded
+from kvorum.errors import TRANSIENT_ERRORS, CommandFailed, KvorumError, Overloaded
 from kvorum.model.cluster.regions import entries_of
 from kvorum.model.merkle import LEAF_BYTES, LEAVES
 from kvorum.model.records.merge import merge
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
-from kvorum.retry import Patience
+from kvorum.retry import ProgressTimeout
 from kvorum.wire.messages.backup import CopyAnswer, CopyQuery, HashesAnswer, HashesQuery
 
 PARTITIONS_PER_GROUP: Final = 64  # Number of partitions that are copied together.
@@ -182,7 +182,7 @@ class PartitionCopier:
 
         Raises ``CommandFailed`` if no majority responds in the client's region.
         """
-        timeout = Patience(MAJORITY_TIMEOUT_SECONDS)
+        timeout = ProgressTimeout(MAJORITY_TIMEOUT_SECONDS)
         attempts = 0
         while True:
             hashes, current = self._query_owners(partitions, is_retry=attempts > 0)
@@ -258,7 +258,7 @@ class PartitionCopier:
 
     def _record_failure(self, member: int, error: KvorumError) -> None:
         """Record why a member did not respond. Re-raise the error if it is not transient."""
-        if not isinstance(error, PASSING):
+        if not isinstance(error, TRANSIENT_ERRORS):
             raise error
         self._last_error = str(error)
         if not isinstance(error, Overloaded):

@@ -25,13 +25,13 @@ from kvorum.client.inspection_results import answers_in
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.ops.requests import Put
 from kvorum.client.sync_client import Client
-from kvorum.errors import PASSING, CommandFailed, KvorumError, NotAllowed, SettingsInvalid
+from kvorum.errors import TRANSIENT_ERRORS, CommandFailed, KvorumError, NotAllowed, SettingsInvalid
 from kvorum.model.cluster.regions import views_of
 from kvorum.model.cluster.topology import Member, Topology
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SORT_KEY_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.records.merge import encode, seen_of, values_by_dot
 from kvorum.model.tables import DEFAULT_TABLE, FIXED, TABLE_NAME, TableOptions
-from kvorum.retry import Patience
+from kvorum.retry import ProgressTimeout
 from kvorum.wire.client_frames import TOMBSTONE, WHOLE_RECORD
 from kvorum.wire.messages import TableAnswer, TableSet
 from kvorum.wire.messages.backup import HashesAnswer, HashesQuery
@@ -165,7 +165,7 @@ class Restore:
 
     def _is_empty(self) -> bool:
         """Return whether no node stores any record, not even a tombstone."""
-        timeout = Patience(PROGRESS_TIMEOUT_SECONDS)
+        timeout = ProgressTimeout(PROGRESS_TIMEOUT_SECONDS)
         remaining = [
             (candidate, owned)
             for view in views_of(self._client.topology)
@@ -258,7 +258,7 @@ class Restore:
         """Write a batch of records, retrying transient failures for as long as
         there is progress.
         """
-        timeout = Patience(PROGRESS_TIMEOUT_SECONDS)
+        timeout = ProgressTimeout(PROGRESS_TIMEOUT_SECONDS)
         remaining = [
             (table, row, part) for table, row in batch for part in split_record(row.record)
         ]
@@ -267,7 +267,7 @@ class Restore:
             failed = []
             last_error = None
             for write, result in zip(remaining, results, strict=True):
-                if isinstance(result, PASSING):
+                if isinstance(result, TRANSIENT_ERRORS):
                     failed.append(write)
                     last_error = result
                 elif isinstance(result, KvorumError):

@@ -16,7 +16,7 @@ from kvorum.backup.manifest import SavedUsers
 from kvorum.backup.repository import Backup, readable_manifests
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.sync_client import Client
-from kvorum.errors import PASSING, BadRequest, KvorumError
+from kvorum.errors import TRANSIENT_ERRORS, BadRequest, KvorumError
 from kvorum.model.rate_limits import table_of
 from kvorum.model.users import UserRegistry, removal_of
 from kvorum.wire.messages.users import UserAnswer, UserChange, UserList
@@ -49,7 +49,7 @@ def read_users(client: Client, members: Sequence[int]) -> SavedUsers | None:
     errors = [result for result in results if isinstance(result, KvorumError)]
     responses = [result for result in results if isinstance(result, UserAnswer)]
     for error in errors:
-        if not isinstance(error, (BadRequest, *PASSING)):
+        if not isinstance(error, (BadRequest, *TRANSIENT_ERRORS)):
             raise error
     if not responses:
         if not any(isinstance(error, BadRequest) for error in errors):

@@ -24,7 +24,7 @@ from kvorum.client.ops import control_requests, requests
 from kvorum.client.ops.control_requests import LONG_POLL_HEDGE_DELAY_US
 from kvorum.client.ops.requests import Request
 from kvorum.errors import (
-    PASSING,
+    TRANSIENT_ERRORS,
     BadRequest,
     KvorumError,
     NotAllowed,
@@ -81,7 +81,7 @@ class AsyncReader(Generic[V]):
                 try:
                     await self._fetch(0)
                     return
-                except PASSING as error:
+                except TRANSIENT_ERRORS as error:
                     if not retry:
                         self._note_outage(error)
                         return
@@ -117,7 +117,7 @@ class AsyncReader(Generic[V]):
                 if not await self._poll(deadline):
                     await self._save_or_postpone()
                     break
-            except PASSING as error:
+            except TRANSIENT_ERRORS as error:
                 await self._pause_or_raise(error, deadline)
         return None
 
@@ -231,7 +231,7 @@ class AsyncReader(Generic[V]):
         self._save_postponed_until = now + SAVE_RETRY_INTERVAL_US
         try:
             await self.save(min(SAVE_TIMEOUT_US, self.client._timeout))
-        except PASSING as error:
+        except TRANSIENT_ERRORS as error:
             self._save_postponed_until = self.client._now() + SAVE_RETRY_INTERVAL_US
             logger.warning(
                 "cannot save the position of consumer %r, will retry: %s", self.consumer.key, error

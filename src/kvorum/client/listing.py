@@ -26,7 +26,7 @@ from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.ops.requests import Get, Request, decode_found, make_get
 from kvorum.client.results import Found
 from kvorum.errors import (
-    PASSING,
+    TRANSIENT_ERRORS,
     KvorumError,
     NoNodeReachable,
     OutcomeUnknown,
@@ -115,7 +115,7 @@ class Listing:
     def _note_failure(self, error: KvorumError) -> None:
         """Count a failure, and raise the error if it is permanent or no attempts are left."""
         self._failures += 1
-        if not isinstance(error, PASSING) or self._failures >= ATTEMPTS:
+        if not isinstance(error, TRANSIENT_ERRORS) or self._failures >= ATTEMPTS:
             if isinstance(error, OutcomeUnknown):  # A listing writes nothing, so report a refusal.
                 raise NoNodeReachable(str(error)) from error
             raise error

@@ -27,8 +27,8 @@ def check_cluster() -> None:
         table = client.table("default")
         table["key"] = b"value"
         cluster.kill("b")
-        if (found := table["key"]) != b"value":
-            sys.exit(f"A simulated cluster returned {found!r} instead of the stored value.")
+        if (value := table["key"]) != b"value":
+            sys.exit(f"A simulated cluster returned {value!r} instead of the stored value.")
 
 
 if __name__ == "__main__":

@@ -56,12 +56,12 @@ class SessionTable:
         programs write. Threads share ``client``, and a forked process opens its own connections.
         """
         if not client.create_table(name, resolution="map").ttl_seconds:
-            most = min(math.ceil(ttl_seconds), LONGEST_TTL_SECONDS)
+            table_ttl_seconds = min(math.ceil(ttl_seconds), LONGEST_TTL_SECONDS)
             # Without the right to change the table, keep the settings that its creator chose.
             with suppress(NotAllowed):
-                client.set_table(name, ttl_seconds=most, max_siblings=SIBLINGS_MAX)
+                client.set_table(name, ttl_seconds=table_ttl_seconds, max_siblings=SIBLINGS_MAX)
         self._values = values
-        self._maps = client.maps(name, values=Codec(_same, _same, values.content_type))
+        self._maps = client.maps(name, values=Codec(_identity, _identity, values.content_type))
 
     def find(self, key: str | None) -> Saved | None:
         """Return the stored state of a session, even if it has expired, or None if
@@ -87,7 +87,7 @@ class SessionTable:
             return None
         try:
             fields = {
-                _program_name(name): self._values.decode(data)
+                _application_name(name): self._values.decode(data)
                 for name, data in saved.stored.items()
             }
         except Exception as error:  # A codec may raise any exception.
@@ -113,19 +113,25 @@ class SessionTable:
         if not is_valid_key(key):
             raise BadRequest(f"a session key must have 1 to {KEY_LENGTH_MAX} ASCII characters")
         at = float(time.time())  # A test's fake clock may return an integer.
-        now = {_stored_name(name): self._values.encoded(value) for name, value in fields.items()}
+        encoded = {
+            _stored_name(name): self._values.encoded(value) for name, value in fields.items()
+        }
         known = before.stored if before else {}
-        written = {name: data for name, data in now.items() if self._differs(known.get(name), data)}
-        removed = known.keys() - now.keys()
+        written = {
+            name: data for name, data in encoded.items() if self._differs(known.get(name), data)
+        }
+        removed = known.keys() - encoded.keys()
         is_changed = before is None or bool(written or removed)
         if is_changed or always:
             written[SAVED] = repr(at).encode()
             if before is None or not before.is_begun:
                 written[SAVED_FIRST] = written[SAVED]
-            left = end(fields, at) - at
-            ttl_seconds = min(left, LONGEST_TTL_SECONDS) if left > 0 else KEPT_AFTER_END
+            seconds_left = end(fields, at) - at
+            ttl_seconds = (
+                min(seconds_left, LONGEST_TTL_SECONDS) if seconds_left > 0 else KEPT_AFTER_END
+            )
             self._maps[key].change(written, removed, ttl_seconds=ttl_seconds)
-        return Saved(now, at, True) if is_changed else None
+        return Saved(encoded, at, True) if is_changed else None
 
     def _differs(self, known: bytes | None, data: bytes) -> bool:
         """Return whether the value of a field has changed, ignoring differences in encoding."""
@@ -143,7 +149,7 @@ def is_valid_key(key: str | None) -> bool:
     return key is not None and 0 < len(key) <= KEY_LENGTH_MAX and key.isascii()
 
 
-def _same(data: bytes) -> bytes:
+def _identity(data: bytes) -> bytes:
     return data
 
 
@@ -154,12 +160,12 @@ def _stored_name(name: object) -> str:
     could collide with a reserved field gets an additional leading underscore.
     """
     text = name if isinstance(name, str) else str(next(iter(json.loads(json.dumps({name: 0})))))
-    return f"_{text}" if _is_taken(text) else text
+    return f"_{text}" if _is_reserved(text) else text
 
 
-def _program_name(name: str) -> str:
-    return name[1:] if _is_taken(name[1:]) else name
+def _application_name(name: str) -> str:
+    return name[1:] if _is_reserved(name[1:]) else name
 
 
-def _is_taken(name: str) -> bool:
+def _is_reserved(name: str) -> bool:
     return name[:1] == "_" and name.lstrip("_") in ("saved", "saved_first")

@@ -74,11 +74,11 @@ class SessionStore(SessionBase):
         return saved_at + float(expiry or self.get_session_cookie_age())
 
     def load(self) -> dict[str, Any]:
-        found = self._table.load(self.session_key, self._end)
-        if found is None:
+        loaded = self._table.load(self.session_key, self._end)
+        if loaded is None:
             self._session_key = None  # Never adopt a key that the browser may have chosen.
             return {}
-        fields, self._before = found
+        fields, self._before = loaded
         return fields
 
     def exists(self, session_key: str | None) -> bool:
@@ -93,13 +93,13 @@ class SessionStore(SessionBase):
         if self.session_key is None:
             return self.create()
         fields = self._get_session(no_load=must_create)
-        there = self._table.find(self.session_key)
-        if must_create and there is not None:
+        stored = self._table.find(self.session_key)
+        if must_create and stored is not None:
             raise CreateError
-        if there is None and not must_create:
+        if stored is None and not must_create:
             raise UpdateError
         # A session that was never read, for example before ``clear()``, is replaced entirely.
-        self._write(there and (self._before or there), fields)
+        self._write(stored and (self._before or stored), fields)
 
     def _write(self, before: Saved | None, fields: dict[Any, Any]) -> None:
         saved = self._table.save(self.session_key, before, fields, self._end, always=True)

@@ -14,7 +14,7 @@ from flask.sessions import SecureCookieSession, SessionInterface, SessionMixin
 import kvorum
 from kvorum.client.arguments import JSON, Codec, Lifetime, ttl_microseconds
 from kvorum.client.sync_client import Client
-from kvorum.errors import PASSING, KvorumError
+from kvorum.errors import TRANSIENT_ERRORS, KvorumError
 from kvorum.overrides import override
 from kvorum.sessions import Saved, SessionTable, is_valid_key
 
@@ -76,15 +76,15 @@ class Session(SecureCookieSession):
         if self._load_error is not None:
             raise self._load_error
         try:
-            found = self._loader()
+            loaded = self._loader()
         except KvorumError as error:
             self._load_error = error
             raise
-        if found is None:
+        if loaded is None:
             self._token = ""  # Never adopt a token that the browser may have chosen.
         else:
-            dict.update(self, found[0])  # This does not mark the session as modified.
-            self.before = found[1]
+            dict.update(self, loaded[0])  # This does not mark the session as modified.
+            self.before = loaded[1]
         self._loader = None
 
     @property
@@ -165,7 +165,7 @@ class Sessions(SessionInterface):
         self._refresh_paused_until = 0.0
         try:
             self._open_table()
-        except PASSING as error:
+        except TRANSIENT_ERRORS as error:
             logger.warning("cannot open the session table yet, will retry on first use: %s", error)
 
     def _open_table(self) -> SessionTable:
@@ -209,7 +209,7 @@ class Sessions(SessionInterface):
             # must not fail the request.
             try:
                 self._store(app, session, response)
-            except PASSING as error:
+            except TRANSIENT_ERRORS as error:
                 self._refresh_paused_until = time.monotonic() + REFRESH_PAUSE_SECONDS
                 logger.warning("cannot extend the lifetime of a session: %s", error)
 

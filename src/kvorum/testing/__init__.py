@@ -18,13 +18,16 @@ if TYPE_CHECKING:
 
 # These names are imported on first use, because pytest loads this package in every project that has
 # kvorum installed.
-_PLACES: Final = {"Cluster": "kvorum.testing.cluster", "Processes": "kvorum.testing.processes"}
+_LAZY_IMPORTS: Final = {
+    "Cluster": "kvorum.testing.cluster",
+    "Processes": "kvorum.testing.processes",
+}
 
 
 def __getattr__(name: str) -> Any:
-    if name not in _PLACES:
+    if name not in _LAZY_IMPORTS:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(_PLACES[name]), name)
+    return getattr(import_module(_LAZY_IMPORTS[name]), name)
 
 
 __all__ = ["Cluster", "Processes"]

@@ -99,7 +99,7 @@ def _options(request: pytest.FixtureRequest, *known: str) -> dict[str, Any]:
     if unknown:
         pytest.fail(
             f"@pytest.mark.kvorum does not accept {', '.join(unknown)}; it takes "
-            f"{', '.join(f'{each}=' for each in known)}",
+            f"{', '.join(f'{name}=' for name in known)}",
             pytrace=False,
         )
     return dict(marker.kwargs)

@@ -52,7 +52,7 @@ def running(
         for attempt in range(1, ATTEMPTS + 1):
             folder = Path(temporary, str(attempt))
             folder.mkdir()
-            given = [*options, *_settings(folder, config)]
+            node_options = [*options, *_settings(folder, config)]
             free = iter(free_ports((1 + admin + http + dynamodb) * nodes))
             members = tuple(
                 Member(index + 1, node_name(index), "127.0.0.1", next(free))
@@ -65,7 +65,7 @@ def running(
             topology = make_topology(
                 members, n, partitions, os.urandom(ENTROPY_BYTES), default_durability=durability
             )
-            with kind(topology, folder, engine, given, ports, secure) as cluster:
+            with kind(topology, folder, engine, node_options, ports, secure) as cluster:
                 try:
                     if prepare is not None:
                         prepare(cluster)
@@ -188,5 +188,5 @@ class Processes:
         return [known[name] for name in nodes]
 
     def _node(self, node: str) -> NodeProcess:
-        (found,) = self._named(node)
-        return found
+        (process,) = self._named(node)
+        return process

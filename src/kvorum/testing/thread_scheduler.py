@@ -48,7 +48,7 @@ def _read(path: str) -> bytes:
         return file.read()
 
 
-class _Turn:
+class _Waiter:
     """A thread that waits until its condition holds and all other threads are asleep."""
 
     __slots__ = ("condition", "is_given", "is_idle", "signal")
@@ -69,10 +69,10 @@ class Turns:
 
     def __init__(self, schedule: Schedule) -> None:
         self._schedule = schedule
-        self._waiting: dict[threading.Thread, _Turn] = {}
-        self._driver: _Turn | None = None
+        self._waiting: dict[threading.Thread, _Waiter] = {}
+        self._driver: _Waiter | None = None
         self._guard = threading.Lock()  # Protects ``_waiting`` and ``_driver``.
-        self._world = threading.Lock()  # Held while the simulation runs or is changed.
+        self._simulation_lock = threading.Lock()  # Held while the simulation runs or is changed.
         # The result of the latest ``_sleep_state`` for each thread id.
         self._asleep: dict[str, bytes] = {}
         # The CPU time of each running thread when it was first seen running.
@@ -99,11 +99,11 @@ class Turns:
 
     def __enter__(self) -> Self:
         self.wait_until(_always)
-        self._world.acquire()
+        self._simulation_lock.acquire()
         return self
 
     def __exit__(self, *error: object) -> None:
-        self._world.release()
+        self._simulation_lock.release()
 
     def allow_idle(self, duration: int) -> None:
         """Let idle waits advance the clock by ``duration`` microseconds without delay."""
@@ -138,7 +138,7 @@ class Turns:
 
     def wait_until(self, condition: Condition, is_idle: bool = False) -> None:
         """Advance virtual time until the condition holds and it is this thread's turn."""
-        turn = _Turn(condition, is_idle)
+        turn = _Waiter(condition, is_idle)
         thread = threading.current_thread()
         with self._guard:
             self._waiting[thread] = turn
@@ -159,7 +159,7 @@ class Turns:
                     if self._driver is not None:
                         self._driver.signal.release()
 
-    def _drive(self, own: _Turn) -> None:
+    def _drive(self, own: _Waiter) -> None:
         """Release other threads and advance virtual time until it is the driver's own turn."""
         while True:
             while not self._is_quiet():
@@ -178,17 +178,17 @@ class Turns:
                     turn.is_given = True
                     turn.signal.release()
                     continue
-                all_are_idle = all(each.is_idle for each in self._waiting.values())
+                all_are_idle = all(waiter.is_idle for waiter in self._waiting.values())
                 self._arrival.clear()
             limit = self.idle_limit() if all_are_idle and self.has_free_threads() else FOR_EVER
             if limit is None:
                 self._arrival.wait(IDLE_CHECK_SECONDS)
                 continue
-            enough = own.condition if len(self._waiting) == 1 else self._is_anybody_due
-            with self._world:
+            enough = own.condition if len(self._waiting) == 1 else self._is_any_waiter_ready
+            with self._simulation_lock:
                 self._schedule.run_until(limit, enough)
 
-    def _is_anybody_due(self) -> bool:
+    def _is_any_waiter_ready(self) -> bool:
         return any(turn.condition() for turn in list(self._waiting.values()))
 
     def _is_quiet(self) -> bool:
@@ -208,10 +208,10 @@ class Turns:
             tasks = [task for task in os.listdir(TASKS) if task != own]
         except OSError:
             return True  # This is not Linux.
-        before, self._asleep = self._asleep, {task: self._look_at(task) for task in tasks}
+        before, self._asleep = self._asleep, {task: self._sleep_state(task) for task in tasks}
         return all(seen and seen == before.get(task) for task, seen in self._asleep.items())
 
-    def _look_at(self, task: str) -> bytes:
+    def _sleep_state(self, task: str) -> bytes:
         """Return a value that stays the same while a thread sleeps, or ``b""`` if it is running.
 
         For a sleeping thread, the value is its number of voluntary context switches.
@@ -221,9 +221,9 @@ class Turns:
             if b"\nState:\tS" in status:
                 self._busy.pop(task, None)
                 return status.rpartition(b"\nvoluntary_ctxt_switches:")[2].partition(b"\n")[0]
-            figures = _read(f"{TASKS}/{task}/stat").rpartition(b")")[2].split()
+            fields = _read(f"{TASKS}/{task}/stat").rpartition(b")")[2].split()
         except OSError:
             return b"ended"
-        used = (int(figures[11]) + int(figures[12])) / TICKS_A_SECOND  # User time plus system time.
+        used = (int(fields[11]) + int(fields[12])) / TICKS_A_SECOND  # User time plus system time.
         began = self._busy.setdefault(task, used)
         return b"never sleeps" if used - began > PATIENCE_SECONDS else b""

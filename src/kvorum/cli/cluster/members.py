@@ -55,7 +55,7 @@ from kvorum.model.placement.report import (
     evaluate_placement,
     uneven_zones_warning,
 )
-from kvorum.retry import insist
+from kvorum.retry import retry_transient
 
 POLL_INTERVAL_SECONDS: Final = 1.0
 # The interval between progress lines when standard error is not a terminal.
@@ -197,7 +197,7 @@ def watch_moves(
     """Show the progress of rebalancing until ``is_over`` accepts the topology, and return it."""
     printed_at = time.monotonic()
     while True:
-        topology = insist(
+        topology = retry_transient(
             client.learn_topology,
             NO_RESPONSE_TIMEOUT_SECONDS,
             lambda error: out.progress(f"no response, retrying: {error}"),

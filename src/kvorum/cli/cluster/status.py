@@ -35,7 +35,7 @@ from kvorum.cli.framework.output import GREEN, RED, YELLOW, Styled, out, size_te
 from kvorum.cli.framework.time_arguments import Duration
 from kvorum.client.inspection_results import Statuses, TableDescription, answers_in
 from kvorum.counters import MEANINGS
-from kvorum.errors import PASSING, KvorumError, NotAllowed, SettingsInvalid
+from kvorum.errors import TRANSIENT_ERRORS, KvorumError, NotAllowed, SettingsInvalid
 from kvorum.model.cluster.regions import HOME, region_name
 from kvorum.model.cluster.topology import Topology
 from kvorum.wire.messages import UNEQUAL, StatusAnswer
@@ -113,7 +113,7 @@ def _check_once(nodes: str) -> RestartCheck:
             topology = client.topology
             _check_rights(statuses)
             return check_restart(topology, statuses, client.tables())
-    except PASSING as error:
+    except TRANSIENT_ERRORS as error:
         return RestartCheck(False, [f"the state of the cluster is unknown: {error}"])
 
 

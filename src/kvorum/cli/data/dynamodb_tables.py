@@ -17,7 +17,7 @@ from kvorum.errors import BadRequest, Throttled, UnknownTable
 from kvorum.model.dynamodb_names import PREFIX, parse_storage_name
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TABLE_NAME
-from kvorum.retry import Patience
+from kvorum.retry import ProgressTimeout
 from kvorum.wire.messages import TableAnswer
 
 THROTTLED_PAUSE_SECONDS: Final = 0.2
@@ -72,7 +72,7 @@ def get_item(client: Client, table: ItemTable, key: bytes, sort_key: bytes) -> I
 
 def _items(client: Client, operation: str, request: dict[str, Any]) -> Iterator[Item]:
     """Yield the items of all pages of a Scan or Query, retrying throttled requests."""
-    timeout = Patience(THROTTLED_TIMEOUT_SECONDS)
+    timeout = ProgressTimeout(THROTTLED_TIMEOUT_SECONDS)
     while True:
         try:
             page = msgspec.json.decode(run_operation(client, operation, request), type=Page)

@@ -20,7 +20,7 @@ from kvorum.client.arguments import PutOptions, content_type_bytes
 from kvorum.client.ops.requests import Request, make_change, make_get, make_put
 from kvorum.client.sync_client import Client
 from kvorum.errors import (
-    PASSING,
+    TRANSIENT_ERRORS,
     BadRequest,
     CommandFailed,
     KvorumError,
@@ -200,7 +200,7 @@ class RowWriter:
             if self._last_put is not None:
                 sent.append(self._last_put)
             is_over = self.done.rows == rows_before or self._read_error is not None
-            is_over = is_over or any(isinstance(put.error, PASSING) for put in sent)
+            is_over = is_over or any(isinstance(put.error, TRANSIENT_ERRORS) for put in sent)
             if is_over or size >= STEP_BYTES or monotonic() >= ends_at:
                 return
 
@@ -331,7 +331,7 @@ class RowWriter:
         for row, response in zip(rows, responses, strict=True):
             if not isinstance(response, KvorumError):
                 self._count(row)
-            elif isinstance(response, PASSING):
+            elif isinstance(response, TRANSIENT_ERRORS):
                 refused.append((row, response))
             elif sent_absolute_expiry and ABSOLUTE_EXPIRY_REJECTED in str(response):
                 self._supports_absolute_expiry = False

@@ -32,7 +32,7 @@ from kvorum.errors import KvorumError
 from kvorum.model.cluster.regions import region_from_text
 from kvorum.model.cluster.topology import Member, Topology, encode_topology
 from kvorum.operating_system import require_posix
-from kvorum.retry import Patience, work_done
+from kvorum.retry import ProgressTimeout, work_done
 from kvorum.server.disk.datadir import has_data, holder_of
 from kvorum.server.signals import Terminal
 
@@ -173,7 +173,7 @@ class NodeProcess:
         """
         if self._process is None:
             return 0
-        timeout = Patience(STOP_TIMEOUT_SECONDS)
+        timeout = ProgressTimeout(STOP_TIMEOUT_SECONDS)
         code: int | None = None
         while code is None:
             try:
@@ -358,7 +358,7 @@ class LocalCluster:
         ``while_waiting`` is called repeatedly with the reason for waiting. Raises ``NodeFailed`` if
         a node exits, or if there is no progress for ``START_TIMEOUT_SECONDS``.
         """
-        timeout = Patience(START_TIMEOUT_SECONDS)
+        timeout = ProgressTimeout(START_TIMEOUT_SECONDS)
         expected = [node for node in self.processes.values() if node.wanted]
         while True:
             for node in expected:

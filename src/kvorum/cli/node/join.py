@@ -30,7 +30,7 @@ from kvorum.model.cluster.topology import (
     encode_topology,
 )
 from kvorum.model.placement.report import uneven_zones_warning
-from kvorum.retry import AGAIN_SECONDS, insist
+from kvorum.retry import RETRY_DELAY_SECONDS, retry_transient
 from kvorum.server.disk.datadir import STORE_FOLDER, TOPOLOGY_FILE, cannot_use, has_data
 from kvorum.server.disk.filesystem import DiskFolder
 from kvorum.server.net.listen import check_reachable
@@ -106,7 +106,7 @@ def joined_topology(
         out.note(f"waiting to join {name} to the cluster at {join}: {reason}")
 
     try:
-        document, message = insist(enter, JOIN_TIMEOUT_SECONDS, tell)
+        document, message = retry_transient(enter, JOIN_TIMEOUT_SECONDS, tell)
     except BadRequest as error:
         raise SettingsInvalid(f"cannot join: {error}") from None
     if data is not None:
@@ -268,5 +268,5 @@ def _announce_address(name: str, listen: str, owner: Identity, client: Client) -
     _check_reachable(name, listen, topology)
     epoch = client.change_member(name, "set", address=listen)
     while (topology := client.learn_topology()).epoch < epoch:
-        time.sleep(AGAIN_SECONDS)
+        time.sleep(RETRY_DELAY_SECONDS)
     return encode_topology(topology), f"the address of {name} is now {listen}"
