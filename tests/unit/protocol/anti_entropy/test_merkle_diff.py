@@ -1,4 +1,7 @@
-"""One narrowing, its peer played by the test: from blocks to leaves, keys, and records."""
+"""Tests the initiating side of a Merkle diff, with the test acting as the peer.
+
+A diff compares blocks, then leaves, then keys, and finally sends the records that differ.
+"""
 
 from typing import Final
 
@@ -37,12 +40,12 @@ from tests.support.records import BOOK
 SHIFT: Final = 6
 SIZE = 1 << SHIFT
 TWO_BLOCKS = [(0, 2 * SIZE)]
-LEAF = SIZE + 6  # of the second block
+LEAF = SIZE + 6  # A leaf in the second block.
 EVERYTHING = [(0, LEAVES)]
 PARTITION = LEAVES // 8
 HELD = encode_stored_record(NO_LOCAL_DOT, b"alice", BOOK)
 STEPS_MAX = 2_000
-PLENTY: Final = 1 << 20  # units that a step may cost: more than any does
+PLENTY: Final = 1 << 20  # A work budget that is larger than the cost of any step.
 
 
 def key_in(leaf: int, number: int = 0) -> bytes:
@@ -50,7 +53,7 @@ def key_in(leaf: int, number: int = 0) -> bytes:
 
 
 class Story:
-    """Member 1 narrows with member 2."""
+    """Member 1 runs a Merkle diff with member 2."""
 
     def __init__(
         self,
@@ -89,7 +92,7 @@ class Story:
         return self
 
     def question(self) -> AntiEntropyMessage | None:
-        """Step until it has asked something; None if it is over first."""
+        """Run the diff until it sends a query, and return the query, or None if the diff ends."""
         descent = self.descent
         self.one.env.sent.clear()
         for _ in range(STEPS_MAX):
@@ -136,7 +139,7 @@ class Story:
         return self
 
     def to_keys(self, *leaves: int) -> RecordsQuery:
-        """The peer has something else in these leaves of the second block, or in ``LEAF``."""
+        """Advance to the key query by reporting that ``leaves`` (by default ``LEAF``) differ."""
         differing = dict.fromkeys(leaves or (LEAF,), 1)
         self.asks_blocks()
         self.blocks([1])
@@ -171,7 +174,7 @@ def test_what_the_peer_wants_is_sent_and_waited_for() -> None:
     assert (story.descent.repaired, story.descent.undelivered) == (1, 1)
 
 
-# Bounds.
+# Limits on the size of queries.
 
 
 def test_each_question_is_bounded_and_the_next_one_waits_for_its_answer() -> None:
@@ -238,11 +241,14 @@ def test_a_peer_that_does_not_come_forward_is_given_up(where: str) -> None:
     assert story.descent.synced_partitions([0]) == []
 
 
-# Writes under way.
+# Writes that arrive during the diff.
 
 
 def second_look(story: Story, first: int, second: int | None) -> None:
-    """The peer's ``LEAF`` is this, and a while later that; None: the same as ours."""
+    """Report the peer's hash of ``LEAF`` as ``first``, and as ``second`` when it is rechecked.
+
+    If ``second`` is None, the leaf is equal on both nodes at the recheck.
+    """
     story.asks_blocks()
     story.blocks([1]).asks_leaves()
     story.leaves({LEAF: first}).asks_leaves()
@@ -263,7 +269,7 @@ def test_a_leaf_that_was_restless_in_many_rounds_is_narrowed_all_the_same() -> N
     assert busy_leaves == {}
 
 
-# What is not known.
+# Leaves whose hashes are being recomputed.
 
 
 def test_what_is_being_counted_here_is_not_asked_about_and_uncertain() -> None:
@@ -281,7 +287,7 @@ def test_what_is_being_counted_there_is_uncertain() -> None:
     assert story.descent.synced_partitions([0, 1]) == [0]
 
 
-# Trouble.
+# Invalid responses.
 
 
 @pytest.mark.parametrize("block", [-1, LEAVES >> SHIFT, 1 << 62])
@@ -306,7 +312,7 @@ def test_leaves_that_were_not_asked_about_are_passed_over() -> None:
 
 @pytest.mark.parametrize("key", [b"", b"\1", b"\0unadopted", b"\0" + key_in(LEAF)[1:]])
 def test_what_is_no_record_is_never_sent_whoever_wants_it(key: bytes) -> None:
-    """Nodes keep notes of their own beside the records, and keys may be cut short."""
+    """The store also contains hints and metadata, and a peer may request a truncated key."""
     story = Story().hold(key_in(LEAF))
     question = story.to_keys()
     story.one.store.put(SPACE_HINTS + key_in(LEAF)[1:], HELD)

@@ -1,4 +1,4 @@
-"""Records on their way to one peer: each is sent once, and counted when it has its answer."""
+"""Tests repair batches: each record is sent once, and is counted when the peer responds."""
 
 from struct import pack
 
@@ -20,7 +20,7 @@ STALE: Answer = (STALE_GENERATION, pack("<QQ", SECOND, FIRST_GENERATION))
 
 
 class Story:
-    """Member 1 holds a few records, and sends them to member 2."""
+    """Member 1 stores a few records and sends them to member 2."""
 
     def __init__(self, size: int = 4) -> None:
         self.one = OneNode().connect()
@@ -49,7 +49,7 @@ class Story:
 
     @property
     def result(self) -> tuple[int, int, int]:
-        """How many were taken, how many not, and how often anybody was told so."""
+        """The numbers of accepted records, failed records, and calls of ``on_done``."""
         return (self.shipment.sent, self.shipment.failed, self.done)
 
 
@@ -59,18 +59,18 @@ class Story:
     ids=["set aside", "nothing", "garbage"],
 )
 def test_what_may_no_longer_be_told_is_not_sent_again(told: bytes) -> None:
-    """A copy that has missed a drop is set aside; garbage proves nothing."""
+    """A replica that missed a reap round is stale, and a malformed response allows no retry."""
     story = Story().add().sealed()
     story.one.answers(2, (STALE_GENERATION, told))
     assert story.one.asked(2) == []
     assert story.result == (0, 1, 1)
 
 
-# Runs.
+# Records that are sent in bulk, as runs.
 
 
 class Runs(Story):
-    """The same, to a member that takes runs of records."""
+    """Member 1 sends the records to a member that supports runs (many records in one entry)."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -1,4 +1,4 @@
-"""The answering side of exchange: bounded answers, and whatever it is asked does it no harm."""
+"""Tests the responding side of a Merkle diff: response size limits and invalid queries."""
 
 import pytest
 
@@ -27,7 +27,7 @@ MOMENT = 20_000
 
 
 class Story:
-    """Member 1 holds some records, and members 2 and 3 ask it about them."""
+    """Member 1 stores some records, and members 2 and 3 send it queries about them."""
 
     def __init__(self, records: int = 3, count: int = 3, n: int = 3) -> None:
         self.one = OneNode(count=count, n=n).connect()
@@ -53,7 +53,7 @@ class Story:
             assert self.one.node.on_control(member, question) is None
 
     def answers(self, member: int = 2) -> list[AntiEntropyMessage]:
-        """Given in the background, soon."""
+        """Let the background task run, and return the responses that were sent to ``member``."""
         self.one.advance(MOMENT)
         kinds = (BlocksResponse, LeavesResponse, RecordsResponse, SubrangesResponse)
         return [m for to, m in self.one.env.sent if to == member and isinstance(m, kinds)]
@@ -80,7 +80,7 @@ class Story:
         end: bytes = LAST,
         leaves: list[int] | None = None,
     ) -> RecordsQuery:
-        """About the leaves of all that is held here, or about these."""
+        """Build a key query for ``leaves``, by default for all leaves that contain a record."""
         shown = shown or {}
         if leaves is None:
             leaves = sorted({leaf_of(key) for key in self.keys})
@@ -116,7 +116,7 @@ def test_a_question_is_forgotten_once_it_is_answered(question: AnyAntiEntropyMes
     assert story.exchange._responder._open == {}
 
 
-# Blocks.
+# Block queries.
 
 
 def test_a_block_with_a_leaf_that_is_being_counted_is_unknown() -> None:
@@ -132,7 +132,7 @@ def test_blocks_that_do_not_exist_are_passed_over(block: int) -> None:
     assert Story().blocks([block, 5], [1, 1]) == ([5], [])
 
 
-# Leaves.
+# Leaf queries.
 
 
 @pytest.mark.parametrize("leaf", [-1, LEAVES, 1 << 62])
@@ -149,7 +149,7 @@ def test_a_question_about_leaves_is_answered_as_far_as_it_may_go() -> None:
     assert Story().leaves([1, 2], [1]).differing == [1]
 
 
-# Keys.
+# Key queries.
 
 
 def test_only_records_that_were_asked_about_are_wanted() -> None:
@@ -175,7 +175,7 @@ def test_only_records_that_were_asked_about_are_wanted() -> None:
     assert the(story.answers()).wanted == [inside]
 
 
-# Whose turn it is.
+# Replaced queries, engine failures and the cost of responses.
 
 
 @pytest.mark.parametrize("again", [False, True], ids=["about leaves", "about keys"])

@@ -1,4 +1,4 @@
-"""Rounds of exchange: one small message where all is equal, and what follows where it is not."""
+"""Tests anti-entropy rounds: peers compare digests, and start a Merkle diff if they differ."""
 
 import pytest
 
@@ -31,14 +31,14 @@ MOMENT = 20_000
 
 
 class Story:
-    """Member 1 talks with member 2, which the test plays; a third is away."""
+    """Member 1 runs anti-entropy with member 2, which the test simulates. Member 3 is down."""
 
     def __init__(self, count: int = 3, n: int = 3, config: NodeConfig | None = None) -> None:
         self.one = OneNode(count=count, n=n, config=config)
         self.ring = self.one.ring
 
     def begin(self) -> "Story":
-        """The connection stands, and the first round has begun."""
+        """Connect to member 2, and advance until the first round has started."""
         self.one.connect(2)
         self.one.advance(2 * EARLY_ROUND_DELAY_US)
         assert len(self.sent()) == 1
@@ -58,13 +58,13 @@ class Story:
         return self.one.node.records.trees.digest(self.session.spans)
 
     def sent(self, member: int = 2) -> list[AntiEntropyMessage]:
-        """What has been said since the last look."""
+        """Return the anti-entropy messages that were sent to ``member`` since the last call."""
         sent = [m for to, m in self.one.env.sent if to == member]
         self.one.env.sent.clear()
         return [message for message in sent if isinstance(message, AntiEntropyMessage)]
 
     def says(self, message: AnyAntiEntropyMessage, member: int = 2) -> list[AntiEntropyMessage]:
-        """The member says this; what it is told at once."""
+        """Deliver ``message`` from ``member``, and return the immediate responses."""
         self.one.env.sent.clear()
         assert self.one.node.on_control(member, message) is None
         self.one.advance(MOMENT)
@@ -77,7 +77,7 @@ class Story:
         return self.says(AntiEntropyDigest(1, self.digest ^ 1, True, asks))
 
     def quiet_for(self) -> int:
-        """How long it takes until something is said again."""
+        """Advance until the node sends an anti-entropy message, and return the elapsed time."""
         began = self.one.env.now
         while not any(isinstance(m, AntiEntropyMessage) for _, m in self.one.env.sent):
             self.one.advance(MOMENT)
@@ -86,11 +86,11 @@ class Story:
 
 
 def about(time: int, wanted: int) -> bool:
-    """Rounds are spread by an eighth either way."""
+    """Return whether ``time`` equals ``wanted``, allowing for a jitter of one eighth."""
     return wanted - wanted // 8 <= time <= wanted + wanted // 8 + MOMENT
 
 
-# Rounds.
+# Rounds and digests.
 
 
 def test_a_digest_is_of_all_partitions_that_both_own_and_of_no_others() -> None:
@@ -162,11 +162,11 @@ def test_a_node_that_has_to_catch_up_asks_for_the_others_digests() -> None:
     assert "caught_up" in story.one.env.events
 
 
-# Descending.
+# Merkle diffs.
 
 
 def end_of(story: Story) -> None:
-    """The peer finds all blocks equal."""
+    """Run a Merkle diff to its end, with a peer that reports all blocks as equal."""
     question = story.other()
     while question:
         (asked,) = question
@@ -176,7 +176,7 @@ def end_of(story: Story) -> None:
 
 
 def test_a_peer_that_has_not_answered_in_time_gets_twice_as_long_the_next_time() -> None:
-    """It may only be slow, and would never be waited for long enough."""
+    """Otherwise a peer that is merely slow would time out in every round."""
     story = Story().begin()
     assert story.other()
     story.one.advance(DIFF_TIMEOUT_US + SECOND)

@@ -1,4 +1,4 @@
-"""Two nodes that differ become equal by exchange, whatever is lost on the way."""
+"""Tests that anti-entropy makes two replicas converge, even if connections or data are lost."""
 
 from itertools import count
 
@@ -24,7 +24,7 @@ MOMENT = 20_000
 
 
 class Pair:
-    """Two nodes that hold the same, and what each of them was written while it was alone."""
+    """Two nodes that start with the same records, and that a test can make diverge."""
 
     def __init__(self, same: int = 200, interval: int = INTERVAL) -> None:
         config = NodeConfig(exchange_interval_ms=interval // 1000)
@@ -36,13 +36,13 @@ class Pair:
         assert self.sent == 0
 
     def differ(self, count: int) -> None:
-        """Member 1 holds so many records that member 2 lacks."""
+        """Store ``count`` records on member 1 that member 2 lacks."""
         for number in range(count):
             self.cluster[1].hold(b"more%d" % number)
 
     @property
     def sent(self) -> int:
-        """Records sent by either because of an exchange."""
+        """The number of records that both nodes together have sent for anti-entropy."""
         return sum(one.env.counters.exchange_sent for one in self.cluster.nodes.values())
 
     @property
@@ -72,7 +72,7 @@ class Pair:
 
 
 def test_a_record_that_has_replaced_an_older_one_is_not_sent_back() -> None:
-    """Only the node that answers sends without knowing who has the newer one."""
+    """Only the responder sends its record without knowing which node has the newer version."""
     sent = []
     for newer in (1, 2):
         pair = Pair(same=50)
@@ -84,7 +84,7 @@ def test_a_record_that_has_replaced_an_older_one_is_not_sent_back() -> None:
 
 
 def test_once_they_are_equal_they_know_it_soon() -> None:
-    """Whoever has narrowed looks whether all is well."""
+    """The node that ran the Merkle diff compares digests again without waiting an interval."""
     pair = Pair(interval=60 * SECOND)
     pair.apart()
     pair.differ(1)
@@ -97,7 +97,7 @@ def test_once_they_are_equal_they_know_it_soon() -> None:
 
 
 def test_what_has_caught_up_before_a_connection_is_lost_counts() -> None:
-    """Partition by partition: the first ones do not wait for the last record of the last one."""
+    """Each partition catches up separately, without waiting for the records of the others."""
     pair = Pair(same=0)
     two = pair.cluster[2].node
     pair.apart()
@@ -122,7 +122,9 @@ def test_what_has_caught_up_before_a_connection_is_lost_counts() -> None:
 
 
 def narrowing_pauses(pair: Pair) -> OneNode:
-    """One of the two has compared all blocks, found one to differ, and waits to look again."""
+    """Advance until a node has found a differing block and pauses to recheck it.
+    Return the node.
+    """
     one = pair.cluster[1]
     pair.cluster[1].put(b"alice", b"acked", w=2, durability=0)
     pair.cluster.settle()
@@ -138,14 +140,14 @@ def narrowing_pauses(pair: Pair) -> OneNode:
 
 
 def apart(one: OneNode, name: bytes) -> bool:
-    """In the partition of "alice", and in another part of its hash tree."""
+    """Return whether ``name`` is in the partition of "alice", but in another Merkle subtree."""
     key, alice = one.key(name), one.key(b"alice")
     partition_of = one.ring.partition_of_engine_key
     return partition_of(key) == partition_of(alice) and key[1] != alice[1]
 
 
 def test_what_is_lost_after_it_was_compared_is_not_taken_for_caught_up() -> None:
-    """A get with r=1 would miss an acknowledged write, and not say that it might."""
+    """Otherwise a get with r=1 would miss an acknowledged write without any warning."""
     pair = Pair()
     one = narrowing_pauses(pair)
     partition = one.partition_of()
@@ -172,11 +174,11 @@ def test_a_copy_that_is_set_aside_after_it_was_compared_is_filled_before_it_coun
     assert pair.cluster.values(one.me) == [b"acked"]
 
 
-# One partition key with many sort keys, all in one leaf.
+# One partition key with many sort keys, which all fall into the same leaf.
 
 
 class LongPair(Pair):
-    """Both hold the same sort keys but one, which only the first node has."""
+    """Two nodes with the same sort keys, except for one key that only the first node has."""
 
     def __init__(self, records: int, lacking: int) -> None:
         super().__init__(same=0)

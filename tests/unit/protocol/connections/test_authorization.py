@@ -1,4 +1,4 @@
-"""Who may ask what: every question of a client has a row here, and every route of HTTP."""
+"""Tests authorization. The tables here list the right that each request and HTTP route needs."""
 
 from typing import get_args
 
@@ -43,7 +43,8 @@ from tests.support.fakes.recording import OneNode
 
 SECRET = b"secret"
 ID = DEFAULT_TABLE_ID
-# Users, each with one right, from the least to the most; ``nobody`` has one for another table.
+# Users with one right each, from least to most privileged. The right of ``nobody`` is for another
+# table.
 USERS = {
     "nobody": ("other", Level.ADMIN),
     "monitor": (MONITOR, Level.READ),
@@ -65,7 +66,8 @@ QUESTIONS: list[tuple[Message, tuple[str, ...]]] = [
     (wire.TopologyQuery(1), ALL),
     (wire.TableQuery(1, "default"), READ),
     (wire.TableList(1), WATCH),
-    (wire.TableCreate(1, "default", resolution="lww"), READ),  # It is there, and stays.
+    # The table already exists, so this request changes nothing.
+    (wire.TableCreate(1, "default", resolution="lww"), READ),
     (wire.TableCreate(1, "defaults"), OWN),
     (wire.TableSet(1, "default"), ADMIN),
     (wire.TableSet(1, "default", new_name="more"), OWN),
@@ -110,7 +112,7 @@ def secure_node() -> tuple[OneNode, Access]:
 
 
 def refusals(one: OneNode, access: Access, caller: Caller, frame: bytes) -> list[str]:
-    """Why a request is refused for want of a right; nothing if it is not."""
+    """Return the permission errors that the request causes, or an empty list if it is allowed."""
     passed = access.allowed(one.client, caller, [frame[LENGTH_BYTES:]])
     texts = []
     for payload in one.client.take():
@@ -135,7 +137,8 @@ def test_a_request_reaches_the_node_by_a_right_only(frame: bytes, wanted: tuple[
 
 def test_every_question_of_clients_has_a_row() -> None:
     asked = {kind for kind in get_args(Control) if (kind.__doc__ or "").startswith("Client")}
-    # Only real nodes take DynamoQuery, so tests/cluster/dynamodb/test_tools.py checks its rights.
+    # Only real server processes handle DynamoQuery, so tests/cluster/dynamodb/test_tools.py checks
+    # its rights.
     assert asked == {type(question) for question, _ in QUESTIONS} | {DynamoQuery}
 
 
@@ -211,7 +214,7 @@ def test_a_login_is_the_key_of_a_user_that_there_is() -> None:
     assert access.log_in(OWNER, key_of(SECRET, OWNER, 0), "") == Caller(OWNER, 0)
     for name, key in [
         ("reader.1", key_of(b"other", "reader", 1)),
-        ("reader.2", key_of(SECRET, "reader", 2)),  # which may come yet
+        ("reader.2", key_of(SECRET, "reader", 2)),  # This key has not been issued yet.
         ("reader", key_of(SECRET, "reader", 0)),
         ("eve.1", key_of(SECRET, "eve", 1)),
         ("", ""),
@@ -221,7 +224,7 @@ def test_a_login_is_the_key_of_a_user_that_there_is() -> None:
     assert one.env.events == ["login_refused"] * 6
 
 
-# HTTP.
+# HTTP routes.
 
 T = RequiredRight(Level.READ, "t")
 WATCHING = RequiredRight(Level.READ, MONITOR)
@@ -230,7 +233,7 @@ NEEDS: dict[int, dict[bytes, RequiredRight]] = {
     url_parsing.OPENAPI: dict.fromkeys((b"GET", b"HEAD"), NO_RIGHT),
     url_parsing.SERVER: dict.fromkeys(
         (b"GET", b"HEAD", b"POST", b"PUT", b"PATCH", b"DELETE"), NO_RIGHT
-    ),  # where nothing is but a refusal
+    ),  # This route only returns an error.
     url_parsing.TABLES: dict.fromkeys((b"GET", b"HEAD"), WATCHING),
     url_parsing.TABLE: dict.fromkeys((b"GET", b"HEAD"), T)
     | dict.fromkeys((b"PUT", b"PATCH", b"DELETE"), RequiredRight(Level.ADMIN, "t")),
@@ -256,7 +259,7 @@ def test_every_route_of_the_administration_port_needs_what_is_said_here() -> Non
     for path, methods in admin_routes.ROUTES.items():
         for method in methods:
             if path.startswith(admin.HEALTH):
-                continue  # Open to everybody.
+                continue  # Health checks need no credentials.
             wanted = WATCHING
             if path in admin.DATA_PATHS:
                 wanted = T if method == "GET" else RequiredRight(Level.WRITE, EVERYTHING)

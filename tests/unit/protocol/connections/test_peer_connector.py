@@ -1,4 +1,4 @@
-"""Connections to other members: when they are opened again, and which of two is kept."""
+"""Tests when connections to other members are reopened, and which of two connections is kept."""
 
 from itertools import pairwise
 
@@ -21,10 +21,12 @@ COPY = b"copy"
 
 
 class Way(SessionConnection):
-    """A connection that a cut can hold up."""
+    """A fake connection that can appear stalled by a network partition."""
 
     held_up = False
-    looks = -1  # at so many more looks it is held up; -1: no look changes anything
+    # The number of further checks that report the connection as stalled. With -1, checks leave
+    # ``held_up`` unchanged.
+    looks = -1
 
     def __init__(self, connector: Connector) -> None:
         super().__init__(0)
@@ -115,7 +117,10 @@ def test_an_attempt_that_a_cut_holds_up_is_given_up_and_so_is_a_late_one() -> No
 
 
 def test_a_second_connection_takes_the_place_of_one_that_a_cut_has_left() -> None:
-    """That what was sent has arrived by now is not enough: the answers may be held up, too."""
+    """The old connection is kept only if it delivers a response.
+
+    It is not enough that the requests have arrived, because the responses may be stalled too.
+    """
     for held_up, answered in ((True, False), (False, False), (False, True)):
         node = Dialling()
         first = node.last
@@ -143,7 +148,7 @@ def test_a_second_connection_takes_the_place_of_one_that_a_cut_has_left() -> Non
 
 
 def test_an_old_connection_that_goes_on_while_it_is_replaced_is_closed_all_the_same() -> None:
-    """The kernel answers otherwise at the second look, and only one connection can be open."""
+    """The kernel's state changes between two checks, but only one connection may stay open."""
     node = Dialling()
     first = node.last
     node.connector.on_welcomed(first)
@@ -162,7 +167,7 @@ def test_an_old_connection_that_goes_on_while_it_is_replaced_is_closed_all_the_s
 
 
 def test_a_member_that_starts_a_little_later_is_no_reason_to_complain() -> None:
-    """And of one that stays away one connection speaks, not each of them."""
+    """If the member stays unreachable, only one of its connections logs the failure."""
     node = Dialling()
     connectors = [node.peers._connectors[2, ROLE_CONTROL], node.connector]
 
@@ -182,7 +187,7 @@ def test_a_member_that_starts_a_little_later_is_no_reason_to_complain() -> None:
 
 
 class Told(Way):
-    """A connection that keeps what is sent on it."""
+    """A fake connection that records the frames that are sent on it."""
 
     def __init__(self, connector: Connector) -> None:
         super().__init__(connector)
@@ -196,7 +201,7 @@ class Told(Way):
 
 
 def on_call() -> FakePeers:
-    """The connections of a node that has a neighbour, member 2, and member 3 on call."""
+    """Return the connections of a node that has member 2 as a neighbor and member 3 on demand."""
     one = OneNode(count=3)
     del one.env.links[3], one.env.large_links[3]
     peers = FakePeers(one, Told)

@@ -1,4 +1,4 @@
-"""What two nodes, or a client and a node, say to each other on a connection, and how it ends."""
+"""Tests the sessions of peer and client connections: handshakes, allowed frames and closing."""
 
 import pytest
 
@@ -72,7 +72,7 @@ COPY = encode_stored_record(NO_LOCAL_DOT, b"alice", record_of_dots([dot(1, 1)], 
 
 
 class Line(SessionConnection):
-    """One end of a connection that keeps what its session sends."""
+    """One end of a fake connection, which records the frames that its session sends."""
 
     __slots__ = ("ended", "frames", "held_up", "reading", "session")
 
@@ -137,7 +137,7 @@ class Line(SessionConnection):
 
 
 class Accepting:
-    """A node that takes connections."""
+    """A node that accepts connections."""
 
     def __init__(self, config: NodeConfig | None = None) -> None:
         self.one = OneNode(2, topology=TOPOLOGY)
@@ -158,7 +158,7 @@ class Accepting:
 
 
 def opened_by(one: OneNode, member: int, role: str) -> Line:
-    """A connection that a node has begun to open."""
+    """Return an outbound connection to ``member`` on which the node has begun the handshake."""
     line = Line()
 
     def dial(connector: Connector) -> Line:
@@ -171,7 +171,7 @@ def opened_by(one: OneNode, member: int, role: str) -> Line:
 
 
 def joined(role: str) -> tuple[Accepting, Line, Line]:
-    """A connection that member 1 has opened to member 2, after the handshake: both its ends."""
+    """Connect member 1 to member 2, and return member 2 and both ends after the handshake."""
     there = Accepting()
     one = OneNode(1, topology=TOPOLOGY)
     opened = opened_by(one, 2, role)
@@ -202,7 +202,10 @@ def test_members_exchange_control_messages_both_ways() -> None:
 def test_nobody_waits_for_an_answer_that_had_no_connection_to_come_on(
     role: str, waits: bool
 ) -> None:
-    """A node that was paused wakes to an old digest, and asks before the other has dialled it."""
+    """A node resumes after a pause and reads an old digest.
+
+    It sends its query before the peer has reconnected, so the peer has no way to respond.
+    """
     there = Accepting()
     there.one.connect(1).node.on_control(1, AntiEntropyDigest(TOPOLOGY.epoch, 7))
     there.one.advance(20_000)
@@ -213,7 +216,7 @@ def test_nobody_waits_for_an_answer_that_had_no_connection_to_come_on(
 
 
 class Forwarding:
-    """Member 1 forwards to member 2, which has answered the first of three late gets."""
+    """Member 1 has forwarded three gets to member 2, which has responded late to only the first."""
 
     def __init__(self, patch: pytest.MonkeyPatch) -> None:
         self.there = Accepting()
@@ -238,7 +241,7 @@ class Forwarding:
         return line
 
     def greet(self) -> Line:
-        """Have member 2 greet on the connection that was opened last."""
+        """Complete the handshake with member 2 on the most recently opened connection."""
         line, accepted = self.lines[-1], self.there.line()
         line.session.begin()
         accepted.session.handle_frames(line.take())
@@ -261,7 +264,7 @@ class Forwarding:
 def test_nothing_is_forwarded_into_a_connection_that_a_cut_has_left(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The kernel may have repeated what the other connections to the member had lost."""
+    """The forwarding connection can be stalled even if the member's other connections recovered."""
     forwarding = Forwarding(monkeypatch)
     forwarding.old.held_up = True
     client = forwarding.get()
@@ -553,12 +556,13 @@ def test_what_a_user_is_sent_counts_for_its_limit() -> None:
         line.session.handle_frames(
             [get_frame(1, 0, DEFAULT_TABLE_ID, b"k", b"", 9, 255)[LENGTH_BYTES:]]
         )
-        code, _ = decode_failure(line.take()[1])  # r=9 is refused, too, but never for a limit.
+        # A get with r=9 is always refused, but its error code shows whether it was throttled.
+        code, _ = decode_failure(line.take()[1])
         assert (code == THROTTLED) == is_limited
 
 
 def test_a_node_that_has_just_started_asks_for_users_before_they_log_in() -> None:
-    """In a cluster of five it takes two answers; the same member does not count twice."""
+    """In a cluster of five, the node needs the user lists of two different members."""
     one = OneNode(count=5, adopts=False)
     sessions = InboundSessions(one.node, one.config)
     sessions.access = Access(one.node, (b"secret",), is_required=True)

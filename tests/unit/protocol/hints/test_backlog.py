@@ -1,4 +1,4 @@
-"""The list of what is owed to one owner, against a sorted one."""
+"""Compares the backlog of hints for one owner with a sorted list."""
 
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,4 +1,4 @@
-"""Hints are shed for want of room only where owners durably hold what was promised by them."""
+"""Tests that a hint is evicted only if enough owners have its write, as durably as promised."""
 
 import pytest
 
@@ -27,7 +27,7 @@ LONG = record_of_bytes(300)
 
 
 class Story(Keeper):
-    """Hints of 300 bytes, in a room of 1,000 bytes."""
+    """A node with hints of 300 bytes each, and a limit of 1,000 bytes for all hints."""
 
     def __init__(
         self, hints: int = 2, w: int = 2, disks: int = 1, config: NodeConfig = ROOM
@@ -35,7 +35,7 @@ class Story(Keeper):
         super().__init__(hints, LONG, w, disks, config=config)
 
     def crowd(self) -> None:
-        """One more hint finds no room."""
+        """Try to store another hint, which is refused for lack of space."""
         name = self.owned_keys(len(self.hinted) + 2, owned=False)[-1]
         assert self.keep(name, record_of_bytes(600), w=2, disks=1) == OVERLOADED
 
@@ -45,7 +45,9 @@ class Story(Keeper):
         return asked
 
     def ask(self) -> dict[int, CoverageQuery]:
-        """What is asked, at once or before long."""
+        """Return the eviction queries by member, waiting for one check interval if
+        there are none.
+        """
         asked = self.questions()
         if not asked:
             self.advance(LOOK)
@@ -94,7 +96,7 @@ def test_who_does_not_answer_is_waited_for_only_so_long_and_covers_nothing() -> 
 
 
 def test_where_the_hints_of_one_owner_must_stay_those_of_others_may_go() -> None:
-    """The room is full of what only this node has for one owner; some for another is covered."""
+    """Only this node has the writes hinted for one owner, but the other hint is replicated."""
     story = Story(hints=1)
     first, other = story.owned_keys(2, owned=False)
     assert story.keep(other, record_of_bytes(20), owner=3, w=2, disks=1) == OK
@@ -118,7 +120,7 @@ def test_a_hint_that_has_grown_since_is_kept() -> None:
 
 
 def test_a_nearly_full_room_for_one_owner_is_enough_to_begin() -> None:
-    """Else the next write that this owner misses would be refused, with room for all others."""
+    """Otherwise the next hint for this owner would be refused although total space is plentiful."""
     roomy = NodeConfig(hint_bytes_max=100_000, hint_bytes_per_peer_max=1_000)
     story = Story(hints=2, config=roomy)
     assert story.node.hints.bytes * 8 < roomy.hint_bytes_max
@@ -145,7 +147,7 @@ def test_where_no_owner_can_be_asked_nothing_is_shed_and_it_is_tried_again() -> 
     assert story.hints.count == 0
 
 
-# The answering end.
+# The owner's side of an eviction query.
 
 
 @pytest.mark.parametrize("durable", [True, False])
@@ -175,7 +177,7 @@ def test_a_claim_says_as_much_as_its_record() -> None:
 def test_an_answer_to_the_start_before_is_not_taken_for_one_to_this_start(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """An owner answers when its disk is synced, and the hint may have grown since it was asked."""
+    """An owner responds only after a disk sync, and the hint may have changed since the query."""
     before = Story()
     before.crowd()
     late = before.ask()
@@ -192,7 +194,7 @@ def test_an_answer_to_the_start_before_is_not_taken_for_one_to_this_start(
 
 
 def test_in_a_cluster_a_long_absence_leaves_room_for_new_hints() -> None:
-    """Scylla #8863: full hint stores must shed hints, and not refuse writes that are healthy."""
+    """A full hint store must evict hints rather than refuse healthy writes (Scylla #8863)."""
     cluster = Cluster(count=4, config=ROOM)
     one = cluster[1]
     keys = [
