@@ -43,16 +43,16 @@ TWO_BLOCKS = [(0, 2 * SIZE)]
 LEAF = SIZE + 6  # A leaf in the second block.
 EVERYTHING = [(0, LEAVES)]
 PARTITION = LEAVES // 8
-HELD = encode_stored_record(NO_LOCAL_DOT, b"alice", BOOK)
+STORED_RECORD = encode_stored_record(NO_LOCAL_DOT, b"alice", BOOK)
 STEPS_MAX = 2_000
-PLENTY: Final = 1 << 20  # A work budget that is larger than the cost of any step.
+AMPLE_BUDGET: Final = 1 << 20  # A work budget that is larger than the cost of any step.
 
 
 def key_in(leaf: int, number: int = 0) -> bytes:
     return leaf_start(leaf) + b"%036d" % number
 
 
-class Story:
+class DiffScenario:
     """Member 1 runs a Merkle diff with member 2."""
 
     def __init__(
@@ -64,43 +64,43 @@ class Story:
     ) -> None:
         self.one = one or OneNode().connect()
         node = self.one.node
-        self.reading = ReplicaReader(
+        self.reader = ReplicaReader(
             node, node.records, node.partitions, node.generations, node.background
         )
-        self.went_on = 0
-        self.descent = MerkleDiff(
-            self.reading,
+        self.resume_count = 0
+        self.diff = MerkleDiff(
+            self.reader,
             2,
             {} if busy_leaves is None else busy_leaves,
             7,
             TWO_BLOCKS if spans is None else spans,
             thorough,
-            self.go_on,
+            self.on_resume,
         )
 
-    def go_on(self, descent: MerkleDiff) -> None:
-        assert descent is self.descent
-        self.went_on += 1
+    def on_resume(self, descent: MerkleDiff) -> None:
+        assert descent is self.diff
+        self.resume_count += 1
 
     @property
     def trees(self) -> MerkleTrees:
         return self.one.node.records.trees
 
-    def hold(self, *keys: bytes) -> "Story":
+    def hold(self, *keys: bytes) -> "DiffScenario":
         for key in keys:
-            self.one.node.records.write(key, self.one.store.get(key), HELD)
+            self.one.node.records.write(key, self.one.store.get(key), STORED_RECORD)
         return self
 
-    def question(self) -> AntiEntropyMessage | None:
+    def next_query(self) -> AntiEntropyMessage | None:
         """Run the diff until it sends a query, and return the query, or None if the diff ends."""
-        descent = self.descent
+        descent = self.diff
         self.one.env.sent.clear()
         for _ in range(STEPS_MAX):
             if descent.finished:
                 return None
             if descent.pause_until > self.one.env.now:
                 self.one.env.now = descent.pause_until
-            assert descent.work_for(PLENTY) > 0
+            assert descent.work_for(AMPLE_BUDGET) > 0
             if descent.waiting:
                 ((member, message),) = self.one.env.sent
                 assert member == 2
@@ -108,94 +108,100 @@ class Story:
                 return message
         raise AssertionError("it neither asks nor ends")
 
-    def asks_blocks(self) -> BlocksQuery:
-        question = self.question()
-        assert isinstance(question, BlocksQuery)
-        return question
+    def expect_blocks_query(self) -> BlocksQuery:
+        query = self.next_query()
+        assert isinstance(query, BlocksQuery)
+        return query
 
-    def asks_leaves(self) -> LeavesQuery:
-        question = self.question()
-        assert isinstance(question, LeavesQuery)
-        return question
+    def expect_leaves_query(self) -> LeavesQuery:
+        query = self.next_query()
+        assert isinstance(query, LeavesQuery)
+        return query
 
-    def asks_keys(self) -> RecordsQuery:
-        question = self.question()
-        assert isinstance(question, RecordsQuery)
-        return question
+    def expect_keys_query(self) -> RecordsQuery:
+        query = self.next_query()
+        assert isinstance(query, RecordsQuery)
+        return query
 
-    def blocks(self, differing: list[int], unknown: list[int] | None = None) -> "Story":
-        self.descent.on_response(BlocksResponse(7, differing, unknown or []))
+    def respond_blocks(
+        self, differing: list[int], unknown: list[int] | None = None
+    ) -> "DiffScenario":
+        self.diff.on_response(BlocksResponse(7, differing, unknown or []))
         return self
 
-    def leaves(self, differing: dict[int, int], unknown: list[int] | None = None) -> "Story":
-        answer = LeavesResponse(7, [*differing], pack_hashes([*differing.values()]), unknown or [])
-        self.descent.on_response(answer)
+    def respond_leaves(
+        self, differing: dict[int, int], unknown: list[int] | None = None
+    ) -> "DiffScenario":
+        response = LeavesResponse(
+            7, [*differing], pack_hashes([*differing.values()]), unknown or []
+        )
+        self.diff.on_response(response)
         return self
 
-    def entries(
+    def respond_entries(
         self, end: bytes, wanted: list[bytes] | None = None, sent: int = 0, failed: int = 0
-    ) -> "Story":
-        self.descent.on_response(RecordsResponse(7, end, wanted or [], sent, failed))
+    ) -> "DiffScenario":
+        self.diff.on_response(RecordsResponse(7, end, wanted or [], sent, failed))
         return self
 
-    def to_keys(self, *leaves: int) -> RecordsQuery:
+    def advance_to_keys_query(self, *leaves: int) -> RecordsQuery:
         """Advance to the key query by reporting that ``leaves`` (by default ``LEAF``) differ."""
         differing = dict.fromkeys(leaves or (LEAF,), 1)
-        self.asks_blocks()
-        self.blocks([1])
-        self.asks_leaves()
-        self.leaves(differing)
-        self.asks_leaves()
-        self.leaves(differing)
-        return self.asks_keys()
+        self.expect_blocks_query()
+        self.respond_blocks([1])
+        self.expect_leaves_query()
+        self.respond_leaves(differing)
+        self.expect_leaves_query()
+        self.respond_leaves(differing)
+        return self.expect_keys_query()
 
     def sent(self) -> list[bytes]:
         return [entry.key for entry in self.one.asked(2) if entry.op == OP_PUT]
 
 
-def test_what_the_peer_wants_is_sent_and_waited_for() -> None:
+def test_diff_sends_requested_records_and_waits_for_their_acks() -> None:
     keys = [key_in(LEAF, number) for number in range(3)]
-    story = Story().hold(*keys)
-    question = story.to_keys()
-    story.entries(question.end, wanted=keys[:2])
-    assert story.descent.work_for(PLENTY) > QUERY_COST
-    assert story.descent.waiting
-    assert story.sent() == keys[:2]
-    assert [record_of(entry.body) for entry in story.one.asked(2)] == [BOOK, BOOK]
-    counters = story.one.env.counters
+    scenario = DiffScenario().hold(*keys)
+    query = scenario.advance_to_keys_query()
+    scenario.respond_entries(query.end, wanted=keys[:2])
+    assert scenario.diff.work_for(AMPLE_BUDGET) > QUERY_COST
+    assert scenario.diff.waiting
+    assert scenario.sent() == keys[:2]
+    assert [record_of(entry.body) for entry in scenario.one.asked(2)] == [BOOK, BOOK]
+    counters = scenario.one.env.counters
     assert counters.exchange_sent == 2
-    assert counters.exchange_bytes == 2 * (len(keys[0]) + len(HELD))
-    assert story.descent.work_for(PLENTY) == 1, "nothing more before they have been answered"
-    story.one.env.now += 5
-    story.one.answers(2, OK, NOT_ASSIGNED)
-    assert story.went_on == 1
-    assert story.descent.progress_at == story.one.env.now
-    assert story.question() is None
-    assert (story.descent.repaired, story.descent.undelivered) == (1, 1)
+    assert counters.exchange_bytes == 2 * (len(keys[0]) + len(STORED_RECORD))
+    assert scenario.diff.work_for(AMPLE_BUDGET) == 1, "nothing more before they have been answered"
+    scenario.one.env.now += 5
+    scenario.one.answers(2, OK, NOT_ASSIGNED)
+    assert scenario.resume_count == 1
+    assert scenario.diff.progress_at == scenario.one.env.now
+    assert scenario.next_query() is None
+    assert (scenario.diff.repaired, scenario.diff.undelivered) == (1, 1)
 
 
 # Limits on the size of queries.
 
 
-def test_each_question_is_bounded_and_the_next_one_waits_for_its_answer() -> None:
-    story = Story(EVERYTHING, thorough=True)
-    asked: list[int] = []
+def test_diff_sends_one_query_of_bounded_size_at_a_time() -> None:
+    scenario = DiffScenario(EVERYTHING, thorough=True)
+    queried_blocks: list[int] = []
     leaves: list[int] = []
-    question = story.question()
-    while question is not None:
-        assert story.descent.work_for(PLENTY) == 1
-        if isinstance(question, BlocksQuery):
-            assert len(question.blocks) <= BLOCKS_MAX
-            assert len(question.hashes) == 8 * len(question.blocks)
-            asked += question.blocks
-            story.blocks(question.blocks if question.blocks[0] == 0 else [])
+    query = scenario.next_query()
+    while query is not None:
+        assert scenario.diff.work_for(AMPLE_BUDGET) == 1
+        if isinstance(query, BlocksQuery):
+            assert len(query.blocks) <= BLOCKS_MAX
+            assert len(query.hashes) == 8 * len(query.blocks)
+            queried_blocks += query.blocks
+            scenario.respond_blocks(query.blocks if query.blocks[0] == 0 else [])
         else:
-            assert isinstance(question, LeavesQuery)
-            assert len(question.leaves) <= LEAVES_MAX
-            leaves += question.leaves
-            story.leaves({})
-        question = story.question()
-    assert asked == [*range(LEAVES // SIZE)]
+            assert isinstance(query, LeavesQuery)
+            assert len(query.leaves) <= LEAVES_MAX
+            leaves += query.leaves
+            scenario.respond_leaves({})
+        query = scenario.next_query()
+    assert queried_blocks == [*range(LEAVES // SIZE)]
     assert leaves == [*range(BLOCKS_MAX * SIZE)]
 
 
@@ -207,149 +213,147 @@ def test_each_question_is_bounded_and_the_next_one_waits_for_its_answer() -> Non
     ],
     ids=["a prompt peer", "a slow one", "a very slow one", "one that takes no longer queries"],
 )  # fmt: skip
-def test_the_longer_answers_take_the_more_the_next_queries_ask_for(
-    took: int, takes: int, times: int
-) -> None:
-    story = Story(EVERYTHING).hold(
+def test_query_size_grows_with_round_trip_time(took: int, takes: int, times: int) -> None:
+    scenario = DiffScenario(EVERYTHING).hold(
         *[key_in(LEAF, number) for number in range(2 * times * KEYS_MAX)]
     )
-    story.asks_blocks()
-    story.one.env.now += took
-    story.descent.on_response(BlocksResponse(7, [*range(BLOCKS_MAX)], [], size_factor=takes))
-    assert len(story.asks_leaves().leaves) == times * LEAVES_MAX
+    scenario.expect_blocks_query()
+    scenario.one.env.now += took
+    scenario.diff.on_response(BlocksResponse(7, [*range(BLOCKS_MAX)], [], size_factor=takes))
+    assert len(scenario.expect_leaves_query().leaves) == times * LEAVES_MAX
     for _ in range(2 * BLOCKS_MAX * SIZE // LEAVES_MAX):
-        question = story.leaves({LEAF: 1}).question()
-        if isinstance(question, RecordsQuery):
+        query = scenario.respond_leaves({LEAF: 1}).next_query()
+        if isinstance(query, RecordsQuery):
             break
-    assert isinstance(question, RecordsQuery)
-    assert len(question.keys) == times * KEYS_MAX
+    assert isinstance(query, RecordsQuery)
+    assert len(query.keys) == times * KEYS_MAX
 
 
 @pytest.mark.parametrize("where", ["nowhere", "start", "before", "beyond"])
-def test_a_peer_that_does_not_come_forward_is_given_up(where: str) -> None:
-    story = Story().hold(key_in(LEAF))
-    question = story.to_keys()
+def test_diff_fails_if_response_ends_outside_the_queried_key_range(where: str) -> None:
+    scenario = DiffScenario().hold(key_in(LEAF))
+    query = scenario.advance_to_keys_query()
     ends = {
         "nowhere": b"",
-        "start": question.start,
+        "start": query.start,
         "before": leaf_start(LEAF - 1),
-        "beyond": question.end + b"\0",
+        "beyond": query.end + b"\0",
     }
-    story.entries(ends[where], sent=1)
-    assert story.question() is None
-    assert story.descent.failed
-    assert story.descent.synced_partitions([0]) == []
+    scenario.respond_entries(ends[where], sent=1)
+    assert scenario.next_query() is None
+    assert scenario.diff.failed
+    assert scenario.diff.synced_partitions([0]) == []
 
 
 # Writes that arrive during the diff.
 
 
-def second_look(story: Story, first: int, second: int | None) -> None:
+def report_leaf_twice(scenario: DiffScenario, first: int, second: int | None) -> None:
     """Report the peer's hash of ``LEAF`` as ``first``, and as ``second`` when it is rechecked.
 
     If ``second`` is None, the leaf is equal on both nodes at the recheck.
     """
-    story.asks_blocks()
-    story.blocks([1]).asks_leaves()
-    story.leaves({LEAF: first}).asks_leaves()
-    story.leaves({LEAF: second} if second is not None else {})
+    scenario.expect_blocks_query()
+    scenario.respond_blocks([1]).expect_leaves_query()
+    scenario.respond_leaves({LEAF: first}).expect_leaves_query()
+    scenario.respond_leaves({LEAF: second} if second is not None else {})
 
 
-def test_a_leaf_that_was_restless_in_many_rounds_is_narrowed_all_the_same() -> None:
+def test_leaf_that_keeps_changing_is_eventually_compared_key_by_key() -> None:
     one = OneNode().connect()
     busy_leaves: dict[int, int] = {}
     for rounds in range(BUSY_ROUNDS_MAX):
-        story = Story(busy_leaves=busy_leaves, one=one)
-        second_look(story, 1, 2)
-        assert story.question() is None
+        scenario = DiffScenario(busy_leaves=busy_leaves, one=one)
+        report_leaf_twice(scenario, 1, 2)
+        assert scenario.next_query() is None
         assert busy_leaves == {LEAF: rounds + 1}
-    story = Story(busy_leaves=busy_leaves, one=one)
-    second_look(story, 1, 2)
-    assert story.asks_keys().leaves == [LEAF]
+    scenario = DiffScenario(busy_leaves=busy_leaves, one=one)
+    report_leaf_twice(scenario, 1, 2)
+    assert scenario.expect_keys_query().leaves == [LEAF]
     assert busy_leaves == {}
 
 
 # Leaves whose hashes are being recomputed.
 
 
-def test_what_is_being_counted_here_is_not_asked_about_and_uncertain() -> None:
-    story = Story([(0, SIZE), (PARTITION, PARTITION + SIZE)])
-    story.trees.mark_stale(5)
-    assert story.asks_blocks().blocks == [PARTITION >> SHIFT]
-    assert story.blocks([]).question() is None
-    assert story.descent.synced_partitions([0, 1]) == [1]
+def test_partition_with_stale_local_leaf_is_not_reported_as_synced() -> None:
+    scenario = DiffScenario([(0, SIZE), (PARTITION, PARTITION + SIZE)])
+    scenario.trees.mark_stale(5)
+    assert scenario.expect_blocks_query().blocks == [PARTITION >> SHIFT]
+    assert scenario.respond_blocks([]).next_query() is None
+    assert scenario.diff.synced_partitions([0, 1]) == [1]
 
 
-def test_what_is_being_counted_there_is_uncertain() -> None:
-    story = Story([(0, SIZE), (PARTITION, PARTITION + SIZE)])
-    story.asks_blocks()
-    assert story.blocks([], unknown=[PARTITION >> SHIFT]).question() is None
-    assert story.descent.synced_partitions([0, 1]) == [0]
+def test_partition_with_stale_leaf_on_peer_is_not_reported_as_synced() -> None:
+    scenario = DiffScenario([(0, SIZE), (PARTITION, PARTITION + SIZE)])
+    scenario.expect_blocks_query()
+    assert scenario.respond_blocks([], unknown=[PARTITION >> SHIFT]).next_query() is None
+    assert scenario.diff.synced_partitions([0, 1]) == [0]
 
 
 # Invalid responses.
 
 
 @pytest.mark.parametrize("block", [-1, LEAVES >> SHIFT, 1 << 62])
-def test_blocks_that_do_not_exist_are_passed_over(block: int) -> None:
-    story = Story()
-    story.asks_blocks()
-    assert story.blocks([block, 1], unknown=[block]).asks_leaves().leaves == [
+def test_diff_ignores_out_of_range_blocks_in_response(block: int) -> None:
+    scenario = DiffScenario()
+    scenario.expect_blocks_query()
+    assert scenario.respond_blocks([block, 1], unknown=[block]).expect_leaves_query().leaves == [
         *range(SIZE, 2 * SIZE)
     ]
-    assert not story.descent.uncertain
+    assert not scenario.diff.uncertain
 
 
-def test_leaves_that_were_not_asked_about_are_passed_over() -> None:
-    story = Story()
-    story.asks_blocks()
-    story.blocks([1]).asks_leaves()
+def test_diff_ignores_leaves_that_it_did_not_query() -> None:
+    scenario = DiffScenario()
+    scenario.expect_blocks_query()
+    scenario.respond_blocks([1]).expect_leaves_query()
     others = [-1, 0, LEAVES, 1 << 62]
-    story.leaves(dict.fromkeys(others, 1), unknown=others)
-    assert story.question() is None
-    assert story.descent.synced_partitions([0]) == [0]
+    scenario.respond_leaves(dict.fromkeys(others, 1), unknown=others)
+    assert scenario.next_query() is None
+    assert scenario.diff.synced_partitions([0]) == [0]
 
 
 @pytest.mark.parametrize("key", [b"", b"\1", b"\0unadopted", b"\0" + key_in(LEAF)[1:]])
-def test_what_is_no_record_is_never_sent_whoever_wants_it(key: bytes) -> None:
+def test_diff_never_sends_hints_or_metadata_even_if_peer_requests_them(key: bytes) -> None:
     """The store also contains hints and metadata, and a peer may request a truncated key."""
-    story = Story().hold(key_in(LEAF))
-    question = story.to_keys()
-    story.one.store.put(SPACE_HINTS + key_in(LEAF)[1:], HELD)
-    story.one.store.put(b"\0" + key_in(LEAF)[1:], HELD)
-    story.entries(question.end, wanted=[key, SPACE_HINTS + key_in(LEAF)[1:], key_in(LEAF)])
-    story.descent.work_for(PLENTY)
-    assert story.sent() == [key_in(LEAF)]
+    scenario = DiffScenario().hold(key_in(LEAF))
+    query = scenario.advance_to_keys_query()
+    scenario.one.store.put(SPACE_HINTS + key_in(LEAF)[1:], STORED_RECORD)
+    scenario.one.store.put(b"\0" + key_in(LEAF)[1:], STORED_RECORD)
+    scenario.respond_entries(query.end, wanted=[key, SPACE_HINTS + key_in(LEAF)[1:], key_in(LEAF)])
+    scenario.diff.work_for(AMPLE_BUDGET)
+    assert scenario.sent() == [key_in(LEAF)]
 
 
-def test_leaves_without_their_values_are_passed_over() -> None:
-    story = Story(thorough=True)
-    story.asks_blocks()
-    story.blocks([1]).asks_leaves()
-    story.descent.on_response(LeavesResponse(7, [LEAF, LEAF + 1], pack_hashes([1]) + b"\0" * 7, []))
-    assert story.asks_keys().leaves == [LEAF]
+def test_diff_ignores_leaves_whose_hash_is_missing_from_response() -> None:
+    scenario = DiffScenario(thorough=True)
+    scenario.expect_blocks_query()
+    scenario.respond_blocks([1]).expect_leaves_query()
+    scenario.diff.on_response(LeavesResponse(7, [LEAF, LEAF + 1], pack_hashes([1]) + b"\0" * 7, []))
+    assert scenario.expect_keys_query().leaves == [LEAF]
 
 
-def test_an_answer_about_stretches_that_nobody_has_asked_for_ends_it() -> None:
-    story = Story().hold(key_in(LEAF))
-    story.to_keys()
-    story.descent.on_response(SubrangesResponse(7, [0]))
-    assert story.question() is None
-    assert story.descent.failed
+def test_unsolicited_subrange_response_fails_the_diff() -> None:
+    scenario = DiffScenario().hold(key_in(LEAF))
+    scenario.advance_to_keys_query()
+    scenario.diff.on_response(SubrangesResponse(7, [0]))
+    assert scenario.next_query() is None
+    assert scenario.diff.failed
 
 
-def test_stretches_that_were_not_asked_about_are_passed_over() -> None:
-    story = Story().hold(*[key_in(LEAF, number) for number in range(5 * KEYS_MAX)])
-    story.asks_blocks()
-    story.descent.on_response(BlocksResponse(7, [1], [], supports_subranges=True))
+def test_diff_ignores_subranges_that_it_did_not_query() -> None:
+    scenario = DiffScenario().hold(*[key_in(LEAF, number) for number in range(5 * KEYS_MAX)])
+    scenario.expect_blocks_query()
+    scenario.diff.on_response(BlocksResponse(7, [1], [], supports_subranges=True))
     for _ in range(2):
-        story.asks_leaves()
-        story.leaves({LEAF: 1})
-    question = story.question()
-    while isinstance(question, RecordsQuery):
-        story.entries(question.end)
-        question = story.question()
-    assert isinstance(question, SubrangesQuery)
-    story.descent.on_response(SubrangesResponse(7, [-1, 0, 10_000]))
-    asked = story.asks_keys()
-    assert question.bounds[0] == asked.start < asked.end <= question.bounds[1]
+        scenario.expect_leaves_query()
+        scenario.respond_leaves({LEAF: 1})
+    query = scenario.next_query()
+    while isinstance(query, RecordsQuery):
+        scenario.respond_entries(query.end)
+        query = scenario.next_query()
+    assert isinstance(query, SubrangesQuery)
+    scenario.diff.on_response(SubrangesResponse(7, [-1, 0, 10_000]))
+    key_query = scenario.expect_keys_query()
+    assert query.bounds[0] == key_query.start < key_query.end <= query.bounds[1]

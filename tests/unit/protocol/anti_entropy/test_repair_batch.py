@@ -19,7 +19,7 @@ NAMES = (b"alice", b"bob", b"carol")
 STALE: Answer = (STALE_GENERATION, pack("<QQ", SECOND, FIRST_GENERATION))
 
 
-class Story:
+class BatchScenario:
     """Member 1 stores a few records and sends them to member 2."""
 
     def __init__(self, size: int = 4) -> None:
@@ -31,26 +31,26 @@ class Story:
                 key, None, encode_stored_record(dot(1, 1), name, self.record)
             )
         self.done = 0
-        self.shipment = RepairBatch(self.one.node, self.one.node.generations, 2)
+        self.batch = RepairBatch(self.one.node, self.one.node.generations, 2)
 
     def on_done(self) -> None:
         self.done += 1
 
-    def add(self, count: int = 1) -> "Story":
+    def add(self, count: int = 1) -> "BatchScenario":
         for key in self.keys[:count]:
-            held = self.one.store.get(key)
-            assert held
-            self.shipment.add(key, held, FIRST_GENERATION)
+            stored = self.one.store.get(key)
+            assert stored
+            self.batch.add(key, stored, FIRST_GENERATION)
         return self
 
-    def sealed(self) -> "Story":
-        self.shipment.seal(self.on_done)
+    def sealed(self) -> "BatchScenario":
+        self.batch.seal(self.on_done)
         return self
 
     @property
     def result(self) -> tuple[int, int, int]:
         """The numbers of accepted records, failed records, and calls of ``on_done``."""
-        return (self.shipment.sent, self.shipment.failed, self.done)
+        return (self.batch.sent, self.batch.failed, self.done)
 
 
 @pytest.mark.parametrize(
@@ -58,32 +58,34 @@ class Story:
     [pack("<QQ", THIRD, SECOND), b"", b"no generation"],
     ids=["set aside", "nothing", "garbage"],
 )
-def test_what_may_no_longer_be_told_is_not_sent_again(told: bytes) -> None:
+def test_record_is_not_resent_if_replica_is_stale_or_response_is_malformed(told: bytes) -> None:
     """A replica that missed a reap round is stale, and a malformed response allows no retry."""
-    story = Story().add().sealed()
-    story.one.answers(2, (STALE_GENERATION, told))
-    assert story.one.asked(2) == []
-    assert story.result == (0, 1, 1)
+    scenario = BatchScenario().add().sealed()
+    scenario.one.answers(2, (STALE_GENERATION, told))
+    assert scenario.one.asked(2) == []
+    assert scenario.result == (0, 1, 1)
 
 
 # Records that are sent in bulk, as runs.
 
 
-class Runs(Story):
+class BulkScenario(BatchScenario):
     """Member 1 sends the records to a member that supports runs (many records in one entry)."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.shipment.in_runs = True
+        self.batch.in_runs = True
 
 
 @pytest.mark.parametrize("answer", [NOT_ASSIGNED, STALE, (RECORD, b"no answer to a put"), None])
-def test_a_run_that_is_not_taken_is_left_for_another_round(answer: Answer | None) -> None:
-    story = Runs().add().sealed()
-    assert len(story.one.asked(2)) == 1
+def test_rejected_bulk_transfer_is_left_for_the_next_anti_entropy_round(
+    answer: Answer | None,
+) -> None:
+    scenario = BulkScenario().add().sealed()
+    assert len(scenario.one.asked(2)) == 1
     if answer is None:
-        story.one.disconnect(2)
+        scenario.one.disconnect(2)
     else:
-        story.one.answers(2, answer)
-    assert story.result == (0, 1, 1)
-    assert (generation_of(story.one.node, story.keys[0]) == SECOND) is (answer == STALE)
+        scenario.one.answers(2, answer)
+    assert scenario.result == (0, 1, 1)
+    assert (generation_of(scenario.one.node, scenario.keys[0]) == SECOND) is (answer == STALE)

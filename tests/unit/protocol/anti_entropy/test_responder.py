@@ -23,15 +23,15 @@ from kvorum.wire.messages.anti_entropy import (
 from tests.support.fakes.recording import OneNode
 
 LAST = leaf_start(LEAVES)
-MOMENT = 20_000
+STEP_US = 20_000
 
 
-class Story:
+class ResponderScenario:
     """Member 1 stores some records, and members 2 and 3 send it queries about them."""
 
     def __init__(self, records: int = 3, count: int = 3, n: int = 3) -> None:
         self.one = OneNode(count=count, n=n).connect()
-        self.one.advance(MOMENT)
+        self.one.advance(STEP_US)
         self.keys: list[bytes] = []
         for number in range(records):
             self.hold(b"k%d" % number)
@@ -44,47 +44,49 @@ class Story:
         return self.one.node.records.trees
 
     @property
-    def exchange(self) -> AntiEntropy:
+    def anti_entropy(self) -> AntiEntropy:
         return self.one.node.anti_entropy
 
-    def ask(self, *questions: AnyAntiEntropyMessage, member: int = 2) -> None:
-        for question in questions:
+    def send_queries(self, *queries: AnyAntiEntropyMessage, member: int = 2) -> None:
+        for question in queries:
             self.one.env.sent.clear()
             assert self.one.node.on_control(member, question) is None
 
-    def answers(self, member: int = 2) -> list[AntiEntropyMessage]:
+    def responses(self, member: int = 2) -> list[AntiEntropyMessage]:
         """Let the background task run, and return the responses that were sent to ``member``."""
-        self.one.advance(MOMENT)
+        self.one.advance(STEP_US)
         kinds = (BlocksResponse, LeavesResponse, RecordsResponse, SubrangesResponse)
         return [m for to, m in self.one.env.sent if to == member and isinstance(m, kinds)]
 
     def blocks(self, blocks: list[int], hashes: list[int]) -> tuple[list[int], list[int]]:
-        self.ask(BlocksQuery(7, blocks, pack_hashes(hashes)))
-        (answer,) = self.answers()
-        assert isinstance(answer, BlocksResponse)
-        assert answer.number == 7
-        return answer.differing, answer.unknown
+        self.send_queries(BlocksQuery(7, blocks, pack_hashes(hashes)))
+        (response,) = self.responses()
+        assert isinstance(response, BlocksResponse)
+        assert response.number == 7
+        return response.differing, response.unknown
 
     def leaves(self, leaves: list[int], values: list[int]) -> LeavesResponse:
-        self.ask(LeavesQuery(7, leaves, pack_hashes(values)))
-        (answer,) = self.answers()
-        assert isinstance(answer, LeavesResponse)
-        assert answer.number == 7
-        return answer
+        self.send_queries(LeavesQuery(7, leaves, pack_hashes(values)))
+        (response,) = self.responses()
+        assert isinstance(response, LeavesResponse)
+        assert response.number == 7
+        return response
 
     def query(
         self,
-        shown: dict[bytes, int] | None = None,
+        peer_hashes: dict[bytes, int] | None = None,
         number: int = 7,
         start: bytes = b"",
         end: bytes = LAST,
         leaves: list[int] | None = None,
     ) -> RecordsQuery:
         """Build a key query for ``leaves``, by default for all leaves that contain a record."""
-        shown = shown or {}
+        peer_hashes = peer_hashes or {}
         if leaves is None:
             leaves = sorted({leaf_of(key) for key in self.keys})
-        return RecordsQuery(number, leaves, start, end, [*shown], pack_hashes([*shown.values()]))
+        return RecordsQuery(
+            number, leaves, start, end, [*peer_hashes], pack_hashes([*peer_hashes.values()])
+        )
 
     def hash(self, key: bytes) -> int:
         return entry_hash(key, self.one.store.get(key) or b"")
@@ -93,10 +95,10 @@ class Story:
         return [entry.key for entry in self.one.asked(member) if entry.op == OP_PUT]
 
 
-def the(answers: list[AntiEntropyMessage]) -> RecordsResponse:
-    (answer,) = answers
-    assert isinstance(answer, RecordsResponse)
-    return answer
+def only_entries_response(responses: list[AntiEntropyMessage]) -> RecordsResponse:
+    (response,) = responses
+    assert isinstance(response, RecordsResponse)
+    return response
 
 
 @pytest.mark.parametrize(
@@ -108,54 +110,56 @@ def the(answers: list[AntiEntropyMessage]) -> RecordsResponse:
         RecordsQuery(7, [0], b"", LAST, [], b""),
     ],
 )
-def test_a_question_is_forgotten_once_it_is_answered(question: AnyAntiEntropyMessage) -> None:
-    story = Story()
-    story.ask(question)
-    assert story.exchange._responder._open == {2: question}
-    assert story.answers()
-    assert story.exchange._responder._open == {}
+def test_responder_forgets_query_after_responding(question: AnyAntiEntropyMessage) -> None:
+    scenario = ResponderScenario()
+    scenario.send_queries(question)
+    assert scenario.anti_entropy._responder._open == {2: question}
+    assert scenario.responses()
+    assert scenario.anti_entropy._responder._open == {}
 
 
 # Block queries.
 
 
-def test_a_block_with_a_leaf_that_is_being_counted_is_unknown() -> None:
-    story = Story()
-    story.ask(BlocksQuery(7, [0, 1], pack_hashes([1, 1])))
-    story.trees.mark_stale(63)
-    (answer,) = story.answers()
-    assert answer == BlocksResponse(7, [1], [0], True, True, SIZE_FACTOR_MAX)
+def test_block_with_stale_leaf_is_reported_as_unknown() -> None:
+    scenario = ResponderScenario()
+    scenario.send_queries(BlocksQuery(7, [0, 1], pack_hashes([1, 1])))
+    scenario.trees.mark_stale(63)
+    (response,) = scenario.responses()
+    assert response == BlocksResponse(7, [1], [0], True, True, SIZE_FACTOR_MAX)
 
 
 @pytest.mark.parametrize("block", [-1, 1024, 1 << 62, -(1 << 62)])
-def test_blocks_that_do_not_exist_are_passed_over(block: int) -> None:
-    assert Story().blocks([block, 5], [1, 1]) == ([5], [])
+def test_responder_ignores_out_of_range_blocks(block: int) -> None:
+    assert ResponderScenario().blocks([block, 5], [1, 1]) == ([5], [])
 
 
 # Leaf queries.
 
 
 @pytest.mark.parametrize("leaf", [-1, LEAVES, 1 << 62])
-def test_leaves_that_do_not_exist_are_passed_over(leaf: int) -> None:
-    assert Story().leaves([leaf, 5], [1, 1]) == LeavesResponse(7, [5], pack_hashes([0]), [])
+def test_responder_ignores_out_of_range_leaves(leaf: int) -> None:
+    assert ResponderScenario().leaves([leaf, 5], [1, 1]) == LeavesResponse(
+        7, [5], pack_hashes([0]), []
+    )
 
 
-def test_a_question_about_leaves_is_answered_as_far_as_it_may_go() -> None:
+def test_response_to_oversized_leaf_query_is_truncated() -> None:
     most = LEAVES_MAX * SIZE_FACTOR_MAX
     many = list(range(2 * most))
-    answer = Story(records=0).leaves(many, [1] * len(many))
-    assert answer.differing == many[:most]
-    assert answer.values == bytes(8 * most)
-    assert Story().leaves([1, 2], [1]).differing == [1]
+    response = ResponderScenario(records=0).leaves(many, [1] * len(many))
+    assert response.differing == many[:most]
+    assert response.values == bytes(8 * most)
+    assert ResponderScenario().leaves([1, 2], [1]).differing == [1]
 
 
 # Key queries.
 
 
-def test_only_records_that_were_asked_about_are_wanted() -> None:
-    story = Story(records=0)
+def test_responder_requests_only_valid_record_keys_within_the_queried_range() -> None:
+    scenario = ResponderScenario(records=0)
     inside = leaf_start(9) + b"x" * 36
-    shown = dict.fromkeys(
+    peer_hashes = dict.fromkeys(
         [
             b"",
             b"\1",
@@ -171,66 +175,68 @@ def test_only_records_that_were_asked_about_are_wanted() -> None:
         ],
         1,
     )
-    story.ask(story.query(shown, leaves=[9], end=inside + b"\0"))
-    assert the(story.answers()).wanted == [inside]
+    scenario.send_queries(scenario.query(peer_hashes, leaves=[9], end=inside + b"\0"))
+    assert only_entries_response(scenario.responses()).wanted == [inside]
 
 
 # Replaced queries, engine failures and the cost of responses.
 
 
 @pytest.mark.parametrize("again", [False, True], ids=["about leaves", "about keys"])
-def test_a_new_question_ends_the_sending_for_the_last_one(again: bool) -> None:
-    story = Story(records=60)
-    story.ask(story.query(number=7))
-    while not story.sent():
-        story.one.advance(100)
-    before = len(story.sent())
+def test_new_query_stops_sending_records_for_the_previous_query(again: bool) -> None:
+    scenario = ResponderScenario(records=60)
+    scenario.send_queries(scenario.query(number=7))
+    while not scenario.sent():
+        scenario.one.advance(100)
+    before = len(scenario.sent())
     assert before < 20, "not all at once"
-    shown = {key: story.hash(key) for key in story.keys}
-    story.ask(story.query(shown, number=8) if again else LeavesQuery(8, [], b""))
-    (answer,) = story.answers()
-    assert isinstance(answer, RecordsResponse if again else LeavesResponse)
-    assert answer.number == 8
-    while story.sent():
-        story.one.accepts(2)
-    assert story.answers() == [answer], "nobody waits for the first one any more"
-    assert story.sent() == []
+    peer_hashes = {key: scenario.hash(key) for key in scenario.keys}
+    scenario.send_queries(
+        scenario.query(peer_hashes, number=8) if again else LeavesQuery(8, [], b"")
+    )
+    (response,) = scenario.responses()
+    assert isinstance(response, RecordsResponse if again else LeavesResponse)
+    assert response.number == 8
+    while scenario.sent():
+        scenario.one.accepts(2)
+    assert scenario.responses() == [response], "nobody waits for the first one any more"
+    assert scenario.sent() == []
 
 
-def test_an_engine_that_fails_leaves_the_question_without_an_answer(
+def test_query_gets_no_response_if_the_engine_fails(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    story = Story()
+    scenario = ResponderScenario()
 
     def scan(*_: object) -> list[tuple[bytes, bytes]]:
         raise EngineFailed("the disk is gone")
 
     with monkeypatch.context() as patched:
-        patched.setattr(type(story.one.engine), "scan", scan)
-        story.ask(story.query())
-        before = story.one.node.background.spent
-        assert story.answers() == []
-        assert story.one.node.background.spent > before
-    story.ask(story.query())
-    story.answers()
-    assert story.sent() == story.keys
+        patched.setattr(type(scenario.one.engine), "scan", scan)
+        scenario.send_queries(scenario.query())
+        before = scenario.one.node.background.spent
+        assert scenario.responses() == []
+        assert scenario.one.node.background.spent > before
+    scenario.send_queries(scenario.query())
+    scenario.responses()
+    assert scenario.sent() == scenario.keys
 
 
-def test_answers_cost_the_background_something_and_longer_ones_more() -> None:
-    story = Story(records=0)
+def test_larger_queries_use_more_of_the_background_budget() -> None:
+    scenario = ResponderScenario(records=0)
 
     def cost(question: AntiEntropyMessage) -> int:
-        before = story.one.node.background.spent
-        story.ask(question)
-        story.answers()
-        return story.one.node.background.spent - before
+        before = scenario.one.node.background.spent
+        scenario.send_queries(question)
+        scenario.responses()
+        return scenario.one.node.background.spent - before
 
     for small, large in (
         (BlocksQuery(1, [1], bytes(8)), BlocksQuery(1, [*range(128)], bytes(8 * 128))),
         (LeavesQuery(1, [1], bytes(8)), LeavesQuery(1, [*range(512)], bytes(8 * 512))),
     ):
         assert 0 < cost(small) < cost(large)
-    few = cost(story.query(leaves=[1]))
+    few = cost(scenario.query(leaves=[1]))
     for number in range(10):
-        story.hold(b"k%d" % number)
-    assert 0 < few < cost(story.query())
+        scenario.hold(b"k%d" % number)
+    assert 0 < few < cost(scenario.query())

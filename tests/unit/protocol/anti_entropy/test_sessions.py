@@ -26,18 +26,18 @@ from kvorum.wire.messages.anti_entropy import (
 from tests.support.fakes.recording import OneNode
 
 SECOND = 1_000_000
-INTERVAL = 5 * SECOND
-MOMENT = 20_000
+INTERVAL_US = 5 * SECOND
+STEP_US = 20_000
 
 
-class Story:
+class SessionScenario:
     """Member 1 runs anti-entropy with member 2, which the test simulates. Member 3 is down."""
 
     def __init__(self, count: int = 3, n: int = 3, config: NodeConfig | None = None) -> None:
         self.one = OneNode(count=count, n=n, config=config)
         self.ring = self.one.ring
 
-    def begin(self) -> "Story":
+    def begin(self) -> "SessionScenario":
         """Connect to member 2, and advance until the first round has started."""
         self.one.connect(2)
         self.one.advance(2 * EARLY_ROUND_DELAY_US)
@@ -49,7 +49,7 @@ class Story:
         return self.one.node.anti_entropy.sessions[2]
 
     @property
-    def open_descents(self) -> int:
+    def open_diffs(self) -> int:
         sessions = self.one.node.anti_entropy.sessions.values()
         return sum(session.diff is not None for session in sessions)
 
@@ -63,158 +63,162 @@ class Story:
         self.one.env.sent.clear()
         return [message for message in sent if isinstance(message, AntiEntropyMessage)]
 
-    def says(self, message: AnyAntiEntropyMessage, member: int = 2) -> list[AntiEntropyMessage]:
+    def receive(self, message: AnyAntiEntropyMessage, member: int = 2) -> list[AntiEntropyMessage]:
         """Deliver ``message`` from ``member``, and return the immediate responses."""
         self.one.env.sent.clear()
         assert self.one.node.on_control(member, message) is None
-        self.one.advance(MOMENT)
+        self.one.advance(STEP_US)
         return self.sent(member)
 
-    def equal(self, asks: bool = False) -> list[AntiEntropyMessage]:
-        return self.says(AntiEntropyDigest(1, self.digest, True, asks))
+    def receive_equal_digest(self, asks: bool = False) -> list[AntiEntropyMessage]:
+        return self.receive(AntiEntropyDigest(1, self.digest, True, asks))
 
-    def other(self, asks: bool = False) -> list[AntiEntropyMessage]:
-        return self.says(AntiEntropyDigest(1, self.digest ^ 1, True, asks))
+    def receive_different_digest(self, asks: bool = False) -> list[AntiEntropyMessage]:
+        return self.receive(AntiEntropyDigest(1, self.digest ^ 1, True, asks))
 
-    def quiet_for(self) -> int:
+    def time_until_next_message(self) -> int:
         """Advance until the node sends an anti-entropy message, and return the elapsed time."""
         began = self.one.env.now
         while not any(isinstance(m, AntiEntropyMessage) for _, m in self.one.env.sent):
-            self.one.advance(MOMENT)
+            self.one.advance(STEP_US)
             assert self.one.env.now - began < 60 * SECOND
         return self.one.env.now - began
 
 
-def about(time: int, wanted: int) -> bool:
+def is_within_jitter(time: int, wanted: int) -> bool:
     """Return whether ``time`` equals ``wanted``, allowing for a jitter of one eighth."""
-    return wanted - wanted // 8 <= time <= wanted + wanted // 8 + MOMENT
+    return wanted - wanted // 8 <= time <= wanted + wanted // 8 + STEP_US
 
 
 # Rounds and digests.
 
 
-def test_a_digest_is_of_all_partitions_that_both_own_and_of_no_others() -> None:
-    story = Story(count=4, n=2)
-    shared = [p for p in range(8) if story.ring.is_owner(1, p) and story.ring.is_owner(2, p)]
-    alone = next(p for p in range(8) if story.ring.is_owner(1, p) and p not in shared)
+def test_digest_covers_exactly_the_partitions_that_both_nodes_own() -> None:
+    scenario = SessionScenario(count=4, n=2)
+    shared = [p for p in range(8) if scenario.ring.is_owner(1, p) and scenario.ring.is_owner(2, p)]
+    alone = next(p for p in range(8) if scenario.ring.is_owner(1, p) and p not in shared)
     assert shared
-    assert story.session.partitions == shared
-    assert story.session.spans == spans_of(shared, story.ring.shift)
-    before = story.begin().digest
+    assert scenario.session.partitions == shared
+    assert scenario.session.spans == spans_of(shared, scenario.ring.shift)
+    before = scenario.begin().digest
     names = [b"k%d" % number for number in range(200)]
-    by_partition = {story.ring.partition_of_engine_key(story.one.key(name)): name for name in names}
-    story.one.hold(by_partition[alone])
-    assert story.equal(asks=True) == [AntiEntropyDigest(1, before)]
-    story.one.hold(by_partition[shared[0]])
-    (answer,) = story.equal(asks=True)
-    assert isinstance(answer, AntiEntropyDigest)
-    assert answer.digest != before
+    by_partition = {
+        scenario.ring.partition_of_engine_key(scenario.one.key(name)): name for name in names
+    }
+    scenario.one.hold(by_partition[alone])
+    assert scenario.receive_equal_digest(asks=True) == [AntiEntropyDigest(1, before)]
+    scenario.one.hold(by_partition[shared[0]])
+    (response,) = scenario.receive_equal_digest(asks=True)
+    assert isinstance(response, AntiEntropyDigest)
+    assert response.digest != before
 
 
-def test_rounds_are_spread_so_that_they_do_not_fall_together() -> None:
-    story = Story().begin()
+def test_interval_between_rounds_has_jitter() -> None:
+    scenario = SessionScenario().begin()
     times = []
     for _ in range(6):
-        story.equal()
-        times.append(story.quiet_for())
+        scenario.receive_equal_digest()
+        times.append(scenario.time_until_next_message())
     assert len({*times}) > 3
-    assert all(about(time + MOMENT, INTERVAL) for time in times)
+    assert all(is_within_jitter(time + STEP_US, INTERVAL_US) for time in times)
 
 
-def test_how_long_a_pair_has_been_equal_is_known_and_ends_with_a_difference() -> None:
-    story = Story().begin()
-    assert story.session.equal_for == NOT_COMPARED
-    story.equal()
-    story.one.advance(SECOND)
-    story.equal()
-    assert story.session.equal_for == SECOND + 2 * MOMENT
-    story.other()
-    assert story.session.equal_for == UNEQUAL
-    story.one.disconnect(2)
-    story.begin().equal()
-    assert story.session.equal_for >= 0
-    story.one.disconnect(2)
-    assert story.session.equal_for == NOT_COMPARED
+def test_session_tracks_how_long_digests_have_been_equal() -> None:
+    scenario = SessionScenario().begin()
+    assert scenario.session.equal_for == NOT_COMPARED
+    scenario.receive_equal_digest()
+    scenario.one.advance(SECOND)
+    scenario.receive_equal_digest()
+    assert scenario.session.equal_for == SECOND + 2 * STEP_US
+    scenario.other()
+    assert scenario.session.equal_for == UNEQUAL
+    scenario.one.disconnect(2)
+    scenario.begin().equal()
+    assert scenario.session.equal_for >= 0
+    scenario.one.disconnect(2)
+    assert scenario.session.equal_for == NOT_COMPARED
 
 
-def test_whoever_is_asked_for_its_digest_says_it_and_leaves_the_rest_to_the_asker() -> None:
-    story = Story().begin()
-    story.one.hold()
-    assert story.other(asks=True) == [AntiEntropyDigest(1, story.digest)]
-    assert story.open_descents == 0
-    assert story.one.env.counters.exchange_narrowed == 0
+def test_node_responds_to_digest_request_without_starting_a_diff() -> None:
+    scenario = SessionScenario().begin()
+    scenario.one.hold()
+    assert scenario.receive_different_digest(asks=True) == [AntiEntropyDigest(1, scenario.digest)]
+    assert scenario.open_diffs == 0
+    assert scenario.one.env.counters.exchange_narrowed == 0
 
 
-def test_a_node_that_has_to_catch_up_asks_for_the_others_digests() -> None:
-    story = Story()
-    story.one.node.catch_up.await_all()
-    story.one.connect(2)
-    story.one.advance(2 * EARLY_ROUND_DELAY_US)
-    assert story.sent() == [AntiEntropyDigest(1, story.digest, True, True)]
-    story.equal()
-    assert story.one.node.catch_up.count == 8, "member 3 has yet to be met"
-    assert not story.one.node.catch_up.waits_for(2)
-    story.one.connect(3)
-    story.one.advance(2 * EARLY_ROUND_DELAY_US)
-    assert story.sent(3) == [AntiEntropyDigest(1, story.digest, True, True)]
-    story.says(AntiEntropyDigest(1, story.digest), member=3)
-    assert story.one.node.catch_up.count == 0
-    assert "caught_up" in story.one.env.events
+def test_node_that_is_catching_up_requests_digests_from_its_peers() -> None:
+    scenario = SessionScenario()
+    scenario.one.node.catch_up.await_all()
+    scenario.one.connect(2)
+    scenario.one.advance(2 * EARLY_ROUND_DELAY_US)
+    assert scenario.sent() == [AntiEntropyDigest(1, scenario.digest, True, True)]
+    scenario.receive_equal_digest()
+    assert scenario.one.node.catch_up.count == 8, "member 3 has yet to be met"
+    assert not scenario.one.node.catch_up.waits_for(2)
+    scenario.one.connect(3)
+    scenario.one.advance(2 * EARLY_ROUND_DELAY_US)
+    assert scenario.sent(3) == [AntiEntropyDigest(1, scenario.digest, True, True)]
+    scenario.receive(AntiEntropyDigest(1, scenario.digest), member=3)
+    assert scenario.one.node.catch_up.count == 0
+    assert "caught_up" in scenario.one.env.events
 
 
 # Merkle diffs.
 
 
-def end_of(story: Story) -> None:
+def finish_diff(scenario: SessionScenario) -> None:
     """Run a Merkle diff to its end, with a peer that reports all blocks as equal."""
-    question = story.other()
-    while question:
-        (asked,) = question
-        assert isinstance(asked, BlocksQuery)
-        question = story.says(BlocksResponse(asked.number, [], []))
-    assert story.open_descents == 0
+    queries = scenario.receive_different_digest()
+    while queries:
+        (query,) = queries
+        assert isinstance(query, BlocksQuery)
+        queries = scenario.receive(BlocksResponse(query.number, [], []))
+    assert scenario.open_diffs == 0
 
 
-def test_a_peer_that_has_not_answered_in_time_gets_twice_as_long_the_next_time() -> None:
+def test_diff_timeout_doubles_after_peer_times_out() -> None:
     """Otherwise a peer that is merely slow would time out in every round."""
-    story = Story().begin()
-    assert story.other()
-    story.one.advance(DIFF_TIMEOUT_US + SECOND)
-    assert story.session.failures == 1
-    assert story.other()
-    story.one.advance(2 * DIFF_TIMEOUT_US - SECOND)
-    assert story.open_descents == 1
-    story.one.advance(2 * SECOND)
-    assert story.open_descents == 0
+    scenario = SessionScenario().begin()
+    assert scenario.receive_different_digest()
+    scenario.one.advance(DIFF_TIMEOUT_US + SECOND)
+    assert scenario.session.failures == 1
+    assert scenario.receive_different_digest()
+    scenario.one.advance(2 * DIFF_TIMEOUT_US - SECOND)
+    assert scenario.open_diffs == 1
+    scenario.one.advance(2 * SECOND)
+    assert scenario.open_diffs == 0
 
 
-def test_a_query_that_went_into_an_earlier_connection_is_not_waited_for() -> None:
-    story = Story().begin()
-    (first,) = story.other()
-    story.one.node.on_control_open(2)
-    assert story.quiet_for() <= 2 * EARLY_ROUND_DELAY_US
-    (second,) = story.other()
+def test_reconnect_abandons_query_sent_on_the_old_connection() -> None:
+    scenario = SessionScenario().begin()
+    (first,) = scenario.receive_different_digest()
+    scenario.one.node.on_control_open(2)
+    assert scenario.time_until_next_message() <= 2 * EARLY_ROUND_DELAY_US
+    (second,) = scenario.receive_different_digest()
     assert isinstance(first, BlocksQuery)
     assert isinstance(second, BlocksQuery)
-    assert story.says(BlocksResponse(first.number, [0], [])) == [], "a late answer is not taken"
-    assert story.says(BlocksResponse(second.number, [0], []))
+    assert scenario.receive(BlocksResponse(first.number, [0], [])) == [], (
+        "a late answer is not taken"
+    )
+    assert scenario.receive(BlocksResponse(second.number, [0], []))
 
 
-def test_a_peer_that_cannot_be_asked_is_tried_less_and_less_often() -> None:
-    story = Story().begin()
+def test_rounds_with_unreachable_peer_back_off() -> None:
+    scenario = SessionScenario().begin()
     waits = []
     for failures in range(1, 9):
-        story.one.env.unreachable[2] = None
-        story.other()
-        assert story.session.failures == failures
-        assert story.open_descents == 0
-        del story.one.env.unreachable[2]
-        waits.append(story.quiet_for())
+        scenario.one.env.unreachable[2] = None
+        scenario.receive_different_digest()
+        assert scenario.session.failures == failures
+        assert scenario.open_diffs == 0
+        del scenario.one.env.unreachable[2]
+        waits.append(scenario.time_until_next_message())
     assert waits[0] < 4 * EARLY_ROUND_DELAY_US
     assert waits[4] > waits[2] > waits[0]
-    assert waits[-1] <= INTERVAL + INTERVAL // 8 + MOMENT
-    end_of(story)
-    assert story.session.failures == 0
+    assert waits[-1] <= INTERVAL_US + INTERVAL_US // 8 + STEP_US
+    finish_diff(scenario)
+    assert scenario.session.failures == 0
 
 
 @pytest.mark.parametrize(
@@ -226,28 +230,28 @@ def test_a_peer_that_cannot_be_asked_is_tried_less_and_less_often() -> None:
     ],
     ids=["in runs", "one by one", "less than none", "none of an older peer", "too many"],
 )  # fmt: skip
-def test_what_a_peer_says_it_has_sent_is_charged_but_neither_stops_nor_hastens_other_work(
+def test_record_count_reported_by_peer_is_clamped_and_charged_to_background_budget(
     fills: bool, sent: int, units: int
 ) -> None:
-    story = Story().begin()
-    leaf = leaf_of(story.one.hold())
-    asked = story.other()
-    while not (asked and isinstance(asked[0], RecordsQuery)):
-        match asked:
+    scenario = SessionScenario().begin()
+    leaf = leaf_of(scenario.one.hold())
+    queries = scenario.receive_different_digest()
+    while not (queries and isinstance(queries[0], RecordsQuery)):
+        match queries:
             case [BlocksQuery() as query]:
                 block = leaf >> BLOCK_SHIFT
                 differing = [block] if block in query.blocks else []
-                asked = story.says(BlocksResponse(query.number, differing, [], fills))
+                queries = scenario.receive(BlocksResponse(query.number, differing, [], fills))
             case [LeavesQuery() as query]:
                 differing = [leaf] if leaf in query.leaves else []
                 values = pack_hashes([1] * len(differing))
-                asked = story.says(LeavesResponse(query.number, differing, values, []))
+                queries = scenario.receive(LeavesResponse(query.number, differing, values, []))
             case _:
-                story.one.advance(MOMENT)
-                asked = story.sent()
-    question = asked[0]
-    assert isinstance(question, RecordsQuery)
-    background = story.one.node.background
+                scenario.one.advance(STEP_US)
+                queries = scenario.sent()
+    key_query = queries[0]
+    assert isinstance(key_query, RecordsQuery)
+    background = scenario.one.node.background
     before = background._charged
-    story.one.node.on_control(2, RecordsResponse(question.number, question.end, [], sent, 0))
+    scenario.one.node.on_control(2, RecordsResponse(key_query.number, key_query.end, [], sent, 0))
     assert background._charged - before == units

@@ -19,14 +19,14 @@ from tests.support.fakes.wired_nodes import Cluster
 from tests.support.records import BOOK, PEN
 
 SECOND = 1_000_000
-INTERVAL = 5 * SECOND
-MOMENT = 20_000
+INTERVAL_US = 5 * SECOND
+STEP_US = 20_000
 
 
 class Pair:
     """Two nodes that start with the same records, and that a test can make diverge."""
 
-    def __init__(self, same: int = 200, interval: int = INTERVAL) -> None:
+    def __init__(self, same: int = 200, interval: int = INTERVAL_US) -> None:
         config = NodeConfig(exchange_interval_ms=interval // 1000)
         self.cluster = Cluster(count=2, n=2, config=config)
         for number in range(same):
@@ -35,7 +35,7 @@ class Pair:
         self.cluster.advance(3 * SECOND)
         assert self.sent == 0
 
-    def differ(self, count: int) -> None:
+    def diverge(self, count: int) -> None:
         """Store ``count`` records on member 1 that member 2 lacks."""
         for number in range(count):
             self.cluster[1].hold(b"more%d" % number)
@@ -57,11 +57,11 @@ class Pair:
             self.cluster.advance(SECOND // 10)
         raise AssertionError("they do not become equal")
 
-    def apart(self) -> None:
+    def disconnect(self) -> None:
         self.cluster.lose(1, 2)
         self.cluster.lose(2, 1)
 
-    def together(self) -> None:
+    def reconnect(self) -> None:
         self.cluster.join(1, 2)
         self.cluster.join(2, 1)
         self.cluster.settle()
@@ -71,7 +71,7 @@ class Pair:
         return [self.cluster[member].node.anti_entropy.sessions[3 - member] for member in (1, 2)]
 
 
-def test_a_record_that_has_replaced_an_older_one_is_not_sent_back() -> None:
+def test_repaired_record_is_not_sent_back_to_its_source() -> None:
     """Only the responder sends its record without knowing which node has the newer version."""
     sent = []
     for newer in (1, 2):
@@ -83,12 +83,12 @@ def test_a_record_that_has_replaced_an_older_one_is_not_sent_back() -> None:
     assert sorted(sent) == [50, 100]
 
 
-def test_once_they_are_equal_they_know_it_soon() -> None:
+def test_convergence_is_confirmed_soon_after_a_repair() -> None:
     """The node that ran the Merkle diff compares digests again without waiting an interval."""
     pair = Pair(interval=60 * SECOND)
-    pair.apart()
-    pair.differ(1)
-    pair.together()
+    pair.disconnect()
+    pair.diverge(1)
+    pair.reconnect()
     pair.until_equal()
     pair.cluster.advance(SECOND)
     assert any(session.equal_for >= 0 for session in pair.sessions)
@@ -96,32 +96,32 @@ def test_once_they_are_equal_they_know_it_soon() -> None:
     assert all(session.equal_for >= 0 for session in pair.sessions)
 
 
-def test_what_has_caught_up_before_a_connection_is_lost_counts() -> None:
+def test_partitions_that_caught_up_stay_caught_up_after_a_disconnect() -> None:
     """Each partition catches up separately, without waiting for the records of the others."""
     pair = Pair(same=0)
     two = pair.cluster[2].node
-    pair.apart()
-    pair.differ(400)
+    pair.disconnect()
+    pair.diverge(400)
     two.catch_up.await_all()
-    pair.together()
+    pair.reconnect()
     while two.catch_up.count > 5:
         assert pair.sent < 400, "none counts before all have come"
-        pair.cluster.advance(MOMENT)
+        pair.cluster.advance(STEP_US)
         for number in range(400):
             name = b"more%d" % number
             key = pair.cluster[1].key(name)
             if not two.partitions.behind[two.ring.partition_of_engine_key(key)]:
                 assert pair.cluster.values(2, name) == [b"book"]
-    pair.apart()
+    pair.disconnect()
     assert two.catch_up.count == 5
-    pair.together()
+    pair.reconnect()
     pair.until_equal()
     pair.cluster.advance(SECOND)
     assert two.catch_up.count == 0
     assert two.env.counters.caught_up == 16
 
 
-def narrowing_pauses(pair: Pair) -> OneNode:
+def advance_until_diff_pauses(pair: Pair) -> OneNode:
     """Advance until a node has found a differing block and pauses to recheck it.
     Return the node.
     """
@@ -130,7 +130,7 @@ def narrowing_pauses(pair: Pair) -> OneNode:
     pair.cluster.settle()
     pair.cluster.sync()
     pair.cluster[1].hold(
-        next(name for name in (b"more%d" % at for at in count()) if apart(one, name))
+        next(name for name in (b"more%d" % at for at in count()) if is_in_other_subtree(one, name))
     )
     while True:
         pair.cluster.advance(SECOND // 100)
@@ -139,17 +139,17 @@ def narrowing_pauses(pair: Pair) -> OneNode:
                 return pair.cluster[member]
 
 
-def apart(one: OneNode, name: bytes) -> bool:
+def is_in_other_subtree(one: OneNode, name: bytes) -> bool:
     """Return whether ``name`` is in the partition of "alice", but in another Merkle subtree."""
     key, alice = one.key(name), one.key(b"alice")
     partition_of = one.ring.partition_of_engine_key
     return partition_of(key) == partition_of(alice) and key[1] != alice[1]
 
 
-def test_what_is_lost_after_it_was_compared_is_not_taken_for_caught_up() -> None:
+def test_record_corrupted_during_diff_is_repaired_before_partition_is_caught_up() -> None:
     """Otherwise a get with r=1 would miss an acknowledged write without any warning."""
     pair = Pair()
-    one = narrowing_pauses(pair)
+    one = advance_until_diff_pauses(pair)
     partition = one.partition_of()
     one.damage(one.key(b"alice"))
     one.put(b"alice", b"new", w=1, durability=0, client_id=b"client 2")
@@ -159,9 +159,9 @@ def test_what_is_lost_after_it_was_compared_is_not_taken_for_caught_up() -> None
     assert sorted(pair.cluster.values(one.me)) == [b"acked", b"new"]
 
 
-def test_a_copy_that_is_set_aside_after_it_was_compared_is_filled_before_it_counts() -> None:
+def test_replica_found_stale_during_diff_is_refilled_before_it_is_caught_up() -> None:
     pair = Pair()
-    one = narrowing_pauses(pair)
+    one = advance_until_diff_pauses(pair)
     other = pair.cluster[3 - one.me]
     partition = one.partition_of()
     raised = make_generation(6, other.me)
@@ -177,12 +177,12 @@ def test_a_copy_that_is_set_aside_after_it_was_compared_is_filled_before_it_coun
 # One partition key with many sort keys, which all fall into the same leaf.
 
 
-class LongPair(Pair):
+class SortKeyPair(Pair):
     """Two nodes with the same sort keys, except for one key that only the first node has."""
 
     def __init__(self, records: int, lacking: int) -> None:
         super().__init__(same=0)
-        self.apart()
+        self.disconnect()
         for one in self.cluster.nodes.values():
             for number in range(records):
                 if one.me == 1 or number != lacking:
@@ -190,25 +190,25 @@ class LongPair(Pair):
                     one.node.records.write(
                         key, None, encode_stored_record(NO_LOCAL_DOT, b"long", BOOK)
                     )
-        self.together()
+        self.reconnect()
 
 
-def test_one_difference_among_very_many_sort_keys_takes_few_questions(
+def test_one_difference_among_many_sort_keys_needs_few_queries(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    questions: list[DiffQuery] = []
+    queries: list[DiffQuery] = []
     ask = AntiEntropyResponder.queue_query
 
-    def noted(answerer: AntiEntropyResponder, member: int, question: DiffQuery) -> None:
-        questions.append(question)
-        ask(answerer, member, question)
+    def noted(responder: AntiEntropyResponder, member: int, query: DiffQuery) -> None:
+        queries.append(query)
+        ask(responder, member, query)
 
     monkeypatch.setattr(AntiEntropyResponder, "queue_query", noted)
-    pair = LongPair(5_000, lacking=4_990).until_equal()
+    pair = SortKeyPair(5_000, lacking=4_990).until_equal()
     assert pair.sent <= 2, "once by each of the two descents"
-    assert len(questions) < 30, "without stretches it takes more than 150, with both descents"
+    assert len(queries) < 30, "without stretches it takes more than 150, with both descents"
 
 
 @pytest.mark.parametrize("lacking", [0, 70, 129, 399])
-def test_a_difference_is_found_wherever_it_lies(lacking: int) -> None:
-    assert LongPair(400, lacking).until_equal().sent <= 2
+def test_missing_sort_key_is_found_at_any_position(lacking: int) -> None:
+    assert SortKeyPair(400, lacking).until_equal().sent <= 2

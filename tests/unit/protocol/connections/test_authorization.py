@@ -62,7 +62,7 @@ OWN = ("admin",)
 NONE = b""
 PUT = (b"k", NONE, NONE, b"v", NONE, b"client-1", 1, 0, 0, 0, 255, 255, 0)
 
-QUESTIONS: list[tuple[Message, tuple[str, ...]]] = [
+REQUESTS_AND_USERS: list[tuple[Message, tuple[str, ...]]] = [
     (wire.TopologyQuery(1), ALL),
     (wire.TableQuery(1, "default"), READ),
     (wire.TableList(1), WATCH),
@@ -94,7 +94,7 @@ QUESTIONS: list[tuple[Message, tuple[str, ...]]] = [
 ]
 GET = get_frame(1, 0, ID, b"k", NONE, 0, 255)
 FRAMES: list[tuple[bytes, tuple[str, ...]]] = [
-    *((encode(question), wanted) for question, wanted in QUESTIONS),
+    *((encode(question), wanted) for question, wanted in REQUESTS_AND_USERS),
     (GET, READ),
     (get_frame(1, LEADER_SCAN, b"dropped\0", b"k", NONE, 0, 255), OWN),
     (put_frame(1, 0, ID, *PUT), WRITE),
@@ -111,7 +111,7 @@ def secure_node() -> tuple[OneNode, Access]:
     return one, Access(one.node, (SECRET, b"old"), is_required=True)
 
 
-def refusals(one: OneNode, access: Access, caller: Caller, frame: bytes) -> list[str]:
+def permission_errors(one: OneNode, access: Access, caller: Caller, frame: bytes) -> list[str]:
     """Return the permission errors that the request causes, or an empty list if it is allowed."""
     passed = access.allowed(one.client, caller, [frame[LENGTH_BYTES:]])
     texts = []
@@ -119,8 +119,8 @@ def refusals(one: OneNode, access: Access, caller: Caller, frame: bytes) -> list
         if payload[0] == REFUSED:
             code, text = decode_failure(payload)
         else:
-            answer = decode_control(payload)
-            code, text = getattr(answer, "code", 0), getattr(answer, "text", "")
+            response = decode_control(payload)
+            code, text = getattr(response, "code", 0), getattr(response, "text", "")
         if code == NOT_ALLOWED:
             texts.append(text)
     assert len(texts) + len(passed) <= 1
@@ -128,65 +128,73 @@ def refusals(one: OneNode, access: Access, caller: Caller, frame: bytes) -> list
 
 
 @pytest.mark.parametrize(("frame", "wanted"), FRAMES)
-def test_a_request_reaches_the_node_by_a_right_only(frame: bytes, wanted: tuple[str, ...]) -> None:
+def test_request_is_allowed_only_for_users_with_the_required_right(
+    frame: bytes, wanted: tuple[str, ...]
+) -> None:
     one, access = secure_node()
     assert wanted == tuple(
-        name for name in USERS if not refusals(one, access, Caller(name, 1), frame)
+        name for name in USERS if not permission_errors(one, access, Caller(name, 1), frame)
     )
 
 
-def test_every_question_of_clients_has_a_row() -> None:
-    asked = {kind for kind in get_args(Control) if (kind.__doc__ or "").startswith("Client")}
+def test_every_client_request_type_has_an_authorization_test_case() -> None:
+    request_types = {
+        kind for kind in get_args(Control) if (kind.__doc__ or "").startswith("Client")
+    }
     # Only real server processes handle DynamoQuery, so tests/cluster/dynamodb/test_tools.py checks
     # its rights.
-    assert asked == {type(question) for question, _ in QUESTIONS} | {DynamoQuery}
+    assert request_types == {type(question) for question, _ in REQUESTS_AND_USERS} | {DynamoQuery}
 
 
-def test_what_members_tell_each_other_is_not_for_users() -> None:
+def test_user_cannot_send_internal_cluster_messages() -> None:
     one, access = secure_node()
-    told = encode(wire.TablesUpdate(1, []))
-    assert refusals(one, access, Caller("writer", 1), told)
+    update = encode(wire.TablesUpdate(1, []))
+    assert permission_errors(one, access, Caller("writer", 1), update)
 
 
-def test_rights_count_from_the_next_request_on() -> None:
+def test_change_of_rights_applies_to_the_next_request() -> None:
     one, access = secure_node()
     get, caller = GET, Caller("reader", 1)
-    assert refusals(one, access, caller, get) == []
+    assert permission_errors(one, access, caller, get) == []
     one.node.tables.learn([], [Register("reader", "def*", 1, version=(1, 1))])
-    [text] = refusals(one, access, caller, get)
+    [text] = permission_errors(one, access, caller, get)
     assert text == (
         "user reader is not allowed to read default (allowed: nothing). "
         "An administrator can run: kvorum user set reader --read default"
     )
     one.node.tables.learn([], [Register("writer", "", 1, 2, 2)])
-    [text] = refusals(one, access, Caller("writer", 1), get)
+    [text] = permission_errors(one, access, Caller("writer", 1), get)
     assert "was revoked" in text
-    assert refusals(one, access, Caller("writer", 2), get) == []
+    assert permission_errors(one, access, Caller("writer", 2), get) == []
 
 
-def test_a_writer_hears_how_a_missing_table_comes_to_be() -> None:
+def test_denied_table_creation_suggests_commands_for_an_administrator() -> None:
     one, access = secure_node()
-    [text] = refusals(one, access, Caller("reader", 1), encode(wire.TableCreate(1, "defects")))
+    [text] = permission_errors(
+        one, access, Caller("reader", 1), encode(wire.TableCreate(1, "defects"))
+    )
     create = "kvorum table create defects; or kvorum user set reader --admin defects"
     assert text == (
         "user reader is not allowed to admin defects (allowed: read def*). "
         f"An administrator can run: {create}"
     )
-    [text] = refusals(one, access, Caller("reader", 1), encode(wire.TableCreate(1, "secret")))
+    [text] = permission_errors(
+        one, access, Caller("reader", 1), encode(wire.TableCreate(1, "secret"))
+    )
     assert text.endswith(
         "admin secret (allowed: read def*). "
         "An administrator can run: kvorum user set reader --admin secret"
     )
 
 
-def test_who_is_over_the_limit_is_told_when_to_come_back() -> None:
+def test_throttled_user_is_told_when_to_retry() -> None:
     one, access = secure_node()
     one.node.tables.learn([], [Register("reader", REQUESTS, 1, last=4, level=Level.READ)])
     caller, get = Caller("reader", 1), GET[LENGTH_BYTES:]
     assert len(access.allowed(one.client, caller, [get] * 6)) == 4
-    answers = [decode_failure(payload) for payload in one.client.take()]
+    responses = [decode_failure(payload) for payload in one.client.take()]
     text = "reader is over its limit of 4/s at this node; retry in 251 ms"
-    assert answers == [(THROTTLED, text)] * 2
+    assert responses == [(THROTTLED, text)] * 2
     one.advance(251_000)
     listing = encode(KeysQuery(1, ID, NONE, NONE, 1))[LENGTH_BYTES:]
     assert access.allowed(one.client, caller, [listing, get]) == [listing]
@@ -194,7 +202,7 @@ def test_who_is_over_the_limit_is_told_when_to_come_back() -> None:
     assert len(access.allowed(one.client, Caller("writer", 1), [get] * 6)) == 6
 
 
-def test_bytes_of_answers_count_and_what_is_too_much_is_waited_for() -> None:
+def test_response_bytes_count_toward_rate_limit_and_delay_later_requests() -> None:
     one, access = secure_node()
     one.node.tables.learn([], [Register("reader", BYTES, 1, last=1000, level=Level.READ)])
     caller, get = Caller("reader", 1), GET[LENGTH_BYTES:]
@@ -207,7 +215,7 @@ def test_bytes_of_answers_count_and_what_is_too_much_is_waited_for() -> None:
     assert access.count(caller) is None
 
 
-def test_a_login_is_the_key_of_a_user_that_there_is() -> None:
+def test_login_requires_a_valid_key_of_an_existing_user() -> None:
     one, access = secure_node()
     assert access.log_in("reader.1", key_of(SECRET, "reader", 1), "") == Caller("reader", 1)
     assert access.log_in("reader.1", key_of(b"old", "reader", 1), "") == Caller("reader", 1, 1)
@@ -228,7 +236,7 @@ def test_a_login_is_the_key_of_a_user_that_there_is() -> None:
 
 T = RequiredRight(Level.READ, "t")
 WATCHING = RequiredRight(Level.READ, MONITOR)
-NEEDS: dict[int, dict[bytes, RequiredRight]] = {
+REST_RIGHTS: dict[int, dict[bytes, RequiredRight]] = {
     url_parsing.INDEX: dict.fromkeys((b"GET", b"HEAD"), NO_RIGHT),
     url_parsing.OPENAPI: dict.fromkeys((b"GET", b"HEAD"), NO_RIGHT),
     url_parsing.SERVER: dict.fromkeys(
@@ -245,17 +253,17 @@ NEEDS: dict[int, dict[bytes, RequiredRight]] = {
 }
 
 
-def test_every_route_of_the_rest_api_needs_what_is_said_here() -> None:
+def test_every_rest_route_requires_the_expected_right() -> None:
     for number, route in ROUTES.items():
-        found = {}
+        rights = {}
         for method in (*route.operations, *([b"HEAD"] if b"GET" in route.operations else [])):
             target = url_parsing.Head(number, b"" if number == url_parsing.TABLES else b"t")
             target.method = method
-            found[method] = rest_need_of(target)
-        assert found == NEEDS[number], number
+            rights[method] = rest_need_of(target)
+        assert rights == REST_RIGHTS[number], number
 
 
-def test_every_route_of_the_administration_port_needs_what_is_said_here() -> None:
+def test_every_admin_route_requires_the_expected_right() -> None:
     for path, methods in admin_routes.ROUTES.items():
         for method in methods:
             if path.startswith(admin.HEALTH):
@@ -269,29 +277,29 @@ def test_every_route_of_the_administration_port_needs_what_is_said_here() -> Non
     )
 
 
-def test_after_a_change_of_secrets_only_the_new_ones_hold() -> None:
+def test_keys_of_a_rotated_secret_work_until_the_secret_is_removed() -> None:
     one, access = secure_node()
-    standing = [
+    callers = [
         access.log_in(name, key_of(SECRET, *login_of(name)), "") for name in ("reader.1", OWNER)
     ]
     access.renew((b"new", SECRET), b"new")
-    for caller in standing * 2:
-        assert refusals(one, access, caller, GET) == []
+    for caller in callers * 2:
+        assert permission_errors(one, access, caller, GET) == []
     assert one.env.events == ["old_key"], "as the user's key will end"
     one.advance(60_000_000)
-    assert refusals(one, access, Caller("reader", 1), GET) == []
+    assert permission_errors(one, access, Caller("reader", 1), GET) == []
     assert one.env.events.count("old_key") == 2
     assert access.log_in("reader.1", key_of(SECRET, "reader", 1), "")
     assert access.log_in("reader.1", key_of(b"old", "reader", 1), "") is None
     access.renew((b"new",), b"new")
     assert access.log_in("reader.1", key_of(SECRET, "reader", 1), "") is None
     assert access.log_in("reader.1", key_of(b"new", "reader", 1), "")
-    for caller in standing:
-        [text] = refusals(one, access, caller, GET)
+    for caller in callers:
+        [text] = permission_errors(one, access, caller, GET)
         assert "was revoked" in text
 
 
-def test_what_is_no_request_is_left_to_the_node() -> None:
+def test_authorization_passes_truncated_frame_on_to_the_node() -> None:
     one, access = secure_node()
-    cut_short = GET[LENGTH_BYTES : LENGTH_BYTES + 4]
-    assert access.allowed(one.client, Caller("nobody", 1), [cut_short]) == [cut_short]
+    truncated = GET[LENGTH_BYTES : LENGTH_BYTES + 4]
+    assert access.allowed(one.client, Caller("nobody", 1), [truncated]) == [truncated]

@@ -17,16 +17,16 @@ from tests.support.fakes.connectors import FakePeers
 from tests.support.fakes.recording import OneNode, RecordingHandler, answers_payload
 
 SECOND = 1_000_000
-COPY = b"copy"
+STORED_RECORD = b"copy"
 
 
-class Way(SessionConnection):
+class FakeConnection(SessionConnection):
     """A fake connection that can appear stalled by a network partition."""
 
     held_up = False
     # The number of further checks that report the connection as stalled. With -1, checks leave
     # ``held_up`` unchanged.
-    looks = -1
+    stalled_checks_left = -1
 
     def __init__(self, connector: Connector) -> None:
         super().__init__(0)
@@ -34,9 +34,9 @@ class Way(SessionConnection):
 
     @property
     def is_retransmitting(self) -> bool:
-        if self.looks >= 0:
-            self.held_up = self.looks > 0
-            self.looks -= 1
+        if self.stalled_checks_left >= 0:
+            self.held_up = self.stalled_checks_left > 0
+            self.stalled_checks_left -= 1
         return self.held_up
 
     @property
@@ -66,22 +66,26 @@ class Way(SessionConnection):
         return ""
 
 
-class Dialling:
+class DialingNode:
     """A node that opens its data connection to member 2."""
 
     def __init__(self) -> None:
         self.one = OneNode(count=3)
-        self.peers = FakePeers(self.one, Way)
+        self.peers = FakePeers(self.one, FakeConnection)
         self.peers.keep(self.one.topology.members[1:2])
         self.connector = self.peers._connectors[2, ROLE_DATA]
 
     @property
-    def dialled(self) -> list[Way]:
-        ways = [each for each in self.peers.dialled if isinstance(each, Way)]
-        return [each for each in ways if each.connector is self.connector]
+    def dialled(self) -> list[FakeConnection]:
+        connections = [
+            connection
+            for connection in self.peers.dialled
+            if isinstance(connection, FakeConnection)
+        ]
+        return [connection for connection in connections if connection.connector is self.connector]
 
     @property
-    def last(self) -> Way:
+    def last(self) -> FakeConnection:
         return self.dialled[-1]
 
     @property
@@ -89,45 +93,45 @@ class Dialling:
         return len(self.dialled)
 
 
-def test_pauses_grow_while_nobody_listens_and_a_member_that_calls_ends_them() -> None:
-    node = Dialling()
-    moments = []
+def test_reconnect_backs_off_until_the_member_connects_to_this_node() -> None:
+    node = DialingNode()
+    attempt_times = []
     while node.count < 6:
         if not node.last.closed:
-            moments.append(node.one.env.now)
+            attempt_times.append(node.one.env.now)
             node.connector.on_failed(node.last, "Connection refused", refused=True)
         node.peers.wait(1_000)
-    pauses = [later - sooner for sooner, later in pairwise(moments)]
+    pauses = [later - sooner for sooner, later in pairwise(attempt_times)]
     assert pauses == [50_000, 100_000, 100_000, 100_000]
     node.connector.on_failed(node.last, "Connection refused", refused=True)
     node.connector.call()
     assert node.count == 7
 
 
-def test_an_attempt_that_a_cut_holds_up_is_given_up_and_so_is_a_late_one() -> None:
-    for held_up, patience in ((True, HANDSHAKE_POLL_US), (False, 3 * SECOND)):
-        node = Dialling()
+def test_connection_attempt_is_abandoned_if_it_stalls_or_times_out() -> None:
+    for held_up, timeout_us in ((True, HANDSHAKE_POLL_US), (False, 3 * SECOND)):
+        node = DialingNode()
         attempt = node.last
         node.connector.on_connected(attempt)
         attempt.held_up = held_up
-        node.peers.wait(patience - 1)
+        node.peers.wait(timeout_us - 1)
         assert not attempt.closed
         node.peers.wait(1)
         assert attempt.closed
 
 
-def test_a_second_connection_takes_the_place_of_one_that_a_cut_has_left() -> None:
+def test_new_connection_replaces_one_stalled_by_a_network_partition() -> None:
     """The old connection is kept only if it delivers a response.
 
     It is not enough that the requests have arrived, because the responses may be stalled too.
     """
     for held_up, answered in ((True, False), (False, False), (False, True)):
-        node = Dialling()
+        node = DialingNode()
         first = node.last
         node.connector.on_welcomed(first)
         link = node.one.env.links[2]
         link.open(node.one.env.now)
-        link.put(node.one.key(), COPY, 1, 0, RecordingHandler())
+        link.put(node.one.key(), STORED_RECORD, 1, 0, RecordingHandler())
         link.take_frames(node.one.env.now)
         link.silent = True
         node.peers.wait(STALLED_AFTER_US)
@@ -147,28 +151,28 @@ def test_a_second_connection_takes_the_place_of_one_that_a_cut_has_left() -> Non
         assert (first.closed, second.closed) == (not answered, answered)
 
 
-def test_an_old_connection_that_goes_on_while_it_is_replaced_is_closed_all_the_same() -> None:
+def test_old_connection_is_closed_even_if_it_recovers_during_replacement() -> None:
     """The kernel's state changes between two checks, but only one connection may stay open."""
-    node = Dialling()
+    node = DialingNode()
     first = node.last
     node.connector.on_welcomed(first)
     link = node.one.env.links[2]
     link.open(node.one.env.now)
-    link.put(node.one.key(), COPY, 1, 0, RecordingHandler())
+    link.put(node.one.key(), STORED_RECORD, 1, 0, RecordingHandler())
     link.take_frames(node.one.env.now)
     link.silent = first.held_up = True
     node.peers.wait(STALLED_AFTER_US)
     node.connector.want()
     node.peers.wait(0)
-    first.looks = 1
+    first.stalled_checks_left = 1
     node.connector.on_welcomed(node.last)
     assert first.closed
     assert node.connector.connection is node.last
 
 
-def test_a_member_that_starts_a_little_later_is_no_reason_to_complain() -> None:
+def test_connection_failure_is_logged_once_and_only_after_a_grace_period() -> None:
     """If the member stays unreachable, only one of its connections logs the failure."""
-    node = Dialling()
+    node = DialingNode()
     connectors = [node.peers._connectors[2, ROLE_CONTROL], node.connector]
 
     def complain(text: str, at_once: bool = False) -> list[str]:
@@ -186,7 +190,7 @@ def test_a_member_that_starts_a_little_later_is_no_reason_to_complain() -> None:
     assert complain("another cluster", at_once=True) == [ROLE_CONTROL, ROLE_DATA]
 
 
-class Told(Way):
+class RecordingConnection(FakeConnection):
     """A fake connection that records the frames that are sent on it."""
 
     def __init__(self, connector: Connector) -> None:
@@ -200,49 +204,53 @@ class Told(Way):
         self.sent += frames
 
 
-def on_call() -> FakePeers:
+def peers_with_on_demand_member() -> FakePeers:
     """Return the connections of a node that has member 2 as a neighbor and member 3 on demand."""
     one = OneNode(count=3)
     del one.env.links[3], one.env.large_links[3]
-    peers = FakePeers(one, Told)
+    peers = FakePeers(one, RecordingConnection)
     one.env.on_topology(one.topology.members[1:], {3: None})
     peers.keep(one.topology.members[1:])
     peers.dialled.clear()
     return peers
 
 
-def test_a_message_for_a_member_on_call_waits_until_it_greets() -> None:
-    peers = on_call()
+def test_message_for_on_demand_member_is_queued_until_handshake_completes() -> None:
+    peers = peers_with_on_demand_member()
     message = MoveProgressQuery()
     assert not peers.send(2, message), "the connection to a neighbour is being opened, or lost"
     assert peers.send(3, message)
-    (way,) = peers.dialled
-    assert isinstance(way, Told)
-    assert not way.sent
-    way.connector.on_welcomed(way)
+    (connection,) = peers.dialled
+    assert isinstance(connection, RecordingConnection)
+    assert not connection.sent
+    connection.connector.on_welcomed(connection)
     peers.send(3, message)
-    assert way.sent == [encode(message)] * 2
+    assert connection.sent == [encode(message)] * 2
 
 
-def test_a_connection_to_a_member_on_call_ends_a_minute_after_the_last_message() -> None:
-    peers = on_call()
+def test_on_demand_connection_is_closed_after_idle_timeout() -> None:
+    peers = peers_with_on_demand_member()
     peers.send(3, MoveProgressQuery())
-    (way,) = peers.dialled
-    way.connector.on_welcomed(way)
+    (connection,) = peers.dialled
+    connection.connector.on_welcomed(connection)
     peers.wait(IDLE_TIMEOUT_US // 2)
     peers.send(3, MoveProgressQuery())
     peers.wait(IDLE_TIMEOUT_US - 1)
-    assert not way.closed
+    assert not connection.closed
     peers.wait(IDLE_TIMEOUT_US)
-    assert way.closed
-    assert peers.dialled == [way], "nobody opens it again"
+    assert connection.closed
+    assert peers.dialled == [connection], "nobody opens it again"
 
 
-def test_requests_for_a_member_on_call_have_its_connection_opened() -> None:
-    peers = on_call()
+def test_request_for_on_demand_member_opens_its_data_connection() -> None:
+    peers = peers_with_on_demand_member()
     link = peers.env.link_to(3)
     assert link is not None
     assert link.is_reachable
     link.wait(RecordingHandler(), peers.env.now)
     peers.write(link, link.take_frames(peers.env.now))
-    assert [each.connector.role for each in peers.dialled if isinstance(each, Way)] == [ROLE_DATA]
+    assert [
+        connection.connector.role
+        for connection in peers.dialled
+        if isinstance(connection, FakeConnection)
+    ] == [ROLE_DATA]
