@@ -100,7 +100,7 @@ def test_nodes_and_commands_run(
         kvorum("put", "key", "value", "--sort-key", "a")
         with pytest.raises(subprocess.CalledProcessError) as refused:
             kvorum("put", "key", "value", "--sort-key", "a", "--context", "AAAA")
-        assert "the context is cut short" in refused.value.stderr
+        assert "the context is truncated" in refused.value.stderr
         assert kvorum("range", "key") == "a\tvalue\n"
         assert kvorum("export") == '{"key":"key","sort_key":"a","value":"value"}\n'
 

@@ -392,7 +392,7 @@ def test_contexts_that_are_garbage_or_of_another_key(table: Any, key: str) -> No
     other = table.put(f"{key}-other", b"x").context
     with pytest.raises(kvorum.BadContext, match="another key"):
         table.put(key, b"book", context=other)
-    with pytest.raises(kvorum.BadContext, match=r"damaged|cut short|unknown"):
+    with pytest.raises(kvorum.BadContext, match=r"damaged|truncated|unknown"):
         table.put(key, b"book", context=b"garbage that is long enough to be looked at")
     assert table.get(key).values == ()
 

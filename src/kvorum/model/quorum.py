@@ -172,13 +172,13 @@ def shortage_text(available: int, diskless: int, w: int, disk_needed: int) -> st
     """
     if available.bit_count() < w:
         return (
-            f"this write needs w={w} nodes, but only {available.bit_count()} of its replicas "
+            f"this write needs w={w} nodes, but only {available.bit_count()} eligible nodes "
             "are believed alive; nothing was written"
         )
     if (available & ~diskless).bit_count() < disk_needed:
         return (
             f"{disk_needed} of w={w} replicas must reach a disk, but only "
-            f"{(available & ~diskless).bit_count()} of the {available.bit_count()} available nodes store "
-            "data on disk; nothing was written"
+            f"{(available & ~diskless).bit_count()} of the {available.bit_count()} available "
+            "nodes store data on disk; nothing was written"
         )
     return ""

@@ -144,8 +144,9 @@ class TableOptions(TableChanges, total=False):
         Annotated[
             ResolutionName,
             Meta(
-                description="How concurrent writes are resolved: all are kept (siblings), the last one "
-                "wins (lww), they are merged (set, map, counter), or they are serialized (atomic)."
+                description="How concurrent writes are resolved: all are kept (siblings), the "
+                "last one wins (lww), they are merged (set, map, counter), or they are serialized "
+                "(atomic)."
             ),
         ]
         | None

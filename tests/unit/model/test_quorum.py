@@ -48,8 +48,8 @@ def test_durability_says_how_many_disks(
 
 def test_a_shortage_is_seen_before_anything_is_minted() -> None:
     assert shortage_text(0b111, 0b000, w=2, disk_needed=1) == ""
-    assert "only 1 that may count" in shortage_text(0b001, 0b000, w=2, disk_needed=1)
-    assert "only 0 of the 2 nodes alive" in shortage_text(0b011, 0b011, w=2, disk_needed=1)
+    assert "only 1 eligible" in shortage_text(0b001, 0b000, w=2, disk_needed=1)
+    assert "only 0 of the 2 available nodes" in shortage_text(0b011, 0b011, w=2, disk_needed=1)
 
 
 def test_while_a_partition_moves_other_disks_count_for_members_that_have_none() -> None:

@@ -114,7 +114,7 @@ def _time_text(wall: int) -> str:
 def fenced_operator_text(by: Topology, before: Topology, member: int) -> str:
     """Return why the topology ``by`` fences a member and how to recover, for operators."""
     own_region = next(candidate.region for candidate in before.members if candidate.id == member)
-    regions, goes = regions_text(by.regions), "go" if len(by.regions) > 1 else "goes"
+    regions = regions_text(by.regions)
     addresses = ", ".join(candidate.address for candidate in by.staying[:ADDRESSES_MAX])
     removed = by.removals[len(before.removals) :]
     if own_region not in removed:
@@ -125,10 +125,10 @@ def fenced_operator_text(by: Topology, before: Topology, member: int) -> str:
             "this node again with an empty data directory"
         )
     return (
-        f"{removal_text(by, own_region)}. This node is fenced: it keeps its data but serves no requests. "
-        f"The cluster continues in {regions} at {addresses}. To run {region_name(own_region)} as a "
-        "separate cluster instead, use kvorum topology recover --without-region "
-        f"{','.join(map(region_name, by.regions))}"
+        f"{removal_text(by, own_region)}. This node is fenced: it keeps its data but serves no "
+        f"requests. The cluster continues in {regions} at {addresses}. To run "
+        f"{region_name(own_region)} as a separate cluster instead, use "
+        f"kvorum topology recover --without-region {','.join(map(region_name, by.regions))}"
     )
 
 
@@ -140,10 +140,10 @@ def fenced_text(by: Topology, before: Topology, member: int) -> str:
     own_region = next(candidate.region for candidate in before.members if candidate.id == member)
     removed = by.removals[len(before.removals) :]
     addresses = ", ".join(candidate.address for candidate in by.staying[:ADDRESSES_MAX])
+    lost_region = own_region if own_region in removed else removed[0]
     return (
-        f"{removal_text(by, own_region if own_region in removed else removed[0])}. This node is fenced and "
-        f"serves no requests. Connect to {regions_text(by.regions)} at {addresses} "
-        "(kvorum status shows details)"
+        f"{removal_text(by, lost_region)}. This node is fenced and serves no requests. "
+        f"Connect to {regions_text(by.regions)} at {addresses} (kvorum status shows details)"
     )
 
 

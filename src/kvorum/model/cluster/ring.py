@@ -80,7 +80,7 @@ class Ring:
             # have changed.
             self._rebuild_lookups()
             entries = zip(old_entries, self.entries, strict=True)
-            changed = [at for at, (old, new) in enumerate(entries) if old.epoch != new.epoch]
+            changed = [index for index, (old, new) in enumerate(entries) if old.epoch != new.epoch]
         else:
             changed = changed_entries(old_entries, self.entries)
             for partition in changed:

@@ -413,8 +413,8 @@ def decode_topology(document: bytes) -> Topology:
         format_version = _decode_format(document).format
         if format_version > REGIONS_FORMAT:
             raise TopologyInvalid(
-                f"format {format_version} is newer than format {REGIONS_FORMAT}, the newest this version "
-                "of kvorum reads"
+                f"format {format_version} is newer than format {REGIONS_FORMAT}, the newest this "
+                "version of kvorum reads"
             )
         if format_version < 1:
             raise TopologyInvalid(f"format {format_version} does not exist")

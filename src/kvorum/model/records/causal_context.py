@@ -105,8 +105,8 @@ def check_context(engine_key: bytes, context: bytes) -> None:
     """Raise ``ContextInvalid`` unless ``context`` is undamaged and belongs to this key."""
     if context == ABSENT:
         raise ContextInvalid(
-            "a put that requires the key to be absent only works on an atomic table; create a table "
-            "with resolution atomic"
+            "a put that requires the key to be absent only works on an atomic table; create a "
+            "table with resolution atomic"
         )
     if len(context) < HEAD_BYTES + CHECKSUM_BYTES:
         raise ContextInvalid(

@@ -117,7 +117,7 @@ def test_a_member_is_given_up_without_a_question_if_nobody_else_could_stay() -> 
         ),
         (join("a b"), THREE, "a b"),
         (join("z", host="::"), THREE, "Give the address at which other nodes and clients reach"),
-        (change("c", "set", host="0.0.0.0"), THREE, "0.0.0.0 stands for all addresses"),
+        (change("c", "set", host="0.0.0.0"), THREE, "0.0.0.0 is a wildcard address"),
         (recover("z"), THREE, "no member 'z'"),
         (recover("a", "b", "c"), THREE, "no member would be left"),
     ],

@@ -31,7 +31,7 @@ def test_each_kind_is_known_by_its_text(
 def test_a_new_member_may_be_on_loopback_unless_the_others_are_on_several_machines() -> None:
     assert "reach this one" in advertised_host_error("0.0.0.0", ["127.0.0.1"])
     assert advertised_host_error("127.0.0.1", ["127.0.0.1", "10.0.0.1"]) == ""
-    assert "other members are elsewhere" in advertised_host_error(
+    assert "other members run on other machines" in advertised_host_error(
         "localhost", ["10.0.0.1", "10.0.0.2"]
     )
     assert advertised_host_error("10.0.0.3", ["10.0.0.1", "10.0.0.2"]) == ""

@@ -100,7 +100,7 @@ def test_programs_that_know_format_1_are_told_members_and_owners() -> None:
         ({"fallbacks": [4]}, "member 4 is in two lists"),
         ({"keepers": [5]}, "member 5 is in two lists"),
         ({"keepers": [9]}, "unknown keeper 9"),
-        ({"passed": 5}, "member 5 is passed over, and in no list"),
+        ({"passed": 5}, "skipped owner 5 is in neither last_owners nor keepers"),
     ],
 )
 def test_lists_of_holders_that_contradict_each_other_are_refused(entry: dict, cause: str) -> None:

@@ -104,9 +104,9 @@ def change_first(owners: tuple[int, ...], fallbacks: tuple[int, ...]) -> Mistake
         (change_first((1, 2), (3, 4, 6)), "partition 0: has 2 owners instead of 3"),
         (change_first((1, 2, 2), (3, 4, 6)), "partition 0: names a member twice"),
         (change_first((1, 2, 3), (3, 4, 6)), "partition 0: names a member twice"),
-        (change_first((1, 2, 5), (3, 4, 6)), "partition 0: member 5 leaves, is lost or unknown"),
+        (change_first((1, 2, 5), (3, 4, 6)), "partition 0: member 5 is leaving, lost or unknown"),
         (change_first((1, 2, 3), (4,)), "partition 0: has 1 fallbacks instead of 3"),
-        (change_first((1, 2, 4), (3, 6, 7)), "partition 0: its owners stand in fewer zones"),
+        (change_first((1, 2, 4), (3, 6, 7)), "partition 0: its owners span fewer zones"),
         (lambda planned: planned[1:], "the plan has 1023 partitions"),
         (lambda planned: [planned[0]] * PARTITIONS, "would own"),
     ],
@@ -121,7 +121,7 @@ def test_the_judge_convicts_every_mistake(mistake: Mistake, found: str) -> None:
 def test_the_judge_convicts_moves_that_nobody_needs() -> None:
     members = some_members(7)
     present = first_placement(members, 3, PARTITIONS)
-    assert "copies would move, but 0 moves" in check_plan(members, 3, present, present[::-1])
+    assert "replicas would move, but 0 moves" in check_plan(members, 3, present, present[::-1])
 
 
 def test_a_copy_that_is_still_there_is_not_used_where_its_zone_would_get_too_much() -> None:

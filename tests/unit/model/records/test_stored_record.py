@@ -45,12 +45,12 @@ def test_a_sound_copy_passes() -> None:
 @pytest.mark.parametrize(
     ("mangled", "problem"),
     [
-        (b"", "a copy is cut short"),
-        (COPY[: HEAD_BYTES - 1], "a copy is cut short"),
-        (b"\x02" + COPY[1:], "copy format 2 is unknown"),
-        (COPY[: HEAD_BYTES + 4], "a record is cut short"),
-        (COPY[:2] + b"\xff\xff" + COPY[4:], "a record is cut short"),
-        (COPY + b"!", "do not end where it ends"),
+        (b"", "a stored record is truncated"),
+        (COPY[: HEAD_BYTES - 1], "a stored record is truncated"),
+        (b"\x02" + COPY[1:], "stored record format 2 is unknown"),
+        (COPY[: HEAD_BYTES + 4], "a record is truncated"),
+        (COPY[:2] + b"\xff\xff" + COPY[4:], "a record is truncated"),
+        (COPY + b"!", "do not match its size"),
     ],
 )
 def test_what_cannot_be_a_copy_is_told_why(mangled: bytes, problem: str) -> None:

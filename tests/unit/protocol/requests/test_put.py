@@ -119,7 +119,7 @@ def test_disks_that_do_not_exist_refuse_a_put_before_anything_is_written() -> No
     one = cluster[1]
     one.put(w=2, durability=QUORUM)
     outcome = one.client.refused()
-    assert "2 of w=2 copies must reach a disk, but only 1" in outcome.text
+    assert "2 of w=2 replicas must reach a disk, but only 1" in outcome.text
     assert one.store.get(one.key()) is None
 
     one.put(w=3, durability=ONE)

@@ -73,7 +73,7 @@ def test_a_round_is_to_look_at_a_record_that_somebody_has_as_it_was_before_the_l
 
 
 REFUSED = [
-    (MALFORMED, "cut short", b"short"),
+    (MALFORMED, "truncated", b"short"),
     (MALFORMED, "unknown here", b"\2" + sent(OLD)[1:]),
     (MALFORMED, "local actor", with_local_dot(sent(OLD), dot(3, 1))),
     (MALFORMED, "", sent(OLD)[:-1]),

@@ -142,4 +142,4 @@ def test_creating_a_table_again_asks_only_for_the_limits_that_it_names() -> None
 def test_a_limit_that_cannot_be_is_refused(limit: tuple[str, int]) -> None:
     one = alone()
     for wish in (TableCreate(1, "carts", limits=[limit]), TableSet(1, "default", limits=[limit])):
-        assert "must be of requests or bytes, from 0 to" in refused(one, wish)
+        assert "must be requests or bytes, and the value from 0 to" in refused(one, wish)

@@ -86,7 +86,7 @@ def test_it_answers_only_with_the_reason_and_who_goes_on(four: Four) -> None:
     assert "given up as lost by us at 2023-11-14 22:13 UTC. This node is fenced" in text
     assert "Connect to us at 127.0.0.1:7402, 127.0.0.1:7404" in text
     assert "recover" not in text, "applications are not told to run a destructive command"
-    advice = "kvorum topology recover --without-region us lets eu go on here, too"
+    advice = "eu as a separate cluster instead, use kvorum topology recover --without-region us"
     assert advice in a.node.status(1).unwritable_reason
     a.get()
     assert a.client.outcome() == Refusal(code, text)
@@ -122,8 +122,8 @@ def test_whom_only_the_other_side_has_let_in_is_told_to_join_anew(four: Four, me
     one.put()
     assert "This node is fenced" in one.client.refused().text
     text = one.node.status(1).unwritable_reason
-    assert text.startswith("given up as lost by us at 2023-11-14 22:13 UTC: eu. Nobody there had")
-    assert "let it join anew, with an empty data directory" in text
+    assert text.startswith("given up as lost by us at 2023-11-14 22:13 UTC: eu. The surviving")
+    assert "Join this node again with an empty data directory" in text
     one.restart()
     assert stands(one)
 
@@ -187,7 +187,7 @@ def test_an_old_disk_of_the_other_side_is_refused(four: Four) -> None:
     a, b = four.a, four.b
     give_up(a, "us")
     give_up(b, "eu")
-    with pytest.raises(SettingsInvalid, match="this is data of the region us, given up as lost"):
+    with pytest.raises(SettingsInvalid, match="to the region us, which was given up as lost"):
         newest_topology(b.store, a.node.ring.topology)
     assert newest_topology(a.store, TOPOLOGY) == a.node.ring.topology
     assert newest_topology(four.c.store, a.node.ring.topology) == a.node.ring.topology
