@@ -22,7 +22,7 @@ from kvorum.model.cluster.member_status import (
 )
 from kvorum.model.cluster.topology import TOPOLOGY_FORMAT, Member
 from kvorum.model.tables import TableSettings
-from kvorum.model.users import Register
+from kvorum.model.users import AclRegister
 from kvorum.protocol.broadcast_queue import BroadcastQueue
 from kvorum.protocol.environment import ClientChannel, Environment
 from kvorum.protocol.members.membership import Membership
@@ -44,7 +44,7 @@ class SameTables:
 
     version = 1 << 63
 
-    def learn(self, tables: Sequence[TableSettings], users: Sequence[Register]) -> None:
+    def learn(self, tables: Sequence[TableSettings], users: Sequence[AclRegister]) -> None:
         assert not tables
         assert not users
 

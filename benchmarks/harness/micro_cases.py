@@ -13,7 +13,7 @@ from benchmarks.harness.micro_case import Repeat, case, repeated
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.merkle import LEAVES, MerkleTrees
 from kvorum.model.records.causal_context import check_context, context_of_record, has_same_dots
-from kvorum.model.records.merge import merge, seen_of, update
+from kvorum.model.records.merge import dot_set_of, merge, update
 from kvorum.model.records.record import first_record, pack_value, supersedes
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record, record_of
 from kvorum.model.records.version_vector import make_actor, make_dot
@@ -45,12 +45,12 @@ def written_by_three() -> bytes:
     """Return a record that three nodes have written, one after the other."""
     record = first_record(encoded_value(1, 1))
     for node in (2, 3):
-        record = update(record, seen_of(record), encoded_value(node, 1))
+        record = update(record, dot_set_of(record), encoded_value(node, 1))
     return record
 
 
 WRITTEN: Final = written_by_three()
-NEWER: Final = update(WRITTEN, seen_of(WRITTEN), encoded_value(1, 2))
+NEWER: Final = update(WRITTEN, dot_set_of(WRITTEN), encoded_value(1, 2))
 CONTEXT: Final = context_of_record(KEY, WRITTEN, CLOCK)
 COPY: Final = encode_stored_record(NO_LOCAL_DOT, PARTITION_KEY, WRITTEN)
 
@@ -68,13 +68,13 @@ def values() -> Iterator[Repeat]:
 
 @case("model", "update a record, general path")
 def updates() -> Iterator[Repeat]:
-    yield repeated(update, WRITTEN, seen_of(WRITTEN), encoded_value(1, 2))
+    yield repeated(update, WRITTEN, dot_set_of(WRITTEN), encoded_value(1, 2))
 
 
 @case("model", "supersedes, one actor")
 def supersedes_one() -> Iterator[Repeat]:
     older = first_record(encoded_value(1, 1))
-    yield repeated(supersedes, update(older, seen_of(older), encoded_value(1, 2)), older)
+    yield repeated(supersedes, update(older, dot_set_of(older), encoded_value(1, 2)), older)
 
 
 @case("model", "supersedes, three actors")
@@ -84,7 +84,7 @@ def supersedes_three() -> Iterator[Repeat]:
 
 @case("model", "merge into two siblings")
 def merges() -> Iterator[Repeat]:
-    other = update(WRITTEN, seen_of(WRITTEN), encoded_value(2, 2))
+    other = update(WRITTEN, dot_set_of(WRITTEN), encoded_value(2, 2))
     yield repeated(merge, NEWER, other)
 
 

@@ -8,7 +8,7 @@ import msgspec
 from kvorum.model.cluster.topology import decode_topology
 from kvorum.model.records.causal_context import check_context, context_clock, context_dots
 from kvorum.model.records.hint import decode_hint
-from kvorum.model.records.merge import seen_of
+from kvorum.model.records.merge import dot_set_of
 from kvorum.model.records.record import Value, check_record, head_of, split_values
 from kvorum.model.records.stored_record import checked_record_offset, local_dot_of, partition_key_of
 from kvorum.model.records.version_vector import DotSet
@@ -174,7 +174,7 @@ def read_record(record: bytes) -> Said:
     values = [Value(each) for each in split_values(record)]
     return {
         "flags": head_of(record)[1],
-        "seen": read_seen(seen_of(record)),
+        "seen": read_seen(dot_set_of(record)),
         "values": [{name: getattr(one, name) for name in Value.__slots__} for one in values],
     }
 

@@ -10,8 +10,8 @@ from kvorum.model.cluster.member_status import (
     MemberStatus,
     MemberStatusTable,
     accusation,
+    make_refutation,
     rank,
-    refuted,
 )
 
 ME = 1
@@ -58,7 +58,7 @@ def test_a_refutation_wins_over_all_that_was_said_before(
 ) -> None:
     own = accusation(own, MemberState.ALIVE, 0)
     for belief in heard:
-        own = refuted(own, belief) or own
+        own = make_refutation(own, belief) or own
     members = MemberStatusTable([ME], 0)
     for belief in [*heard, own, *heard]:
         members.merge_status(belief, 0)
@@ -69,6 +69,6 @@ def test_a_refutation_wins_over_all_that_was_said_before(
 @given(beliefs)
 def test_a_member_does_not_refute_its_own_word(own: MemberStatus) -> None:
     own = accusation(own, MemberState.ALIVE, 0)
-    assert refuted(own, own) is None
+    assert make_refutation(own, own) is None
     older = MemberStatus(ME, MemberState.LEFT, own.incarnation - 1)
-    assert refuted(own, older) is None
+    assert make_refutation(own, older) is None

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import settings
 
 from kvorum.model.records.causal_context import context_of_record
-from kvorum.model.records.merge import seen_of
+from kvorum.model.records.merge import dot_set_of
 from kvorum.model.records.record import Value, highest_clock, split_values
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, record_of, with_local_dot
 from kvorum.model.records.version_vector import DotSet
@@ -57,7 +57,7 @@ class Owners:
         def watched(key: bytes) -> None:
             held = one.store.get(key)
             if held and generation_of(one.node, key) >= 0:  # else it is being set aside
-                self.reaped.merge(seen_of(record_of(held)))
+                self.reaped.merge(dot_set_of(record_of(held)))
                 self.story.append(f"{one.me} lets go")
             store_delete(key)
 

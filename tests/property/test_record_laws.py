@@ -18,10 +18,10 @@ from kvorum.model.records.causal_context import (
 )
 from kvorum.model.records.merge import (
     context_after_put,
+    dot_set_of,
     encode,
     encode_visible,
     merge,
-    seen_of,
     update,
     update_lww,
     values_by_dot,
@@ -122,7 +122,7 @@ def test_what_a_superseding_record_replaces_is_not_missed(two: list[bytes]) -> N
 
 @given(records, records)
 def test_superseding_is_having_seen_it_all(left: bytes, right: bytes) -> None:
-    assert supersedes(left, right) == (dots_of(seen_of(right)) <= dots_of(seen_of(left)))
+    assert supersedes(left, right) == (dots_of(dot_set_of(right)) <= dots_of(dot_set_of(left)))
 
 
 @given(dot_lists, dot_lists)
@@ -165,7 +165,7 @@ def test_a_set_of_runs_is_a_set_of_dots(one: list[bytes], two: list[bytes], prob
 @given(records, st.binary(max_size=6))
 def test_what_we_encode_is_canonical_and_decodes_to_the_same(record: bytes, before: bytes) -> None:
     check_record(record)
-    assert encode(seen_of(record), values_by_dot(record)) == record
+    assert encode(dot_set_of(record), values_by_dot(record)) == record
     if head_of(record)[4]:
         check_layout(before + record, len(before))
 
@@ -201,7 +201,7 @@ def read_as_from_outside(garbage: bytes) -> None:
         assert len(visible_values(garbage, 5)) <= head_of(garbage)[4]
         assert merge(garbage, garbage) == garbage
         if not garbage[1] & 1:
-            assert encode(seen_of(garbage), values_by_dot(garbage)) == garbage
+            assert encode(dot_set_of(garbage), values_by_dot(garbage)) == garbage
     try:
         check_layout(garbage, 0)
     except RecordInvalid:
@@ -218,7 +218,7 @@ def test_a_put_removes_exactly_what_its_context_covers(record: bytes, known: lis
     updated = update(record, seen_of_dots(known), value(NEW_DOT))
     check_record(updated)
     assert set(values_by_dot(updated)) == (set(values_by_dot(record)) - set(known)) | {NEW_DOT}
-    assert dots_of(seen_of(updated)) == dots_of(seen_of(record)) | set(known) | {NEW_DOT}
+    assert dots_of(dot_set_of(updated)) == dots_of(dot_set_of(record)) | set(known) | {NEW_DOT}
 
 
 @given(records)
@@ -241,7 +241,7 @@ def test_a_context_after_a_put_claims_nothing_unseen(record: bytes, known: list[
     claimed = dots_of(context_after_put(updated, NEW_DOT))
     assert not claimed & (set(values_by_dot(updated)) - {NEW_DOT}), "the siblings it did not read"
     assert claimed >= set(known) - (set(values_by_dot(updated)) - {NEW_DOT})
-    assert claimed == dots_of(seen_of(updated)) - (set(values_by_dot(updated)) - {NEW_DOT})
+    assert claimed == dots_of(dot_set_of(updated)) - (set(values_by_dot(updated)) - {NEW_DOT})
 
 
 @given(dot_lists, st.integers(0, 2**64 - 1))
@@ -271,7 +271,7 @@ def test_a_garbage_context_is_refused(garbage: bytes) -> None:
 @given(records, dot_lists)
 def test_seeing_the_same_is_having_equal_sets(record: bytes, known: list[bytes]) -> None:
     context = context_of_dots(KEY, seen_of_dots(known), 3)
-    assert has_same_dots(context, record) == (set(known) == dots_of(seen_of(record)))
+    assert has_same_dots(context, record) == (set(known) == dots_of(dot_set_of(record)))
 
 
 @given(st.lists(lww_values, min_size=1, max_size=6))
@@ -313,7 +313,7 @@ def test_a_reader_is_shown_each_value_and_no_expired_one(record: bytes, now: int
     assert [one.data for one in visible_values(answer, 0)] == [
         one.data for one in visible_values(record, now)
     ]
-    assert seen_of(answer).runs == seen_of(record).runs
+    assert dot_set_of(answer).runs == dot_set_of(record).runs
     if len(shown) == 1 and not record[1] & EXPIRES:
         assert answer == record, "so a get need not ask how to show it"
 
@@ -329,7 +329,7 @@ def test_values_under_one_put_id_are_shown_once(written: list[tuple[bytes, int]]
     assert sorted(shown) == sorted({Value(each).data for each in values.values()})
     answer = encode_visible(record, 0)
     check_record(answer)
-    assert seen_of(answer).runs == seen_of(record).runs
+    assert dot_set_of(answer).runs == dot_set_of(record).runs
 
 
 def test_value_of_gives_every_kind_of_value() -> None:
@@ -352,7 +352,7 @@ def test_the_shortcut_of_the_last_writer_is_the_slow_path(
     record: bytes, known: list[bytes], place: int, partition_key: bytes
 ) -> None:
     """``rewritten``: only for a writer that has seen just what is here, under the own dot."""
-    everything = seen_of(record)
+    everything = dot_set_of(record)
     for seen in (everything, seen_of_dots(known)):
         for actor, runs in sorted(everything.runs.items())[place:]:
             last = actor + runs[-1][1].to_bytes(4, "big")
@@ -391,7 +391,7 @@ def test_the_shortcut_of_a_new_writer_is_the_slow_path(
     record: bytes, known: list[bytes], under: bytes, partition_key: bytes
 ) -> None:
     """``extended``: only for a writer that has seen just what is here, and is new to it."""
-    everything = seen_of(record)
+    everything = dot_set_of(record)
     new = value(under, b"new")
     held = encode_stored_record(NO_LOCAL_DOT, partition_key, record)
     for seen in (everything, seen_of_dots(known)):
@@ -415,7 +415,7 @@ def test_the_shortcut_of_a_replica_is_the_merge(
     received = record if writes else other
     for counter in range(1, writes + 1):
         new = value(under[:ACTOR_BYTES] + counter.to_bytes(4, "big"))
-        received = update(received, seen_of(received), new)
+        received = update(received, dot_set_of(received), new)
     follows = plain_successor(
         encode_stored_record(NO_LOCAL_DOT, partition_key, record),
         encode_stored_record(NO_LOCAL_DOT, partition_key, received),
@@ -431,7 +431,7 @@ def test_a_record_has_seen_a_context_if_it_has_seen_each_of_its_dots(
     record: bytes, wanted: list[bytes]
 ) -> None:
     context = context_of_dots(KEY, seen_of_dots(wanted), 1)
-    assert has_seen(record, context) == (set(wanted) <= dots_of(seen_of(record)))
+    assert has_seen(record, context) == (set(wanted) <= dots_of(dot_set_of(record)))
 
 
 @given(records, records)

@@ -18,7 +18,7 @@ from hypothesis.stateful import (
 )
 
 from kvorum.model.records.causal_context import context_dots
-from kvorum.model.records.merge import merge, seen_of, values_by_dot
+from kvorum.model.records.merge import dot_set_of, merge, values_by_dot
 from kvorum.model.records.record import Value, supersedes
 from tests.support.fakes.replicas import OneReplica
 from tests.support.records import dots_of
@@ -153,7 +153,7 @@ class ThreeReplicas(RuleBasedStateMachine):
             if record is None:
                 assert not heard
                 continue
-            assert {self.dots[each] for each in dots_of(seen_of(record))} == heard
+            assert {self.dots[each] for each in dots_of(dot_set_of(record))} == heard
             kept = {self.dots[each] for each in values_by_dot(record)}
             assert kept == self.alive_of(heard)
             for each in values_by_dot(record).values():

@@ -11,7 +11,7 @@ from kvorum.model.cluster.topology import PartitionEntry
 from kvorum.model.key_hashing import SPACE_HINTS
 from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
 from kvorum.model.records.hint import Hint
-from kvorum.model.records.merge import seen_of, values_by_dot
+from kvorum.model.records.merge import dot_set_of, values_by_dot
 from kvorum.model.records.reapable import without_actors
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.replicas.partition_state import NOT_READY
@@ -251,7 +251,7 @@ def test_an_actor_that_one_owner_has_retired_is_not_missed() -> None:
     copy = process.store.get(key) or b""
     record = record_of(copy)
     (dot,) = values_by_dot(record)
-    retired = [actor for actor in seen_of(record).runs if actor != dot[:12]]
+    retired = [actor for actor in dot_set_of(record).runs if actor != dot[:12]]
     assert len(retired) == 1
     less = without_actors(record, retired)
     assert less != record

@@ -4,7 +4,7 @@ import pytest
 
 from kvorum.model.rate_limits import BYTES, REQUESTS, subject_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.model.users import Register, UserRegistry
+from kvorum.model.users import AclRegister, UserRegistry
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.tables.rate_limiter import RateLimiter
 from kvorum.simulator.plans.generate import draw_plan
@@ -22,7 +22,7 @@ def _every_node_has_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     def start(self: UserRegistry) -> None:
         honest(self)
         for kind, limit in ((REQUESTS, 5), (BYTES, 2_000)):
-            self.merge(Register(subject_of(DEFAULT_TABLE_ID), kind, last=limit))
+            self.merge(AclRegister(subject_of(DEFAULT_TABLE_ID), kind, last=limit))
 
     monkeypatch.setattr(UserRegistry, "__init__", start)
 

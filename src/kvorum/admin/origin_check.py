@@ -22,7 +22,7 @@ from typing import Final
 from kvorum.http.errors import HttpProblem
 from kvorum.http.headers import Headers
 from kvorum.model.tables import DEFAULT_TABLE
-from kvorum.model.users import EVERYTHING, MONITOR, Level
+from kvorum.model.users import EVERYTHING, MONITOR, AccessLevel
 from kvorum.protocol.request_handlers import RequiredRight
 
 # Sent with every response. The page may load only resources from this port, and no inline code.
@@ -78,8 +78,8 @@ def known_names(names: Iterable[str]) -> frozenset[str]:
 def required_right(method: str, path: str, query: dict[str, str]) -> RequiredRight:
     """Return the right that a request requires. All paths but those for data need "monitor"."""
     if path not in DATA_PATHS:
-        return RequiredRight(Level.READ, MONITOR)
+        return RequiredRight(AccessLevel.READ, MONITOR)
     if method != "GET":
         # The table is named in the body, which has not been read yet.
-        return RequiredRight(Level.WRITE, EVERYTHING)
-    return RequiredRight(Level.READ, query.get("table", DEFAULT_TABLE))
+        return RequiredRight(AccessLevel.WRITE, EVERYTHING)
+    return RequiredRight(AccessLevel.READ, query.get("table", DEFAULT_TABLE))

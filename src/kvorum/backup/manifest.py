@@ -9,7 +9,7 @@ from xxhash import xxh3_128_hexdigest
 
 from kvorum.backup.data_file import BackupDamaged
 from kvorum.errors import SettingsInvalid
-from kvorum.model.users import Register
+from kvorum.model.users import AclRegister
 
 FORMAT: Final = 1  # The format of a newly created backup.
 FORMAT_THINNED: Final = (
@@ -24,7 +24,7 @@ BackupTable = dict[str, Any]
 class SavedUsers(msgspec.Struct):
     """The users of a cluster, with their rights and limits (``users.py``)."""
 
-    registers: list[Register]
+    registers: list[AclRegister]
     has_removed: bool  # Nodes of earlier releases do not report removed users.
     secret_id: str  # Fingerprint of the secret in cluster.pem; empty if unknown or without TLS.
 

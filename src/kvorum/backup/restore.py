@@ -29,8 +29,8 @@ from kvorum.errors import TRANSIENT_ERRORS, CommandFailed, KvorumError, NotAllow
 from kvorum.model.cluster.regions import views_of
 from kvorum.model.cluster.topology import Member, Topology
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SORT_KEY_OFFSET, TABLE_ID_OFFSET
-from kvorum.model.records.merge import encode, seen_of, values_by_dot
-from kvorum.model.tables import DEFAULT_TABLE, FIXED, TABLE_NAME, TableOptions
+from kvorum.model.records.merge import dot_set_of, encode, values_by_dot
+from kvorum.model.tables import DEFAULT_TABLE, FIXED_FOR_ATOMIC, TABLE_NAME, TableOptions
 from kvorum.retry import ProgressTimeout
 from kvorum.wire.client_frames import TOMBSTONE, WHOLE_RECORD
 from kvorum.wire.messages import TableAnswer, TableSet
@@ -205,7 +205,9 @@ class Restore:
         if self._is_volatile:
             options["durability"] = "none"
         if options["resolution"] == "atomic":
-            options = {name: option for name, option in options.items() if name not in FIXED}
+            options = {
+                name: option for name, option in options.items() if name not in FIXED_FOR_ATOMIC
+            }
         return cast(TableOptions, options)
 
     def _set_limits(self, targets: dict[str, str]) -> None:
@@ -304,7 +306,7 @@ def split_record(record: bytes) -> Iterable[bytes]:
     """
     if len(record) <= PART_BYTES:
         return [record]
-    seen, values = seen_of(record), values_by_dot(record)
+    seen, values = dot_set_of(record), values_by_dot(record)
     if len(values) == 1:
         return [record]
     return [

@@ -8,12 +8,12 @@ from typing import Final, Literal, NamedTuple
 from kvorum.client.arguments import integer_argument, number
 from kvorum.errors import BadRequest
 from kvorum.model.rate_limits import LIMITS, RATE_MAX, limit_pairs
-from kvorum.model.users import Level, Register
+from kvorum.model.users import AccessLevel, AclRegister
 from kvorum.wire.messages.users import UserAnswer
 
 Right = Literal["none", "read", "write", "admin"]
 UserAction = Literal["add", "set", "key", "end", "remove"]
-LEVELS: Final = {level.name.lower(): level for level in Level}
+LEVELS: Final = {level.name.lower(): level for level in AccessLevel}
 
 
 class User(NamedTuple):
@@ -46,7 +46,7 @@ class UserChanged(NamedTuple):
     ca: bytes = b""
 
 
-def decode_users(registers: Iterable[Register]) -> list[User]:
+def decode_users(registers: Iterable[AclRegister]) -> list[User]:
     users: list[User] = []
     for register in registers:
         if register.tables in LIMITS:

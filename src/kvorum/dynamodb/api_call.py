@@ -30,7 +30,7 @@ from kvorum.http.exchange import STATUS_LINES, HttpExchange, HttpResponse
 from kvorum.http.headers import Headers
 from kvorum.model.key_hashing import blake2b
 from kvorum.model.records.record import Value
-from kvorum.model.users import MONITOR, Level
+from kvorum.model.users import MONITOR, AccessLevel
 from kvorum.overrides import override
 from kvorum.protocol.connections.authorization import WRONG_LOGIN, Access, Caller
 from kvorum.protocol.request_handlers import RequiredRight
@@ -190,7 +190,7 @@ class ApiCall(HttpExchange):
             raise Failure("ThrottlingException", str(early))
         self.pay = partial(access.count_bytes, self._caller)
 
-    def check(self, level: Level, table: str) -> None:
+    def check(self, level: AccessLevel, table: str) -> None:
         """Raise ``Failure`` unless the caller has ``level`` on a table, or on ``MONITOR``."""
         if self._caller is None:
             return
@@ -199,7 +199,7 @@ class ApiCall(HttpExchange):
         name = table if table == MONITOR else f"{RIGHTS_PREFIX}{table}"
         if text := access.refusal(self._caller, RequiredRight(level, name)):
             raise Failure("AccessDeniedException", text)
-        if level == Level.ADMIN:
+        if level == AccessLevel.ADMIN:
             access.log_change(self._caller, self._operation.__name__, name)
 
     def _run_next_step(self) -> None:

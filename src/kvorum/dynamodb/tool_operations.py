@@ -26,7 +26,7 @@ from kvorum.dynamodb.store.writes import ItemWrite, write_all
 from kvorum.dynamodb.tables.operations import checked_name
 from kvorum.dynamodb.tables.stream_specification import with_stream
 from kvorum.model.dynamodb_names import PREFIX, parse_storage_name
-from kvorum.model.users import Level
+from kvorum.model.users import AccessLevel
 from kvorum.wire.messages import TableQuery, TableSet
 
 LOAD_ITEMS_MAX: Final = 100  # Maximum number of items in one LoadItems request.
@@ -82,7 +82,7 @@ def _request_of(call: ApiCall) -> TableRequest:
 def describe_keys(call: ApiCall) -> Steps[bytes]:
     """DescribeKeys: return the key attributes of a table, and the name of its storage table."""
     name = _request_of(call).table_name
-    _, record = yield from call.api.catalog.read(call, name, Level.READ)
+    _, record = yield from call.api.catalog.read(call, name, AccessLevel.READ)
     if record is None:
         raise not_found(name)
     keys = [[key, record.definitions[key]] for key in record.keys]
@@ -92,7 +92,7 @@ def describe_keys(call: ApiCall) -> Steps[bytes]:
 def configure_storage(call: ApiCall) -> Steps[bytes]:
     """ConfigureStorage: set any given rate limits, and return the storage table's settings."""
     request = _request_of(call)
-    level = Level.ADMIN if request.limits else Level.READ
+    level = AccessLevel.ADMIN if request.limits else AccessLevel.READ
     _, record = yield from call.api.catalog.read(call, request.table_name, level)
     if record is None:
         raise not_found(request.table_name)
@@ -113,7 +113,7 @@ def load_items(call: ApiCall) -> Steps[bytes]:
     if len(request.items) > LOAD_ITEMS_MAX:
         raise invalid(f"At most {LOAD_ITEMS_MAX} items can be loaded at once")
     if request.restoring is None:
-        table = yield from call.api.catalog.find(call, request.table_name, Level.WRITE)
+        table = yield from call.api.catalog.find(call, request.table_name, AccessLevel.WRITE)
         outcomes = yield from _put_items(call, table, request.items)
     else:
         record, table = yield from _open_restored(call, request)
@@ -196,7 +196,7 @@ def _open_restored(call: ApiCall, request: TableRequest) -> Steps[tuple[TableRec
     """Open the storage tables of a restore, which the API does not serve yet."""
     catalog, name = call.api.catalog, request.table_name
     record = _restored_record(call, request)
-    _, existing = yield from catalog.read(call, name, Level.ADMIN)
+    _, existing = yield from catalog.read(call, name, AccessLevel.ADMIN)
     if existing is not None:
         raise Failure("ResourceInUseException", f"Table already exists: {name}")
     table = yield from catalog.open(call, record)
@@ -217,7 +217,7 @@ def finish_restore(call: ApiCall) -> Steps[bytes]:
     """FinishRestore: store the description. Any stream starts now, without the loaded items."""
     request = _request_of(call)
     catalog = call.api.catalog
-    _, existing = yield from catalog.read(call, request.table_name, Level.ADMIN)
+    _, existing = yield from catalog.read(call, request.table_name, AccessLevel.ADMIN)
     if existing is not None and existing.id == _restored_record(call, request).id:
         return b"{}"  # An earlier attempt of this call has succeeded.
     record, _ = yield from _open_restored(call, request)

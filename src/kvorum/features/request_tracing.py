@@ -17,7 +17,7 @@ from typing import Final
 
 from kvorum.errors import BadRequest, Overloaded
 from kvorum.model.key_hashing import TABLE_ID_BYTES
-from kvorum.model.users import Level
+from kvorum.model.users import AccessLevel
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
@@ -350,7 +350,7 @@ class Tracer(Feature):
 
 def _required_rights(shared: SharedState, query: TraceQuery) -> list[RequiredRight]:
     """Return the right that the traced request needs."""
-    level = Level.WRITE if query.put else Level.READ
+    level = AccessLevel.WRITE if query.put else AccessLevel.READ
     return [right_for_table(shared, level, query.table_id)]
 
 

@@ -53,8 +53,8 @@ QUORUM_MAX: Final = 254
 VERSION_BYTES: Final = 8
 
 # The settings that cannot be chosen for an atomic table.
-FIXED: Final = ("r", "w", "durability", "sloppy")
-FIXED_TEXT: Final = (
+FIXED_FOR_ATOMIC: Final = ("r", "w", "durability", "sloppy")
+FIXED_FOR_ATOMIC_TEXT: Final = (
     "an atomic table always writes to the disks of a majority of owners; omit this setting"
 )
 
@@ -208,7 +208,7 @@ def options_of(settings: TableSettings) -> dict[str, Any]:
     }
 
 
-def settings_problem(settings: TableSettings, n: int) -> str:
+def settings_error(settings: TableSettings, n: int) -> str:
     """Return why settings are invalid for the replication factor ``n``, or an empty string."""
     if TABLE_NAME.fullmatch(settings.name) is None:
         return (
@@ -282,8 +282,16 @@ class TableRegistry:
     merges.
     """
 
-    __slots__ = ("_by_id", "_by_name", "_live", "_version", "clocked", "dropped_ids",
-                 "live", "plain")  # fmt: skip
+    __slots__ = (
+        "_by_id",
+        "_by_name",
+        "_live",
+        "_version",
+        "dropped_ids",
+        "live",
+        "plain",
+        "timestamp_ordered_ids",
+    )  # fmt: skip
 
     def __init__(self, known: Iterable[TableSettings] = ()) -> None:
         self._by_id: dict[bytes, TableSettings] = {}
@@ -294,7 +302,7 @@ class TableRegistry:
         # path.
         self.plain: dict[bytes, RequestSettings] = {}
         # The ids of the live tables that order writes by timestamp.
-        self.clocked: dict[bytes, None] = {}
+        self.timestamp_ordered_ids: dict[bytes, None] = {}
         # The ids of dropped tables. This is checked for every record that is sent.
         self.dropped_ids: dict[bytes, None] = {}
         # The ids of the live tables with each name, in ascending order. Several ids mean a name
@@ -324,7 +332,7 @@ class TableRegistry:
             if settings.resolution != Resolution.ATOMIC:
                 self.plain[settings.id] = RequestSettings(settings)
             if settings.resolution in (Resolution.LWW, Resolution.MAP):
-                self.clocked[settings.id] = None
+                self.timestamp_ordered_ids[settings.id] = None
             ids = self._by_name.setdefault(settings.name, [])
             ids.append(settings.id)
             ids.sort()
@@ -335,7 +343,7 @@ class TableRegistry:
         outdated = self.plain.pop(settings.id, None)
         if outdated is not None:
             outdated.is_current = False
-        self.clocked.pop(settings.id, None)
+        self.timestamp_ordered_ids.pop(settings.id, None)
         ids = self._by_name[settings.name]
         ids.remove(settings.id)
         if not ids:

@@ -12,7 +12,7 @@ import msgspec
 
 from kvorum.model.cluster.member_status import MemberState, MemberStatus, MemberStatusTable
 from kvorum.model.tables import TableSettings
-from kvorum.model.users import Register
+from kvorum.model.users import AclRegister
 from kvorum.wire.messages.gossip import GossipPayload
 
 # Each update is sent this many times log2(n), where n is the number of members.
@@ -27,7 +27,7 @@ class _Broadcast:
 
     __slots__ = ("size", "update")
 
-    def __init__(self, about: MemberStatus | TableSettings | Register) -> None:
+    def __init__(self, about: MemberStatus | TableSettings | AclRegister) -> None:
         self.update = about
         self.size = len(_encode(about))
 
@@ -52,7 +52,7 @@ class BroadcastQueue:
         times = RETRANSMIT_FACTOR * (len(self._members) + 1).bit_length()
         self._queues += [{} for _ in range(times - len(self._queues))]
 
-    def enqueue(self, key: int | bytes, update: MemberStatus | TableSettings | Register) -> None:
+    def enqueue(self, key: int | bytes, update: MemberStatus | TableSettings | AclRegister) -> None:
         """Queue an update. It replaces any older update with the same key."""
         if not self._members:
             return
@@ -87,7 +87,7 @@ class BroadcastQueue:
                         continue  # The target announced this state itself.
                     if not preexisting or update not in news.statuses[:preexisting]:
                         news.statuses.append(update)
-                elif isinstance(update, Register):
+                elif isinstance(update, AclRegister):
                     news.users.append(update)
                 else:
                     assert isinstance(update, TableSettings)

@@ -173,7 +173,7 @@ class ClockLease:
         skewed.
         """
         shared = self._shared
-        if not shared.registry.clocked or self._clocks.ours_is_skewed:
+        if not shared.registry.timestamp_ordered_ids or self._clocks.ours_is_skewed:
             return
         if self._pending or not shared.store.writable:
             return

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from kvorum.model.tables import CONSUMERS, LEGACY_CONSUMERS
-from kvorum.model.users import EVERYTHING, MONITOR, Level
+from kvorum.model.users import EVERYTHING, MONITOR, AccessLevel
 from kvorum.protocol.environment import ClientChannel
 
 if TYPE_CHECKING:
@@ -20,11 +20,11 @@ if TYPE_CHECKING:
 class RequiredRight(NamedTuple):
     """A right that a request needs: an access level on a table, ``MONITOR`` or ``EVERYTHING``."""
 
-    level: Level
+    level: AccessLevel
     tables: str
 
 
-NO_RIGHT: Final = RequiredRight(Level.NONE, "")
+NO_RIGHT: Final = RequiredRight(AccessLevel.NONE, "")
 RightsFunction: TypeAlias = Callable[["SharedState", Any], list[RequiredRight]]
 
 
@@ -35,25 +35,25 @@ def anybody(shared: "SharedState", request: Any) -> list[RequiredRight]:
 
 def operators(shared: "SharedState", request: Any) -> list[RequiredRight]:
     """Require the right to monitor the cluster."""
-    return [RequiredRight(Level.READ, MONITOR)]
+    return [RequiredRight(AccessLevel.READ, MONITOR)]
 
 
 def owners(shared: "SharedState", request: Any) -> list[RequiredRight]:
     """Require the right to administer the whole cluster."""
-    return [RequiredRight(Level.ADMIN, EVERYTHING)]
+    return [RequiredRight(AccessLevel.ADMIN, EVERYTHING)]
 
 
 def readers(shared: "SharedState", request: Any) -> list[RequiredRight]:
     """Require the right to read the table that the request's ``table_id`` names."""
-    return [right_for_table(shared, Level.READ, request.table_id)]
+    return [right_for_table(shared, AccessLevel.READ, request.table_id)]
 
 
 def writers(shared: "SharedState", request: Any) -> list[RequiredRight]:
     """Require the right to write the table that the request's ``table_id`` names."""
-    return [right_for_table(shared, Level.WRITE, request.table_id)]
+    return [right_for_table(shared, AccessLevel.WRITE, request.table_id)]
 
 
-def right_for_table(shared: "SharedState", level: Level, table_id: bytes) -> RequiredRight:
+def right_for_table(shared: "SharedState", level: AccessLevel, table_id: bytes) -> RequiredRight:
     """Return the right needed for a table id. An unknown table needs none; it is refused later."""
     settings = shared.registry.live(table_id)
     return NO_RIGHT if settings is None else RequiredRight(level, settings.name)
@@ -67,9 +67,9 @@ def right_to_create(shared: "SharedState", name: str) -> RequiredRight:
     also create that table.
     """
     if shared.registry.by_name(name) is not None:
-        return RequiredRight(Level.READ, name)
+        return RequiredRight(AccessLevel.READ, name)
     return RequiredRight(
-        Level.WRITE if name in (CONSUMERS, LEGACY_CONSUMERS) else Level.ADMIN, name
+        AccessLevel.WRITE if name in (CONSUMERS, LEGACY_CONSUMERS) else AccessLevel.ADMIN, name
     )
 
 

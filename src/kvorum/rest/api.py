@@ -21,7 +21,7 @@ from kvorum.http.request_parser import DISCARDED_BODY_BYTES_MAX
 from kvorum.http.server import HttpServer
 from kvorum.model.cluster.host_checks import is_loopback
 from kvorum.model.tables import TableSettings
-from kvorum.model.users import Level
+from kvorum.model.users import AccessLevel
 from kvorum.overrides import override
 from kvorum.protocol.request_handlers import NO_RIGHT
 from kvorum.rest.headers import SINGLE
@@ -95,7 +95,7 @@ class RestApi(HttpServer):
                 need = access.right_to_create(need.tables)
             # A proxy may send requests of several users on one connection, so each is looked at.
             head.caller = caller = admit(access, connection, headers, need)
-            if caller is not None and head.route == TABLE and need.level == Level.ADMIN:
+            if caller is not None and head.route == TABLE and need.level == AccessLevel.ADMIN:
                 access.log_change(caller, method.decode("latin-1"), need.tables)
         route = ROUTES[head.route]
         operation = route.operations.get(b"GET" if method == b"HEAD" else method)

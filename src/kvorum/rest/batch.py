@@ -18,7 +18,7 @@ from kvorum.http.exchange import HttpResponse
 from kvorum.http.headers import require_json
 from kvorum.http.openapi_schemas import Ack
 from kvorum.model.quorum import Resolution
-from kvorum.model.users import Level
+from kvorum.model.users import AccessLevel
 from kvorum.overrides import override
 from kvorum.protocol.request_handlers import RequiredRight
 from kvorum.rest.base_request import NodeRequest
@@ -93,7 +93,7 @@ class Batch(NodeRequest):
                 check_fields(operation)
                 caller = self._head.caller
                 if self.api.access is not None and caller is not None:
-                    level = Level.READ if operation.op == "get" else Level.WRITE
+                    level = AccessLevel.READ if operation.op == "get" else AccessLevel.WRITE
                     need = RequiredRight(level, self._head.table.decode("latin-1"))
                     check(self.api.access, caller, need)
                 if operation.op == "get":

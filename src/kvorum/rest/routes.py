@@ -26,7 +26,7 @@ from kvorum.http.openapi_schemas import (
 from kvorum.http.query_string import parse_query
 from kvorum.model.quorum import DurabilityName
 from kvorum.model.tables import OPTION_TYPES
-from kvorum.model.users import MONITOR, Level
+from kvorum.model.users import MONITOR, AccessLevel
 from kvorum.protocol.request_handlers import NO_RIGHT, RequiredRight
 from kvorum.rest import request_schemas
 from kvorum.rest.batch import Batch
@@ -299,8 +299,8 @@ class Route(NamedTuple):
     """The operations under one path, and the rights that they need."""
 
     operations: dict[bytes, Operation]  # GET answers HEAD too
-    reads: Level  # the right to the table that a GET needs, or to monitor where there is none
-    writes: Level = Level.ADMIN  # what other methods need
+    reads: AccessLevel  # the right to the table that a GET needs, or to monitor where there is none
+    writes: AccessLevel = AccessLevel.ADMIN  # what other methods need
 
 
 def _fixed(head: Head) -> HttpExchange:
@@ -320,15 +320,15 @@ def _refuse(head: Head) -> HttpExchange:
 ROUTES: Final = {
     INDEX: Route({
         b"GET": Operation(_fixed, _described("index", "What this is", {"200": answer(dict)})),
-    }, Level.NONE, Level.NONE),
+    }, AccessLevel.NONE, AccessLevel.NONE),
     OPENAPI: Route({
         b"GET": Operation(_fixed, _described("openapi", "This document", {"200": answer(dict)})),
-    }, Level.NONE, Level.NONE),
+    }, AccessLevel.NONE, AccessLevel.NONE),
     TABLES: Route({
         b"GET": Operation(TablesShow, _described(
             "list_tables", "All tables", {"200": answer(Tables)},
         )),
-    }, Level.READ, Level.READ),
+    }, AccessLevel.READ, AccessLevel.READ),
     TABLE: Route({
         b"GET": Operation(TableShow, _described(
             "get_table", "One table", {"200": answer(Table)}, ("bad_path", "unknown_table"),
@@ -346,13 +346,13 @@ ROUTES: Final = {
             "drop_table", "Drop a table for good; its keys are gone at once",
             {"204": {"description": "dropped"}}, _TABLE_CODES, [_WHICH],
         )),
-    }, Level.READ),
+    }, AccessLevel.READ),
     KEYS: Route({
         b"GET": Operation(KeyListing, _described(
             "list_keys", "Keys with a value, in the order of the ring", {"200": answer(Keys)},
             ("bad_path", "bad_request", "unknown_table", "throttled"), _LISTED,
         )),
-    }, Level.READ),
+    }, AccessLevel.READ),
     KEY: Route({
         b"GET": Operation(_get_key, _described("get", "Read a key", _FOUND, _READ_CODES, _READS)),
         b"POST": Operation(KeyChange, _described(
@@ -372,14 +372,14 @@ ROUTES: Final = {
             "delete", "Delete what the context has read, or else all that is there", _STORED,
             (*_WRITE_CODES, "bad_body"), (*_options(*DELETE_OPTIONS), *_CONDITIONS),
         )),
-    }, Level.READ, Level.WRITE),
+    }, AccessLevel.READ, AccessLevel.WRITE),
     BATCH: Route({
         b"POST": Operation(Batch, _described(
             "batch", "Many requests at once, each with its own outcome", {"200": answer(Results)},
             ("bad_path", "bad_body", "unknown_table", "too_large", "unsupported_media_type"),
             _options("timeout_ms"), body_of(request_schemas.Batch),
         )),
-    }, Level.READ, Level.READ),  # Its puts are looked at one by one.
+    }, AccessLevel.READ, AccessLevel.READ),  # Its puts are looked at one by one.
     CHANGES: Route({
         b"GET": Operation(TableChanges, _described(
             "changes", "The changes of an atomic table, as server-sent events",
@@ -389,10 +389,10 @@ ROUTES: Final = {
              "throttled"),
             _WAITED,
         )),
-    }, Level.READ, Level.READ),
+    }, AccessLevel.READ, AccessLevel.READ),
     SERVER: Route(
         dict.fromkeys((b"GET", b"POST", b"PUT", b"PATCH", b"DELETE"), Operation(_refuse)),
-        Level.NONE, Level.NONE,
+        AccessLevel.NONE, AccessLevel.NONE,
     ),
 }  # fmt: skip
 
@@ -401,7 +401,7 @@ def need_of(head: Head) -> RequiredRight:
     """Return the right that a request needs."""
     route = ROUTES[head.route]
     level = route.reads if head.method in (b"GET", b"HEAD") else route.writes
-    if level == Level.NONE or head.method == b"OPTIONS":
+    if level == AccessLevel.NONE or head.method == b"OPTIONS":
         return NO_RIGHT
     return RequiredRight(level, head.table.decode("latin-1") or MONITOR)
 

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from kvorum.model.users import Register, UserRegistry
+from kvorum.model.users import AclRegister, UserRegistry
 from kvorum.protocol.connections.authorization import Access, Caller
 from kvorum.protocol.members.handshake import Handshakes
 from kvorum.protocol.request_handlers import RequiredRight
@@ -16,7 +16,7 @@ def one_record_for_each_user(patch: Patch) -> None:
     """Rights have one version together, so that the newest change undoes those it has not seen."""
     honest = UserRegistry.merge
 
-    def merge(self: UserRegistry, register: Register) -> bool:
+    def merge(self: UserRegistry, register: AclRegister) -> bool:
         rights = [each for each in self.all() if each.user == register.user and each.tables]
         if register.tables and any(each.version > register.version for each in rights):
             return False
@@ -47,12 +47,12 @@ def serials_begin_anew(patch: Patch) -> None:
     """Who is added again gets the first key again."""
     honest = Accounts._changed
 
-    def changed(self: Accounts, wish: Any) -> list[Register]:
+    def changed(self: Accounts, wish: Any) -> list[AclRegister]:
         made = honest(self, wish)
         if wish.what == "remove":
-            return [Register(wish.name, "", made[0].base, 1, 0)]
+            return [AclRegister(wish.name, "", made[0].base, 1, 0)]
         if wish.what == "add":
-            return [Register(wish.name, "", made[0].base, 1, 1), *made[1:]]
+            return [AclRegister(wish.name, "", made[0].base, 1, 1), *made[1:]]
         return made
 
     patch.setattr(Accounts, "_changed", changed)

@@ -244,8 +244,8 @@ def prefers_the_left_side(patch: Patch) -> None:
     """What the right side has beside the left one's values is taken for seen."""
 
     def union(left: bytes, right: bytes) -> bytes:
-        seen = siblings.seen_of(left)
-        seen.merge(siblings.seen_of(right))
+        seen = siblings.dot_set_of(left)
+        seen.merge(siblings.dot_set_of(right))
         return siblings.encode(seen, siblings.values_by_dot(left) or siblings.values_by_dot(right))
 
     patch.setattr(merge_remote, "merge", union)
@@ -292,8 +292,8 @@ def sets_aside_whoever_is_told(patch: Patch) -> None:
 @convicted_of("undead")
 def merges_what_is_superseded(patch: Patch) -> None:
     def union(left: bytes, right: bytes) -> bytes:
-        seen = siblings.seen_of(left)
-        seen.merge(siblings.seen_of(right))
+        seen = siblings.dot_set_of(left)
+        seen.merge(siblings.dot_set_of(right))
         return siblings.encode(seen, siblings.values_by_dot(left) | siblings.values_by_dot(right))
 
     patch.setattr(merge_remote, "merge", union)
@@ -311,7 +311,9 @@ def ignores_contexts(patch: Patch) -> None:
 
 @convicted_of("vanished")
 def claims_siblings_the_writer_has_not_seen(patch: Patch) -> None:
-    patch.setattr(version_writer, "context_after_put", lambda record, dot: siblings.seen_of(record))
+    patch.setattr(
+        version_writer, "context_after_put", lambda record, dot: siblings.dot_set_of(record)
+    )
 
 
 @convicted_of("unseen destroyed")
@@ -319,7 +321,7 @@ def covers_more_than_the_context(patch: Patch) -> None:
     honest = version_writer.update
 
     def update(record: bytes | None, context: Any, value: bytes) -> bytes:
-        seen = siblings.seen_of(record) if record else None
+        seen = siblings.dot_set_of(record) if record else None
         return honest(record, seen, value)
 
     patch.setattr(version_writer, "update", update)

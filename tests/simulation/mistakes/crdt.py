@@ -35,7 +35,7 @@ def drops_the_other_elements(patch: Patch) -> None:
         old = merge.values_by_dot(record) if record else {}
         alive = merge.values_by_dot(made)
         new = {dot: value for dot, value in alive.items() if dot not in old}
-        return merge.encode(merge.seen_of(made), new or alive)
+        return merge.encode(merge.dot_set_of(made), new or alive)
 
     _changes_by(patch, spoil)
 
@@ -44,9 +44,9 @@ def claims_to_have_replaced_all_that_it_read(patch: Patch) -> None:
     """A remove takes adds with it that only other replicas have."""
 
     def spoil(record: bytes, read: bytes, made: bytes) -> bytes:
-        seen = merge.seen_of(made)
+        seen = merge.dot_set_of(made)
         if read:
-            seen.merge(merge.seen_of(read))
+            seen.merge(merge.dot_set_of(read))
         return merge.encode(seen, merge.values_by_dot(made))
 
     _changes_by(patch, spoil)
@@ -84,7 +84,7 @@ def forgets_the_slots_that_it_deletes(patch: Patch) -> None:
         seen = DotSet()
         for each in (record, read):
             if each:
-                seen.merge(merge.seen_of(each))
+                seen.merge(merge.dot_set_of(each))
         note = pack_value(dot, clock, 0, NO_PUT_ID, True, b"", b"")
         return merge.update(record or None, seen, note)
 

@@ -9,7 +9,7 @@ from kvorum.config import NodeConfig
 from kvorum.model.cluster.member_status import MemberState, MemberStatus, MemberStatusTable
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.tables import TableSettings
-from kvorum.model.users import Register
+from kvorum.model.users import AclRegister
 from kvorum.protocol.broadcast_queue import BroadcastQueue
 from kvorum.protocol.members.membership import Membership
 from kvorum.protocol.peer_features import PeerFeatures
@@ -46,13 +46,13 @@ class SomeDocuments:
 
     # Tables and users.
 
-    def everything(self) -> tuple[list[TableSettings], list[Register]]:
+    def everything(self) -> tuple[list[TableSettings], list[AclRegister]]:
         return self.known, []
 
     def send_all(self, member: int) -> None:
         self.told.append(member)
 
-    def learn(self, tables: Sequence[TableSettings], users: Sequence[Register]) -> None:
+    def learn(self, tables: Sequence[TableSettings], users: Sequence[AclRegister]) -> None:
         self.learned += [*tables, *users]
 
     def on_synced_with(self, member: int) -> None:

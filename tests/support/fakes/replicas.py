@@ -13,7 +13,7 @@ from kvorum.model.key_hashing import engine_key
 from kvorum.model.quorum import RequestSettings, Resolution
 from kvorum.model.records.causal_context import check_context, context_of_dots, context_of_record
 from kvorum.model.records.hybrid_clock import HybridClock
-from kvorum.model.records.merge import context_after_put, seen_of
+from kvorum.model.records.merge import context_after_put, dot_set_of
 from kvorum.model.records.record import LWW as LWW_RECORD
 from kvorum.model.records.record import check_record, first_record, highest_clock
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record, record_of
@@ -248,7 +248,7 @@ class OneReplica:
 
 def dot_after_a_seen_one(store_id: bytes, record: bytes) -> bytes:
     """Breaks rule 3: an actor of our store that is found in the record is taken for our own."""
-    runs = seen_of(record).runs if record and not record[1] & LWW_RECORD else {}
+    runs = dot_set_of(record).runs if record and not record[1] & LWW_RECORD else {}
     mine = [actor for actor in sorted(runs) if actor[:8] == store_id]
     return make_dot(mine[-1], runs[mine[-1]][-1][1] + 1) if mine else b""
 

@@ -9,7 +9,7 @@ from kvorum.admin.cluster_client import Cluster
 from kvorum.admin.origin_check import required_right
 from kvorum.admin.server import AdminPort
 from kvorum.client.net.addresses import Address
-from kvorum.model.users import EVERYTHING, MONITOR, Level
+from kvorum.model.users import EVERYTHING, MONITOR, AccessLevel
 from kvorum.protocol.request_handlers import RequiredRight
 from tests.support.fakes.admin import ask, standing_node
 from tests.support.fakes.recording import OneNode
@@ -76,19 +76,19 @@ def test_every_answer_forbids_to_load_from_elsewhere_and_to_be_framed() -> None:
 @pytest.mark.parametrize("path", ["/api/key", "/api/explain", "/api/keys", "/api/records"])
 def test_data_is_shown_to_those_who_may_read_its_table(path: str) -> None:
     assert required_right("GET", path, {"table": "carts", "key": "a"}) == RequiredRight(
-        Level.READ, "carts"
+        AccessLevel.READ, "carts"
     )
-    assert required_right("GET", path, {}) == RequiredRight(Level.READ, "default")
+    assert required_right("GET", path, {}) == RequiredRight(AccessLevel.READ, "default")
 
 
 @pytest.mark.parametrize("path", ["/api/key", "/api/delete", "/api/elements"])
 def test_data_is_changed_by_those_who_may_write(path: str) -> None:
-    assert required_right("POST", path, {}) == RequiredRight(Level.WRITE, EVERYTHING)
+    assert required_right("POST", path, {}) == RequiredRight(AccessLevel.WRITE, EVERYTHING)
 
 
 def test_the_rest_is_for_monitoring() -> None:
     assert (
         required_right("GET", "/browse", {})
         == required_right("GET", "/", {})
-        == RequiredRight(Level.READ, MONITOR)
+        == RequiredRight(AccessLevel.READ, MONITOR)
     )

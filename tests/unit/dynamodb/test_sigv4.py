@@ -9,7 +9,7 @@ from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from kvorum.model.users import MONITOR, Level, Register, key_of
+from kvorum.model.users import MONITOR, AccessLevel, AclRegister, key_of
 from kvorum.protocol.connections.authorization import Access
 from tests.support.fakes.dynamodb import DynamoNode, table
 from tests.support.fakes.http_node import FakeTransport
@@ -18,7 +18,7 @@ SECRET = b"secret"
 TABLE = table("carts", "id")
 ITEM = {"TableName": "carts", "Item": {"id": {"S": "a"}}}
 KEY = {"TableName": "carts", "Key": {"id": {"S": "a"}}}
-RIGHTS = {"ann": ("dynamodb.*", Level.ADMIN), "bob": ("dynamodb.carts", Level.READ)}
+RIGHTS = {"ann": ("dynamodb.*", AccessLevel.ADMIN), "bob": ("dynamodb.carts", AccessLevel.READ)}
 
 
 class SecureNode(DynamoNode):
@@ -27,9 +27,10 @@ class SecureNode(DynamoNode):
     def __init__(self) -> None:
         super().__init__()
         node = self.one.node
-        node.tables.learn([], [Register(name, "", 1, 1, 1) for name in RIGHTS])
+        node.tables.learn([], [AclRegister(name, "", 1, 1, 1) for name in RIGHTS])
         node.tables.learn(
-            [], [Register(name, tables, 1, level=level) for name, (tables, level) in RIGHTS.items()]
+            [],
+            [AclRegister(name, tables, 1, level=level) for name, (tables, level) in RIGHTS.items()],
         )
         self.one.env.wall = int(time.time() * 1_000_000)
         self.turns.accepted.access = Access(node, (SECRET,), is_required=True)
@@ -69,7 +70,7 @@ def test_users_do_what_they_may(node: SecureNode) -> None:
     batch = {"RequestItems": {"carts": [{"PutRequest": {"Item": ITEM["Item"]}}]}}
     assert b"AccessDenied" in node.signed("bob.1", "BatchWriteItem", batch).body
     assert b"AccessDenied" in node.signed("bob.1", "ListTables", {}).body
-    node.one.node.tables.learn([], [Register("bob", MONITOR, 1, level=Level.READ)])
+    node.one.node.tables.learn([], [AclRegister("bob", MONITOR, 1, level=AccessLevel.READ)])
     assert node.signed("bob.1", "ListTables", {}).body == b'{"TableNames":["carts"]}'
 
 

@@ -10,15 +10,15 @@ from kvorum.model.tables import (
     TableSettings,
     default_table,
     difference,
-    settings_problem,
+    settings_error,
 )
 
 CARTS = TableSettings("carts", b"carts---", r=2, w=2, version=(100, 1))
 
 
 def test_sound_settings_have_no_problem() -> None:
-    assert settings_problem(CARTS, n=3) == ""
-    assert settings_problem(default_table(2, 2, Durability.ONE), n=3) == ""
+    assert settings_error(CARTS, n=3) == ""
+    assert settings_error(default_table(2, 2, Durability.ONE), n=3) == ""
 
 
 @pytest.mark.parametrize(
@@ -38,7 +38,7 @@ def test_sound_settings_have_no_problem() -> None:
     ],
 )
 def test_bad_settings_are_refused_by_name(changed: dict[str, object], cause: str) -> None:
-    assert cause in settings_problem(replace(CARTS, **changed), n=3)
+    assert cause in settings_error(replace(CARTS, **changed), n=3)
 
 
 def test_creating_again_with_equal_choices_differs_in_nothing() -> None:
@@ -61,11 +61,11 @@ def test_the_resolution_of_an_id_is_never_loosened() -> None:
 def test_tables_in_which_the_last_write_wins_are_known_as_long_as_they_live() -> None:
     latest = replace(CARTS, id=b"latest--", resolution=Resolution.LWW)
     registry = TableRegistry([CARTS, latest, replace(latest, w=1, version=(101, 1))])
-    assert list(registry.clocked) == [latest.id]
+    assert list(registry.timestamp_ordered_ids) == [latest.id]
     registry.merge(replace(latest, dropped=True))
-    assert not registry.clocked
+    assert not registry.timestamp_ordered_ids
     registry = TableRegistry([latest, replace(latest, resolution=Resolution.SIBLINGS)])
-    assert not registry.clocked
+    assert not registry.timestamp_ordered_ids
 
 
 def test_nothing_takes_the_default_table_away() -> None:

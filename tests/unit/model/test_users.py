@@ -9,28 +9,28 @@ from kvorum.model.rate_limits import BYTES, LIMITS, REQUESTS, subject_of
 from kvorum.model.users import (
     EVERYTHING,
     KEYS_MAX,
-    LEAP,
     MONITOR,
+    REMOVAL_SERIAL_GAP,
     USERS_MAX,
-    Level,
-    Register,
+    AccessLevel,
+    AclRegister,
     UserRegistry,
-    register_problem,
+    register_error,
     rights_text,
 )
 
 small = st.integers(0, 3)
-users = st.builds(Register, st.just("u"), st.just(""), small, small, small)
+users = st.builds(AclRegister, st.just("u"), st.just(""), small, small, small)
 rights = st.builds(
-    Register,
+    AclRegister,
     st.just("u"),
     st.sampled_from(["t", "s*"]),
     small,
-    level=st.sampled_from(Level),
+    level=st.sampled_from(AccessLevel),
     version=st.tuples(small, small),
 )
 limits = st.builds(
-    Register,
+    AclRegister,
     st.sampled_from([subject_of(b"table--1"), subject_of(b"table--2")]),
     st.sampled_from(LIMITS),
     last=small,
@@ -38,7 +38,7 @@ limits = st.builds(
 )
 
 
-def known(*registers: Register) -> UserRegistry:
+def known(*registers: AclRegister) -> UserRegistry:
     registry = UserRegistry()
     for register in registers:
         registry.merge(register)
@@ -46,7 +46,7 @@ def known(*registers: Register) -> UserRegistry:
 
 
 @given(st.lists(users | rights | limits, min_size=1, max_size=4))
-def test_every_order_and_repetition_comes_to_the_same(registers: list[Register]) -> None:
+def test_every_order_and_repetition_comes_to_the_same(registers: list[AclRegister]) -> None:
     wanted = known(*registers)
     for order in permutations(registers):
         assert known(*order, *order).all() == wanted.all()
@@ -55,69 +55,71 @@ def test_every_order_and_repetition_comes_to_the_same(registers: list[Register])
 
 
 def test_changes_on_two_sides_of_a_cut_do_not_undo_each_other() -> None:
-    user = Register("u", "", 1, 1, 1)
-    given_to = Register("u", "orders", 1, level=Level.WRITE, version=(1, 1))
-    taken = Register("u", "orders", 1, version=(2, 1))
-    other = Register("u", "carts*", 1, level=Level.READ, version=(9, 2))
+    user = AclRegister("u", "", 1, 1, 1)
+    given_to = AclRegister("u", "orders", 1, level=AccessLevel.WRITE, version=(1, 1))
+    taken = AclRegister("u", "orders", 1, version=(2, 1))
+    other = AclRegister("u", "carts*", 1, level=AccessLevel.READ, version=(9, 2))
     registry = known(user, given_to, other, taken)
     assert registry.rights("u") == [other]
-    assert registry.level("u", "orders") == Level.NONE
-    assert registry.level("u", "carts-1") == Level.READ
+    assert registry.level("u", "orders") == AccessLevel.NONE
+    assert registry.level("u", "carts-1") == AccessLevel.READ
 
 
 def test_an_ended_key_never_comes_back() -> None:
-    first = Register("u", "", 1, 1, 1)
-    ended = Register("u", "", 1, 2, 2)
+    first = AclRegister("u", "", 1, 1, 1)
+    ended = AclRegister("u", "", 1, 2, 2)
     assert known(ended, first).user("u") == ended
-    many = Register("u", "", 1, 1, 9)
+    many = AclRegister("u", "", 1, 1, 9)
     held = known(many, first).user("u")
     assert held.last - held.first + 1 == KEYS_MAX
 
 
 def test_who_was_removed_is_gone_and_comes_back_without_rights() -> None:
-    user = Register("u", "", 1, 1, 1)
-    right = Register("u", EVERYTHING, 1, level=Level.ADMIN, version=(5, 1))
-    base = 1 + LEAP
-    removed = Register("u", "", base, base, base - 1)
-    meanwhile = Register("u", "", 1, 1, 2)  # another key, on the other side of a cut
+    user = AclRegister("u", "", 1, 1, 1)
+    right = AclRegister("u", EVERYTHING, 1, level=AccessLevel.ADMIN, version=(5, 1))
+    base = 1 + REMOVAL_SERIAL_GAP
+    removed = AclRegister("u", "", base, base, base - 1)
+    meanwhile = AclRegister("u", "", 1, 1, 2)  # another key, on the other side of a cut
     registry = known(user, right, removed, meanwhile)
     assert registry.user("u") is None
     assert registry.users() == []
-    assert registry.level("u", "t") == Level.NONE
-    registry.merge(Register("u", "", base, base, base))
+    assert registry.level("u", "t") == AccessLevel.NONE
+    registry.merge(AclRegister("u", "", base, base, base))
     assert registry.users() == ["u"]
     assert registry.rights("u") == []
 
 
 def test_only_who_may_do_everything_may_also_watch() -> None:
     for tables, level, watches in [
-        (EVERYTHING, Level.WRITE, False),
-        (EVERYTHING, Level.ADMIN, True),
+        (EVERYTHING, AccessLevel.WRITE, False),
+        (EVERYTHING, AccessLevel.ADMIN, True),
         (MONITOR, 1, True),
     ]:
-        right = Register("u", tables, 1, level=Level(level))
-        registry = known(Register("u", "", 1, 1, 1), right)
-        assert (registry.level("u", MONITOR) >= Level.READ) == watches
+        right = AclRegister("u", tables, 1, level=AccessLevel(level))
+        registry = known(AclRegister("u", "", 1, 1, 1), right)
+        assert (registry.level("u", MONITOR) >= AccessLevel.READ) == watches
     assert rights_text(registry.rights("u")) == "monitor"
     assert rights_text([]) == "nothing"
 
 
 def test_what_is_no_user_or_table_is_said() -> None:
-    assert register_problem(Register("shop")) == ""
-    assert register_problem(Register(subject_of(b"table--1"), REQUESTS, last=5)) == ""
+    assert register_error(AclRegister("shop")) == ""
+    assert register_error(AclRegister(subject_of(b"table--1"), REQUESTS, last=5)) == ""
     for register in (
-        Register("a.b"),
-        Register("u", "a*b"),
-        Register("u", "", -1),
-        Register(subject_of(b"table--1")),
-        Register(subject_of(b"table--1"), "orders"),
-        Register("@table", BYTES),
+        AclRegister("a.b"),
+        AclRegister("u", "a*b"),
+        AclRegister("u", "", -1),
+        AclRegister(subject_of(b"table--1")),
+        AclRegister(subject_of(b"table--1"), "orders"),
+        AclRegister("@table", BYTES),
     ):
-        assert register_problem(register)
+        assert register_error(register)
 
 
 def test_levels_are_right_however_many_tables_are_asked_about() -> None:
-    registry = known(Register("u", "", 1, 1, 1), Register("u", "t*", 1, level=Level.READ))
+    registry = known(
+        AclRegister("u", "", 1, 1, 1), AclRegister("u", "t*", 1, level=AccessLevel.READ)
+    )
     for number in range(USERS_MAX + 9):
-        assert registry.level("u", f"t{number}") == Level.READ
+        assert registry.level("u", f"t{number}") == AccessLevel.READ
     assert len(registry._levels) <= USERS_MAX + 1

@@ -13,7 +13,7 @@ from kvorum.client.net.credentials import format_connection_url, pem_of, read_ca
 from kvorum.errors import BadRequest, SettingsInvalid
 from kvorum.model.cluster.host_checks import advertised_host_error, is_wildcard
 from kvorum.model.cluster.topology import MEMBER_NAME
-from kvorum.model.users import Register, key_of, register_problem
+from kvorum.model.users import AclRegister, key_of, register_error
 
 CLUSTER_FILE: Final = "cluster.pem"
 # Apple platforms accept at most 825 days, and certificates are backdated by two days to allow for
@@ -231,7 +231,7 @@ def key(
     Use this to configure applications before the cluster runs. The key becomes valid when 'kvorum
     user add' creates the user.
     """
-    if problem := register_problem(Register(name)):
+    if problem := register_error(AclRegister(name)):
         raise SettingsInvalid(problem)
     user = f"{name}.1"
     secret = key_of(read_users_key(file), name, 1)

@@ -38,7 +38,7 @@ from kvorum.dynamodb.store.catalog import DynamoTable
 from kvorum.dynamodb.store.commit_records import resolve_locks
 from kvorum.dynamodb.store.consumed_capacity import CapacityTotals, consumed_capacity_of, read_units
 from kvorum.dynamodb.store.writes import ItemWrite, write_all
-from kvorum.model.users import Level
+from kvorum.model.users import AccessLevel
 
 GETS_MAX: Final = 100
 WRITES_MAX: Final = 25
@@ -150,7 +150,7 @@ def _gets_of(
 ) -> Steps[list[_Get]]:
     """Return the gets that are wanted of one table."""
     projection, nested = checked
-    table = yield from call.api.catalog.find(call, name, Level.READ)
+    table = yield from call.api.catalog.find(call, name, AccessLevel.READ)
     places = [table.schema.key_of(key) for key in wanted.keys]
     table.check_scalars(nested)
     is_consistent = bool(wanted.consistent_read)
@@ -181,7 +181,7 @@ def batch_write_item(call: ApiCall) -> Steps[bytes]:
     asked = [(name, write) for name, writes in request.request_items.items() for write in writes]
     tables = {}
     for name in request.request_items:
-        tables[name] = yield from call.api.catalog.find(call, name, Level.WRITE)
+        tables[name] = yield from call.api.catalog.find(call, name, AccessLevel.WRITE)
 
     def orders() -> list[ItemWrite]:
         return [_order(tables[name], write, totals.options) for name, write in asked]

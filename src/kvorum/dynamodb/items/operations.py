@@ -33,7 +33,7 @@ from kvorum.dynamodb.store.commit_records import resolve_locks
 from kvorum.dynamodb.store.consumed_capacity import consumed_capacity_of, read_units
 from kvorum.dynamodb.store.locks import lock_of
 from kvorum.dynamodb.store.writes import ItemWrite, write_one
-from kvorum.model.users import Level
+from kvorum.model.users import AccessLevel
 
 OPTIONS: Final = (
     "condition_expression", "expected", "conditional_operator", "return_values",
@@ -83,7 +83,7 @@ def get_item(call: ApiCall) -> Steps[bytes]:
     """GetItem."""
     body = call.body
     request, (projection, nested) = yield from call.compute(body, partial(_checked_get, body))
-    table = yield from call.api.catalog.find(call, request.table_name, Level.READ)
+    table = yield from call.api.catalog.find(call, request.table_name, AccessLevel.READ)
     place = table.schema.key_of(request.key)
     table.check_scalars(nested)
     (found,) = yield from call.send_all([call.get_request(table.id, place)])
@@ -163,7 +163,7 @@ def write_item(call: ApiCall, kind: type[request_types.Write]) -> Steps[bytes]:
     """Carry out the write that the body of a call stands for."""
     body = call.body
     request, meaning = yield from call.compute(body, partial(_checked, kind, body))
-    table = yield from call.api.catalog.find(call, request.table_name, Level.WRITE)
+    table = yield from call.api.catalog.find(call, request.table_name, AccessLevel.WRITE)
     write = yield from call.compute(body, partial(write_of, table, request, meaning))
     return (yield from write_one(call, write))
 

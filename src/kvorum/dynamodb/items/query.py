@@ -49,7 +49,7 @@ from kvorum.dynamodb.store.table_scan import ring_segment_start, walk_ring
 from kvorum.dynamodb.tables.backfill import index_of
 from kvorum.features.atomic.leader_scan import LeaderScanResult, decode_scan_result
 from kvorum.model.key_hashing import SORT_KEY_OFFSET
-from kvorum.model.users import Level
+from kvorum.model.users import AccessLevel
 from kvorum.protocol.requests.range_chunks import end_of_key
 
 PAGE_BYTES_MAX: Final = 1 << 20
@@ -308,7 +308,7 @@ def query(call: ApiCall) -> Steps[bytes]:
     start, places, condition, wanted, projection = checked
     assert condition is not None
     table = yield from call.api.catalog.find(
-        call, request.table_name, Level.READ, request.index_name
+        call, request.table_name, AccessLevel.READ, request.index_name
     )
     index = yield from _index_of(call, request, table)
     schema = table.schema if index is None else index.schema
@@ -401,7 +401,7 @@ def scan(call: ApiCall) -> Steps[bytes]:
     start, places, _, wanted, projection = checked
     low, high = _segment(request)
     table = yield from call.api.catalog.find(
-        call, request.table_name, Level.READ, request.index_name
+        call, request.table_name, AccessLevel.READ, request.index_name
     )
     index = yield from _index_of(call, request, table)
     _check_projected(request, index, wanted, projection)

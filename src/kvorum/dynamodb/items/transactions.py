@@ -51,7 +51,7 @@ from kvorum.dynamodb.store.index_maintenance import StorageKey
 from kvorum.dynamodb.store.locks import ABORTED, COMMITTED
 from kvorum.dynamodb.store.writes import ItemWrite, PendingWrite, release_claims, run_writes
 from kvorum.features.atomic.feature import AtomicTables
-from kvorum.model.users import Level
+from kvorum.model.users import AccessLevel
 
 FACTOR: Final = 2  # what transactions cost, compared to other reads and writes
 BYTES_MAX: Final = 4 << 20
@@ -228,7 +228,7 @@ def _writes(
     failures: list[Failure | None] = []
     places: set[tuple[bytes, bytes, bytes]] = set()
     for request, meaning, only_checks in checked:
-        table = yield from call.api.catalog.find(call, request.table_name, Level.WRITE)
+        table = yield from call.api.catalog.find(call, request.table_name, AccessLevel.WRITE)
         asked = msgspec.structs.replace(request, **options) if options else request
         try:
             write = write_of(table, asked, meaning)
@@ -340,7 +340,7 @@ def transact_get_items(call: ApiCall) -> Steps[bytes]:
         projections.append(projection_of(get, places))
         if get.projection_expression is not None:
             places.check_all_used()
-        table = yield from call.api.catalog.find(call, get.table_name, Level.READ)
+        table = yield from call.api.catalog.find(call, get.table_name, AccessLevel.READ)
         try:
             place = table.schema.key_of(key)
         except Failure as failure:

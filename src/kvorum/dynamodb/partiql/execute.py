@@ -34,7 +34,7 @@ from kvorum.dynamodb.schema.request_validation import decode
 from kvorum.dynamodb.store.catalog import DynamoTable
 from kvorum.dynamodb.store.consumed_capacity import CapacityTotals
 from kvorum.dynamodb.tables.backfill import index_of
-from kvorum.model.users import Level
+from kvorum.model.users import AccessLevel
 
 WRITES: Final[dict[str, type[Write]]] = {
     "INSERT": PutItem,
@@ -58,7 +58,7 @@ def execute_statement(call: ApiCall) -> Steps[bytes]:
     if statement.kind == "EXISTS":
         raise invalid(NO_CONDITION)
     table = yield from call.api.catalog.find(
-        call, statement.table, Level.READ, statement.index_name
+        call, statement.table, AccessLevel.READ, statement.index_name
     )
     if statement.kind == "SELECT":
         return encode((yield from _select(call, request, statement, table)))
@@ -325,7 +325,7 @@ def _check_items_differ(call: ApiCall, statements: Sequence[Statement | Failure]
     for statement in statements:
         try:
             if isinstance(statement, Statement):
-                table = yield from call.api.catalog.find(call, statement.table, Level.READ)
+                table = yield from call.api.catalog.find(call, statement.table, AccessLevel.READ)
                 schema = table.schema
                 if statement.item is not None:
                     places.append((table.id, schema.key_in(statement.item)))
@@ -343,7 +343,7 @@ def _single(
 ) -> Steps[Item | None]:
     """Return the item that a statement of a batch reads, or that its write returns."""
     wanted = totals.options.get("return_consumed_capacity")
-    table = yield from call.api.catalog.find(call, statement.table, Level.READ)
+    table = yield from call.api.catalog.find(call, statement.table, AccessLevel.READ)
     if statement.kind == "EXISTS":
         raise invalid(NO_CONDITION)
     if statement.kind != "SELECT":
@@ -386,7 +386,7 @@ def execute_transaction(call: ApiCall) -> Steps[bytes]:
                 f"Validation failed in TransactStatements[{number}]: RETURNING clause is not"
                 " supported in ExecuteTransaction."
             )
-        table = yield from call.api.catalog.find(call, statement.table, Level.READ)
+        table = yield from call.api.catalog.find(call, statement.table, AccessLevel.READ)
         statements.append(statement)
         if statement.kind == "SELECT":
             get = {"TableName": table.name, "Key": statement.key(table.schema.names)}

@@ -30,7 +30,7 @@ from kvorum.dynamodb.store.lineage import (
 from kvorum.dynamodb.store.log_reader import log_ends
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.leader_scan import decode_scan_result
-from kvorum.model.users import MONITOR, Level
+from kvorum.model.users import MONITOR, AccessLevel
 from kvorum.protocol.requests.range_chunks import end_of_key
 from kvorum.server.node_driver import NodeDriver
 from kvorum.wire.messages import TableAnswer, TableCreate, TableDrop
@@ -288,7 +288,7 @@ class Catalog:
         self,
         call: ApiCall,
         name: str,
-        level: Level,
+        level: AccessLevel,
         index_name: str | None = None,
         stream: str | None = None,
     ) -> Steps[DynamoTable]:
@@ -358,7 +358,7 @@ class Catalog:
         return (yield from self._ensure_storage_table(call, CATALOG))
 
     def read(
-        self, call: ApiCall, name: str, level: Level
+        self, call: ApiCall, name: str, level: AccessLevel
     ) -> Steps[tuple[bytes | None, TableRecord | None]]:
         """Return a table's description, both encoded and decoded, or two Nones if missing.
 
@@ -489,7 +489,7 @@ class Catalog:
         self,
         call: ApiCall,
         name: str,
-        level: Level,
+        level: AccessLevel,
         changed: Callable[[TableRecord], TableRecord],
         is_repeatable: bool = False,
     ) -> Steps[TableRecord]:
@@ -530,7 +530,7 @@ class Catalog:
 
     def records(self, call: ApiCall, after: str, count: int) -> Steps[list[TableRecord]]:
         """Return up to ``count`` table descriptions in name order, starting after ``after``."""
-        call.check(Level.READ, MONITOR)
+        call.check(AccessLevel.READ, MONITOR)
         settings = self._node.registry.by_name(CATALOG)
         if settings is None:
             return []

@@ -27,7 +27,7 @@ from kvorum.dynamodb.tables.deleted_tables import find_deleted_table, list_delet
 from kvorum.dynamodb.tables.index_definitions import described_keys
 from kvorum.dynamodb.tables.operations import arn_of
 from kvorum.dynamodb.tables.stream_specification import readable_streams
-from kvorum.model.users import Level
+from kvorum.model.users import AccessLevel
 
 LISTED_MAX: Final = 100  # Maximum number of streams or shards in one response.
 TABLES_PER_READ: Final = 100  # Number of table descriptions that are read at a time.
@@ -112,7 +112,7 @@ def _not_found(why: str) -> Failure:
 def _find(call: ApiCall, name: str, label: str) -> Steps[tuple[DynamoTable, StreamRecord]]:
     """Return a stream and its table, which may be deleted. Raises ``Failure`` if not found."""
     try:
-        table = yield from call.api.catalog.find(call, name, Level.READ, stream=label)
+        table = yield from call.api.catalog.find(call, name, AccessLevel.READ, stream=label)
         for stream in readable_streams(table.streams, call.connection.turns.env.wall):
             if stream.label == label:
                 return table, stream
@@ -197,7 +197,7 @@ def list_streams(call: ApiCall) -> Steps[bytes]:
     records: list[TableRecord] = []
     wanted = None if request.table_name is None else table_named(request.table_name)
     if wanted or after[0]:  # The table at which the previous page ended may have more streams.
-        _, record = yield from catalog.read(call, wanted or after[0], Level.READ)
+        _, record = yield from catalog.read(call, wanted or after[0], AccessLevel.READ)
         records = [] if record is None else [record]
     streams = _stream_summaries(call, records, after)
     name = after[0]

@@ -44,7 +44,7 @@ from kvorum.dynamodb.store.table_scan import ring_segment_start, walk_ring
 from kvorum.dynamodb.store.writes import ItemWrite, write_all
 from kvorum.dynamodb.tables.index_repair import Claim, remove_orphans, restore_claims
 from kvorum.features.atomic.leader_scan import LeaderScanResult
-from kvorum.model.users import Level
+from kvorum.model.users import AccessLevel
 
 STEP_DURATION_US: Final = 2_000_000  # The duration of one backfill step.
 INDEX_WAIT_US: Final = 20_000_000  # How long a read waits for an incomplete index.
@@ -70,7 +70,7 @@ def index_of(call: ApiCall, table: DynamoTable, name: str) -> Steps[SecondaryInd
     call.api.backfills.schedule(table.name)
     deadline = env.now + INDEX_WAIT_US
     while True:
-        _, record = yield from catalog.read(call, table.name, Level.READ)
+        _, record = yield from catalog.read(call, table.name, AccessLevel.READ)
         if record is None:
             raise not_found()
         if _is_readable(record, name) or catalog.size_of(record.stored_in)[0] >= LARGE_TABLE_ITEMS:
@@ -154,7 +154,7 @@ def run_step(call: ApiCall, record: TableRecord, duration: int) -> Steps[TableRe
             return stored if is_overtaken else _with_progress_of(advanced, stored)
 
         saved = yield from call.api.catalog.update(
-            call, record.name, Level.READ, with_progress, is_repeatable=True
+            call, record.name, AccessLevel.READ, with_progress, is_repeatable=True
         )
     return None if is_overtaken else saved
 

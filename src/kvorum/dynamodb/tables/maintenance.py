@@ -14,7 +14,7 @@ from kvorum.dynamodb.server_state import ApiServerState
 from kvorum.dynamodb.store.lineage import Lineage
 from kvorum.dynamodb.tables import backfill
 from kvorum.features.atomic.feature import AtomicTables
-from kvorum.model.users import Level
+from kvorum.model.users import AccessLevel
 
 TICK_SECONDS: Final = 1.0  # Each tick starts a round, unless the previous round is still running.
 POLL_INTERVAL_US: Final = 5_000_000  # Interval between reads of all table descriptions.
@@ -118,7 +118,7 @@ class Maintenance:
         self._progress.setdefault(name, None)  # Keeps polls going, in case this step fails.
         # An update without changes stores the current lineage.
         record = yield from catalog.update(
-            call, name, Level.READ, lambda stored: stored, is_repeatable=True
+            call, name, AccessLevel.READ, lambda stored: stored, is_repeatable=True
         )
         if backfill.is_due(call, record):
             advanced = yield from backfill.run_step(call, record, backfill.STEP_DURATION_US)

@@ -42,7 +42,7 @@ from kvorum.dynamodb.tables.throughput import (
     updated_warm_throughput,
     with_provisioned_throughput,
 )
-from kvorum.model.users import Level
+from kvorum.model.users import AccessLevel
 
 T = TypeVar("T", bound=request_types.Shape)
 TableRequestT = TypeVar("TableRequestT", CreateTable, UpdateTable)
@@ -274,7 +274,7 @@ def create_table(call: ApiCall) -> Steps[bytes]:
     definitions = _types_of_keys(request.attribute_definitions or [], keys, indexes)
     tags = with_tags({}, request.tags or [])
     catalog = call.api.catalog
-    _, record = yield from catalog.read(call, name, Level.ADMIN)
+    _, record = yield from catalog.read(call, name, AccessLevel.ADMIN)
     if record is not None and not call.is_retry:
         raise _already_exists(name)
     if record is None:
@@ -327,7 +327,7 @@ def delete_table(call: ApiCall) -> Steps[bytes]:
 
 
 def _delete(call: ApiCall, name: str) -> Steps[bytes]:
-    stored, record = yield from call.api.catalog.read(call, name, Level.ADMIN)
+    stored, record = yield from call.api.catalog.read(call, name, AccessLevel.ADMIN)
     if record is None:
         raise not_found(name)
     if record.is_protected:
@@ -378,7 +378,7 @@ def update_table(call: ApiCall) -> Steps[bytes]:
             updated = with_stream(call, updated, request.stream_specification, ends)
         return updated
 
-    stored, old = yield from call.api.catalog.read(call, name, Level.ADMIN)
+    stored, old = yield from call.api.catalog.read(call, name, AccessLevel.ADMIN)
     if stored is None or old is None:
         raise not_found(name)
     if any(update.update is None for update in request.global_secondary_index_updates or ()):
@@ -429,13 +429,13 @@ def change(
     call: ApiCall, name: str, changed: Callable[[TableRecord], TableRecord]
 ) -> Steps[TableRecord]:
     """Update a table's description, which needs admin rights, and return it. Raises ``Failure``."""
-    return (yield from call.api.catalog.update(call, name, Level.ADMIN, changed))
+    return (yield from call.api.catalog.update(call, name, AccessLevel.ADMIN, changed))
 
 
 def _requested_table(call: ApiCall) -> Steps[TableRecord]:
     """Return the description of the table that a request names. Raises ``Failure``."""
     name = checked_name((yield from read(call, NamedTable)).table_name)
-    _, record = yield from call.api.catalog.read(call, name, Level.READ)
+    _, record = yield from call.api.catalog.read(call, name, AccessLevel.READ)
     if record is None:
         raise not_found(name)
     return record

@@ -13,7 +13,7 @@ from kvorum.dynamodb.schema import request_types
 from kvorum.dynamodb.schema.request_validation import decode
 from kvorum.dynamodb.store.catalog import TableRecord
 from kvorum.dynamodb.tables.operations import change, with_tags
-from kvorum.model.users import Level
+from kvorum.model.users import AccessLevel
 
 _ARN: Final = re.compile(r"arn:aws[a-z-]*:dynamodb:[a-z0-9-]+:[0-9]+:table/([A-Za-z0-9_.-]{3,255})")
 
@@ -74,7 +74,7 @@ def list_tags_of_resource(call: ApiCall) -> Steps[bytes]:
     """ListTagsOfResource: return all tags of a table."""
     request = decode(request_types.ListTagsOfResource, call.body)
     _, record = yield from call.api.catalog.read(
-        call, table_name_in_arn(request.resource_arn), Level.READ
+        call, table_name_in_arn(request.resource_arn), AccessLevel.READ
     )
     if record is None:
         raise _missing(request.resource_arn)

@@ -18,7 +18,7 @@ from kvorum.dynamodb.schema.request_validation import decode
 from kvorum.dynamodb.store.catalog import TableRecord, not_found
 from kvorum.dynamodb.tables.operations import change, checked_name
 from kvorum.dynamodb.tables.tags import table_name_in_arn
-from kvorum.model.users import MONITOR, Level
+from kvorum.model.users import MONITOR, AccessLevel
 
 RECOVERY_DAYS: Final = 35  # The default point-in-time recovery period.
 NO_BACKUPS_MESSAGE: Final = (
@@ -31,7 +31,7 @@ def _record(
 ) -> Steps[TableRecord]:
     """Return a table's description, or raise the ``Failure`` named by ``missing``."""
     name = checked_name(table_name)
-    _, record = yield from call.api.catalog.read(call, name, Level.READ)
+    _, record = yield from call.api.catalog.read(call, name, AccessLevel.READ)
     if record is None:
         raise not_found(name) if missing == RESOURCE_NOT_FOUND else _no_table(name)
     return record
@@ -99,7 +99,7 @@ def _empty_list(member: str) -> Operation:
 
     def listed(call: ApiCall) -> Steps[bytes]:
         yield from ()
-        call.check(Level.READ, MONITOR)
+        call.check(AccessLevel.READ, MONITOR)
         return encode({member: []})
 
     return listed

@@ -70,7 +70,7 @@ def accusation(current: MemberStatus, state: MemberState, by: int) -> MemberStat
     return msgspec.structs.replace(current, state=state, by=by)
 
 
-def refuted(own: MemberStatus, received: MemberStatus) -> MemberStatus | None:
+def make_refutation(own: MemberStatus, received: MemberStatus) -> MemberStatus | None:
     """Return the status with which a member refutes ``received``, or None if there is no need."""
     if received.incarnation < own.incarnation or (
         received.incarnation == own.incarnation

@@ -61,7 +61,8 @@ def rebalance(
     index = {member: position for position, member in enumerate(ids)}
     owners = [[index.get(owner, -1) for owner in placed.owners] for placed in present]
     previous_holders = [
-        [index[each] for each in member_list if each in index] for member_list in copies
+        [index[member_id] for member_id in member_list if member_id in index]
+        for member_list in copies
     ]
     mover = _OwnerPlanner(staying, n, owners, previous_holders)
     mover.move()
@@ -69,7 +70,10 @@ def rebalance(
     if present[0].owners:
         _balance_first_owners(mover.owners, mover.targets)
     fallback_count = min(LISTED_FALLBACKS, max(0, len(ids) - n))
-    lists = [[index[each] for each in placed.fallbacks if each in index] for placed in present]
+    lists = [
+        [index[member_id] for member_id in placed.fallbacks if member_id in index]
+        for placed in present
+    ]
     if fallback_count:
         fair = fair_shares(staying, n, len(present) * FIXED_POINT_ONE)
         FallbackPlanner(
@@ -79,7 +83,8 @@ def rebalance(
         lists = [[] for _ in present]
     return [
         PartitionPlacement(
-            tuple([ids[owner] for owner in member_list]), tuple([ids[each] for each in fallbacks])
+            tuple([ids[owner] for owner in member_list]),
+            tuple([ids[member_id] for member_id in fallbacks]),
         )
         for member_list, fallbacks in zip(mover.owners, lists, strict=True)
     ]

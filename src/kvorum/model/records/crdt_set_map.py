@@ -20,7 +20,7 @@ from typing import Final
 
 from kvorum.model.binary import Unpack
 from kvorum.model.quorum import Resolution
-from kvorum.model.records.merge import merge, seen_of
+from kvorum.model.records.merge import dot_set_of, merge
 from kvorum.model.records.record import (
     EXPIRES,
     HAS_TOMBSTONE,
@@ -135,7 +135,7 @@ def apply_element_change(
     """
     if read and read != record:
         record = merge(record, read) if record else read
-    seen = seen_of(record) if record else DotSet()
+    seen = dot_set_of(record) if record else DotSet()
     head = _pack_times(clock, expiry) + put_id
     new: list[bytes] = []
     last = dot

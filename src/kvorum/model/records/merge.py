@@ -34,7 +34,7 @@ from kvorum.model.records.version_vector import DOT_BYTES, DotSet
 DATA_DROPPED_FLAGS: Final = EXPIRES | HAS_TOMBSTONE
 
 
-def seen_of(record: bytes) -> DotSet:
+def dot_set_of(record: bytes) -> DotSet:
     """Return the set of dots that a record has seen."""
     _, _, entry_count, run_count, _ = head_of(record)
     return DotSet.decode(record, HEAD_BYTES, entry_count, run_count)
@@ -63,7 +63,7 @@ def merge(left: bytes, right: bytes) -> bytes:
         if order_of(left) == order_of(right):
             return right if left[1] & HAS_TOMBSTONE else left
         return left if order_of(left) > order_of(right) else right
-    left_seen, right_seen = seen_of(left), seen_of(right)
+    left_seen, right_seen = dot_set_of(left), dot_set_of(right)
     left_values, right_values = values_by_dot(left), values_by_dot(right)
     values: dict[bytes, bytes] = {}
     for dot, value in left_values.items():
@@ -88,7 +88,7 @@ def update(record: bytes | None, context: DotSet | None, value: bytes) -> bytes:
     remain as siblings. The context may also be newer. The record then learns of dots whose values
     it never had, and ignores those values if they arrive later.
     """
-    seen = DotSet() if record is None else seen_of(record)
+    seen = DotSet() if record is None else dot_set_of(record)
     values = {} if record is None else values_by_dot(record)
     if context is not None:
         values = {dot: sibling for dot, sibling in values.items() if not context.covers(dot)}
@@ -114,7 +114,7 @@ def has_seen_write(record: bytes, dot: bytes, clock: int) -> bool:
     """
     if record_flags(record, 0) & LWW:
         return order_of(record) >= (clock, dot)
-    return seen_of(record).covers(dot)
+    return dot_set_of(record).covers(dot)
 
 
 def context_after_put(record: bytes, dot: bytes) -> DotSet:
@@ -125,7 +125,7 @@ def context_after_put(record: bytes, dot: bytes) -> DotSet:
     of all values that were already replaced. Including replaced values is harmless, and keeps the
     context small.
     """
-    return seen_of(record).without([other for other in values_by_dot(record) if other != dot])
+    return dot_set_of(record).without([other for other in values_by_dot(record) if other != dot])
 
 
 def visible_values(record: bytes, now: int) -> list[Value]:

@@ -7,7 +7,7 @@ The decision to remove them is made in a reap round, in which all nodes of the p
 from typing import Final
 
 from kvorum.model.records.crdt_counter import is_cleared
-from kvorum.model.records.merge import encode, seen_of, values_by_dot
+from kvorum.model.records.merge import dot_set_of, encode, values_by_dot
 from kvorum.model.records.record import LWW, Value, highest_clock, record_flags, split_values
 from kvorum.model.records.version_vector import ACTOR_BYTES
 
@@ -54,14 +54,14 @@ def retired_actors(record: bytes, local_actors: dict[bytes, None]) -> list[bytes
     actors_with_values = {dot[:ACTOR_BYTES] for dot in values_by_dot(record)}
     return [
         actor
-        for actor in sorted(seen_of(record).runs)
+        for actor in sorted(dot_set_of(record).runs)
         if actor not in local_actors and actor not in actors_with_values
     ]
 
 
 def without_actors(record: bytes, actors: list[bytes]) -> bytes:
     """Remove these actors from the record's set of dots, except those that still have a value."""
-    seen = seen_of(record)
+    seen = dot_set_of(record)
     values = values_by_dot(record)
     actors_with_values = {dot[:ACTOR_BYTES] for dot in values}
     for actor in actors:

@@ -15,7 +15,15 @@ from typing import Any, Final, NamedTuple
 
 from kvorum.errors import NOT_ALLOWED, NotAllowed, Refused, Throttled
 from kvorum.model.rate_limits import LIMITS
-from kvorum.model.users import EVERYTHING, MONITOR, OWNER, Level, key_of, login_of, rights_text
+from kvorum.model.users import (
+    EVERYTHING,
+    MONITOR,
+    OWNER,
+    AccessLevel,
+    key_of,
+    parse_key_name,
+    rights_text,
+)
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.node import Node
 from kvorum.protocol.outcomes import count_refusal
@@ -35,7 +43,7 @@ from kvorum.wire.framing import CONTROL, GET, PUT
 from kvorum.wire.messages.users import UserChange, UserList
 
 # A put of a complete record, with its version metadata, requires the admin level instead.
-LEVEL_OF: Final = {GET: Level.READ, PUT: Level.WRITE}
+LEVEL_OF: Final = {GET: AccessLevel.READ, PUT: AccessLevel.WRITE}
 ALLOWED_CACHE_MAX: Final = 10_000
 NO_LOGIN: Final = (
     "this cluster requires credentials. Set KVORUM_NODES to the connection URL that kvorum user "
@@ -127,7 +135,7 @@ class Access:
         ``proves`` is called with each key that the user could have, and returns whether the client
         has shown that it knows that key.
         """
-        user, serial = login_of(name)
+        user, serial = parse_key_name(name)
         caller: Caller | None = None
         for number, secret in self._secrets.items():
             if proves(key_of(secret, user, serial)):
@@ -159,11 +167,11 @@ class Access:
         if caller.secret != self._newest:
             self._report_old_key(caller)
         registry = self._users
-        if need.level == Level.NONE or registry.level(caller.user, need.tables) >= need.level:
+        if need.level == AccessLevel.NONE or registry.level(caller.user, need.tables) >= need.level:
             return ""
         rights = rights_text(registry.rights(caller.user))
         # A user with read access may be told whether the table exists.
-        can_read = registry.level(caller.user, need.tables) >= Level.READ
+        can_read = registry.level(caller.user, need.tables) >= AccessLevel.READ
         wanted = f"{need.level.name.lower()} {need.tables}"
         tables = f"'{need.tables}'" if "*" in need.tables else need.tables
         option = f"--{need.level.name.lower()} {tables}"
@@ -172,7 +180,11 @@ class Access:
         self._node.env.counters.not_allowed += 1
         self._node.env.report("not_allowed", user=caller.user, wanted=wanted)
         advice = f"kvorum user set {caller.user} {option}"
-        if can_read and need.level == Level.ADMIN and self._tables.by_name(need.tables) is None:
+        if (
+            can_read
+            and need.level == AccessLevel.ADMIN
+            and self._tables.by_name(need.tables) is None
+        ):
             advice = f"kvorum table create {tables}; or {advice}"
         return (
             f"user {caller.user} is not allowed to {wanted} (allowed: {rights}). An "
@@ -243,7 +255,7 @@ class Access:
         request = (caller, kind, name)
         if request in self._allowed_cache:
             return True
-        level = LEVEL_OF.get(kind, Level.ADMIN)
+        level = LEVEL_OF.get(kind, AccessLevel.ADMIN)
         text = self.refusal(caller, RequiredRight(level, name) if name else NO_RIGHT)
         if text:
             number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
@@ -270,7 +282,7 @@ class Access:
                 client.refuse(number, NotAllowed(text))
                 return False
         handler = self._node.request_handlers.get(type(message))
-        if handler is not None and handler.is_change and needs[0].level > Level.READ:
+        if handler is not None and handler.is_change and needs[0].level > AccessLevel.READ:
             what = f"{type(message).__name__} {getattr(message, 'what', '')}".rstrip()
             self.log_change(caller, what, getattr(message, "name", ""))
         if self._limits.is_counted(message):

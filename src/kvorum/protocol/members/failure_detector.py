@@ -27,7 +27,12 @@ member is probed by as many neighbors as it probes, so it is probed as often as 
 from functools import partial
 from typing import Final, NamedTuple
 
-from kvorum.model.cluster.member_status import MemberState, MemberStatus, accusation, refuted
+from kvorum.model.cluster.member_status import (
+    MemberState,
+    MemberStatus,
+    accusation,
+    make_refutation,
+)
 from kvorum.protocol.core import Core
 from kvorum.protocol.members.gossip import Gossip
 from kvorum.wire.messages.gossip import Probe, ProbeAck, ProbeNack, ProbeRelayed, ProbeRequest
@@ -432,7 +437,7 @@ class FailureDetector:
     def on_belief_about_self(self, heard: MemberStatus) -> None:
         """Refute a wrong belief about this node by increasing its incarnation number."""
         own = self._gossip.own
-        refutation = refuted(own, heard)
+        refutation = make_refutation(own, heard)
         if refutation is None:
             return
         if heard.state != MemberState.ALIVE:

@@ -23,15 +23,15 @@ from kvorum.model.rate_limits import limit_error, limit_text, subject_of
 from kvorum.model.tables import (
     DEFAULT_TABLE,
     DEFAULT_TABLE_ID,
-    FIXED,
-    FIXED_TEXT,
+    FIXED_FOR_ATOMIC,
+    FIXED_FOR_ATOMIC_TEXT,
     MAX_ELEMENTS,
     TableSettings,
     difference,
-    settings_problem,
+    settings_error,
     with_options,
 )
-from kvorum.model.users import Register, UserRegistry, register_problem
+from kvorum.model.users import AclRegister, UserRegistry, register_error
 from kvorum.protocol.background_scheduler import BackgroundScheduler
 from kvorum.protocol.clock_monitor import ClockLease
 from kvorum.protocol.environment import ClientChannel
@@ -68,7 +68,7 @@ ROWS_PER_READ: Final = 10_000  # Number of settings that are read at a time when
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(TableSettings).decode
-_decode_register = msgspec.msgpack.Decoder(Register).decode
+_decode_register = msgspec.msgpack.Decoder(AclRegister).decode
 
 
 class _PendingChange:
@@ -194,11 +194,11 @@ class Tables:
             raise UnknownTable(no_table(table_id))
         return settings
 
-    def everything(self) -> tuple[list[TableSettings], list[Register]]:
+    def everything(self) -> tuple[list[TableSettings], list[AclRegister]]:
         """Return all tables and users, including dropped tables and removed users."""
         return self._registry.all_settings(), self.users.all()
 
-    def next_version(self, current: TableSettings | Register | None) -> tuple[int, int]:
+    def next_version(self, current: TableSettings | AclRegister | None) -> tuple[int, int]:
         """Return a version for a change by this node that is higher than the version of
         ``current``.
         """
@@ -244,11 +244,11 @@ class Tables:
         table_stats = self._records.table_stats
         return TablesUpdated(update.number, table_stats.sizes(), table_stats.is_estimate)
 
-    def learn(self, tables: Sequence[TableSettings], users: Sequence[Register] = ()) -> None:
+    def learn(self, tables: Sequence[TableSettings], users: Sequence[AclRegister] = ()) -> None:
         """Merge table settings and user records, and store and broadcast those that are new."""
         shared = self._shared
         for settings in tables:
-            problem = settings_problem(settings, shared.ring.n)
+            problem = settings_error(settings, shared.ring.n)
             if problem:
                 # Invalid settings must not be stored, because they would make every request for the
                 # table fail, and the next start too.
@@ -256,7 +256,7 @@ class Tables:
             elif self._adopt(settings):
                 shared.env.report("table_learned", table=settings.name, dropped=settings.dropped)
         for register in users:
-            problem = register_problem(register)
+            problem = register_error(register)
             if problem:
                 shared.env.report("user_refused", reason=problem)
             elif self.users.merge(register):
@@ -286,7 +286,7 @@ class Tables:
         """Whether any client is waiting for a change or for the list of tables."""
         return bool(self._changes or self._awaiting or self.counting.busy)
 
-    def limits_of(self, tables: Sequence[TableSettings]) -> list[Register]:
+    def limits_of(self, tables: Sequence[TableSettings]) -> list[AclRegister]:
         """Return the rate limits of these tables."""
         limited = [table.id for table in tables if table.id in self.users.limited_tables]
         return [limit for table_id in limited for limit in self.users.limits(subject_of(table_id))]
@@ -515,18 +515,18 @@ class Tables:
         limits = [(limit.tables, 0) for limit in self.limits_of([current])]
         self._change(client, drop.request, settings, self._new_limits(current.id, limits))
 
-    def _new_limits(self, table_id: bytes, wanted: list[tuple[str, int]]) -> list[Register]:
+    def _new_limits(self, table_id: bytes, wanted: list[tuple[str, int]]) -> list[AclRegister]:
         """Return new versions of a table's rate limits.
 
         Raises ``BadRequest`` if a limit is invalid.
         """
-        limits: list[Register] = []
+        limits: list[AclRegister] = []
         for kind, limit in wanted:
             if problem := limit_error(kind, limit):
                 raise BadRequest(problem)
             subject = subject_of(table_id)
             version = self.next_version(self.users.right(subject, kind))
-            limits.append(Register(subject, kind, last=limit, version=version))
+            limits.append(AclRegister(subject, kind, last=limit, version=version))
         return limits
 
     def _limit_differences(self, table_id: bytes, wanted: list[tuple[str, int]]) -> str:
@@ -547,10 +547,10 @@ class Tables:
         client: ClientChannel,
         request: int,
         settings: TableSettings,
-        limits: Sequence[Register] = (),
+        limits: Sequence[AclRegister] = (),
     ) -> None:
         """Validate and store new settings and limits, and send them to all members."""
-        problem = settings_problem(settings, self._shared.ring.n)
+        problem = settings_error(settings, self._shared.ring.n)
         current = self._registry.by_id(settings.id)
         wanted = settings.max_record_bytes
         # The current value stays valid, because it may have been set on a node that allows larger
@@ -591,7 +591,7 @@ class Tables:
         self,
         client: ClientChannel,
         tables: list[TableSettings],
-        users: Sequence[Register],
+        users: Sequence[AclRegister],
         respond: Callable[[list[int]], Message],
     ) -> None:
         """Send a local change to all members, and respond to the client once they have confirmed
@@ -655,10 +655,10 @@ def _check_fixed(table: TableSettings, wanted: TableSettings, specified: Contain
     """Raise ``BadRequest`` if the client tries to change a setting that is fixed
     for atomic tables.
     """
-    fixed = [name for name in FIXED if name in specified]
+    fixed = [name for name in FIXED_FOR_ATOMIC if name in specified]
     differences = [name for name in fixed if getattr(table, name) != getattr(wanted, name)]
     if differences:
-        raise BadRequest(f"{' and '.join(differences)}: {FIXED_TEXT}")
+        raise BadRequest(f"{' and '.join(differences)}: {FIXED_FOR_ATOMIC_TEXT}")
 
 
 def _name_error(name: str) -> str:

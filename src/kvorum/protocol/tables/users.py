@@ -9,10 +9,10 @@ from kvorum.model.rate_limits import LIMITS
 from kvorum.model.users import (
     KEYS_MAX,
     USERS_MAX,
-    Level,
-    Register,
+    AccessLevel,
+    AclRegister,
     key_of,
-    register_problem,
+    register_error,
     removal_of,
     rights_text,
     secret_id_of,
@@ -42,7 +42,7 @@ def handle_backup_request(
         return
     tables.check_writable()
     for register in message.registers:
-        if problem := register_problem(register):
+        if problem := register_error(register):
             raise BadRequest(problem)
     tables.learn([], message.registers)
     tables.replicate(client, [], message.registers, partial(UserAnswer, request, []))
@@ -81,7 +81,7 @@ class Accounts:
         tables.replicate(client, [], changed, respond)
 
     def _response(
-        self, request: int, changed: Register, key: str, ca: bytes, unreached: list[int]
+        self, request: int, changed: AclRegister, key: str, ca: bytes, unreached: list[int]
     ) -> UserAnswer:
         """Return a response with the user's current state, in which the new key is the latest."""
         records = self._described([changed.user])
@@ -93,13 +93,13 @@ class Accounts:
                 records[0] = msgspec.structs.replace(records[0], last=changed.last)
         return UserAnswer(request, records, unreached, key, ca)
 
-    def _described(self, names: list[str]) -> list[Register]:
+    def _described(self, names: list[str]) -> list[AclRegister]:
         """Return the record of each user, followed by the records of that user's rights."""
         registry = self._tables.users
         users = [user for name in names if (user := registry.user(name)) is not None]
         return [record for user in users for record in (user, *registry.rights(user.user))]
 
-    def _changed(self, change: UserChange) -> list[Register]:
+    def _changed(self, change: UserChange) -> list[AclRegister]:
         """Return the records that a change creates.
 
         If the user's own record is included, it is first.
@@ -116,7 +116,7 @@ class Accounts:
             if len(registry.users()) >= USERS_MAX:
                 raise BadRequest(f"the cluster has reached its limit of {USERS_MAX} users")
             serial = 1 if known is None else known.base
-            user = Register(change.name, "", serial, serial, serial)
+            user = AclRegister(change.name, "", serial, serial, serial)
             return self._checked([user, *self._rights(user, change)])
         if user is None:
             raise BadRequest(f"there is no user {change.name!r}; create it with kvorum user add")
@@ -139,22 +139,24 @@ class Accounts:
             return [removal_of(user)]
         raise BadRequest(f"unknown user operation {change.what!r}")
 
-    def _rights(self, user: Register, change: UserChange) -> list[Register]:
+    def _rights(self, user: AclRegister, change: UserChange) -> list[AclRegister]:
         registry = self._tables.users
-        rights: list[Register] = []
+        rights: list[AclRegister] = []
         for tables, level in change.rights:
             last = 0
             if tables in LIMITS:
-                last, level = level, min(level, Level.READ)
-            if not 0 <= level <= Level.ADMIN:
+                last, level = level, min(level, AccessLevel.READ)
+            if not 0 <= level <= AccessLevel.ADMIN:
                 raise BadRequest(f"{level} is not a valid access level")
             version = self._tables.next_version(registry.right(change.name, tables))
-            rights.append(Register(change.name, tables, user.base, 0, last, Level(level), version))
+            rights.append(
+                AclRegister(change.name, tables, user.base, 0, last, AccessLevel(level), version)
+            )
         return rights
 
-    def _checked(self, changed: list[Register]) -> list[Register]:
+    def _checked(self, changed: list[AclRegister]) -> list[AclRegister]:
         for register in changed:
-            if problem := register_problem(register):
+            if problem := register_error(register):
                 raise BadRequest(problem)
         if not changed:
             raise BadRequest("no rights were specified")

@@ -12,7 +12,7 @@ from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.keyspace import SPACE_GENERATIONS
 from kvorum.model.records.causal_context import context_dots
 from kvorum.model.records.hint import Hint, decode_hint, stored_record_of_hint
-from kvorum.model.records.merge import lacks_data, seen_of, values_by_dot
+from kvorum.model.records.merge import dot_set_of, lacks_data, values_by_dot
 from kvorum.model.records.record import LWW, Value, order_of, record_flags, split_values, supersedes
 from kvorum.model.records.stored_record import record_of
 from kvorum.overrides import override
@@ -518,7 +518,7 @@ class History(OutcomeObserver):
         if write.read_first:
             # The coordinator read the key before writing, so only the new record shows which
             # versions the put had seen.
-            past = history.mask_of(seen_of(record)) & ~mint.bit
+            past = history.mask_of(dot_set_of(record)) & ~mint.bit
             for dot in values_by_dot(record):
                 known = self.dots.get(dot)
                 if known is not None:
@@ -547,7 +547,7 @@ class History(OutcomeObserver):
         """Return whether a record has seen this dot, even if the value has been superseded."""
         if record_flags(record, 0) & LWW:
             return order_of(record) >= mint.order
-        return seen_of(record).covers(mint.dot)
+        return dot_set_of(record).covers(mint.dot)
 
     def holds(self, process: "Process", mint: WrittenVersion) -> bool:
         stored = process.stored(mint.write.key)

@@ -79,7 +79,7 @@ from kvorum.client.results import Found, Sibling, Stored
 from kvorum.errors import KvorumError, OutcomeUnknown, Overloaded, Throttled, TooManySiblings
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.records.causal_context import context_clock, context_dots
-from kvorum.model.records.merge import seen_of, values_by_dot
+from kvorum.model.records.merge import dot_set_of, values_by_dot
 from kvorum.model.records.reapable import reapable_at
 from kvorum.model.records.record import Value, order_of, split_values
 from kvorum.protocol.requests.forward import NO_OWNER_REACHABLE
@@ -703,7 +703,7 @@ class InvariantChecker:
         if record and history.lww:
             self._check_lww_winner(history, name, record)
         elif record:
-            covered = history.mask_of(seen_of(record)) | history.reaped
+            covered = history.mask_of(dot_set_of(record)) | history.reaped
             shown = 0
             for dot in values_by_dot(record):
                 mint = self._history.dots.get(dot)

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from kvorum.model.quorum import disk_acks_needed
-from kvorum.model.records.merge import as_tombstone, seen_of
+from kvorum.model.records.merge import as_tombstone, dot_set_of
 from kvorum.model.records.record import Value, order_of
 from kvorum.model.records.version_vector import DotSet
 from kvorum.simulator.plans.plan import TablePlan
@@ -209,7 +209,7 @@ class KeyHistory:
         up to its value.
         """
         if not self.lww:
-            return self.mask_of(seen_of(record))
+            return self.mask_of(dot_set_of(record))
         order = order_of(record)
         return sum(mint.bit for mint in self.mints if mint.order <= order)
 

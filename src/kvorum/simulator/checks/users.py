@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvorum.model.tables import DEFAULT_TABLE
-from kvorum.model.users import Level
+from kvorum.model.users import AccessLevel
 from kvorum.protocol.connections.authorization import Caller
 from kvorum.protocol.request_handlers import RequiredRight
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
 
 # The permission that the test requests need.
-READING: Final = RequiredRight(Level.READ, DEFAULT_TABLE)
+READING: Final = RequiredRight(AccessLevel.READ, DEFAULT_TABLE)
 # The table name and the pattern on which a grant gives that permission.
 COVERING: Final = (DEFAULT_TABLE, "def*")
 
@@ -37,7 +37,7 @@ class UserEdit:
     what: str  # The action, with the same values as in the ``UserChange`` message.
     begun_at: int
     tables: str = ""  # The table name or pattern whose permission is set.
-    level: Level = Level.NONE
+    level: AccessLevel = AccessLevel.NONE
     serial: int = 0  # The serial number of the key that is revoked or issued.
     # When the change was confirmed, or -1 if it failed or its outcome is unknown.
     answered_at: int = -1

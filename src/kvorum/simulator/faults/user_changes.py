@@ -14,7 +14,7 @@ from kvorum.client.ops.control_requests import ControlRequest, make_user_change
 from kvorum.client.ops.requests import Request, make_get
 from kvorum.errors import NotAllowed, Refused
 from kvorum.model.tables import DEFAULT_TABLE
-from kvorum.model.users import OWNER, Level, key_of
+from kvorum.model.users import OWNER, AccessLevel, key_of
 from kvorum.overrides import override
 from kvorum.simulator.checks.users import COVERING, UserChecks, UserEdit, UserKey
 from kvorum.simulator.plans.plan import SECRET
@@ -133,7 +133,11 @@ class UserWorkload:
         rights: list[tuple[str, int]] = []
         if what == "set" or (what == "add" and random.random() < 0.5):
             change.tables = random.choice(COVERING)
-            change.level = Level.READ if what == "add" else random.choice((Level.NONE, Level.READ))
+            change.level = (
+                AccessLevel.READ
+                if what == "add"
+                else random.choice((AccessLevel.NONE, AccessLevel.READ))
+            )
             rights = [(change.tables, int(change.level))]
         if what == "end":
             serials = [login.serial for login in self._logins if login.user == name]

@@ -14,7 +14,7 @@ import msgspec
 from kvorum.model.cluster.member_status import MemberStatus
 from kvorum.model.cluster.topology import EpochNote, HomeChange, Member
 from kvorum.model.tables import TableSettings
-from kvorum.model.users import Register
+from kvorum.model.users import AclRegister
 from kvorum.wire.messages import Message
 
 
@@ -30,7 +30,7 @@ class GossipPayload(msgspec.Struct, array_like=True, gc=False):
     tables_version: int  # A hash of all table settings, users, access rights and rate limits.
     statuses: list[MemberStatus] = []  # Updates to the status of members.
     tables: list[TableSettings] = []  # Updates to table settings.
-    users: list[Register] = []  # Updates to users, access rights and rate limits.
+    users: list[AclRegister] = []  # Updates to users, access rights and rate limits.
 
 
 class Probe(GossipMessage, tag=40):

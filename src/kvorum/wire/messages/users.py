@@ -1,6 +1,6 @@
 """Messages with which clients list and change users and their access rights."""
 
-from kvorum.model.users import Register
+from kvorum.model.users import AclRegister
 from kvorum.wire.messages import Message
 
 
@@ -25,14 +25,14 @@ class UserChange(Message, tag=131):
     rights: list[tuple[str, int]] = []
     serial: int = 0
     # If ``what`` is "restore": the registers of a backup, to be merged. ``name`` is then empty.
-    registers: list[Register] = []
+    registers: list[AclRegister] = []
 
 
 class UserAnswer(Message, tag=132):
     """The response to every request that lists or changes users."""
 
     request: int
-    users: list[Register]  # Each user is followed by its access rights.
+    users: list[AclRegister]  # Each user is followed by its access rights.
     unreached: list[int] = []  # Members that have not confirmed the change yet.
     key: str = ""  # The newest key, if the request added a user or a key.
     # The CA certificates (DER) with which clients verify the cluster. They are sent along with

@@ -20,7 +20,7 @@ from kvorum.dynamodb.store.lineage import Lineage, lineage_of, may_have_lost_wri
 from kvorum.dynamodb.tables import backfill
 from kvorum.features.rebalancing.transitions import RECOVERY_EPOCH_JUMP
 from kvorum.model.cluster.topology import HomeChange
-from kvorum.model.users import Level
+from kvorum.model.users import AccessLevel
 from kvorum.wire.messages import TableSet
 from tests.support.fakes.dynamodb import (
     DynamoNode,
@@ -107,7 +107,9 @@ def internally(node: DynamoNode, steps: Callable[[ApiCall], Steps[Any]]) -> Any:
 
 
 def description(node: DynamoNode) -> TableRecord:
-    stored, _ = internally(node, lambda call: node.api.catalog.read(call, "items", Level.READ))
+    stored, _ = internally(
+        node, lambda call: node.api.catalog.read(call, "items", AccessLevel.READ)
+    )
     return msgspec.json.decode(stored, type=TableRecord)
 
 
@@ -126,7 +128,7 @@ def lose(node: DynamoNode, entries: list[int], items: list[int]) -> None:
     """Remove index entries without their items, and items without their entries."""
 
     def steps(call: ApiCall) -> Steps[None]:
-        opened = yield from node.api.catalog.find(call, "items", Level.WRITE)
+        opened = yield from node.api.catalog.find(call, "items", AccessLevel.WRITE)
         (by_group,) = opened.indexes
         delete = encode({"TableName": "items", "Key": {"id": {"S": "any"}}})
         for number in entries + items:

@@ -5,7 +5,7 @@ from kvorum.model.cluster.member_status import (
     MemberStatus,
     MemberStatusTable,
     accusation,
-    refuted,
+    make_refutation,
 )
 
 ALIVE = MemberStatus(2, MemberState.ALIVE, 5, b"store 02", 3, b"nonce 02")
@@ -13,13 +13,13 @@ ALIVE = MemberStatus(2, MemberState.ALIVE, 5, b"store 02", 3, b"nonce 02")
 
 def test_what_a_former_start_said_under_the_same_incarnation_is_refuted_too() -> None:
     former = MemberStatus(2, MemberState.ALIVE, 5, b"store 02", 2, b"nonce 01")
-    assert refuted(ALIVE, former) is not None
-    assert refuted(ALIVE, ALIVE) is None
+    assert make_refutation(ALIVE, former) is not None
+    assert make_refutation(ALIVE, ALIVE) is None
 
 
 def test_a_member_that_leaves_refutes_nothing_about_its_death() -> None:
     left = accusation(ALIVE, MemberState.LEFT, 0)
-    assert refuted(left, accusation(ALIVE, MemberState.DEAD, 1)) is None
+    assert make_refutation(left, accusation(ALIVE, MemberState.DEAD, 1)) is None
 
 
 def test_members_are_believed_alive_until_something_is_heard() -> None:

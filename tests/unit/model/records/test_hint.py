@@ -3,7 +3,7 @@
 import pytest
 
 from kvorum.model.records.hint import Hint, PartitionKeyMismatch, merge_hints
-from kvorum.model.records.merge import seen_of, update
+from kvorum.model.records.merge import dot_set_of, update
 from kvorum.model.records.record import first_record, pack_value
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.records.version_vector import make_actor, make_dot
@@ -16,7 +16,7 @@ def value(actor: bytes, counter: int, data: bytes = b"book") -> bytes:
 
 
 FIRST = first_record(value(ALICE, 1))
-SECOND = update(FIRST, seen_of(FIRST), value(ALICE, 2, b"pen"))
+SECOND = update(FIRST, dot_set_of(FIRST), value(ALICE, 2, b"pen"))
 
 
 def hint(record: bytes, *owners: int, own: bytes = NO_LOCAL_DOT, key: bytes = b"alice") -> Hint:

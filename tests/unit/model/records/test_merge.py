@@ -3,10 +3,10 @@
 import pytest
 
 from kvorum.model.records.merge import (
+    dot_set_of,
     encode_visible,
     has_seen_write,
     merge,
-    seen_of,
     visible_values,
 )
 from kvorum.model.records.record import (
@@ -89,7 +89,7 @@ def test_values_without_a_put_id_are_each_shown() -> None:
 def test_an_empty_record_takes_nothing_away(other: bytes) -> None:
     empty = record_of_dots([], [])
     assert merge(empty, other) == merge(other, empty) == other
-    assert seen_of(empty).runs == DotSet().runs
+    assert dot_set_of(empty).runs == DotSet().runs
 
 
 @pytest.mark.parametrize("ends", [(100, 200), (200, 100), (100, 0), (0, 100)])

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.model.records.merge import seen_of, update
+from kvorum.model.records.merge import dot_set_of, update
 from kvorum.model.records.record import RecordInvalid, first_record, lww_record, pack_value
 from kvorum.model.records.stored_record import (
     HEAD_BYTES,
@@ -75,7 +75,7 @@ def by_both(counter: int) -> bytes:
     """A record of two actors, last written by the first."""
     record = first_record(written(TWO, 1))
     for number in range(1, counter + 1):
-        record = update(record, seen_of(record), written(ONE, number))
+        record = update(record, dot_set_of(record), written(ONE, number))
     return record
 
 
@@ -83,7 +83,7 @@ def by_one_more(actor: bytes, counter: int) -> bytes:
     """What ``actor``, new to it, makes of ``by_both(2)`` by so many writes."""
     record = by_both(2)
     for number in range(1, counter + 1):
-        record = update(record, seen_of(record), written(actor, number))
+        record = update(record, dot_set_of(record), written(actor, number))
     return record
 
 
@@ -156,13 +156,13 @@ class TestPlainSuccessor:
             (by_both(2), by_one_more(LAST, 1)[:90]),
             (by_both(1), by_one_more(LAST, 1)),
             (by_both(2), update(by_both(2), None, written(LAST, 1))),
-            (by_both(2), update(by_both(2), seen_of(by_both(2)), deleted(LAST, 1))),
+            (by_both(2), update(by_both(2), dot_set_of(by_both(2)), deleted(LAST, 1))),
             (update(by_both(2), None, written(TWO, 2)), by_one_more(LAST, 1)),
             (lww_record(written(ONE, 2)), by_one_more(LAST, 1)),
             (by_both(2), last_entry_first(by_one_more(LAST, 1))),
             (by_both(2), last_two_swapped(by_one_more(BETWEEN, 1))),
             (by_both(1), by_one_more(FIRST, 1)),
-            (EXPIRING, update(EXPIRING, seen_of(EXPIRING), expires(LAST))),
+            (EXPIRING, update(EXPIRING, dot_set_of(EXPIRING), expires(LAST))),
             (update(by_both(2), None, written(ONE, 4)), by_one_more(LAST, 1)),
             (by_both(2), by_one_more(LAST, 1)[:2] + b"\4" + by_one_more(LAST, 1)[3:]),
             (by_both(2), said_to_hold_two(by_one_more(LAST, 1))),
@@ -215,11 +215,11 @@ class TestPlainSuccessor:
         assert plain_successor(travelling(by_both(2)), received) is None
 
     def test_a_delete_is_looked_at_closely_whatever_it_follows(self):
-        by_delete = update(by_both(2), seen_of(by_both(2)), deleted(ONE, 3))
+        by_delete = update(by_both(2), dot_set_of(by_both(2)), deleted(ONE, 3))
         assert plain_successor(travelling(by_both(2)), travelling(by_delete)) is None
-        again = update(by_delete, seen_of(by_delete), deleted(ONE, 4))
+        again = update(by_delete, dot_set_of(by_delete), deleted(ONE, 4))
         assert plain_successor(travelling(by_delete), travelling(again)) is None
-        back = update(by_delete, seen_of(by_delete), written(ONE, 4))
+        back = update(by_delete, dot_set_of(by_delete), written(ONE, 4))
         assert plain_successor(travelling(by_delete), travelling(back)) is None
 
     def test_a_key_of_siblings_or_of_lww_is_looked_at_closely(self):
@@ -235,7 +235,7 @@ class TestExtended:
         vector = held[8:40]
         made = fast_overwrite_with_new_actor(travelling(held), KEY_BYTES, vector, 0, value)
         assert made == encode_stored_record(
-            value[:16], KEY_BYTES, update(held, seen_of(held), value)
+            value[:16], KEY_BYTES, update(held, dot_set_of(held), value)
         )
 
     def test_an_actor_that_has_written_the_key_before_is_looked_at_closely(self):

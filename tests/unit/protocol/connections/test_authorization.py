@@ -10,7 +10,15 @@ from kvorum.client.ops.requests import decode_failure
 from kvorum.errors import NOT_ALLOWED, THROTTLED
 from kvorum.model.rate_limits import BYTES, REQUESTS
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.model.users import EVERYTHING, MONITOR, OWNER, Level, Register, key_of, login_of
+from kvorum.model.users import (
+    EVERYTHING,
+    MONITOR,
+    OWNER,
+    AccessLevel,
+    AclRegister,
+    key_of,
+    parse_key_name,
+)
 from kvorum.protocol.connections.authorization import Access, Caller
 from kvorum.protocol.request_handlers import NO_RIGHT, RequiredRight
 from kvorum.rest import url_parsing
@@ -46,12 +54,12 @@ ID = DEFAULT_TABLE_ID
 # Users with one right each, from least to most privileged. The right of ``nobody`` is for another
 # table.
 USERS = {
-    "nobody": ("other", Level.ADMIN),
-    "monitor": (MONITOR, Level.READ),
-    "reader": ("def*", Level.READ),
-    "writer": ("default", Level.WRITE),
-    "table-admin": ("default", Level.ADMIN),
-    "admin": (EVERYTHING, Level.ADMIN),
+    "nobody": ("other", AccessLevel.ADMIN),
+    "monitor": (MONITOR, AccessLevel.READ),
+    "reader": ("def*", AccessLevel.READ),
+    "writer": ("default", AccessLevel.WRITE),
+    "table-admin": ("default", AccessLevel.ADMIN),
+    "admin": (EVERYTHING, AccessLevel.ADMIN),
 }
 ALL = tuple(USERS)
 READ = ("reader", "writer", "table-admin", "admin")
@@ -104,9 +112,9 @@ FRAMES: list[tuple[bytes, tuple[str, ...]]] = [
 
 def secure_node() -> tuple[OneNode, Access]:
     one = OneNode(count=1, n=1, durable=False)
-    one.node.tables.learn([], [Register(name, "", 1, 1, 1) for name in USERS])
+    one.node.tables.learn([], [AclRegister(name, "", 1, 1, 1) for name in USERS])
     one.node.tables.learn(
-        [], [Register(name, tables, 1, level=level) for name, (tables, level) in USERS.items()]
+        [], [AclRegister(name, tables, 1, level=level) for name, (tables, level) in USERS.items()]
     )
     return one, Access(one.node, (SECRET, b"old"), is_required=True)
 
@@ -156,13 +164,13 @@ def test_change_of_rights_applies_to_the_next_request() -> None:
     one, access = secure_node()
     get, caller = GET, Caller("reader", 1)
     assert permission_errors(one, access, caller, get) == []
-    one.node.tables.learn([], [Register("reader", "def*", 1, version=(1, 1))])
+    one.node.tables.learn([], [AclRegister("reader", "def*", 1, version=(1, 1))])
     [text] = permission_errors(one, access, caller, get)
     assert text == (
         "user reader is not allowed to read default (allowed: nothing). "
         "An administrator can run: kvorum user set reader --read default"
     )
-    one.node.tables.learn([], [Register("writer", "", 1, 2, 2)])
+    one.node.tables.learn([], [AclRegister("writer", "", 1, 2, 2)])
     [text] = permission_errors(one, access, Caller("writer", 1), get)
     assert "was revoked" in text
     assert permission_errors(one, access, Caller("writer", 2), get) == []
@@ -189,7 +197,7 @@ def test_denied_table_creation_suggests_commands_for_an_administrator() -> None:
 
 def test_throttled_user_is_told_when_to_retry() -> None:
     one, access = secure_node()
-    one.node.tables.learn([], [Register("reader", REQUESTS, 1, last=4, level=Level.READ)])
+    one.node.tables.learn([], [AclRegister("reader", REQUESTS, 1, last=4, level=AccessLevel.READ)])
     caller, get = Caller("reader", 1), GET[LENGTH_BYTES:]
     assert len(access.allowed(one.client, caller, [get] * 6)) == 4
     responses = [decode_failure(payload) for payload in one.client.take()]
@@ -204,7 +212,7 @@ def test_throttled_user_is_told_when_to_retry() -> None:
 
 def test_response_bytes_count_toward_rate_limit_and_delay_later_requests() -> None:
     one, access = secure_node()
-    one.node.tables.learn([], [Register("reader", BYTES, 1, last=1000, level=Level.READ)])
+    one.node.tables.learn([], [AclRegister("reader", BYTES, 1, last=1000, level=AccessLevel.READ)])
     caller, get = Caller("reader", 1), GET[LENGTH_BYTES:]
     assert access.allowed(one.client, caller, [get] * 6) == [get] * 6
     access.count_bytes(caller, 4000 - 6 * len(get))
@@ -234,8 +242,8 @@ def test_login_requires_a_valid_key_of_an_existing_user() -> None:
 
 # HTTP routes.
 
-T = RequiredRight(Level.READ, "t")
-WATCHING = RequiredRight(Level.READ, MONITOR)
+T = RequiredRight(AccessLevel.READ, "t")
+WATCHING = RequiredRight(AccessLevel.READ, MONITOR)
 REST_RIGHTS: dict[int, dict[bytes, RequiredRight]] = {
     url_parsing.INDEX: dict.fromkeys((b"GET", b"HEAD"), NO_RIGHT),
     url_parsing.OPENAPI: dict.fromkeys((b"GET", b"HEAD"), NO_RIGHT),
@@ -244,10 +252,10 @@ REST_RIGHTS: dict[int, dict[bytes, RequiredRight]] = {
     ),  # This route only returns an error.
     url_parsing.TABLES: dict.fromkeys((b"GET", b"HEAD"), WATCHING),
     url_parsing.TABLE: dict.fromkeys((b"GET", b"HEAD"), T)
-    | dict.fromkeys((b"PUT", b"PATCH", b"DELETE"), RequiredRight(Level.ADMIN, "t")),
+    | dict.fromkeys((b"PUT", b"PATCH", b"DELETE"), RequiredRight(AccessLevel.ADMIN, "t")),
     url_parsing.KEYS: dict.fromkeys((b"GET", b"HEAD"), T),
     url_parsing.KEY: dict.fromkeys((b"GET", b"HEAD"), T)
-    | dict.fromkeys((b"POST", b"PUT", b"PATCH", b"DELETE"), RequiredRight(Level.WRITE, "t")),
+    | dict.fromkeys((b"POST", b"PUT", b"PATCH", b"DELETE"), RequiredRight(AccessLevel.WRITE, "t")),
     url_parsing.BATCH: {b"POST": T},
     url_parsing.CHANGES: dict.fromkeys((b"GET", b"HEAD"), T),
 }
@@ -270,17 +278,18 @@ def test_every_admin_route_requires_the_expected_right() -> None:
                 continue  # Health checks need no credentials.
             wanted = WATCHING
             if path in admin.DATA_PATHS:
-                wanted = T if method == "GET" else RequiredRight(Level.WRITE, EVERYTHING)
+                wanted = T if method == "GET" else RequiredRight(AccessLevel.WRITE, EVERYTHING)
             assert admin.required_right(method, path, {"key": "k", "table": "t"}) == wanted
     assert admin.required_right("GET", "/api/key", {"key": "k"}) == RequiredRight(
-        Level.READ, "default"
+        AccessLevel.READ, "default"
     )
 
 
 def test_keys_of_a_rotated_secret_work_until_the_secret_is_removed() -> None:
     one, access = secure_node()
     callers = [
-        access.log_in(name, key_of(SECRET, *login_of(name)), "") for name in ("reader.1", OWNER)
+        access.log_in(name, key_of(SECRET, *parse_key_name(name)), "")
+        for name in ("reader.1", OWNER)
     ]
     access.renew((b"new", SECRET), b"new")
     for caller in callers * 2:

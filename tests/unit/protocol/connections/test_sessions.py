@@ -9,7 +9,7 @@ from kvorum.model.quorum import Resolution
 from kvorum.model.rate_limits import BYTES
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.model.users import OWNER, Level, Register, key_of, login_of
+from kvorum.model.users import OWNER, AccessLevel, AclRegister, key_of, parse_key_name
 from kvorum.protocol.connections.authorization import Access
 from kvorum.protocol.connections.inbound import (
     HELLO_IDLE_US,
@@ -510,7 +510,7 @@ def test_secure_node_requires_valid_credentials_except_on_an_open_port(
     proven: str | None, user: str, key: str, told: str
 ) -> None:
     there = AcceptingNode()
-    there.one.node.tables.learn([], [Register("shop", "", 1, 1, 1)])
+    there.one.node.tables.learn([], [AclRegister("shop", "", 1, 1, 1)])
     there.sessions.access = Access(there.one.node, (b"secret",), is_required=True)
 
     class Proven(FakeConnection):
@@ -540,9 +540,9 @@ def test_responses_count_toward_the_byte_rate_limit_of_the_user() -> None:
     acceptor.one.node.tables.learn(
         [],
         [
-            Register("shop", "", 1, 1, 1),
-            Register("shop", "*", 1, level=Level.READ),
-            Register("shop", BYTES, 1, last=1000),
+            AclRegister("shop", "", 1, 1, 1),
+            AclRegister("shop", "*", 1, level=AccessLevel.READ),
+            AclRegister("shop", BYTES, 1, last=1000),
         ],
     )
     acceptor.sessions.access = Access(acceptor.one.node, (b"secret",), is_required=True)
@@ -551,7 +551,7 @@ def test_responses_count_toward_the_byte_rate_limit_of_the_user() -> None:
         connection.session = InboundSession(acceptor.sessions, connection)
         connection.session.begin()
         connection.session.count_responses([bytes(9000)])
-        key = key_of(b"secret", *login_of(user))
+        key = key_of(b"secret", *parse_key_name(user))
         hello = Hello(1, 1, ROLE_CLIENT, TOPOLOGY.cluster_id, user=user, key=key)
         connection.session.handle_frames([encode(hello)[LENGTH_BYTES:]])
         connection.session.count_responses([bytes(1500), bytes(1500)])
@@ -584,7 +584,7 @@ def test_newly_started_node_defers_logins_until_it_has_synced_users() -> None:
             ROLE_CLIENT,
             TOPOLOGY.cluster_id,
             user=user,
-            key=key_of(b"secret", *login_of(user)),
+            key=key_of(b"secret", *parse_key_name(user)),
         )
         line.session.handle_frames(
             [encode(hello)[LENGTH_BYTES:], encode(StatusQuery(1))[LENGTH_BYTES:]]
@@ -592,7 +592,7 @@ def test_newly_started_node_defers_logins_until_it_has_synced_users() -> None:
     assert len(lines[OWNER].take()) == 2
     assert not lines["shop.1"].reading
     lines["shop.1"].session.handle_frames([encode(StatusQuery(2))[LENGTH_BYTES:]])
-    one.node.tables.learn([], [Register("shop", "", 1, 1, 1), Register("shop", "*", 1)])
+    one.node.tables.learn([], [AclRegister("shop", "", 1, 1, 1), AclRegister("shop", "*", 1)])
     for member in (2, 2, 3):
         assert not put_off
         one.node.tables.on_synced_with(member)

@@ -3,7 +3,7 @@
 import pytest
 
 from kvorum.config import NodeConfig
-from kvorum.model.records.merge import seen_of, update
+from kvorum.model.records.merge import dot_set_of, update
 from kvorum.model.records.record import first_record, lww_record
 from kvorum.protocol.hints.eviction import SKIP_OWNER_US, is_covered, version_metadata
 from kvorum.wire.batch_client import OK, OVERLOADED
@@ -164,7 +164,7 @@ def test_durable_owner_responds_to_eviction_query_only_after_disk_sync(durable: 
 
 
 def test_version_metadata_suffices_to_decide_whether_a_record_covers_a_hint() -> None:
-    second = update(LARGE_RECORD, seen_of(LARGE_RECORD), value(dot(8, 2), b"more"))
+    second = update(LARGE_RECORD, dot_set_of(LARGE_RECORD), value(dot(8, 2), b"more"))
     assert is_covered(version_metadata(LARGE_RECORD), second)
     assert not is_covered(version_metadata(second), LARGE_RECORD)
     assert len(version_metadata(LARGE_RECORD)) < 100

@@ -5,7 +5,7 @@ import pytest
 from kvorum.config import NodeConfig
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.merkle import entry_hash, leaf_of
-from kvorum.model.records.merge import seen_of, update
+from kvorum.model.records.merge import dot_set_of, update
 from kvorum.model.records.record import pack_value
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.protocol.replicas.record_store import RecordStore
@@ -24,7 +24,7 @@ def record(*actors: int, tombstone: bool = False) -> bytes:
         is_last = actor == actors[-1]
         put_id = bytes(15) + bytes((actor,))
         new = pack_value(dot(actor, 1), 9, 0, put_id, tombstone and is_last, b"", b"")
-        made = update(made, seen_of(made) if made else None, new)
+        made = update(made, dot_set_of(made) if made else None, new)
     return made
 
 

@@ -5,7 +5,7 @@ import pytest
 from kvorum.errors import BAD_REQUEST, THROTTLED
 from kvorum.model.rate_limits import BYTES, REQUESTS, subject_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.model.users import Register
+from kvorum.model.users import AclRegister
 from kvorum.wire.client_frames import unpack_failure
 from kvorum.wire.messages import (
     ControlRefused,
@@ -84,7 +84,7 @@ def test_bytes_of_answers_count_and_large_ones_are_foreseen_all_the_same() -> No
     one.accepts(2)
     one.accepts(3)
     one.client.take()
-    limit = Register(subject_of(DEFAULT_TABLE_ID), BYTES, last=1000, version=(1, 1))
+    limit = AclRegister(subject_of(DEFAULT_TABLE_ID), BYTES, last=1000, version=(1, 1))
     one.node.tables.learn([], [limit])
     one.get(r=2)
     assert one.client.awaited_bytes > 5000

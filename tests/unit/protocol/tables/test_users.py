@@ -3,7 +3,7 @@
 import pytest
 
 from kvorum.model.rate_limits import REQUESTS
-from kvorum.model.users import OWNER, Level, Register, key_of
+from kvorum.model.users import OWNER, AccessLevel, AclRegister, key_of
 from kvorum.protocol.connections.authorization import Access, Caller
 from kvorum.protocol.tables import users
 from kvorum.wire.codec import decode_control, encode
@@ -28,12 +28,12 @@ def answered(one: OneNode, question: UserChange | UserList) -> UserAnswer | Cont
 
 def test_users_outlast_a_restart() -> None:
     one = OneNode(count=1, n=1)
-    asked(one, UserChange(1, "shop", "add", [("orders*", Level.WRITE)]))
+    asked(one, UserChange(1, "shop", "add", [("orders*", AccessLevel.WRITE)]))
     one.sync()
     again = one.restart()
     found = again.node.tables.users.all()
     assert [register.tables for register in found] == ["", "orders*"]
-    assert found[0] == Register("shop", "", 1, 1, 1)
+    assert found[0] == AclRegister("shop", "", 1, 1, 1)
 
 
 def test_a_change_that_cannot_be_made_says_what_can() -> None:
@@ -56,7 +56,7 @@ def test_a_change_that_cannot_be_made_says_what_can() -> None:
 
 def test_keys_end_rights_go_and_a_removed_user_is_told_as_gone() -> None:
     one = OneNode(count=1, n=1, durable=False)
-    answered(one, UserChange(1, "shop", "add", [("orders", Level.WRITE), (REQUESTS, 5)]))
+    answered(one, UserChange(1, "shop", "add", [("orders", AccessLevel.WRITE), (REQUESTS, 5)]))
     assert one.node.tables.users.limit("shop", REQUESTS) == 5
     answered(one, UserChange(1, "shop", "key"))
     ended = answered(one, UserChange(1, "shop", "end", serial=1))
@@ -75,7 +75,7 @@ def test_nothing_changes_while_nothing_can_be_written_or_there_are_too_many(
 ) -> None:
     one = OneNode(count=1, n=1)
     monkeypatch.setattr(users, "USERS_MAX", 1)
-    one.node.tables.learn([], [Register("shop", "", 1, 1, 1)])
+    one.node.tables.learn([], [AclRegister("shop", "", 1, 1, 1)])
     for question, told in [
         (UserChange(1, "eve", "add"), "its limit of 1 users"),
         (UserChange(1, "shop", "set"), "no rights were specified"),
