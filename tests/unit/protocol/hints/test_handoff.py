@@ -1,4 +1,4 @@
-"""Hints go home: within the receiver's credit, oldest first, dropped only once they are there."""
+"""Tests hinted handoff: flow control by credit, oldest hints first, and removal after delivery."""
 
 from collections import deque
 from itertools import count, islice
@@ -20,14 +20,14 @@ STEP = 20_000
 
 
 class Story(Keeper):
-    """Member 2 is away at first."""
+    """A node with hints for member 2, which is initially unavailable."""
 
     @property
     def keys(self) -> list[bytes]:
         return [self.key(name) for name in self.hinted]
 
     def back(self, entries: int = 100, size: int = 1 << 20) -> "Story":
-        """Member 2 is back and gives credit."""
+        """Reconnect member 2 and let it grant credit."""
         self.connect(2)
         self.advance(STEP)
         self.credit(entries, size)
@@ -41,7 +41,7 @@ class Story(Keeper):
         return [entry.key for entry in self.asked(2)]
 
     def pass_time(self, microseconds: int) -> None:
-        """Member 2 answers every probe meanwhile, and nothing else."""
+        """Advance the clock while member 2 responds to probes but to no other requests."""
         for _ in range(microseconds // 100_000):
             self.advance(100_000)
             self.answers_probes()
@@ -53,7 +53,7 @@ class Story(Keeper):
             self.env.links[2].on_responses(answer, self.env.now)
 
     def deliver(self) -> None:
-        """Member 2 takes what it was sent, and has it on its disk."""
+        """Let member 2 accept the hints that were sent to it, and sync them to disk."""
         self.accepts(2)
         self.marks(2)
         self.advance(STEP)
@@ -61,7 +61,7 @@ class Story(Keeper):
 
 @pytest.mark.parametrize("swallowed", [True, False])
 def test_hints_are_offered_anew_on_a_new_control_connection(swallowed: bool) -> None:
-    """The offer before had no connection, or went into one that a cut has left."""
+    """The previous offer either had no connection, or was lost in a network partition."""
     story = Story()
     if not swallowed:
         story.env.unreachable[2] = None
@@ -142,7 +142,7 @@ def test_a_key_that_the_owner_will_not_have_holds_nobody_up() -> None:
 def test_what_comes_after_a_delivery_changes_nothing(
     end: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """An owner without a disk has it when it says so; its mark, or its end, is no news."""
+    """For an owner without a disk, the first ack completes the delivery of a hint."""
     monkeypatch.setattr(handoff, "INITIAL_CREDIT_ENTRIES", 1)
     story = Story(hints=2)
     story.node.peer_features.volatile[2] = True
@@ -168,7 +168,7 @@ def test_hints_of_dropped_tables_are_let_go_and_damaged_ones_given_up() -> None:
     assert story.sent() == []
 
 
-# The receiving end.
+# The receiving side.
 
 
 def test_credit_is_shared_among_all_who_offer() -> None:
@@ -193,7 +193,7 @@ def test_what_was_taken_since_the_last_offer_counts_as_background_work_of_the_ta
     one.node.on_control(2, HandoffOffer(300, 1_000))
     assert charged(one) == 700 * RECORD_RECEIVED
     one.advance(1_000_000)
-    one.node.on_control(2, HandoffOffer(310, 1_000))  # There are more hints than before.
+    one.node.on_control(2, HandoffOffer(310, 1_000))  # The number of hints has grown.
     assert charged(one) == 700 * RECORD_RECEIVED
     one.advance(1_000_000)
     one.node.on_control(2, HandoffOffer(0, 0))
@@ -211,7 +211,8 @@ def test_a_wrong_word_charges_no_more_than_the_time_is_worth(offerers: tuple[int
         one.advance(1_000_000)
     share = one.config.background_share_max_percent
     half = 1_000_000 * share // 100 // 2
-    first = half // len(offerers)  # While all of them were giving; fewer and fewer of them are.
+    # The charge for the first sender. The share grows as the other senders finish.
+    first = half // len(offerers)
     most = sum(half // left for left in range(1, len(offerers) + 1))
     assert first <= charged(one) <= most
     before = charged(one)
@@ -220,7 +221,7 @@ def test_a_wrong_word_charges_no_more_than_the_time_is_worth(offerers: tuple[int
 
 
 class Moving:
-    """Member 1 keeps hints for member 2, whose partition comes to others."""
+    """Member 1 has hints for member 2 in a partition that moves to other owners."""
 
     def __init__(self, hints: int, owners: tuple[int, ...], fallbacks: tuple[int, ...]) -> None:
         self.one = OneNode(count=6, n=len(owners))
@@ -247,7 +248,7 @@ class Moving:
 
 
 def test_whoever_comes_to_own_a_key_alone_keeps_its_hint_as_the_record() -> None:
-    """The owner that it was for is lost, and the hint is all that there is of the write."""
+    """The original owner is lost, so the hint is the only remaining record of the write."""
     story = Moving(3, (2,), (1, 3, 4))
     story.follow(owners=(1,), fallbacks=(3, 4, 5))
     story.one.advance(10 * STEP)

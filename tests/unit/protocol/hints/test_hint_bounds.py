@@ -1,4 +1,4 @@
-"""Bounds of hints among several nodes: no room for one owner is no refusal for another."""
+"""Tests the limits on hint storage in a cluster, both per owner and in total."""
 
 from kvorum.client.results import Stored
 from kvorum.config import NodeConfig
@@ -7,12 +7,12 @@ from tests.support.fakes.recording import Outcome, Refusal
 from tests.support.fakes.wired_nodes import Cluster
 
 NONE = 0
-HERE, FALLBACK, FULL, NEAR = 2, 5, 4, 1  # the last two are away
+HERE, FALLBACK, FULL, NEAR = 2, 5, 4, 1  # The members FULL and NEAR are stopped.
 OWNERS = {FULL: {HERE, 3, FULL}, NEAR: {HERE, 3, NEAR}}
 
 
 class Story:
-    """Five nodes, two of them away; one of the others is the fallback of keys of both."""
+    """Five nodes, two of which are stopped. One running node is the fallback node for both."""
 
     def __init__(self, config: NodeConfig) -> None:
         self.cluster = Cluster(count=5, config=config)
@@ -21,17 +21,17 @@ class Story:
 
     @property
     def counters(self) -> tuple[int, int]:
-        """How many hints the fallback has taken, and refused."""
+        """The numbers of hints that the fallback node has accepted and refused."""
         counters = self.cluster[FALLBACK].env.counters
         return counters.hints_taken, counters.hints_refused
 
     def keys(self, absent: int) -> list[bytes]:
-        """Keys that lack this one of their owners."""
+        """Return keys whose only stopped owner is ``absent``."""
         keys = [b"%d" % number for number in range(100)]
         return [key for key in keys if {*self.cluster[HERE].owners_of(key)} == OWNERS[absent]]
 
     def put(self, key: bytes, value: bytes) -> Outcome | None:
-        """Put with w=3, so that a fallback must stand in."""
+        """Put with w=3, so that the put needs a fallback node."""
         one = self.cluster[HERE]
         one.put(key=key, value=value, w=3, durability=NONE)
         self.cluster.settle()
@@ -39,7 +39,7 @@ class Story:
         return outcomes[0][1] if outcomes else None
 
     def fill(self) -> None:
-        """One hint is taken for ``FULL``, and one more is refused."""
+        """Reach the hint limit for ``FULL``: one hint is accepted, and a second is refused."""
         first, second = self.keys(FULL)[:2]
         assert isinstance(self.put(first, b"x" * 600), Stored)
         assert self.put(second, b"x" * 600) is None

@@ -1,4 +1,4 @@
-"""What people see of hints: status per peer with age, explain and local reads per key."""
+"""Tests how hints appear in the node status and in ``explain``."""
 
 from kvorum.model.records.stored_record import record_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
@@ -9,7 +9,10 @@ NONE = 0
 
 
 def without(key: bytes = b"alice") -> tuple[Cluster, int, int, int]:
-    """Five nodes, one owner of the key away; the coordinator, that owner, and the fallback."""
+    """Write ``key`` to a cluster of five nodes while one of its owners is stopped.
+
+    Returns the cluster, the coordinator, the stopped owner and the fallback node.
+    """
     cluster = Cluster(count=5)
     here, away = cluster[1].owners_of(key)[:2]
     (fallback, _) = cluster[1].fallbacks_of(key)

@@ -1,4 +1,4 @@
-"""The hints that one node keeps: taken, bounded, counted, and found again at a start."""
+"""Tests the hint store: accepting hints, loading them after a restart, and handling corruption."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -87,7 +87,7 @@ def test_a_start_finds_all_hints_again_in_slices_and_the_oldest_first() -> None:
 
 
 def damage(keeper: Keeper) -> bytes:
-    """Flip a bit of the first hint where it lies in the engine; its key."""
+    """Flip a bit of the first hint in the engine, and return the hint's key."""
     key = keeper.key(keeper.hinted[0])
     damaged = bytearray(keeper.engine.records[SPACE_HINTS + key[1:]])
     damaged[-1] ^= 1
@@ -108,7 +108,7 @@ def test_a_damaged_hint_answers_no_get_and_is_written_anew_for_all_it_was_owed_t
 
 
 def test_a_damaged_hint_is_given_up_once_that_can_be_written_down() -> None:
-    """Else it would be back at the next start, and no list would say so."""
+    """Otherwise the hint would reappear at the next start, without being in any index."""
     keeper = Keeper(hints=2)
     keeper.sync()
     keeper.restart()
@@ -130,7 +130,7 @@ def test_a_damaged_hint_is_given_up_once_that_can_be_written_down() -> None:
 
 
 def test_a_later_write_of_this_nodes_own_shows_that_it_has_lost_something() -> None:
-    """Rule 4 holds for hints, too: the actor of a hint lives as long as that hint."""
+    """Rule 4 of ``version_writer.py`` also applies to hints, which have their own local actor."""
     keeper = Keeper(hints=0)
     for owner in (3, 4):
         keeper.disconnect(owner)
@@ -144,11 +144,11 @@ def test_a_later_write_of_this_nodes_own_shows_that_it_has_lost_something() -> N
     assert keeper.env.counters.incarnations_ended == 1
 
 
-# The engine's server goes away while hints are read: none counts as damaged or is lost.
+# If the engine's server becomes unavailable during a read, no hint is lost or treated as corrupt.
 
 
 class Engineless(Keeper):
-    """A hint that lies in the engine alone, and an engine that may be away."""
+    """A node with a hint that has been flushed to the engine, which can become unavailable."""
 
     def __init__(self, n: int = 3) -> None:
         super().__init__(hints=0, n=n)
@@ -164,7 +164,11 @@ class Engineless(Keeper):
 
     @contextmanager
     def engine_leaves(self, returns: bool = False) -> Iterator[None]:
-        """The next read notices it; at the end the engine is back, or right after that read."""
+        """Make the next engine read fail.
+
+        The engine recovers at the end of the block, or right after that read if ``returns`` is
+        true.
+        """
 
         def leave(_: bytes) -> bytes | None:
             if returns:
@@ -180,7 +184,7 @@ class Engineless(Keeper):
         assert self.store.writable
 
     def move(self, owners: tuple[int, ...], fallbacks: tuple[int, ...], returns: bool) -> None:
-        """Give the partition to others while the engine is away."""
+        """Move the partition to other owners while the engine is unavailable."""
         topology = with_entry(
             self.node.ring.topology,
             self.partition_of(self.name),

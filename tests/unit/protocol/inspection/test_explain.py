@@ -1,4 +1,4 @@
-"""What people ask about a key: each owner's own copy, and who does not answer."""
+"""Tests ``explain`` and local reads, which show each owner's stored record for a key."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""What a node has coordinated in each ten seconds, for the charts of people."""
+"""Tests the request statistics that a node samples every ten seconds for the admin page."""
 
 from kvorum.protocol.inspection.request_history import SAMPLE_SECONDS, SAMPLES_KEPT, RequestHistory
 from kvorum.wire.messages import Sample, StatusAnswer, StatusQuery

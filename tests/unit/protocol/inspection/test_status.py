@@ -1,4 +1,4 @@
-"""What a node says of itself when that changes while it is asked."""
+"""Tests edge cases of a node's status report."""
 
 import pytest
 
@@ -13,7 +13,7 @@ AWAY = "the database server is away"
 def test_whether_and_why_no_write_is_taken_come_from_one_look(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Another thread of the engine's may have connected again by the second one."""
+    """Another engine thread may reconnect between two reads, which would then disagree."""
     one = OneNode()
     looks = [AWAY, "", AWAY, ""]
     monkeypatch.setattr(Buffer, "refusal", property(lambda buffer: looks.pop(0)))

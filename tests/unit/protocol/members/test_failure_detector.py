@@ -1,4 +1,4 @@
-"""Rounds, helpers, suspicions and refutations: who is found dead, and who is not."""
+"""Tests the SWIM failure detector: probe rounds, indirect probes, suspicion and refutation."""
 
 import pytest
 
@@ -80,7 +80,7 @@ def test_in_the_smallest_clusters_nobody_can_confirm_and_nobody_is_waited_for() 
 
 
 def test_a_node_that_hears_from_nobody_declares_nobody_dead() -> None:
-    """A node that is cut off must not come back with the news that everybody is dead."""
+    """Otherwise an isolated node would rejoin and spread the claim that all others are dead."""
     one = OneMember()
     for _ in range(20):
         one.advance(10 * SECOND)
@@ -174,7 +174,7 @@ def test_a_member_that_has_left_its_cluster_probes_nobody() -> None:
 
 
 def test_who_is_no_neighbour_any_more_is_not_brought_forward() -> None:
-    """When a region leaves, its nodes lose connections and all neighbours at the same time."""
+    """When a region is removed, its nodes lose their connections and neighbors simultaneously."""
     one = OneMember(members=30)
     one.detector.probe_soon(17)
     one.env.on_demand = dict.fromkeys(range(2, 31))

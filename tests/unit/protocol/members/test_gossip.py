@@ -1,4 +1,4 @@
-"""Rumours: what is told to whom, how often, and how what they missed is found by comparing."""
+"""Tests gossip: which updates are broadcast, how often, and how push-pull repairs missed ones."""
 
 from kvorum.model.cluster.member_status import INCARNATION_MAX, MemberState, MemberStatus
 from kvorum.model.tables import TableSettings
@@ -14,7 +14,7 @@ def told_to(one: OneMember, member: int) -> list[MemberStatus]:
 
 
 def test_a_later_word_is_passed_on_by_those_too_who_had_not_heard_of_the_member() -> None:
-    """Else rumours about most of a thousand nodes that have just started die out."""
+    """Otherwise most updates would stop spreading when a thousand nodes have just started."""
     one = OneMember()
     one.learn(word_of(3, incarnation=2))
     assert told_to(one, 5) == [word_of(3, incarnation=2)]
@@ -35,7 +35,7 @@ def test_a_rumour_is_told_about_four_times_log_n_times_and_a_suspicion_half_as_o
         for state, share in ((MemberState.DEAD, 1), (MemberState.SUSPECT, 2)):
             one = OneMember(members)
             one.learn(word_of(3, state=state, by=4))
-            times = 1  # in the answer to whoever told it
+            times = 1  # The update was already sent once, in the response to its sender.
             while told_to(one, 5):
                 times += 1
             assert times == RETRANSMIT_FACTOR * members.bit_length() // share
@@ -53,7 +53,8 @@ def test_what_was_told_least_often_goes_first_and_messages_have_a_bound() -> Non
     one.learn(*(word_of(member, state=MemberState.SUSPECT, by=2) for member in range(3, 23)))
     second, third = told_to(one, 50), told_to(one, 50)
     assert len(second) == len(third) == UPDATES_PER_MESSAGE_MAX
-    # Eight were told in the answer; the second message has eight others, the third the last four.
+    # The response carried eight of the 20 updates. The second message carries eight others, and the
+    # third starts with the remaining four.
     told = {belief.member for belief in [*second, *third[:4]]}
     assert len(told) == 12
     one.learn(word_of(40, state=MemberState.DEAD, by=2))
@@ -101,7 +102,7 @@ def test_what_no_honest_member_can_have_said_is_not_believed() -> None:
     assert one.gossip.own.incarnation == 1
 
 
-# Push-pull.
+# Push-pull synchronization.
 
 
 def test_one_is_made_at_long_intervals_longer_in_a_large_cluster() -> None:

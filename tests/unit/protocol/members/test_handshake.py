@@ -1,4 +1,4 @@
-"""Handshakes: who is let in, and what is remembered of stores."""
+"""Tests handshakes: which callers are accepted, and how cloned or duplicate nodes are detected."""
 
 import msgspec
 import pytest
@@ -26,14 +26,16 @@ def welcomed(one: OneNode, hello: Hello) -> Welcome:
 
 
 def met(one: OneNode, hello: Hello) -> Welcome:
-    """As ``welcomed``, and the member has gone on to send a message."""
+    """Complete a handshake like ``welcomed``, and then deliver a control message
+    from the member.
+    """
     welcome = welcomed(one, hello)
     one.node.handshakes.on_control(hello.member, hello.start)
     return welcome
 
 
 def greeted(one: OneNode, member: int, welcome: Welcome) -> str:
-    """What the node makes of a Welcome that came at once."""
+    """Deliver ``welcome`` without delay, and return the error text, which is empty on success."""
     return one.node.handshakes.on_welcome(member, welcome, one.env.now)
 
 
@@ -75,7 +77,9 @@ def test_a_caller_is_refused_with_what_to_do(
 
 
 def test_a_member_that_could_not_read_a_table_is_told_which() -> None:
-    """Its decoder would fail at the settings, again and again, and nobody would know why."""
+    """Otherwise the member would repeatedly fail to decode the table's settings,
+    with no hint why.
+    """
     one, two = OneNode(), OneNode(2)
     welcome = welcomed(two, one.node.handshakes.hello(2, "control"))
     kept = TableSettings("newest", b"a table!", 1, 1, Resolution.LWW)
@@ -93,7 +97,7 @@ def test_a_member_that_could_not_read_a_table_is_told_which() -> None:
 
 
 def test_a_client_need_not_know_the_cluster_and_cannot_pass_for_a_member() -> None:
-    """Whoever says of itself that it runs under our store id must not stop this node."""
+    """A client that claims to use this node's store id must not be able to stop this node."""
     one = OneNode()
     hello = Hello(1, 7, "client", member=70_000, start=one.node.handshakes.own_start())
     assert welcomed(one, hello).version == PROTOCOL_VERSION
@@ -101,7 +105,7 @@ def test_a_client_need_not_know_the_cluster_and_cannot_pass_for_a_member() -> No
 
 
 def test_a_start_is_forgotten_only_for_one_that_was_told_of_it() -> None:
-    """Our own connection may come first, and that to us end before its Welcome is read."""
+    """The outbound handshake may finish first, and the peer may never read this node's Welcome."""
     one, two = OneNode(), OneNode(2)
     original, copied = start(2, b"original"), start(9, b"the copy")
     met(one, hello_of_two(start=original))
@@ -166,7 +170,7 @@ def test_a_place_is_taken_while_its_process_is_heard_of() -> None:
 
 
 def test_a_place_of_a_silent_process_is_free_once_that_was_asked_in_vain() -> None:
-    """In a large cluster a member that is there may not be heard of for minutes."""
+    """In a large cluster, a node may receive nothing from a live member for minutes."""
     one = OneNode()
     handshakes = one.node.handshakes
     first, second = start(1, b"nonce  1"), start(1, b"nonce  2", b"store 2!")
@@ -188,7 +192,9 @@ def test_a_place_of_a_silent_process_is_free_once_that_was_asked_in_vain() -> No
 
 
 def test_a_node_does_not_stop_while_others_may_still_believe_in_its_last_run() -> None:
-    """It may have died unheard, and probes may be far apart."""
+    """Peers may not have noticed that the previous process died, because probes can
+    be infrequent.
+    """
     config = NodeConfig(probe_interval_ms=2_000)
     one, other = OneNode(config=config), OneNode(2, config=config)
     last, now = start(1, b"nonce  1"), start(2, b"nonce  2")

@@ -1,4 +1,4 @@
-"""What beliefs do to connections and routing, and what we see ourselves does to beliefs."""
+"""Tests how changes of member state affect connections, and how new topologies are accepted."""
 
 import msgspec
 

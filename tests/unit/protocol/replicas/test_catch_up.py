@@ -1,4 +1,4 @@
-"""Who counts for r after a stop: a node is behind until it has met every other owner."""
+"""Tests that a restarted node counts toward ``r`` only after syncing with every other owner."""
 
 import msgspec
 
@@ -19,7 +19,7 @@ ALL = list(range(PARTITIONS))
 
 
 class Story:
-    """Member 1 and what it owes to whom; members 2 and 3 own every partition as well."""
+    """The catch-up state of member 1. By default, members 2 and 3 also own every partition."""
 
     def __init__(self, count: int = 3, n: int = 3, awaited: bytes = b"") -> None:
         self.one = OneNode(count=count, n=n)
@@ -27,7 +27,9 @@ class Story:
         self.catch_up = self.begin(awaited)
 
     def begin(self, awaited: bytes = b"") -> CatchUp:
-        """As at a start of the same store; ``awaited`` is what a clean stop has left."""
+        """Simulate a restart on the same store. ``awaited`` is the state saved by a
+        clean shutdown.
+        """
         node = self.one.node
         self.partitions = node.partitions = Partitions(node)
         self.catch_up = node.catch_up = CatchUp(node, self.partitions, awaited)
@@ -46,7 +48,7 @@ class Story:
         return [partition for partition in ALL if self.ring.is_owner(1, partition)]
 
 
-# Who is owed what.
+# Waiting for the other owners.
 
 
 def test_a_partition_has_caught_up_when_it_was_exchanged_with_each_of_the_other_owners() -> None:
@@ -62,7 +64,7 @@ def test_a_partition_has_caught_up_when_it_was_exchanged_with_each_of_the_other_
     assert story.one.env.counters.caught_up - before == 3
 
 
-# From one start to the next.
+# Saving the state across restarts.
 
 
 def test_what_does_not_fit_this_ring_says_nothing() -> None:
@@ -93,7 +95,7 @@ def test_the_first_store_of_a_founder_owes_nothing_and_is_complete() -> None:
 
 
 class EarlierCheckpoint(msgspec.Struct, array_like=True):
-    """As the release 0.1.0.dev0 reads it: without ``sizes`` it counts the records anew."""
+    """The checkpoint as release 0.1.0.dev0 reads it. Without ``sizes``, it recounts the records."""
 
     leaves: bytes = b""
     awaited: bytes = b""
@@ -105,9 +107,9 @@ class EarlierCheckpoint(msgspec.Struct, array_like=True):
 def test_a_checkpoint_is_read_as_it_was_written_and_anything_else_as_none() -> None:
     checkpoint = Checkpoint(b"leaves", b"owed", [b"key"], [(3, 0), (4, 1 << 50)])
     assert decode_checkpoint(encode_checkpoint(checkpoint)) == checkpoint
-    without_notes = msgspec.msgpack.encode([b"leaves", b"owed"])  # as it was once
+    without_notes = msgspec.msgpack.encode([b"leaves", b"owed"])  # The oldest format.
     assert decode_checkpoint(without_notes) == Checkpoint(b"leaves", b"owed")
-    without_due = msgspec.msgpack.encode([b"leaves", b"owed", [b"key"]])  # and later
+    without_due = msgspec.msgpack.encode([b"leaves", b"owed", [b"key"]])  # The second format.
     assert decode_checkpoint(without_due) == Checkpoint(b"leaves", b"owed", [b"key"])
     whole = Checkpoint(b"leaves", b"owed", inventory=[(b"table id", 1, 90, b"\0\0\0\1", b"")])
     assert decode_checkpoint(encode_checkpoint(whole)) == whole
@@ -119,7 +121,7 @@ def test_a_checkpoint_is_read_as_it_was_written_and_anything_else_as_none() -> N
         assert decode_checkpoint(garbage) == Checkpoint()
 
 
-# Complete marks.
+# The flags that mark a replica as complete.
 
 
 def test_whoever_has_met_all_owners_notes_that_it_is_complete() -> None:
@@ -146,11 +148,11 @@ def test_a_disk_that_has_lost_something_has_no_mark_any_more() -> None:
     assert story.complete == 0, "nor has it after a crash"
 
 
-# Whole nodes.
+# Waiting for former owners.
 
 
 def test_whoever_waits_for_members_that_own_nothing_waits_for_all_after_a_clean_stop() -> None:
-    """A mask names owners only, and a former one may have what all others lack."""
+    """The saved mask can name only owners, but a former owner may have writes that all lack."""
     story = Story(count=4)
     partition = story.partitions.get(story.mine[0])
     former = next(each for each in story.one.others if each not in partition.owners)

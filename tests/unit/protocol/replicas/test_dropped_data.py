@@ -1,4 +1,4 @@
-"""Merging a record whose data was dropped, as it has expired, with one that has its data yet."""
+"""Tests merging a record whose expired data was dropped with a record that still has the data."""
 
 from collections.abc import Callable
 
@@ -22,7 +22,7 @@ MAP = Resolution.MAP
 
 
 def a_session(one: OneNode, *names: bytes, before: bytes = b"", expiry: int = 1) -> bytes:
-    """The record of a map with these fields, which one node after the other has written."""
+    """Return the record of a map with the fields ``names``, each written by a different node."""
     for number, name in enumerate(names, start=len(before and split_values(before)) + 1):
         change = decode_change(encode_element_write(b"", pack_field(name, b"1")), MAP)
         before, _ = apply_element_change(
@@ -42,7 +42,7 @@ def receive(one: OneNode, key: bytes, record: bytes) -> None:
 
 
 def test_a_map_that_got_another_field_elsewhere_has_all_its_fields() -> None:
-    """As a session that is used in another region while it expires here."""
+    """For example, a session is used in another region while it expires in this one."""
     one = OneNode()
     session = a_session(one, b"cart", b"name")
     longer = a_session(one, b"page", before=session, expiry=one.env.wall + EXPIRED_DATA_GRACE_US)
@@ -72,7 +72,7 @@ def test_data_that_went_an_hour_after_its_end_does_not_come_back(
 
 @pytest.mark.parametrize("make", [first_record, lww_record])
 def test_data_stays_where_it_has_not_expired_by_the_clock(make: Callable[[bytes], bytes]) -> None:
-    """Another region may be ahead."""
+    """The data may have been dropped by another region whose clock is ahead."""
     one = OneNode()
     whole = make(pack_value(dot(1, 1), 5, one.env.wall, bytes(16), False, b"", b"book"))
     key = one.hold(record=whole)

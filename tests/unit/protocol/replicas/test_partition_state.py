@@ -1,4 +1,4 @@
-"""What a node knows of its partitions, from one topology to the next."""
+"""Tests how the state of a node's replicas changes from one topology to the next."""
 
 from typing import Any
 
@@ -16,7 +16,7 @@ PARTITION = 2
 
 
 def with_owners(topology: Topology, owners: tuple[int, ...], epoch: int = 2) -> Topology:
-    """The same topology, but ``PARTITION`` belongs to others."""
+    """Return ``topology`` with ``PARTITION`` assigned to ``owners``."""
     entries = list(topology.partitions)
     others = tuple(member.id for member in topology.members if member.id not in owners)
     entries[PARTITION] = msgspec.structs.replace(
@@ -72,7 +72,7 @@ def test_whoever_stays_an_owner_waits_only_for_the_new_ones() -> None:
 
 
 def told(one: OneNode, **changes: Any) -> None:
-    """The cluster decides another entry for ``PARTITION``."""
+    """Give the node a new topology in which the assignment of ``PARTITION`` has changed."""
     topology = with_entry(one.node.ring.topology, PARTITION, **changes)
     one.learn(topology)
 

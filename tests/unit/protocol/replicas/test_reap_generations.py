@@ -1,4 +1,4 @@
-"""Under which generation a store may say what it holds: entering, adopting, setting aside."""
+"""Tests reap generations: entering a generation, adopting it on a new store, and stale replicas."""
 
 import sys
 
@@ -22,7 +22,7 @@ COPY = encode_stored_record(NO_LOCAL_DOT, b"alice", RECORD)
 
 
 def given(one: OneNode, generation: int) -> int:
-    """A coordinator sends a record, read under ``generation``; what it is answered."""
+    """Deliver a record that a coordinator read under ``generation``, and return the status code."""
     replica = one.node.replica
     replica.begin()
     return replica.on_put(one.key(), COPY, 1, generation)
@@ -35,7 +35,7 @@ def enter(one: OneNode, generation: int = FIFTH, dropped: int = FIRST_GENERATION
 def test_a_record_read_under_a_higher_one_is_put_off_and_the_holders_are_asked() -> None:
     one = OneNode()
     assert given(one, FIFTH) == LATER
-    assert given(one, FIFTH) == LATER  # Not asked again at once.
+    assert given(one, FIFTH) == LATER  # The second record does not trigger another query.
     query = GenerationQuery(one.partition_of())
     assert sorted(one.env.sent, key=lambda sent: sent[0]) == [(2, query), (3, query)]
     enter(one)
@@ -43,7 +43,7 @@ def test_a_record_read_under_a_higher_one_is_put_off_and_the_holders_are_asked()
 
 
 def test_who_holds_nothing_of_a_partition_learns_nothing_of_it() -> None:
-    """It would set aside a copy that it never had, again at every start."""
+    """Otherwise the node would set aside a replica that it never had, at every start."""
     one = OneNode(count=9)
     generations = one.node.generations
     partition = next(
@@ -57,7 +57,7 @@ def test_who_holds_nothing_of_a_partition_learns_nothing_of_it() -> None:
     assert generations.known(partition) < raised
 
 
-# A store that is new.
+# New stores.
 
 
 def test_a_listed_fallback_is_asked_where_no_owner_answers() -> None:
@@ -80,7 +80,7 @@ def test_whoever_is_listed_only_as_a_fallback_takes_no_record_as_an_owner() -> N
     raise AssertionError("every partition has all four members as owners")
 
 
-# A store that was not asked before a drop.
+# Stores that missed a reap round.
 
 
 def test_hints_are_set_aside_with_their_partition() -> None:
@@ -104,7 +104,7 @@ def aside_at(one: OneNode) -> list[CopyAside]:
     return answer.copies
 
 
-# After a stop.
+# Consequences of finding that a replica is stale or incomplete.
 
 
 @pytest.mark.parametrize("late", [True, False], ids=["an ack comes late", "it is asked again"])
@@ -132,7 +132,7 @@ def test_a_put_does_not_count_the_own_write_that_was_set_aside(late: bool) -> No
 
 
 def test_a_disk_that_is_stale_as_a_whole_takes_no_longer_for_each_of_many_partitions() -> None:
-    """All turn out so in one turn, in which the node does nothing else."""
+    """All partitions are found to be stale in one event loop iteration, which blocks the node."""
     calls = []
     for partitions in (64, 1024):
         one = OneNode(topology=some_topology(3, partitions=partitions))

@@ -1,4 +1,4 @@
-"""This node's records: what is kept up to date with every write of one."""
+"""Tests that every write of a record updates the Merkle tree and the reap candidates."""
 
 import pytest
 
@@ -18,7 +18,7 @@ SKEW = 1_000
 
 
 def record(*actors: int, tombstone: bool = False) -> bytes:
-    """One that these actors have written in turn; the last one's value is left."""
+    """Return a record that ``actors`` wrote in order, so that only the last value remains."""
     made = None
     for actor in actors:
         is_last = actor == actors[-1]

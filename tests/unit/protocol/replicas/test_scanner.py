@@ -1,4 +1,4 @@
-"""Walks over stored keys: slices of a bounded size, nothing left out, and stops anywhere."""
+"""Tests that a scan reads all keys of a range, in chunks of bounded size."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Leaves are counted anew, step by step: after an unclean stop, round damage, and now and then."""
+"""Tests that Merkle leaves are recomputed after a crash, after corruption, and periodically."""
 
 import pytest
 
@@ -17,7 +17,7 @@ SECOND = 1_000_000
 
 
 class Story:
-    """A node with some records whose leaves are known, or which was killed since."""
+    """A node with some records, and the expected hashes of its Merkle leaves."""
 
     def __init__(self, records: int = 20, size: int = 4, config: NodeConfig | None = None) -> None:
         self.one = OneNode(config=config)
@@ -35,7 +35,7 @@ class Story:
 
     @property
     def right(self) -> bool:
-        """Whether all leaves are known, and say what is held."""
+        """Whether all leaves are up to date and match the stored records."""
         return not self.trees.stale_count and bytes(self.trees.encoded(0, LEAVES)) == self.leaves
 
     def killed(self) -> "Story":
@@ -44,7 +44,7 @@ class Story:
         return self
 
     def fail_reads(self, monkeypatch: pytest.MonkeyPatch) -> list[int]:
-        """The engine fails from now on; how often it was asked."""
+        """Make all engine scans fail, and return a list that gets one item per attempt."""
         asked: list[int] = []
 
         def scan(lo: bytes, hi: bytes, limit: int, *_: int) -> list[tuple[bytes, bytes]]:
@@ -55,7 +55,7 @@ class Story:
         return asked
 
 
-# After a stop.
+# Restarts.
 
 
 def test_leaves_of_another_size_are_not_taken_over() -> None:
@@ -68,7 +68,7 @@ def test_leaves_of_another_size_are_not_taken_over() -> None:
     assert story.trees.stale_count == LEAVES
 
 
-# Damage.
+# Corruption and engine failures.
 
 
 def test_damage_that_is_no_records_makes_no_leaf_stale() -> None:
@@ -96,7 +96,7 @@ def test_an_engine_that_fails_is_left_alone_until_the_next_timer(
     assert story.right
 
 
-# The scrub.
+# The periodic scrub.
 
 
 def test_the_scrub_reads_every_record_once_in_its_interval() -> None:
@@ -126,7 +126,7 @@ def test_a_leaf_that_has_come_out_wrong_is_put_right_counted_and_told() -> None:
 def test_more_damage_than_is_remembered_is_counted_once_and_comes_to_an_end(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A find that has been forgotten is no news when it is met again."""
+    """A corrupt record that no longer fits in the quarantine must not restart the scrub forever."""
     monkeypatch.setattr(write_buffer, "QUARANTINE_MAX", 16)
     story = Story(200)
     for key in story.keys[:100]:

@@ -1,4 +1,4 @@
-"""What a store has of each table is known, and reading a table costs what it has."""
+"""Tests per-table statistics, and that the cost of scanning a table depends on its own size."""
 
 import pytest
 
@@ -21,7 +21,7 @@ SMALL = 30
 
 @pytest.fixture
 def small() -> tuple[OneNode, bytes]:
-    """A node with a small table beside many records of another one, and its id."""
+    """Return a node that has a small table and a large one, and the id of the small table."""
     one = OneNode(count=1, n=1, durable=False)
     table = one.create("small")
     for number in range(OTHERS):
@@ -33,7 +33,7 @@ def small() -> tuple[OneNode, bytes]:
 
 
 def spent(one: OneNode) -> int:
-    """Return what background work has cost so far, in units."""
+    """Return the total cost of background work so far, in budget units."""
     return one.node.background.spent
 
 
@@ -87,7 +87,7 @@ def test_a_record_that_was_damaged_after_it_was_counted_does_not_count_for_ever(
     assert inventory.of(DEFAULT_TABLE_ID)[0] == 2
     one.damage(one.key(b"alice"))
     one.client.take()
-    one.get(b"alice")  # finds the damage
+    one.get(b"alice")  # This read detects the corruption.
     one.advance(5_000_000)
     assert inventory.of(DEFAULT_TABLE_ID)[0] == 1
     assert not inventory.is_estimate
