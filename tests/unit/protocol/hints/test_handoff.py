@@ -16,26 +16,26 @@ from tests.support.fakes.recording import OneNode, answers_payload, entries_of, 
 from tests.support.members import with_entry
 from tests.support.records import BOOK, PEN
 
-STEP = 20_000
+STEP_US = 20_000
 
 
-class Story(Keeper):
+class HandoffScenario(Keeper):
     """A node with hints for member 2, which is initially unavailable."""
 
     @property
     def keys(self) -> list[bytes]:
         return [self.key(name) for name in self.hinted]
 
-    def back(self, entries: int = 100, size: int = 1 << 20) -> "Story":
+    def reconnect_owner(self, entries: int = 100, size: int = 1 << 20) -> "HandoffScenario":
         """Reconnect member 2 and let it grant credit."""
         self.connect(2)
-        self.advance(STEP)
+        self.advance(STEP_US)
         self.credit(entries, size)
         return self
 
     def credit(self, entries: int, size: int = 1 << 20) -> None:
         assert self.node.on_control(2, HandoffCredit(entries, size)) is None
-        self.advance(STEP)
+        self.advance(STEP_US)
 
     def sent(self) -> list[bytes]:
         return [entry.key for entry in self.asked(2)]
@@ -44,134 +44,134 @@ class Story(Keeper):
         """Advance the clock while member 2 responds to probes but to no other requests."""
         for _ in range(microseconds // 100_000):
             self.advance(100_000)
-            self.answers_probes()
+            self.respond_to_probes()
 
-    def answers_probes(self) -> None:
+    def respond_to_probes(self) -> None:
         batches = self.unanswered.get((2, False), deque())
         while batches and not entries_of(batches[0]):
-            answer = answers_payload(number_of(batches.popleft()), [])
-            self.env.links[2].on_responses(answer, self.env.now)
+            response = answers_payload(number_of(batches.popleft()), [])
+            self.env.links[2].on_responses(response, self.env.now)
 
     def deliver(self) -> None:
         """Let member 2 accept the hints that were sent to it, and sync them to disk."""
         self.accepts(2)
         self.marks(2)
-        self.advance(STEP)
+        self.advance(STEP_US)
 
 
 @pytest.mark.parametrize("swallowed", [True, False])
-def test_hints_are_offered_anew_on_a_new_control_connection(swallowed: bool) -> None:
+def test_hints_are_offered_again_on_a_new_control_connection(swallowed: bool) -> None:
     """The previous offer either had no connection, or was lost in a network partition."""
-    story = Story()
+    scenario = HandoffScenario()
     if not swallowed:
-        story.env.unreachable[2] = None
-    story.connect(2)
-    story.advance(STEP)
-    assert any(isinstance(message, HandoffOffer) for _, message in story.env.sent) is swallowed
-    story.env.sent.clear()
-    story.env.unreachable.clear()
-    story.node.on_control_open(2)
-    story.advance(STEP)
-    assert any(isinstance(message, HandoffOffer) for _, message in story.env.sent)
-    story.credit(100)
-    assert len(story.sent()) == 1
+        scenario.env.unreachable[2] = None
+    scenario.connect(2)
+    scenario.advance(STEP_US)
+    assert any(isinstance(message, HandoffOffer) for _, message in scenario.env.sent) is swallowed
+    scenario.env.sent.clear()
+    scenario.env.unreachable.clear()
+    scenario.node.on_control_open(2)
+    scenario.advance(STEP_US)
+    assert any(isinstance(message, HandoffOffer) for _, message in scenario.env.sent)
+    scenario.credit(100)
+    assert len(scenario.sent()) == 1
 
 
-def test_a_few_hints_go_ahead_of_the_credit_and_the_others_wait_for_it() -> None:
-    story = Story(hints=20)
-    story.connect(2)
-    story.advance(STEP)
-    assert story.sent() == story.keys[: handoff.INITIAL_CREDIT_ENTRIES]
-    story.credit(100)
-    assert story.sent() == story.keys
+def test_handoff_sends_only_initial_credit_until_owner_grants_more() -> None:
+    scenario = HandoffScenario(hints=20)
+    scenario.connect(2)
+    scenario.advance(STEP_US)
+    assert scenario.sent() == scenario.keys[: handoff.INITIAL_CREDIT_ENTRIES]
+    scenario.credit(100)
+    assert scenario.sent() == scenario.keys
 
 
-def test_hints_go_home_as_soon_as_their_owner_speaks_again_on_the_old_connection() -> None:
-    story = Story().back()
-    story.deliver()
-    link = story.env.links[2]
+def test_handoff_resumes_when_unresponsive_owner_responds_on_the_same_connection() -> None:
+    scenario = HandoffScenario().reconnect_owner()
+    scenario.deliver()
+    link = scenario.env.links[2]
     link.probe()
-    story.advance(2 * UNRESPONSIVE_AFTER_US + STEP)
+    scenario.advance(2 * UNRESPONSIVE_AFTER_US + STEP_US)
     assert not link.alive
-    assert story.keep(story.hinted[0]) == OK
-    story.credit(100)
-    assert story.sent() == []
-    story.answers_probes()
-    story.advance(STEP)
-    assert story.sent() == story.keys
+    assert scenario.keep(scenario.hinted[0]) == OK
+    scenario.credit(100)
+    assert scenario.sent() == []
+    scenario.respond_to_probes()
+    scenario.advance(STEP_US)
+    assert scenario.sent() == scenario.keys
 
 
-def test_a_hint_that_has_grown_since_it_was_sent_is_sent_again() -> None:
-    story = Story().back()
-    assert len(story.sent()) == 1
-    assert story.keep(story.hinted[0], PEN) == OK
-    story.deliver()
-    assert story.hints.count == 1
-    assert story.sent() == story.keys
-    story.deliver()
-    assert story.hints.count == 0
+def test_hint_updated_during_delivery_is_sent_again() -> None:
+    scenario = HandoffScenario().reconnect_owner()
+    assert len(scenario.sent()) == 1
+    assert scenario.keep(scenario.hinted[0], PEN) == OK
+    scenario.deliver()
+    assert scenario.hints.count == 1
+    assert scenario.sent() == scenario.keys
+    scenario.deliver()
+    assert scenario.hints.count == 0
 
 
-def test_an_owner_that_cannot_write_is_asked_after_pauses_that_double() -> None:
-    story = Story().back()
-    story.answers(2, (UNWRITABLE, b"full"))
-    story.advance(50_000)
-    assert story.sent() == []
-    story.advance(600_000)
-    assert len(story.sent()) == 1
-    story.answers(2, (UNWRITABLE, b"full"))
-    story.advance(150_000)
-    assert story.sent() == []
-    assert story.env.counters.hints_put_off == 2
+def test_handoff_backs_off_while_owner_cannot_write() -> None:
+    scenario = HandoffScenario().reconnect_owner()
+    scenario.answers(2, (UNWRITABLE, b"full"))
+    scenario.advance(50_000)
+    assert scenario.sent() == []
+    scenario.advance(600_000)
+    assert len(scenario.sent()) == 1
+    scenario.answers(2, (UNWRITABLE, b"full"))
+    scenario.advance(150_000)
+    assert scenario.sent() == []
+    assert scenario.env.counters.hints_put_off == 2
 
 
-def test_a_key_that_the_owner_will_not_have_holds_nobody_up() -> None:
-    story = Story(hints=2).back(entries=1)
-    story.answers(2, (NOT_ASSIGNED, b"the table has been dropped"))
-    story.pass_time(1_000_000)
-    story.credit(1)
-    assert story.sent() == story.keys[1:]
-    story.deliver()
-    assert story.hints.count == 1
-    story.pass_time(12_000_000)
-    story.credit(1)
-    assert story.sent() == story.keys[:1], "it is tried again after a while"
+def test_hint_rejected_by_owner_does_not_block_other_hints() -> None:
+    scenario = HandoffScenario(hints=2).reconnect_owner(entries=1)
+    scenario.answers(2, (NOT_ASSIGNED, b"the table has been dropped"))
+    scenario.pass_time(1_000_000)
+    scenario.credit(1)
+    assert scenario.sent() == scenario.keys[1:]
+    scenario.deliver()
+    assert scenario.hints.count == 1
+    scenario.pass_time(12_000_000)
+    scenario.credit(1)
+    assert scenario.sent() == scenario.keys[:1], "it is tried again after a while"
 
 
 @pytest.mark.parametrize("end", ["mark", "loss"])
-def test_what_comes_after_a_delivery_changes_nothing(
+def test_sync_ack_or_disconnect_after_completed_delivery_has_no_effect(
     end: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """For an owner without a disk, the first ack completes the delivery of a hint."""
     monkeypatch.setattr(handoff, "INITIAL_CREDIT_ENTRIES", 1)
-    story = Story(hints=2)
-    story.node.peer_features.volatile[2] = True
-    story.back(entries=1)
-    story.accepts(2)
-    assert story.hints.count == 1
-    recipient = story.node.handoff._recipients[2]
+    scenario = HandoffScenario(hints=2)
+    scenario.node.peer_features.volatile[2] = True
+    scenario.reconnect_owner(entries=1)
+    scenario.accepts(2)
+    assert scenario.hints.count == 1
+    recipient = scenario.node.handoff._recipients[2]
     if end == "mark":
-        story.marks(2)
-        assert recipient.credit_until > story.env.now, "no reason to ask for credit anew"
+        scenario.marks(2)
+        assert recipient.credit_until > scenario.env.now, "no reason to ask for credit anew"
     else:
-        story.disconnect(2)
-    assert story.hints.count == 1
+        scenario.disconnect(2)
+    assert scenario.hints.count == 1
     assert recipient.bytes >= 0
-    assert story.env.counters.hints_handed == 1
+    assert scenario.env.counters.hints_handed == 1
 
 
-def test_hints_of_dropped_tables_are_let_go_and_damaged_ones_given_up() -> None:
-    story = Story(hints=2)
-    story.node.registry.dropped_ids[story.keys[0][17:25]] = None
-    story.back()
-    assert story.hints.count == 0
-    assert story.sent() == []
+def test_hints_of_dropped_tables_are_discarded_without_being_sent() -> None:
+    scenario = HandoffScenario(hints=2)
+    scenario.node.registry.dropped_ids[scenario.keys[0][17:25]] = None
+    scenario.reconnect_owner()
+    assert scenario.hints.count == 0
+    assert scenario.sent() == []
 
 
 # The receiving side.
 
 
-def test_credit_is_shared_among_all_who_offer() -> None:
+def test_receiver_divides_handoff_credit_among_senders() -> None:
     one = OneNode(count=5).connect()
     first = one.node.on_control(2, HandoffOffer(10, 1_000))
     assert first == HandoffCredit(handoff.CREDIT_ENTRIES, handoff.CREDIT_BYTES)
@@ -185,7 +185,7 @@ def charged(one: OneNode) -> int:
     return one.node.background._charged
 
 
-def test_what_was_taken_since_the_last_offer_counts_as_background_work_of_the_taker() -> None:
+def test_received_hints_are_charged_to_the_background_budget_of_the_receiver() -> None:
     one = OneNode(count=5).connect()
     one.node.on_control(2, HandoffOffer(1_000, 1_000))
     assert charged(one) == 0, "nothing has come yet"
@@ -203,7 +203,9 @@ def test_what_was_taken_since_the_last_offer_counts_as_background_work_of_the_ta
 
 
 @pytest.mark.parametrize("offerers", [(2,), (2, 3, 4, 5)])
-def test_a_wrong_word_charges_no_more_than_the_time_is_worth(offerers: tuple[int, ...]) -> None:
+def test_charge_for_implausible_handoff_offer_is_capped_by_elapsed_time(
+    offerers: tuple[int, ...],
+) -> None:
     one = OneNode(count=5).connect()
     for entries in (1 << 60, 0):
         for member in offerers:
@@ -220,13 +222,13 @@ def test_a_wrong_word_charges_no_more_than_the_time_is_worth(offerers: tuple[int
     assert charged(one) == before
 
 
-class Moving:
+class MovingPartition:
     """Member 1 has hints for member 2 in a partition that moves to other owners."""
 
     def __init__(self, hints: int, owners: tuple[int, ...], fallbacks: tuple[int, ...]) -> None:
         self.one = OneNode(count=6, n=len(owners))
         self.partition = self.one.partition_of()
-        self.follow(owners=owners, fallbacks=fallbacks)
+        self.reassign(owners=owners, fallbacks=fallbacks)
         names = (b"%d" % number for number in count())
         here = (name for name in names if self.one.partition_of(name) == self.partition)
         self.keys = [self.one.key(name) for name in islice(here, hints)]
@@ -238,7 +240,7 @@ class Moving:
                 == OK
             )
 
-    def follow(self, **changes: Any) -> None:
+    def reassign(self, **changes: Any) -> None:
         topology = with_entry(self.one.node.ring.topology, self.partition, **changes)
         self.one.learn(topology)
 
@@ -247,22 +249,22 @@ class Moving:
         return {hint.owners for hint in hints if hint is not None}
 
 
-def test_whoever_comes_to_own_a_key_alone_keeps_its_hint_as_the_record() -> None:
+def test_hint_becomes_a_record_when_its_node_becomes_the_only_owner() -> None:
     """The original owner is lost, so the hint is the only remaining record of the write."""
-    story = Moving(3, (2,), (1, 3, 4))
-    story.follow(owners=(1,), fallbacks=(3, 4, 5))
-    story.one.advance(10 * STEP)
-    assert story.one.node.hints.count == 0
-    held = [story.one.store.get(key) for key in story.keys]
-    assert [record_of(copy or b"") for copy in held] == [BOOK] * 3
+    scenario = MovingPartition(3, (2,), (1, 3, 4))
+    scenario.reassign(owners=(1,), fallbacks=(3, 4, 5))
+    scenario.one.advance(10 * STEP_US)
+    assert scenario.one.node.hints.count == 0
+    stored_records = [scenario.one.store.get(key) for key in scenario.keys]
+    assert [record_of(stored or b"") for stored in stored_records] == [BOOK] * 3
 
 
-def test_after_a_start_hints_for_former_owners_are_found_and_go_to_the_present_ones() -> None:
-    story = Moving(3, (2, 3, 4), (1, 5, 6))
-    story.follow(owners=(3, 4, 5), fallbacks=(1, 6), keepers=(2,))
-    story.one.sync()
-    story.one.ring.apply_topology(story.one.node.ring.topology)
-    story.one.restart(clean=False)
-    assert story.owners() == {(2,)}
-    story.one.advance(10 * STEP)
-    assert story.owners() == {(3, 4, 5)}
+def test_hints_for_former_owners_are_readdressed_to_current_owners_after_restart() -> None:
+    scenario = MovingPartition(3, (2, 3, 4), (1, 5, 6))
+    scenario.reassign(owners=(3, 4, 5), fallbacks=(1, 6), keepers=(2,))
+    scenario.one.sync()
+    scenario.one.ring.apply_topology(scenario.one.node.ring.topology)
+    scenario.one.restart(clean=False)
+    assert scenario.owners() == {(2,)}
+    scenario.one.advance(10 * STEP_US)
+    assert scenario.owners() == {(3, 4, 5)}

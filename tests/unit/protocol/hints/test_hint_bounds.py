@@ -7,11 +7,11 @@ from tests.support.fakes.recording import Outcome, Refusal
 from tests.support.fakes.wired_nodes import Cluster
 
 NONE = 0
-HERE, FALLBACK, FULL, NEAR = 2, 5, 4, 1  # The members FULL and NEAR are stopped.
-OWNERS = {FULL: {HERE, 3, FULL}, NEAR: {HERE, 3, NEAR}}
+COORDINATOR, FALLBACK, FULL, NEAR = 2, 5, 4, 1  # The members FULL and NEAR are stopped.
+OWNERS = {FULL: {COORDINATOR, 3, FULL}, NEAR: {COORDINATOR, 3, NEAR}}
 
 
-class Story:
+class HintLimitScenario:
     """Five nodes, two of which are stopped. One running node is the fallback node for both."""
 
     def __init__(self, config: NodeConfig) -> None:
@@ -28,11 +28,13 @@ class Story:
     def keys(self, absent: int) -> list[bytes]:
         """Return keys whose only stopped owner is ``absent``."""
         keys = [b"%d" % number for number in range(100)]
-        return [key for key in keys if {*self.cluster[HERE].owners_of(key)} == OWNERS[absent]]
+        return [
+            key for key in keys if {*self.cluster[COORDINATOR].owners_of(key)} == OWNERS[absent]
+        ]
 
     def put(self, key: bytes, value: bytes) -> Outcome | None:
         """Put with w=3, so that the put needs a fallback node."""
-        one = self.cluster[HERE]
+        one = self.cluster[COORDINATOR]
         one.put(key=key, value=value, w=3, durability=NONE)
         self.cluster.settle()
         outcomes = one.client.outcomes()
@@ -54,21 +56,21 @@ def is_overloaded(outcome: Outcome | None) -> bool:
     )
 
 
-def test_the_bound_of_one_peer_refuses_nothing_that_is_for_another() -> None:
-    story = Story(NodeConfig(hint_bytes_per_peer_max=1_000))
-    story.fill()
-    assert is_overloaded(story.put(story.keys(FULL)[2], b"x" * 600))
-    stored = story.put(story.keys(NEAR)[0], b"x" * 600)
+def test_hint_limit_for_one_owner_does_not_affect_other_owners() -> None:
+    scenario = HintLimitScenario(NodeConfig(hint_bytes_per_peer_max=1_000))
+    scenario.fill()
+    assert is_overloaded(scenario.put(scenario.keys(FULL)[2], b"x" * 600))
+    stored = scenario.put(scenario.keys(NEAR)[0], b"x" * 600)
     assert isinstance(stored, Stored)
     assert {ack.member for ack in stored.acks if ack.fallback} == {FALLBACK}
-    assert story.counters == (2, 1)
+    assert scenario.counters == (2, 1)
 
 
-def test_the_bound_of_all_is_met_once_for_each_owner() -> None:
-    story = Story(NodeConfig(hint_bytes_max=1_000, hint_bytes_per_peer_max=1_000))
-    story.fill()
-    near = story.keys(NEAR)
-    assert story.put(near[0], b"x" * 600) is None
-    for key in (story.keys(FULL)[2], near[1], near[2]):
-        assert is_overloaded(story.put(key, b"x" * 600))
-    assert story.counters == (1, 2)
+def test_puts_are_refused_early_after_total_hint_limit_is_hit_once_per_owner() -> None:
+    scenario = HintLimitScenario(NodeConfig(hint_bytes_max=1_000, hint_bytes_per_peer_max=1_000))
+    scenario.fill()
+    near = scenario.keys(NEAR)
+    assert scenario.put(near[0], b"x" * 600) is None
+    for key in (scenario.keys(FULL)[2], near[1], near[2]):
+        assert is_overloaded(scenario.put(key, b"x" * 600))
+    assert scenario.counters == (1, 2)

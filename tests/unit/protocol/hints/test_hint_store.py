@@ -31,10 +31,10 @@ from tests.support.fakes.hints import Keeper
 from tests.support.members import with_entry
 from tests.support.records import BOOK, PEN, value
 
-GONE = "the server is gone"
+OUTAGE_ERROR = "the server is gone"
 
 
-def test_who_is_no_owner_is_owed_nothing_and_who_is_no_fallback_keeps_nothing() -> None:
+def test_hint_is_rejected_unless_it_is_for_an_owner_and_node_is_a_fallback() -> None:
     keeper = Keeper(hints=0)
     assert keeper.keep(keeper.owned_key(False), owner=1) == NOT_ASSIGNED
     assert "member 1 does not own" in keeper.hints.refusal
@@ -43,7 +43,7 @@ def test_who_is_no_owner_is_owed_nothing_and_who_is_no_fallback_keeps_nothing() 
     assert keeper.hints.count == 0
 
 
-def test_a_hint_read_under_another_generation_is_judged_as_any_record() -> None:
+def test_reap_generation_of_a_hint_is_checked_like_that_of_a_record() -> None:
     keeper = Keeper()
     (name,) = keeper.hinted
     key, partition = keeper.key(name), keeper.partition_of(name)
@@ -63,7 +63,7 @@ def test_a_hint_read_under_another_generation_is_judged_as_any_record() -> None:
     assert sent(0) == NOT_READY
 
 
-def test_a_start_finds_all_hints_again_in_slices_and_the_oldest_first() -> None:
+def test_hint_index_is_rebuilt_incrementally_in_age_order_after_restart() -> None:
     keeper = Keeper(hints=0)
     names = keeper.owned_keys(2 * HINTS_PER_LOAD_STEP, owned=False)
     for name in names:
@@ -75,15 +75,15 @@ def test_a_start_finds_all_hints_again_in_slices_and_the_oldest_first() -> None:
         return keeper.hints.bytes, backlog.bytes, backlog.oldest_keys(0, 1000)
 
     before, partition = index(), keeper.partition_of(names[0])
-    of_one = sorted(keeper.hints.keys_of(partition))
+    partition_keys = sorted(keeper.hints.keys_of(partition))
     keeper.sync()
     keeper.restart()
     assert not keeper.hints.loaded
-    assert sorted(keeper.hints.keys_of(partition)) == of_one, "asked before all is found"
+    assert sorted(keeper.hints.keys_of(partition)) == partition_keys, "asked before all is found"
     while not keeper.hints.loaded:
         keeper.hints.load()
     assert index() == before
-    assert sorted(keeper.hints.keys_of(partition)) == of_one
+    assert sorted(keeper.hints.keys_of(partition)) == partition_keys
 
 
 def damage(keeper: Keeper) -> bytes:
@@ -95,7 +95,7 @@ def damage(keeper: Keeper) -> bytes:
     return key
 
 
-def test_a_damaged_hint_answers_no_get_and_is_written_anew_for_all_it_was_owed_to() -> None:
+def test_corrupt_hint_is_not_served_and_its_replacement_keeps_its_owners() -> None:
     keeper = Keeper()
     keeper.sync()
     keeper.restart()
@@ -107,7 +107,7 @@ def test_a_damaged_hint_answers_no_get_and_is_written_anew_for_all_it_was_owed_t
     assert hint.owners == (2, 3)
 
 
-def test_a_damaged_hint_is_given_up_once_that_can_be_written_down() -> None:
+def test_corrupt_hint_is_discarded_only_when_the_disk_is_writable() -> None:
     """Otherwise the hint would reappear at the next start, without being in any index."""
     keeper = Keeper(hints=2)
     keeper.sync()
@@ -129,25 +129,25 @@ def test_a_damaged_hint_is_given_up_once_that_can_be_written_down() -> None:
     assert keeper.hints.holds(keeper.key(keeper.hinted[1]))
 
 
-def test_a_later_write_of_this_nodes_own_shows_that_it_has_lost_something() -> None:
+def test_hint_with_unknown_dot_of_this_node_renews_the_store_id() -> None:
     """Rule 4 of ``version_writer.py`` also applies to hints, which have their own local actor."""
     keeper = Keeper(hints=0)
     for owner in (3, 4):
         keeper.disconnect(owner)
     name = keeper.owned_key(False)
     keeper.put(key=name, w=1, durability=0)
-    mine = local_dot_of(keeper.node.records.get_hinted(keeper.key(name)) or b"")
-    assert mine[:8] == keeper.store.store_id
-    later = mine[:12] + (9).to_bytes(4, "big")
+    local_dot = local_dot_of(keeper.node.records.get_hinted(keeper.key(name)) or b"")
+    assert local_dot[:8] == keeper.store.store_id
+    later = local_dot[:12] + (9).to_bytes(4, "big")
     assert keeper.keep(name, first_record(value(later, b"from the future"))) == OK
-    assert keeper.store.store_id != mine[:8]
+    assert keeper.store.store_id != local_dot[:8]
     assert keeper.env.counters.incarnations_ended == 1
 
 
 # If the engine's server becomes unavailable during a read, no hint is lost or treated as corrupt.
 
 
-class Engineless(Keeper):
+class EngineOutageScenario(Keeper):
     """A node with a hint that has been flushed to the engine, which can become unavailable."""
 
     def __init__(self, n: int = 3) -> None:
@@ -163,7 +163,7 @@ class Engineless(Keeper):
         return self.store.get(SPACE_HINTS + self.key(self.name)[1:])
 
     @contextmanager
-    def engine_leaves(self, returns: bool = False) -> Iterator[None]:
+    def engine_outage(self, returns: bool = False) -> Iterator[None]:
         """Make the next engine read fail.
 
         The engine recovers at the end of the block, or right after that read if ``returns`` is
@@ -173,9 +173,9 @@ class Engineless(Keeper):
         def leave(_: bytes) -> bytes | None:
             if returns:
                 patch.undo()
-                raise EngineFull(GONE)
-            self.engine.away = GONE
-            raise EngineFailed(GONE)
+                raise EngineFull(OUTAGE_ERROR)
+            self.engine.away = OUTAGE_ERROR
+            raise EngineFailed(OUTAGE_ERROR)
 
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(self.store.buffer, "_engine_get", leave)
@@ -192,30 +192,30 @@ class Engineless(Keeper):
             fallbacks=fallbacks,
         )
         self.learn(topology)
-        with self.engine_leaves(returns):
+        with self.engine_outage(returns):
             self.node.handoff.work_for(1000)
             assert self.hints.outdated
         self.node.handoff.work_for(1000)
         assert not self.hints.outdated
 
 
-def test_no_hint_is_changed_or_given_up_that_cannot_be_read_now() -> None:
-    keeper = Engineless()
-    with keeper.engine_leaves():
+def test_hint_is_neither_changed_nor_discarded_during_engine_outage() -> None:
+    keeper = EngineOutageScenario()
+    with keeper.engine_outage():
         assert keeper.keep(keeper.name, PEN, owner=keeper.owner) == UNWRITABLE
-        assert keeper.hints.refusal == GONE
+        assert keeper.hints.refusal == OUTAGE_ERROR
         keeper.hints.discard_damaged(keeper.key(keeper.name))
         keeper.disconnect(3)
         keeper.disconnect(4)
         keeper.put(keeper.name, w=1, durability=0)
-        assert keeper.client.refused().text.startswith(GONE), "nor is a put coordinated"
+        assert keeper.client.refused().text.startswith(OUTAGE_ERROR), "nor is a put coordinated"
     assert keeper.stored() == keeper.held
     assert keeper.env.counters.hints_damaged == 0
 
 
 @pytest.mark.parametrize("returns", [False, True])
-def test_a_hint_gets_its_new_owners_once_it_can_be_read(returns: bool) -> None:
-    keeper = Engineless()
+def test_hint_is_readdressed_to_new_owners_after_engine_outage(returns: bool) -> None:
+    keeper = EngineOutageScenario()
     others = tuple(member for member in (2, 3, 4) if member != keeper.owner)
     keeper.move(others, (1,), returns)
     hint = keeper.hints.hint(keeper.key(keeper.name))
@@ -223,7 +223,7 @@ def test_a_hint_gets_its_new_owners_once_it_can_be_read(returns: bool) -> None:
 
 
 @pytest.mark.parametrize("returns", [False, True])
-def test_a_hint_becomes_the_record_of_its_last_holder_once_it_can_be_read(returns: bool) -> None:
-    keeper = Engineless(n=1)
+def test_hint_becomes_a_record_of_the_only_owner_after_engine_outage(returns: bool) -> None:
+    keeper = EngineOutageScenario(n=1)
     keeper.move((1,), (2, 3, 4), returns)
     assert record_of(keeper.store.get(keeper.key(keeper.name)) or b"") == BOOK

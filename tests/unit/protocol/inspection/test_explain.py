@@ -21,13 +21,13 @@ from tests.support.fakes.wired_nodes import Cluster
 QUERY = ExplainQuery(7, DEFAULT_TABLE_ID, b"alice", b"")
 
 
-def explained(one: OneNode) -> ExplainAnswer:
-    answer = one.client.message(ExplainAnswer)
-    assert answer.request == 7
-    return answer
+def explain_response(one: OneNode) -> ExplainAnswer:
+    response = one.client.message(ExplainAnswer)
+    assert response.request == 7
+    return response
 
 
-def test_three_nodes_say_what_each_of_them_holds() -> None:
+def test_explain_shows_the_stored_record_of_each_owner() -> None:
     cluster = Cluster()
     cluster.lose(1, 3)
     cluster[1].put(durability=0)
@@ -37,19 +37,19 @@ def test_three_nodes_say_what_each_of_them_holds() -> None:
     cluster[1].sync()
     cluster[1].question(QUERY)
     cluster.settle()
-    answer = explained(cluster[1])
+    response = explain_response(cluster[1])
     key = cluster[1].key()
-    assert answer.position == key[1:17]
-    assert [each.member for each in answer.replicas] == answer.owners
-    copies = {each.member: each for each in answer.replicas}
-    held = cluster[1].store.get(key) or b""
-    assert copies[1] == LocalRecord(0, 1, record_of(held), False, True, local_dot_of(held))
-    assert copies[2].record == record_of(held)
-    assert copies[2].own_dot == b""
-    assert copies[3].record is None
+    assert response.position == key[1:17]
+    assert [replica.member for replica in response.replicas] == response.owners
+    replicas = {replica.member: replica for replica in response.replicas}
+    stored = cluster[1].store.get(key) or b""
+    assert replicas[1] == LocalRecord(0, 1, record_of(stored), False, True, local_dot_of(stored))
+    assert replicas[2].record == record_of(stored)
+    assert replicas[2].own_dot == b""
+    assert replicas[3].record is None
 
 
-def test_owners_that_do_not_answer_are_named_after_a_second() -> None:
+def test_explain_reports_unresponsive_owners_after_one_second() -> None:
     one = OneNode()
     one.env.unreachable[3] = None
     one.question(QUERY)
@@ -57,20 +57,20 @@ def test_owners_that_do_not_answer_are_named_after_a_second() -> None:
     ((target, read),) = one.env.sent
     assert (target, type(read)) == (2, LocalRead)
     one.advance(1_000_000)
-    texts = {each.member: each.text for each in explained(one).replicas}
+    texts = {replica.member: replica.text for replica in explain_response(one).replicas}
     assert texts == {1: "", 2: "no answer within 1 s", 3: "not connected"}
     assert isinstance(read, LocalRead)
     one.node.on_control(2, LocalRecord(read.request, 2, None))
     assert one.client.take() == [], "an answer after the second finds nobody"
 
 
-def test_a_node_alone_answers_at_once() -> None:
+def test_explain_responds_immediately_in_a_single_node_cluster() -> None:
     one = OneNode(count=1, n=1)
     one.question(QUERY)
-    assert explained(one).owners == [1]
+    assert explain_response(one).owners == [1]
 
 
-def test_a_damaged_copy_is_named_as_such() -> None:
+def test_local_read_reports_corrupt_record_as_quarantined() -> None:
     one = OneNode().connect()
     one.put(durability=0, w=1)
     one.damage(one.key())
@@ -79,17 +79,19 @@ def test_a_damaged_copy_is_named_as_such() -> None:
     )
 
 
-def test_what_is_no_records_key_leads_to_nothing() -> None:
+def test_local_read_of_a_metadata_key_returns_no_record() -> None:
     one = OneNode()
     one.store.put(SPACE_TABLES + bytes(40), b"no copy")
     read = LocalRead(3, SPACE_TABLES + bytes(40))
     assert one.node.on_control(2, read) == LocalRecord(3, 1, None)
 
 
-def test_a_table_id_of_another_length_is_refused() -> None:
+def test_explain_rejects_table_id_of_wrong_length() -> None:
     one = OneNode()
-    answer = one.answer_to(ExplainQuery(7, b"too long to be an id", b"alice", b""), ControlRefused)
-    assert answer.code == BAD_REQUEST
+    response = one.answer_to(
+        ExplainQuery(7, b"too long to be an id", b"alice", b""), ControlRefused
+    )
+    assert response.code == BAD_REQUEST
 
 
 @pytest.mark.parametrize(
@@ -100,7 +102,7 @@ def test_a_table_id_of_another_length_is_refused() -> None:
     ],
     ids=["no table id", "too many keys"],
 )
-def test_a_local_read_beyond_its_bounds_is_refused(query: LocalQuery) -> None:
+def test_local_read_rejects_invalid_table_id_and_too_many_keys(query: LocalQuery) -> None:
     one = OneNode()
-    answer = one.answer_to(query, ControlRefused)
-    assert (answer.request, answer.code) == (3, BAD_REQUEST)
+    response = one.answer_to(query, ControlRefused)
+    assert (response.request, response.code) == (3, BAD_REQUEST)

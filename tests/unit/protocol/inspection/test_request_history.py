@@ -8,7 +8,7 @@ STEP = SAMPLE_SECONDS * 1_000_000
 START = WALL // STEP
 
 
-def test_each_interval_has_what_was_done_in_it_and_an_hour_is_kept() -> None:
+def test_history_counts_requests_per_interval_and_keeps_one_hour() -> None:
     one = OneNode()
     samples = RequestHistory(one.env.counters, WALL)
     table = one.env.counters.tables[b"table id"]
@@ -29,9 +29,9 @@ def test_each_interval_has_what_was_done_in_it_and_an_hour_is_kept() -> None:
     assert len(samples.after(0)) == SAMPLES_KEPT == 3600 // SAMPLE_SECONDS
 
 
-def test_a_status_has_samples_only_if_they_are_asked_for() -> None:
+def test_status_includes_samples_only_on_request() -> None:
     one = OneNode()
     one.node.samples.sample_if_due(WALL + STEP)
     for query, count in ((StatusQuery(1), 0), (StatusQuery(2, 0), 1)):
-        answer = one.answer_to(query, StatusAnswer)
-        assert len(answer.samples) == count
+        response = one.answer_to(query, StatusAnswer)
+        assert len(response.samples) == count

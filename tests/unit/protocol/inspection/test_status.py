@@ -7,25 +7,25 @@ from kvorum.storage.write_buffer import Buffer
 from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology
 
-AWAY = "the database server is away"
+OUTAGE_ERROR = "the database server is away"
 
 
-def test_whether_and_why_no_write_is_taken_come_from_one_look(
+def test_writable_flag_and_reason_come_from_a_single_read_of_store_state(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Another engine thread may reconnect between two reads, which would then disagree."""
     one = OneNode()
-    looks = [AWAY, "", AWAY, ""]
-    monkeypatch.setattr(Buffer, "refusal", property(lambda buffer: looks.pop(0)))
+    readings = [OUTAGE_ERROR, "", OUTAGE_ERROR, ""]
+    monkeypatch.setattr(Buffer, "refusal", property(lambda buffer: readings.pop(0)))
     status = one.node.status(1)
-    assert (status.writable, status.unwritable_reason) == (False, AWAY)
-    looks[:] = [AWAY, ""]
-    with pytest.raises(Overloaded, match=AWAY):
+    assert (status.writable, status.unwritable_reason) == (False, OUTAGE_ERROR)
+    readings[:] = [OUTAGE_ERROR, ""]
+    with pytest.raises(Overloaded, match=OUTAGE_ERROR):
         one.node.tables.check_writable()
 
 
-def test_members_of_another_region_that_are_on_call_need_no_link() -> None:
+def test_status_lists_remote_region_whose_on_demand_member_has_no_link() -> None:
     one = OneNode(topology=some_topology(4, 2, regions=("eu", "us")))
     one.env.on_demand = {4: None}
     del one.env.links[4], one.env.large_links[4]
-    assert [each.name for each in one.node.status(1).regions] == ["us"]
+    assert [region.name for region in one.node.status(1).regions] == ["us"]

@@ -14,7 +14,7 @@ def ack(one: OneMember, member: int, probe: Probe) -> None:
     one.hear(member, ProbeAck(probe.number, probe.sent_at, one.env.wall, news_of(member)))
 
 
-def test_a_sign_of_life_on_the_data_link_is_as_good_as_an_ack() -> None:
+def test_traffic_on_the_data_link_counts_as_a_probe_ack() -> None:
     one = OneMember()
     target, _ = one.next_probe()
     one.env.links[target].last_response_at = one.env.now + 1
@@ -22,7 +22,7 @@ def test_a_sign_of_life_on_the_data_link_is_as_good_as_an_ack() -> None:
     assert one.state(target) == MemberState.ALIVE
 
 
-def test_who_has_refuted_since_a_round_began_is_not_suspected_by_it() -> None:
+def test_failed_probe_does_not_suspect_member_that_refuted_during_the_round() -> None:
     one = OneMember()
     target, _ = one.next_probe()
     other = 2 if target != 2 else 3
@@ -32,7 +32,7 @@ def test_who_has_refuted_since_a_round_began_is_not_suspected_by_it() -> None:
     assert one.state(target) == MemberState.ALIVE
 
 
-def test_a_member_without_a_connection_is_asked_by_others_at_once() -> None:
+def test_member_is_suspected_if_neither_it_nor_any_helper_is_connected() -> None:
     one = OneMember()
     one.env.unreachable = dict.fromkeys([2, 3, 4, 5])
     deadline = one.timers.next_deadline()
@@ -43,7 +43,7 @@ def test_a_member_without_a_connection_is_asked_by_others_at_once() -> None:
     assert one.detector.health == 1, "no helper could be asked"
 
 
-def test_a_lost_connection_brings_its_member_forward() -> None:
+def test_member_is_probed_early_after_its_connection_is_lost() -> None:
     one = OneMember(members=30)
     one.detector.probe_soon(17)
     target, probe = one.next_probe()
@@ -51,15 +51,15 @@ def test_a_lost_connection_brings_its_member_forward() -> None:
     ack(one, target, probe)
     one.detector.probe_soon(17)
     one.detector.probe_soon(18)
-    brought_forward = []
+    prioritized = []
     for _ in range(4):
         target, probe = one.next_probe()
         ack(one, target, probe)
-        brought_forward.append(target in (17, 18))
-    assert brought_forward == [False, True, False, True], "and the others have their turn, too"
+        prioritized.append(target in (17, 18))
+    assert prioritized == [False, True, False, True], "and the others have their turn, too"
 
 
-def test_confirmations_by_others_shorten_the_suspicion() -> None:
+def test_confirmations_by_other_members_shorten_the_suspicion_timeout() -> None:
     one = OneMember(members=8)
     timeouts = [one.detector.suspicion_timeout(count) for count in range(CONFIRMATIONS + 1)]
     assert timeouts == sorted(timeouts, reverse=True)
@@ -74,12 +74,12 @@ def test_confirmations_by_others_shorten_the_suspicion() -> None:
     assert one.env.now - began == pytest.approx(timeouts[-1], abs=10_000)
 
 
-def test_in_the_smallest_clusters_nobody_can_confirm_and_nobody_is_waited_for() -> None:
+def test_suspicion_timeout_needs_no_confirmations_in_a_three_node_cluster() -> None:
     one = OneMember(members=3)
     assert one.detector.suspicion_timeout(0) == one.detector.suspicion_timeout(CONFIRMATIONS)
 
 
-def test_a_node_that_hears_from_nobody_declares_nobody_dead() -> None:
+def test_isolated_node_declares_no_member_dead() -> None:
     """Otherwise an isolated node would rejoin and spread the claim that all others are dead."""
     one = OneMember()
     for _ in range(20):
@@ -93,7 +93,7 @@ def test_a_node_that_hears_from_nobody_declares_nobody_dead() -> None:
     assert [one.state(member) for member in (3, 4, 5)] == [MemberState.DEAD] * 3
 
 
-def test_a_round_that_this_node_slept_through_judges_nobody() -> None:
+def test_no_member_is_suspected_if_this_node_was_paused_during_the_round() -> None:
     one = OneMember()
     one.next_probe()
     one.hang(30 * SECOND)
@@ -101,7 +101,7 @@ def test_a_round_that_this_node_slept_through_judges_nobody() -> None:
     assert one.detector.health == 1
 
 
-def test_a_node_that_is_unwell_probes_more_slowly_and_patiently() -> None:
+def test_poor_local_health_lengthens_probe_interval_and_timeout() -> None:
     one = OneMember(members=20)
     for _ in range(3):
         one.next_probe()
@@ -118,40 +118,40 @@ def test_a_node_that_is_unwell_probes_more_slowly_and_patiently() -> None:
     assert one.detector.health == HEALTH_MAX - 1
 
 
-def test_a_helper_that_hears_nothing_says_so_and_passes_a_late_ack_on() -> None:
+def test_indirect_probe_sends_nack_on_timeout_and_still_relays_a_late_ack() -> None:
     one = OneMember()
     one.hear(2, ProbeRequest(77, 3, news_of(2)))
-    probe = next(each for to, each in one.sent(Probe) if to == 3)
+    probe = next(message for to, message in one.sent(Probe) if to == 3)
     one.advance(one.timeout * 8 // 10)
     assert one.sent(ProbeNack) == [(2, ProbeNack(77))]
     ack(one, 3, probe)
-    assert [(to, each.number) for to, each in one.sent(ProbeRelayed)] == [(2, 77)]
+    assert [(to, message.number) for to, message in one.sent(ProbeRelayed)] == [(2, 77)]
     one.hear(2, ProbeRequest(78, 3, news_of(2)))
-    forgotten = next(each for to, each in one.sent(Probe) if to == 3)
+    forgotten = next(message for to, message in one.sent(Probe) if to == 3)
     one.advance(10 * SECOND)
     one.env.sent.clear()
     ack(one, 3, forgotten)
     assert one.sent(ProbeRelayed) == []
 
 
-def test_whoever_is_dead_is_probed_beside_the_rounds_and_not_by_them() -> None:
+def test_dead_members_are_probed_outside_the_regular_rounds() -> None:
     one = OneMember()
     one.learn(word_of(3, state=MemberState.DEAD), word_of(4, state=MemberState.LEFT))
     one.env.sent.clear()
-    beside: list[int] = []
+    probed_dead: list[int] = []
     for _ in range(4):
         one.advance(one.timers.next_deadline() - one.env.now)
         probes = one.sent(Probe)
-        beside += [to for to, _ in probes if to in (3, 4)]
+        probed_dead += [to for to, _ in probes if to in (3, 4)]
         for to, probe in probes:
             assert to in (2, 3, 4, 5)
             if to in (2, 5):
                 ack(one, to, probe)
-    assert set(beside) == {3, 4}
+    assert set(probed_dead) == {3, 4}
     assert one.env.counters.probes_failed == 0
 
 
-def test_a_node_of_a_large_cluster_probes_its_neighbours_alone() -> None:
+def test_node_in_large_cluster_probes_only_its_neighbors() -> None:
     one = OneMember(members=30)
     one.env.on_demand = dict.fromkeys(range(6, 31))
     one.detector.on_topology()
@@ -164,7 +164,7 @@ def test_a_node_of_a_large_cluster_probes_its_neighbours_alone() -> None:
     assert sorted(probed) == [2, 2, 3, 3, 4, 4, 5, 5]
 
 
-def test_a_member_that_has_left_its_cluster_probes_nobody() -> None:
+def test_node_stops_probing_after_it_leaves_the_cluster() -> None:
     one = OneMember(members=30)
     one.next_probe()
     one.env.on_demand = dict.fromkeys(range(2, 31))
@@ -173,7 +173,7 @@ def test_a_member_that_has_left_its_cluster_probes_nobody() -> None:
     assert one.env.counters.probes == 1
 
 
-def test_who_is_no_neighbour_any_more_is_not_brought_forward() -> None:
+def test_early_probe_is_canceled_when_member_is_no_longer_a_neighbor() -> None:
     """When a region is removed, its nodes lose their connections and neighbors simultaneously."""
     one = OneMember(members=30)
     one.detector.probe_soon(17)

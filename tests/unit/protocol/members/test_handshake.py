@@ -14,18 +14,18 @@ from kvorum.wire.messages.gossip import Probe
 from tests.support.fakes.recording import OneNode
 
 
-def hello_of_two(**changes: object) -> Hello:
+def hello_from_member_2(**changes: object) -> Hello:
     hello = OneNode(2).node.handshakes.hello(1, "control")
     return msgspec.structs.replace(hello, **changes)
 
 
 def welcomed(one: OneNode, hello: Hello) -> Welcome:
-    answer = one.node.handshakes.on_hello(hello)
-    assert isinstance(answer, Welcome), answer
-    return answer
+    response = one.node.handshakes.on_hello(hello)
+    assert isinstance(response, Welcome), response
+    return response
 
 
-def met(one: OneNode, hello: Hello) -> Welcome:
+def complete_handshake(one: OneNode, hello: Hello) -> Welcome:
     """Complete a handshake like ``welcomed``, and then deliver a control message
     from the member.
     """
@@ -34,15 +34,15 @@ def met(one: OneNode, hello: Hello) -> Welcome:
     return welcome
 
 
-def greeted(one: OneNode, member: int, welcome: Welcome) -> str:
+def welcome_error(one: OneNode, member: int, welcome: Welcome) -> str:
     """Deliver ``welcome`` without delay, and return the error text, which is empty on success."""
     return one.node.handshakes.on_welcome(member, welcome, one.env.now)
 
 
-def refused(one: OneNode, hello: Hello, code: str) -> None:
-    answer = one.node.handshakes.on_hello(hello)
-    assert isinstance(answer, Reject)
-    assert answer.code == code
+def assert_rejected(one: OneNode, hello: Hello, code: str) -> None:
+    response = one.node.handshakes.on_hello(hello)
+    assert isinstance(response, Reject)
+    assert response.code == code
 
 
 def start(count: int, nonce: bytes = b"a nonce!", store_id: bytes = b"a store!") -> StoreStart:
@@ -65,38 +65,38 @@ REJECTED = [
 
 
 @pytest.mark.parametrize(("code", "changes", "text"), REJECTED, ids=range(len(REJECTED)))
-def test_a_caller_is_refused_with_what_to_do(
+def test_invalid_hello_is_rejected_with_an_explanation(
     code: str, changes: dict[str, object], text: str
 ) -> None:
     one = OneNode()
-    answer = one.node.handshakes.on_hello(hello_of_two(**changes))
-    assert isinstance(answer, Reject)
-    assert (answer.code, text in answer.text) == (code, True)
+    response = one.node.handshakes.on_hello(hello_from_member_2(**changes))
+    assert isinstance(response, Reject)
+    assert (response.code, text in response.text) == (code, True)
     assert one.env.counters.handshakes_refused == 1
     assert one.env.events == ["handshake_refused"]
 
 
-def test_a_member_that_could_not_read_a_table_is_told_which() -> None:
+def test_handshake_error_names_table_that_the_older_member_does_not_support() -> None:
     """Otherwise the member would repeatedly fail to decode the table's settings,
     with no hint why.
     """
     one, two = OneNode(), OneNode(2)
     welcome = welcomed(two, one.node.handshakes.hello(2, "control"))
-    kept = TableSettings("newest", b"a table!", 1, 1, Resolution.LWW)
-    one.node.registry.merge(kept)
-    answer = one.node.handshakes.on_hello(hello_of_two(resolutions=0b1))
-    assert isinstance(answer, Reject)
+    table = TableSettings("newest", b"a table!", 1, 1, Resolution.LWW)
+    one.node.registry.merge(table)
+    response = one.node.handshakes.on_hello(hello_from_member_2(resolutions=0b1))
+    assert isinstance(response, Reject)
     text = (
         "runs an older kvorum that does not support the resolution lww of table 'newest'; "
         "upgrade it"
     )
-    assert (answer.code, answer.text) == ("version", f"the caller {text}")
+    assert (response.code, response.text) == ("version", f"the caller {text}")
     older = msgspec.structs.replace(welcome, resolutions=0b1)
-    assert greeted(one, 2, older) == f"the node at that address {text}"
-    assert greeted(one, 2, welcome) == ""
+    assert welcome_error(one, 2, older) == f"the node at that address {text}"
+    assert welcome_error(one, 2, welcome) == ""
 
 
-def test_a_client_need_not_know_the_cluster_and_cannot_pass_for_a_member() -> None:
+def test_client_needs_no_cluster_id_and_cannot_impersonate_a_member() -> None:
     """A client that claims to use this node's store id must not be able to stop this node."""
     one = OneNode()
     hello = Hello(1, 7, "client", member=70_000, start=one.node.handshakes.own_start())
@@ -104,20 +104,20 @@ def test_a_client_need_not_know_the_cluster_and_cannot_pass_for_a_member() -> No
     assert one.env.stopped == []
 
 
-def test_a_start_is_forgotten_only_for_one_that_was_told_of_it() -> None:
+def test_previous_start_of_peer_is_remembered_until_its_new_process_has_seen_it() -> None:
     """The outbound handshake may finish first, and the peer may never read this node's Welcome."""
     one, two = OneNode(), OneNode(2)
     original, copied = start(2, b"original"), start(9, b"the copy")
-    met(one, hello_of_two(start=original))
+    complete_handshake(one, hello_from_member_2(start=original))
     welcome = welcomed(two, one.node.handshakes.hello(2, "data"))
-    assert greeted(one, 2, msgspec.structs.replace(welcome, start=copied)) == ""
+    assert welcome_error(one, 2, msgspec.structs.replace(welcome, start=copied)) == ""
     for _ in range(2):
-        assert welcomed(one, hello_of_two(start=copied)).remembered == original
+        assert welcomed(one, hello_from_member_2(start=copied)).remembered == original
     one.node.handshakes.on_control(2, copied)
-    assert welcomed(one, hello_of_two(start=copied)).remembered == copied
+    assert welcomed(one, hello_from_member_2(start=copied)).remembered == copied
 
 
-def test_a_welcome_from_elsewhere_is_no_welcome() -> None:
+def test_welcome_with_wrong_cluster_member_or_start_is_rejected() -> None:
     one, two = OneNode(), OneNode(2)
     welcome = welcomed(two, one.node.handshakes.hello(2, "data"))
     for changes, text in (
@@ -126,19 +126,19 @@ def test_a_welcome_from_elsewhere_is_no_welcome() -> None:
         ({"start": start(0)}, "did not report a valid start"),
     ):
         bad = msgspec.structs.replace(welcome, **changes)
-        assert text in greeted(one, 2, bad)
+        assert text in welcome_error(one, 2, bad)
 
 
-def test_a_clone_that_cannot_draw_a_new_id_puts_nothing_until_it_can() -> None:
+def test_cloned_node_refuses_puts_until_it_can_store_a_new_store_id() -> None:
     one, two = OneNode(), OneNode(2).restart()
     welcome = welcomed(one, two.node.handshakes.hello(1, "control"))
     later = msgspec.structs.replace(two.node.handshakes.own_start(), nonce=b"another!")
     two.connect()
     two.disk.free_bytes = 0
-    told = msgspec.structs.replace(welcome, remembered=later)
+    clone_welcome = msgspec.structs.replace(welcome, remembered=later)
     store_id = two.store.store_id
-    assert greeted(two, 1, told) == ""
-    assert greeted(two, 3, msgspec.structs.replace(welcome, member=3)) == ""
+    assert welcome_error(two, 1, clone_welcome) == ""
+    assert welcome_error(two, 3, msgspec.structs.replace(welcome, member=3)) == ""
     assert "incarnation_not_ended" in two.env.events
     two.put(w=1, durability=0)
     two.client.refused()
@@ -148,50 +148,50 @@ def test_a_clone_that_cannot_draw_a_new_id_puts_nothing_until_it_can() -> None:
     assert two.store.store_id != store_id
 
 
-def test_whoever_runs_under_our_store_id_elsewhere_stops_this_node() -> None:
+def test_node_stops_if_another_member_has_the_same_store_id() -> None:
     one = OneNode()
-    welcomed(one, hello_of_two(start=start(4, store_id=one.store.store_id)))
+    welcomed(one, hello_from_member_2(start=start(4, store_id=one.store.store_id)))
     (reason,) = one.env.stopped
     assert "one data directory is a copy of the other" in reason
 
 
-def test_a_place_is_taken_while_its_process_is_heard_of() -> None:
+def test_second_process_for_a_member_is_rejected_while_the_first_is_alive() -> None:
     one = OneNode()
     handshakes = one.node.handshakes
     first, second = start(1, b"nonce  1"), start(1, b"nonce  2", b"store 2!")
     handshakes.on_control_open(2, first)
-    welcomed(one, hello_of_two(start=first))
+    welcomed(one, hello_from_member_2(start=first))
     one.env.now += 1_000_000
     handshakes.on_heard(2, first.nonce)
     handshakes.on_heard(2, second.nonce)
     handshakes.on_heard(3, first.nonce)
     one.env.now += 1_000_000
-    refused(one, hello_of_two(start=second), "twice")
+    assert_rejected(one, hello_from_member_2(start=second), "twice")
 
 
-def test_a_place_of_a_silent_process_is_free_once_that_was_asked_in_vain() -> None:
+def test_second_process_for_a_member_is_accepted_after_the_first_fails_a_probe() -> None:
     """In a large cluster, a node may receive nothing from a live member for minutes."""
     one = OneNode()
     handshakes = one.node.handshakes
     first, second = start(1, b"nonce  1"), start(1, b"nonce  2", b"store 2!")
     handshakes.on_control_open(2, first)
     one.env.now += 60_000_000
-    refused(one, hello_of_two(start=second), "twice")
+    assert_rejected(one, hello_from_member_2(start=second), "twice")
     ((target, probe),) = one.env.sent
     assert target == 2
     assert isinstance(probe, Probe)
     one.env.now += 1_000_000
     handshakes.on_heard(2, first.nonce)
     one.env.now += 60_000_000
-    refused(one, hello_of_two(start=second), "twice")
+    assert_rejected(one, hello_from_member_2(start=second), "twice")
     assert len(one.env.sent) == 2, "it answered, and is asked again"
     one.env.now += 1_499_999
-    refused(one, hello_of_two(start=second), "twice")
+    assert_rejected(one, hello_from_member_2(start=second), "twice")
     one.env.now += 1
-    welcomed(one, hello_of_two(start=second))
+    welcomed(one, hello_from_member_2(start=second))
 
 
-def test_a_node_does_not_stop_while_others_may_still_believe_in_its_last_run() -> None:
+def test_restarted_node_keeps_running_until_peers_time_out_its_previous_process() -> None:
     """Peers may not have noticed that the previous process died, because probes can
     be infrequent.
     """
@@ -206,13 +206,13 @@ def test_a_node_does_not_stop_while_others_may_still_believe_in_its_last_run() -
     while isinstance(other.node.handshakes.on_hello(hello), Reject):
         one.node.on_reject(2, reject)
         assert one.env.stopped == []
-        for each in (one, other):
-            each.env.now += 100_000
+        for member in (one, other):
+            member.env.now += 100_000
         waited += 100_000
     assert waited > DUPLICATE_TIMEOUT_US, "the story is about more than that"
 
 
-def test_a_node_whose_place_stays_taken_stops() -> None:
+def test_node_stops_if_it_keeps_being_rejected_as_a_duplicate() -> None:
     one = OneNode(config=NodeConfig(probe_interval_ms=100))
     reject = Reject("twice", "another process is already running as node a")
     one.node.on_reject(2, Reject("version", "too old"))
@@ -227,26 +227,26 @@ def test_a_node_whose_place_stays_taken_stops() -> None:
     assert "Stop one of the two" in reason
 
 
-def test_a_welcome_tells_a_clock_unless_it_came_too_late() -> None:
+def test_clock_offset_is_taken_from_welcome_unless_round_trip_was_too_slow() -> None:
     one, two = OneNode(), OneNode(2)
     handshakes = one.node.handshakes
     welcome = welcomed(two, handshakes.hello(2, "control"))
-    told = msgspec.structs.replace(welcome, wall=one.env.wall - 9)
-    assert handshakes.on_welcome(2, told, one.env.now - ROUND_TRIP_MAX_US - 1) == ""
+    skewed_welcome = msgspec.structs.replace(welcome, wall=one.env.wall - 9)
+    assert handshakes.on_welcome(2, skewed_welcome, one.env.now - ROUND_TRIP_MAX_US - 1) == ""
     assert one.node.clocks.offsets == {}
-    assert handshakes.on_welcome(2, told, one.env.now) == ""
+    assert handshakes.on_welcome(2, skewed_welcome, one.env.now) == ""
     assert one.node.clocks.offsets == {2: -9}
 
 
-def test_a_hello_may_have_waited_long_and_tells_only_of_clocks_that_are_ahead() -> None:
+def test_clock_offset_is_taken_from_hello_only_if_peer_clock_is_ahead() -> None:
     one = OneNode()
-    welcomed(one, hello_of_two(wall=one.env.wall - 9))
+    welcomed(one, hello_from_member_2(wall=one.env.wall - 9))
     assert one.node.clocks.offsets == {}
-    welcomed(one, hello_of_two(wall=one.env.wall + 9))
+    welcomed(one, hello_from_member_2(wall=one.env.wall + 9))
     assert one.node.clocks.offsets == {2: 9}
 
 
-def test_the_clock_of_put_ids_makes_no_steps() -> None:
+def test_put_id_clock_ignores_wall_clock_jumps() -> None:
     one = OneNode()
     before = one.node.handshakes.steady
     one.env.wall -= 3_600_000_000
@@ -254,18 +254,18 @@ def test_the_clock_of_put_ids_makes_no_steps() -> None:
     assert one.node.handshakes.steady == before + 5
 
 
-def test_a_member_that_joined_lately_is_let_in_to_tell_the_topology_that_names_it() -> None:
+def test_unknown_member_with_newer_topology_may_open_only_a_control_connection() -> None:
     one = OneNode()
-    data = hello_of_two(member=9, topology_epoch=5, role="data")
-    refused(one, data, "target")
+    data = hello_from_member_2(member=9, topology_epoch=5, role="data")
+    assert_rejected(one, data, "target")
     welcomed(one, msgspec.structs.replace(data, role="control"))
 
 
-def test_a_node_is_only_the_member_that_its_certificate_names() -> None:
+def test_hello_is_rejected_unless_certificate_names_the_same_member() -> None:
     one = OneNode()
-    hello = hello_of_two()
+    hello = hello_from_member_2()
     assert isinstance(one.node.handshakes.on_hello(hello, "b"), Welcome)
-    for proven, told in (("c", "claims to be b"), ("", "claims to be b")):
-        answer = one.node.handshakes.on_hello(hello, proven)
-        assert isinstance(answer, Reject)
-        assert (answer.code, told in answer.text) == ("certificate", True)
+    for proven, expected_text in (("c", "claims to be b"), ("", "claims to be b")):
+        response = one.node.handshakes.on_hello(hello, proven)
+        assert isinstance(response, Reject)
+        assert (response.code, expected_text in response.text) == ("certificate", True)

@@ -11,7 +11,7 @@ from tests.support.fakes.membership import OneMember, word_of
 from tests.support.fakes.recording import OneNode
 
 
-def test_the_connections_to_a_member_that_is_dead_are_made_anew() -> None:
+def test_connections_to_a_dead_member_are_reset_once() -> None:
     one = OneMember()
     one.learn(word_of(3, state=MemberState.DEAD, by=2))
     assert one.env.dropped == [3]
@@ -19,18 +19,18 @@ def test_the_connections_to_a_member_that_is_dead_are_made_anew() -> None:
     assert one.env.dropped == [3], "once"
 
 
-def test_whoever_answers_us_keeps_its_connections_and_is_told_of_the_rumour() -> None:
+def test_responsive_member_reported_dead_stays_connected_and_is_notified() -> None:
     one = OneMember()
     link = one.env.links[3]
     link.open(one.env.now)
     one.env.now += UNRESPONSIVE_AFTER_US - 1
     one.learn(word_of(3, state=MemberState.DEAD, by=2))
     assert one.env.dropped == []
-    (told,) = [probe for to, probe in one.sent(Probe) if to == 3]
-    assert word_of(3, state=MemberState.DEAD, by=2) in told.gossip.statuses
+    (sent_probe,) = [probe for to, probe in one.sent(Probe) if to == 3]
+    assert word_of(3, state=MemberState.DEAD, by=2) in sent_probe.gossip.statuses
 
 
-def test_a_member_that_comes_back_hears_at_once_what_is_believed_of_it() -> None:
+def test_reconnecting_member_is_told_immediately_that_it_was_declared_dead() -> None:
     one = OneMember()
     dead = word_of(3, state=MemberState.DEAD, by=2)
     one.learn(dead)
@@ -40,17 +40,17 @@ def test_a_member_that_comes_back_hears_at_once_what_is_believed_of_it() -> None
     assert dead in probe.gossip.statuses
 
 
-def test_a_node_that_stops_says_so_to_some_others_once() -> None:
+def test_stopping_node_notifies_a_limited_number_of_members_once() -> None:
     one = OneMember(members=30)
     one.membership.leave()
-    told = one.sent(Probe)
-    assert len(told) == SHUTDOWN_NOTICES_MAX
-    assert {probe.gossip.sender_status.state for _, probe in told} == {MemberState.LEFT}
+    notices = one.sent(Probe)
+    assert len(notices) == SHUTDOWN_NOTICES_MAX
+    assert {probe.gossip.sender_status.state for _, probe in notices} == {MemberState.LEFT}
     one.membership.leave()
     assert one.sent(Probe) == []
 
 
-def test_a_newer_topology_is_kept_passed_on_and_reported() -> None:
+def test_newer_topology_is_recorded_and_logged() -> None:
     one = OneNode()
     newer = msgspec.structs.replace(one.topology, epoch=one.topology.epoch + 1)
     one.learn(newer)
@@ -59,7 +59,7 @@ def test_a_newer_topology_is_kept_passed_on_and_reported() -> None:
     assert one.ring.epoch == one.topology.epoch, "this node goes on as it was started"
 
 
-def test_a_topology_that_is_older_foreign_or_none_is_not_taken() -> None:
+def test_unchanged_foreign_or_malformed_topology_is_ignored() -> None:
     one = OneNode()
     same = encode_topology(one.topology)
     foreign = msgspec.structs.replace(one.topology, epoch=9, cluster_id=b"another!")

@@ -18,15 +18,15 @@ PARTITIONS = 8
 ALL = list(range(PARTITIONS))
 
 
-class Story:
+class CatchUpScenario:
     """The catch-up state of member 1. By default, members 2 and 3 also own every partition."""
 
     def __init__(self, count: int = 3, n: int = 3, awaited: bytes = b"") -> None:
         self.one = OneNode(count=count, n=n)
         self.ring = self.one.ring
-        self.catch_up = self.begin(awaited)
+        self.catch_up = self.restart(awaited)
 
-    def begin(self, awaited: bytes = b"") -> CatchUp:
+    def restart(self, awaited: bytes = b"") -> CatchUp:
         """Simulate a restart on the same store. ``awaited`` is the state saved by a
         clean shutdown.
         """
@@ -37,61 +37,61 @@ class Story:
 
     @property
     def complete(self) -> int:
-        return sum(each.complete for each in self.partitions.held())
+        return sum(partition.complete for partition in self.partitions.held())
 
     @property
-    def behind(self) -> list[int]:
+    def catching_up(self) -> list[int]:
         return [partition for partition in ALL if self.partitions.behind[partition]]
 
     @property
-    def mine(self) -> list[int]:
+    def owned(self) -> list[int]:
         return [partition for partition in ALL if self.ring.is_owner(1, partition)]
 
 
 # Waiting for the other owners.
 
 
-def test_a_partition_has_caught_up_when_it_was_exchanged_with_each_of_the_other_owners() -> None:
-    story = Story()
-    before = story.one.env.counters.caught_up
-    assert story.catch_up.on_synced(2, [0, 1]) == 0
-    assert story.behind == ALL, "member 3 may hold the only copy that had reached a disk"
-    assert story.catch_up.on_synced(3, [1, 2]) == 1
-    assert story.behind == [0, 2, 3, 4, 5, 6, 7]
-    assert story.catch_up.on_synced(3, [0]) == story.catch_up.on_synced(2, [2]) == 1
-    assert story.behind == [3, 4, 5, 6, 7]
-    assert story.catch_up.count == 5
-    assert story.one.env.counters.caught_up - before == 3
+def test_partition_is_caught_up_after_anti_entropy_with_every_other_owner() -> None:
+    scenario = CatchUpScenario()
+    before = scenario.one.env.counters.caught_up
+    assert scenario.catch_up.on_synced(2, [0, 1]) == 0
+    assert scenario.catching_up == ALL, "member 3 may hold the only copy that had reached a disk"
+    assert scenario.catch_up.on_synced(3, [1, 2]) == 1
+    assert scenario.catching_up == [0, 2, 3, 4, 5, 6, 7]
+    assert scenario.catch_up.on_synced(3, [0]) == scenario.catch_up.on_synced(2, [2]) == 1
+    assert scenario.catching_up == [3, 4, 5, 6, 7]
+    assert scenario.catch_up.count == 5
+    assert scenario.one.env.counters.caught_up - before == 3
 
 
 # Saving the state across restarts.
 
 
-def test_what_does_not_fit_this_ring_says_nothing() -> None:
-    story = Story()
+def test_saved_catch_up_state_of_wrong_size_is_ignored() -> None:
+    scenario = CatchUpScenario()
     for awaited in (b"", bytes(MASK_BYTES * PARTITIONS - 1), bytes(MASK_BYTES * PARTITIONS + 2)):
-        assert story.begin(awaited).count == PARTITIONS
+        assert scenario.restart(awaited).count == PARTITIONS
 
 
-def test_what_is_owed_to_more_than_sixteen_owners_is_kept_as_well() -> None:
-    story = Story(count=18, n=17)
-    everybody = set(story.one.others)
-    partition = story.mine[0]
-    last = story.ring.owners(partition)[-1]
+def test_catch_up_state_survives_restart_with_more_than_sixteen_owners() -> None:
+    scenario = CatchUpScenario(count=18, n=17)
+    everybody = set(scenario.one.others)
+    partition = scenario.owned[0]
+    last = scenario.ring.owners(partition)[-1]
     for member in everybody - {last}:
-        story.catch_up.on_synced(member, ALL)
-    story.begin(story.catch_up.encoded())
-    assert [m for m in story.one.others if story.catch_up.waits_for(m)] == [last]
+        scenario.catch_up.on_synced(member, ALL)
+    scenario.restart(scenario.catch_up.encoded())
+    assert [m for m in scenario.one.others if scenario.catch_up.waits_for(m)] == [last]
 
 
-def test_the_first_store_of_a_founder_owes_nothing_and_is_complete() -> None:
-    story = Story()
-    story.one.store.delete(KEY_COMPLETE)
-    assert story.one.store.start_count == 1
-    mark_first_store(story.one.store, story.ring)
-    story.begin(decode_checkpoint(story.one.store.checkpoint).awaited)
-    assert story.behind == []
-    assert story.one.store.get(KEY_COMPLETE) == b"\xff"
+def test_first_store_of_a_founding_member_is_complete_without_catching_up() -> None:
+    scenario = CatchUpScenario()
+    scenario.one.store.delete(KEY_COMPLETE)
+    assert scenario.one.store.start_count == 1
+    mark_first_store(scenario.one.store, scenario.ring)
+    scenario.restart(decode_checkpoint(scenario.one.store.checkpoint).awaited)
+    assert scenario.catching_up == []
+    assert scenario.one.store.get(KEY_COMPLETE) == b"\xff"
 
 
 class EarlierCheckpoint(msgspec.Struct, array_like=True):
@@ -104,16 +104,18 @@ class EarlierCheckpoint(msgspec.Struct, array_like=True):
     sizes: list[tuple[bytes, int, int]] | None = None
 
 
-def test_a_checkpoint_is_read_as_it_was_written_and_anything_else_as_none() -> None:
+def test_checkpoint_decoder_reads_all_formats_and_treats_garbage_as_empty() -> None:
     checkpoint = Checkpoint(b"leaves", b"owed", [b"key"], [(3, 0), (4, 1 << 50)])
     assert decode_checkpoint(encode_checkpoint(checkpoint)) == checkpoint
     without_notes = msgspec.msgpack.encode([b"leaves", b"owed"])  # The oldest format.
     assert decode_checkpoint(without_notes) == Checkpoint(b"leaves", b"owed")
     without_due = msgspec.msgpack.encode([b"leaves", b"owed", [b"key"]])  # The second format.
     assert decode_checkpoint(without_due) == Checkpoint(b"leaves", b"owed", [b"key"])
-    whole = Checkpoint(b"leaves", b"owed", inventory=[(b"table id", 1, 90, b"\0\0\0\1", b"")])
-    assert decode_checkpoint(encode_checkpoint(whole)) == whole
-    assert msgspec.msgpack.decode(encode_checkpoint(whole), type=EarlierCheckpoint).sizes is None
+    with_stats = Checkpoint(b"leaves", b"owed", inventory=[(b"table id", 1, 90, b"\0\0\0\1", b"")])
+    assert decode_checkpoint(encode_checkpoint(with_stats)) == with_stats
+    assert (
+        msgspec.msgpack.decode(encode_checkpoint(with_stats), type=EarlierCheckpoint).sizes is None
+    )
     later = [b"leaves", b"owed", [b"key"], [], None, None, [1, 2]]
     with_more = msgspec.msgpack.encode(later)
     assert decode_checkpoint(with_more).noted == [b"key"]
@@ -124,42 +126,42 @@ def test_a_checkpoint_is_read_as_it_was_written_and_anything_else_as_none() -> N
 # The flags that mark a replica as complete.
 
 
-def test_whoever_has_met_all_owners_notes_that_it_is_complete() -> None:
-    story = Story()
-    story.one.store.delete(KEY_COMPLETE)
-    story.begin()
-    assert story.complete == 0
-    story.catch_up.on_synced(2, ALL)
-    assert story.one.store.get(KEY_COMPLETE) is None
-    story.catch_up.on_synced(3, [0, 2])
-    assert story.one.store.get(KEY_COMPLETE) == b"\x05"
-    assert story.complete == 2
-    story.begin()
-    assert story.complete == 2, "the mark goes with the data"
+def test_complete_flag_is_stored_after_syncing_with_all_owners() -> None:
+    scenario = CatchUpScenario()
+    scenario.one.store.delete(KEY_COMPLETE)
+    scenario.restart()
+    assert scenario.complete == 0
+    scenario.catch_up.on_synced(2, ALL)
+    assert scenario.one.store.get(KEY_COMPLETE) is None
+    scenario.catch_up.on_synced(3, [0, 2])
+    assert scenario.one.store.get(KEY_COMPLETE) == b"\x05"
+    assert scenario.complete == 2
+    scenario.begin()
+    assert scenario.complete == 2, "the mark goes with the data"
 
 
-def test_a_disk_that_has_lost_something_has_no_mark_any_more() -> None:
-    story = Story()
-    assert story.complete == PARTITIONS
-    story.catch_up.clear_complete_flags()
-    assert story.complete == 0
-    assert story.behind == ALL
-    story.begin()
-    assert story.complete == 0, "nor has it after a crash"
+def test_cleared_complete_flags_stay_cleared_after_a_crash() -> None:
+    scenario = CatchUpScenario()
+    assert scenario.complete == PARTITIONS
+    scenario.catch_up.clear_complete_flags()
+    assert scenario.complete == 0
+    assert scenario.behind == ALL
+    scenario.begin()
+    assert scenario.complete == 0, "nor has it after a crash"
 
 
 # Waiting for former owners.
 
 
-def test_whoever_waits_for_members_that_own_nothing_waits_for_all_after_a_clean_stop() -> None:
+def test_replica_waiting_for_former_owner_waits_for_all_owners_after_clean_restart() -> None:
     """The saved mask can name only owners, but a former owner may have writes that all lack."""
-    story = Story(count=4)
-    partition = story.partitions.get(story.mine[0])
-    former = next(each for each in story.one.others if each not in partition.owners)
-    for each in story.mine:
-        for owner in story.one.others:
-            story.catch_up.on_synced(owner, [each])
-    story.partitions.await_members(partition, (former,))
-    again = story.begin(story.catch_up.encoded())
-    assert story.behind == [partition.number]
+    scenario = CatchUpScenario(count=4)
+    partition = scenario.partitions.get(scenario.owned[0])
+    former = next(each for each in scenario.one.others if each not in partition.owners)
+    for each in scenario.owned:
+        for owner in scenario.one.others:
+            scenario.catch_up.on_synced(owner, [each])
+    scenario.partitions.await_members(partition, (former,))
+    again = scenario.restart(scenario.catch_up.encoded())
+    assert scenario.catching_up == [partition.number]
     assert all(again.waits_for(owner) for owner in partition.owners if owner != 1)

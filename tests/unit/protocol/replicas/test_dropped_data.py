@@ -21,7 +21,7 @@ from tests.support.records import dot
 MAP = Resolution.MAP
 
 
-def a_session(one: OneNode, *names: bytes, before: bytes = b"", expiry: int = 1) -> bytes:
+def map_record(one: OneNode, *names: bytes, before: bytes = b"", expiry: int = 1) -> bytes:
     """Return the record of a map with the fields ``names``, each written by a different node."""
     for number, name in enumerate(names, start=len(before and split_values(before)) + 1):
         change = decode_change(encode_element_write(b"", pack_field(name, b"1")), MAP)
@@ -32,55 +32,57 @@ def a_session(one: OneNode, *names: bytes, before: bytes = b"", expiry: int = 1)
 
 
 def data_of(one: OneNode, key: bytes) -> list[bytes]:
-    held = one.store.get(key)
-    assert held
-    return [Value(each).data for each in split_values(record_of(held))]
+    stored = one.store.get(key)
+    assert stored
+    return [Value(packed).data for packed in split_values(record_of(stored))]
 
 
 def receive(one: OneNode, key: bytes, record: bytes) -> None:
     assert one.node.merger.merge_received(key, encode_stored_record(NO_LOCAL_DOT, b"alice", record))
 
 
-def test_a_map_that_got_another_field_elsewhere_has_all_its_fields() -> None:
+def test_expired_map_regains_all_fields_if_another_replica_extended_it() -> None:
     """For example, a session is used in another region while it expires in this one."""
     one = OneNode()
-    session = a_session(one, b"cart", b"name")
-    longer = a_session(one, b"page", before=session, expiry=one.env.wall + EXPIRED_DATA_GRACE_US)
+    session = map_record(one, b"cart", b"name")
+    longer = map_record(one, b"page", before=session, expiry=one.env.wall + EXPIRED_DATA_GRACE_US)
     key = one.hold(record=without_data(session))
     receive(one, key, longer)
-    assert len([each for each in data_of(one, key) if each]) == 3
+    assert len([data for data in data_of(one, key) if data]) == 3
     receive(one, key, without_data(session))
-    assert len([each for each in data_of(one, key) if each]) == 3
+    assert len([data for data in data_of(one, key) if data]) == 3
 
 
 @pytest.mark.parametrize("make", [first_record, lww_record])
-def test_data_that_went_an_hour_after_its_end_does_not_come_back(
+def test_merge_does_not_restore_data_dropped_after_the_expiry_grace_period(
     make: Callable[[bytes], bytes],
 ) -> None:
     one = OneNode()
-    ended = one.env.wall - 2 * EXPIRED_DATA_GRACE_US
-    whole = make(pack_value(dot(1, 1), 5, ended, bytes(16), False, b"text/plain", b"book"))
-    key = one.hold(record=without_data(whole))
-    receive(one, key, whole)
+    expired_at = one.env.wall - 2 * EXPIRED_DATA_GRACE_US
+    with_data = make(pack_value(dot(1, 1), 5, expired_at, bytes(16), False, b"text/plain", b"book"))
+    key = one.hold(record=without_data(with_data))
+    receive(one, key, with_data)
     assert data_of(one, key) == [b""]
-    other = one.hold(b"bob", whole)
+    other = one.hold(b"bob", with_data)
     assert one.node.merger.merge_received(
-        other, encode_stored_record(NO_LOCAL_DOT, b"bob", without_data(whole))
+        other, encode_stored_record(NO_LOCAL_DOT, b"bob", without_data(with_data))
     )
     assert data_of(one, other) == [b""], "it goes where another owner has dropped it"
 
 
 @pytest.mark.parametrize("make", [first_record, lww_record])
-def test_data_stays_where_it_has_not_expired_by_the_clock(make: Callable[[bytes], bytes]) -> None:
+def test_merge_keeps_data_that_is_not_yet_due_to_be_dropped_by_the_local_clock(
+    make: Callable[[bytes], bytes],
+) -> None:
     """The data may have been dropped by another region whose clock is ahead."""
     one = OneNode()
-    whole = make(pack_value(dot(1, 1), 5, one.env.wall, bytes(16), False, b"", b"book"))
-    key = one.hold(record=whole)
-    receive(one, key, without_data(whole))
+    with_data = make(pack_value(dot(1, 1), 5, one.env.wall, bytes(16), False, b"", b"book"))
+    key = one.hold(record=with_data)
+    receive(one, key, without_data(with_data))
     assert data_of(one, key) == [b"book"]
 
 
-def test_an_ordinary_delete_lacks_no_data() -> None:
+def test_tombstone_is_not_mistaken_for_dropped_data() -> None:
     deleted = first_record(pack_value(dot(1, 1), 5, 0, bytes(16), True, b"", b""))
     assert not lacks_data(deleted, 0)
     assert without_data(deleted) == deleted

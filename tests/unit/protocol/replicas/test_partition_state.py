@@ -25,19 +25,17 @@ def with_owners(topology: Topology, owners: tuple[int, ...], epoch: int = 2) -> 
     return msgspec.structs.replace(topology, epoch=epoch, partitions=tuple(entries))
 
 
-def founded(owners: tuple[int, ...], count: int = 6) -> Topology:
+def initial_topology(owners: tuple[int, ...], count: int = 6) -> Topology:
     return with_owners(some_topology(count, n=2), owners, epoch=1)
 
 
-def adopt(one: OneNode) -> None:
+def adopt_generations(one: OneNode) -> None:
     for member in one.others:
         one.node.on_control(member, GenerationStates([]))
 
 
-def test_a_partition_gained_between_two_starts_does_not_count_for_reads_before_an_exchange() -> (
-    None
-):
-    one = OneNode(topology=founded((2, 3)))
+def test_partition_gained_while_stopped_counts_for_reads_only_after_anti_entropy() -> None:
+    one = OneNode(topology=initial_topology((2, 3)))
     key = next(
         key
         for key in (b"%d" % number for number in range(1000))
@@ -50,7 +48,7 @@ def test_a_partition_gained_between_two_starts_does_not_count_for_reads_before_a
     one.restart()
     partition = one.node.partitions.get(PARTITION)
     assert partition.state == ReplicaState.INITIALIZING
-    adopt(one)
+    adopt_generations(one)
     one.connect()
     assert partition.state == ReplicaState.CATCHING_UP
     one.get(key, r=1)
@@ -61,8 +59,8 @@ def test_a_partition_gained_between_two_starts_does_not_count_for_reads_before_a
     assert partition.complete
 
 
-def test_whoever_stays_an_owner_waits_only_for_the_new_ones() -> None:
-    one = OneNode(topology=founded((1, 2)))
+def test_remaining_owner_catches_up_only_with_the_new_owners() -> None:
+    one = OneNode(topology=initial_topology((1, 2)))
     partitions = one.node.partitions
     assert partitions.get(PARTITION).state == ReplicaState.SERVING
     partitions.change(with_owners(one.topology, (3, 1)))
@@ -71,28 +69,28 @@ def test_whoever_stays_an_owner_waits_only_for_the_new_ones() -> None:
     assert [member for member in one.others if one.node.catch_up.waits_for(member)] == [3]
 
 
-def told(one: OneNode, **changes: Any) -> None:
+def reassign(one: OneNode, **changes: Any) -> None:
     """Give the node a new topology in which the assignment of ``PARTITION`` has changed."""
     topology = with_entry(one.node.ring.topology, PARTITION, **changes)
     one.learn(topology)
 
 
-def test_what_is_left_of_an_old_copy_is_served_once_nobody_says_that_it_is_stale() -> None:
-    one = OneNode(topology=founded((2, 3)))
-    told(one, owners=(2, 3), fallbacks=(4, 5))
+def test_leftover_replica_is_reused_if_no_member_reports_it_stale_in_time() -> None:
+    one = OneNode(topology=initial_topology((2, 3)))
+    reassign(one, owners=(2, 3), fallbacks=(4, 5))
     partition = one.node.partitions.get(PARTITION)
     assert partition.state == ReplicaState.ABSENT
     one.store.put(one.ring.partition_range(PARTITION)[0] + b"key", b"copy")
-    told(one, owners=(2, 3), next_owners=(1, 3), fallbacks=(4, 5))
+    reassign(one, owners=(2, 3), next_owners=(1, 3), fallbacks=(4, 5))
     assert partition.state == ReplicaState.VERIFYING
     one.advance(CONFIRM_TIMEOUT_US + 100_000)
     assert partition.state == ReplicaState.CATCHING_UP
 
 
-def test_with_a_copy_its_generation_goes_too() -> None:
-    one = OneNode(topology=founded((1, 2)))
+def test_reap_generation_is_deleted_together_with_the_replica() -> None:
+    one = OneNode(topology=initial_topology((1, 2)))
     one.node.on_control(2, GenerationState(PARTITION, make_generation(5, 2), 0))
     stored = SPACE_GENERATIONS + PARTITION.to_bytes(2, "big")
     assert one.store.get(stored)
-    told(one, owners=(2, 3), fallbacks=(4, 5))
+    reassign(one, owners=(2, 3), fallbacks=(4, 5))
     assert one.store.get(stored) is None

@@ -18,36 +18,38 @@ from tests.support.records import dot, record_of_dots
 FIFTH = make_generation(5, 2)
 SIXTH = make_generation(6, 3)
 RECORD = record_of_dots([dot(1, 1)], [dot(1, 1)])
-COPY = encode_stored_record(NO_LOCAL_DOT, b"alice", RECORD)
+STORED_RECORD = encode_stored_record(NO_LOCAL_DOT, b"alice", RECORD)
 
 
-def given(one: OneNode, generation: int) -> int:
+def receive_record(one: OneNode, generation: int) -> int:
     """Deliver a record that a coordinator read under ``generation``, and return the status code."""
     replica = one.node.replica
     replica.begin()
-    return replica.on_put(one.key(), COPY, 1, generation)
+    return replica.on_put(one.key(), STORED_RECORD, 1, generation)
 
 
-def enter(one: OneNode, generation: int = FIFTH, dropped: int = FIRST_GENERATION) -> None:
+def enter_generation(
+    one: OneNode, generation: int = FIFTH, dropped: int = FIRST_GENERATION
+) -> None:
     one.node.on_control(2, GenerationState(one.partition_of(), generation, dropped))
 
 
-def test_a_record_read_under_a_higher_one_is_put_off_and_the_holders_are_asked() -> None:
+def test_record_from_newer_generation_is_deferred_while_replicas_are_queried() -> None:
     one = OneNode()
-    assert given(one, FIFTH) == LATER
-    assert given(one, FIFTH) == LATER  # The second record does not trigger another query.
+    assert receive_record(one, FIFTH) == LATER
+    assert receive_record(one, FIFTH) == LATER  # The second record does not trigger another query.
     query = GenerationQuery(one.partition_of())
     assert sorted(one.env.sent, key=lambda sent: sent[0]) == [(2, query), (3, query)]
-    enter(one)
-    assert given(one, FIFTH) == OK
+    enter_generation(one)
+    assert receive_record(one, FIFTH) == OK
 
 
-def test_who_holds_nothing_of_a_partition_learns_nothing_of_it() -> None:
+def test_node_ignores_generation_of_a_partition_not_assigned_to_it() -> None:
     """Otherwise the node would set aside a replica that it never had, at every start."""
     one = OneNode(count=9)
     generations = one.node.generations
     partition = next(
-        each for each in range(one.ring.partitions) if 1 not in one.ring.preference_list(each)
+        number for number in range(one.ring.partitions) if 1 not in one.ring.preference_list(number)
     )
     before = one.env.counters.partitions_set_aside
     raised = make_generation(9, 2)
@@ -60,22 +62,22 @@ def test_who_holds_nothing_of_a_partition_learns_nothing_of_it() -> None:
 # New stores.
 
 
-def test_a_listed_fallback_is_asked_where_no_owner_answers() -> None:
+def test_new_store_adopts_generation_from_fallback_node_if_no_owner_responds() -> None:
     one = OneNode(count=4, adopts=False)
-    found = next(p for p in range(one.ring.partitions) if one.ring.is_owner(1, p))
-    (fallback,) = one.ring.fallbacks(found)
-    one.node.on_control(fallback, GenerationStates([(found, FIFTH, FIRST_GENERATION)]))
+    partition = next(p for p in range(one.ring.partitions) if one.ring.is_owner(1, p))
+    (fallback,) = one.ring.fallbacks(partition)
+    one.node.on_control(fallback, GenerationStates([(partition, FIFTH, FIRST_GENERATION)]))
     one.advance(2 * ADOPTION_TIMEOUT_US)
-    assert one.node.partitions.current[found] == FIFTH
+    assert one.node.partitions.current[partition] == FIFTH
 
 
-def test_whoever_is_listed_only_as_a_fallback_takes_no_record_as_an_owner() -> None:
+def test_fallback_node_rejects_record_that_is_not_sent_as_a_hint() -> None:
     one = OneNode(count=4)
     for number in range(100):
         key = one.key(b"%d" % number)
         if not one.ring.is_owner(1, one.ring.partition_of_engine_key(key)):
             one.node.replica.begin()
-            assert one.node.replica.on_put(key, COPY, 1, FIRST_GENERATION) == NOT_ASSIGNED
+            assert one.node.replica.on_put(key, STORED_RECORD, 1, FIRST_GENERATION) == NOT_ASSIGNED
             return
     raise AssertionError("every partition has all four members as owners")
 
@@ -83,39 +85,39 @@ def test_whoever_is_listed_only_as_a_fallback_takes_no_record_as_an_owner() -> N
 # Stores that missed a reap round.
 
 
-def test_hints_are_set_aside_with_their_partition() -> None:
+def test_hints_of_a_stale_partition_are_set_aside() -> None:
     one = OneNode(count=4)
     name = one.owned_key(owned=False)
     key = one.key(name)
-    partition_of_it = one.ring.partition_of_engine_key(key)
-    held = encode_stored_record(NO_LOCAL_DOT, name, RECORD)
-    assert one.node.hints.keep_hint(key, one.owners_of(name)[0], 1, 0, held) == OK
-    one.node.on_control(2, GenerationState(partition_of_it, SIXTH, FIFTH))
+    partition = one.ring.partition_of_engine_key(key)
+    stored = encode_stored_record(NO_LOCAL_DOT, name, RECORD)
+    assert one.node.hints.keep_hint(key, one.owners_of(name)[0], 1, 0, stored) == OK
+    one.node.on_control(2, GenerationState(partition, SIXTH, FIFTH))
     one.advance(20_000)
     assert generation_of(one.node, key) == SIXTH
     assert one.node.hints.count == 0
-    (copy,) = aside_at(one)
-    assert (copy.partition_key, copy.hint_for) == (name, [one.owners_of(name)[0]])
+    (set_aside,) = records_set_aside(one)
+    assert (set_aside.partition_key, set_aside.hint_for) == (name, [one.owners_of(name)[0]])
 
 
-def aside_at(one: OneNode) -> list[CopyAside]:
+def records_set_aside(one: OneNode) -> list[CopyAside]:
     one.client.take()
-    answer = one.answer_to(AsideQuery(1, b"", 9), AsideAnswer)
-    return answer.copies
+    response = one.answer_to(AsideQuery(1, b"", 9), AsideAnswer)
+    return response.copies
 
 
 # Consequences of finding that a replica is stale or incomplete.
 
 
 @pytest.mark.parametrize("late", [True, False], ids=["an ack comes late", "it is asked again"])
-def test_a_put_does_not_count_the_own_write_that_was_set_aside(late: bool) -> None:
+def test_put_does_not_count_local_write_after_replica_is_found_stale(late: bool) -> None:
     one = OneNode().connect()
     one.put(w=2, durability=0, counter=9)
     if not late:
         one.answers(2, (OVERLOADED, b""))
         one.answers(3, (OVERLOADED, b""))
         one.client.unknown()
-    enter(one, SIXTH, dropped=FIFTH)
+    enter_generation(one, SIXTH, dropped=FIFTH)
     one.advance(20_000)
     assert one.store.get(one.key()) is None
     if not late:
@@ -131,12 +133,12 @@ def test_a_put_does_not_count_the_own_write_that_was_set_aside(late: bool) -> No
     assert isinstance(one.client.outcome(), Stored), "a new put is none of its business"
 
 
-def test_a_disk_that_is_stale_as_a_whole_takes_no_longer_for_each_of_many_partitions() -> None:
+def test_marking_all_partitions_stale_takes_linear_time() -> None:
     """All partitions are found to be stale in one event loop iteration, which blocks the node."""
     calls = []
     for partitions in (64, 1024):
         one = OneNode(topology=some_topology(3, partitions=partitions))
-        states = GenerationStates([(each, FIFTH, FIFTH) for each in range(partitions)])
+        states = GenerationStates([(number, FIFTH, FIFTH) for number in range(partitions)])
         calls.append(0)
 
         def count(*_: object) -> None:
@@ -151,7 +153,7 @@ def test_a_disk_that_is_stale_as_a_whole_takes_no_longer_for_each_of_many_partit
     assert calls[1] < 2 * calls[0] * 1024 // 64
 
 
-def test_a_store_that_has_lost_something_counts_for_no_read_until_it_has_caught_up() -> None:
+def test_store_that_lost_a_write_must_catch_up_on_all_partitions() -> None:
     one = OneNode()
     catch_up = one.node.catch_up
     for member in one.others:
@@ -160,4 +162,4 @@ def test_a_store_that_has_lost_something_counts_for_no_read_until_it_has_caught_
         "another replica has a write by this node that is missing from this node's disk"
     )
     assert all(one.node.partitions.behind)
-    assert not any(each.complete for each in one.node.partitions.held())
+    assert not any(partition.complete for partition in one.node.partitions.held())

@@ -19,16 +19,16 @@ SKEW = 1_000
 
 def record(*actors: int, tombstone: bool = False) -> bytes:
     """Return a record that ``actors`` wrote in order, so that only the last value remains."""
-    made = None
+    result = None
     for actor in actors:
         is_last = actor == actors[-1]
         put_id = bytes(15) + bytes((actor,))
         new = pack_value(dot(actor, 1), 9, 0, put_id, tombstone and is_last, b"", b"")
-        made = update(made, dot_set_of(made) if made else None, new)
-    return made
+        result = update(result, dot_set_of(result) if result else None, new)
+    return result
 
 
-def copy(*actors: int, tombstone: bool = False) -> bytes:
+def stored_record(*actors: int, tombstone: bool = False) -> bytes:
     return encode_stored_record(NO_LOCAL_DOT, PARTITION_KEY, record(*actors, tombstone=tombstone))
 
 
@@ -40,20 +40,22 @@ def records() -> RecordStore:
     return record_store_on(core_on(config=config, ring=ring))
 
 
-def noted(notes: dict[int, dict[bytes, None]]) -> list[bytes]:
-    return [key for partition in notes.values() for key in partition]
+def candidate_keys(by_partition: dict[int, dict[bytes, None]]) -> list[bytes]:
+    return [key for partition in by_partition.values() for key in partition]
 
 
-def test_a_delete_and_a_record_of_more_actors_than_owners_are_noted(records: RecordStore):
-    records.write(KEY, None, copy(1, 2, 3))
+def test_tombstone_and_record_with_more_actors_than_owners_become_reap_candidates(
+    records: RecordStore,
+):
+    records.write(KEY, None, stored_record(1, 2, 3))
     assert not records.candidate_count
-    records.write(KEY, copy(1, 2, 3), copy(1, 2, 3, 4))
-    assert noted(records.many_actors) == [KEY]
+    records.write(KEY, stored_record(1, 2, 3), stored_record(1, 2, 3, 4))
+    assert candidate_keys(records.many_actors) == [KEY]
     assert not records.unreaped
 
-    records.write(KEY, copy(1, 2, 3, 4), copy(1, 2, 3, 4, 5, tombstone=True))
+    records.write(KEY, stored_record(1, 2, 3, 4), stored_record(1, 2, 3, 4, 5, tombstone=True))
 
-    assert noted(records.unreaped) == [KEY]
+    assert candidate_keys(records.unreaped) == [KEY]
     records.forget(KEY, records.get(KEY))
     assert not records.candidate_count
     assert records.get(KEY) is None
@@ -61,14 +63,14 @@ def test_a_delete_and_a_record_of_more_actors_than_owners_are_noted(records: Rec
 
 
 @pytest.mark.parametrize("actors", [(1, 2), (1, 2, 3), (1, 2, 3, 4)])
-def test_what_replaces_a_record_is_kept_hashed_and_noted_by_its_actors(
+def test_overwrite_updates_record_merkle_leaf_and_reap_candidates(
     records: RecordStore, actors: tuple[int, ...]
 ):
-    before, after = copy(*actors[:-1]), copy(*actors)
+    before, after = stored_record(*actors[:-1]), stored_record(*actors)
     records.write(KEY, None, before)
 
     records.write(KEY, before, after)
 
     assert records.get(KEY) == after
     assert records.trees.leaves[leaf_of(KEY)] == entry_hash(KEY, after)
-    assert noted(records.many_actors) == ([KEY] if len(actors) > 3 else [])
+    assert candidate_keys(records.many_actors) == ([KEY] if len(actors) > 3 else [])

@@ -8,7 +8,7 @@ from kvorum.storage.store import Store
 from tests.support.fakes.recording import OneNode
 
 
-def filled(count: int, size: int) -> tuple[Store, list[bytes]]:
+def store_with_records(count: int, size: int) -> tuple[Store, list[bytes]]:
     store = OneNode().store
     keys = [SPACE_RECORDS + b"%03d" % number for number in range(count)]
     for key in keys:
@@ -16,21 +16,21 @@ def filled(count: int, size: int) -> tuple[Store, list[bytes]]:
     return store, keys
 
 
-def test_a_walk_backwards_reads_the_same_from_the_end() -> None:
-    store, keys = filled(30, 512)
-    walk = Scanner(store, SPACE_RECORDS, SPACE_HINTS, reverse=True)
-    assert [key for key, _ in walk.read(10)] == keys[:-11:-1]
-    assert (walk.at, walk.end, walk.done) == (SPACE_RECORDS, keys[20], False)
-    assert [key for key, _ in walk.read(64)] == keys[19::-1]
-    assert walk.done
+def test_reverse_scan_reads_all_keys_in_descending_order() -> None:
+    store, keys = store_with_records(30, 512)
+    scanner = Scanner(store, SPACE_RECORDS, SPACE_HINTS, reverse=True)
+    assert [key for key, _ in scanner.read(10)] == keys[:-11:-1]
+    assert (scanner.at, scanner.end, scanner.done) == (SPACE_RECORDS, keys[20], False)
+    assert [key for key, _ in scanner.read(64)] == keys[19::-1]
+    assert scanner.done
 
 
 @pytest.mark.parametrize(("count", "size"), [(200, READ_BYTES // 4), (20, 4 * READ_BYTES)])
-def test_large_records_make_small_slices_of_at_least_one(count: int, size: int) -> None:
-    store, keys = filled(count, size)
-    walk = Scanner(store, SPACE_RECORDS, SPACE_HINTS)
-    slices = []
-    while not walk.done:
-        slices.append([key for key, _ in walk.read(ROWS_MAX)])
-    assert [key for each in slices for key in each] == keys
-    assert {len(each) for each in slices[:-1]} == {READ_BYTES // size + 1}
+def test_chunks_are_limited_by_bytes_but_contain_at_least_one_record(count: int, size: int) -> None:
+    store, keys = store_with_records(count, size)
+    scanner = Scanner(store, SPACE_RECORDS, SPACE_HINTS)
+    chunks = []
+    while not scanner.done:
+        chunks.append([key for key, _ in scanner.read(ROWS_MAX)])
+    assert [key for chunk in chunks for key in chunk] == keys
+    assert {len(chunk) for chunk in chunks[:-1]} == {READ_BYTES // size + 1}

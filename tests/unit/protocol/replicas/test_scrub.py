@@ -16,7 +16,7 @@ from tests.support.records import dot, value
 SECOND = 1_000_000
 
 
-class Story:
+class ScrubScenario:
     """A node with some records, and the expected hashes of its Merkle leaves."""
 
     def __init__(self, records: int = 20, size: int = 4, config: NodeConfig | None = None) -> None:
@@ -30,109 +30,109 @@ class Story:
         return self.one.node.records.trees
 
     @property
-    def scan(self) -> Scrub:
+    def scrub(self) -> Scrub:
         return self.one.node.scrub
 
     @property
-    def right(self) -> bool:
+    def leaves_are_correct(self) -> bool:
         """Whether all leaves are up to date and match the stored records."""
         return not self.trees.stale_count and bytes(self.trees.encoded(0, LEAVES)) == self.leaves
 
-    def killed(self) -> "Story":
+    def crash_and_restart(self) -> "ScrubScenario":
         self.one.sync()
         self.one.restart(clean=False)
         return self
 
     def fail_reads(self, monkeypatch: pytest.MonkeyPatch) -> list[int]:
         """Make all engine scans fail, and return a list that gets one item per attempt."""
-        asked: list[int] = []
+        attempts: list[int] = []
 
         def scan(lo: bytes, hi: bytes, limit: int, *_: int) -> list[tuple[bytes, bytes]]:
-            asked.append(limit)
+            attempts.append(limit)
             raise EngineFailed("the disk is gone")
 
         monkeypatch.setattr(type(self.one.engine), "scan", lambda _, *range: scan(*range))
-        return asked
+        return attempts
 
 
 # Restarts.
 
 
-def test_leaves_of_another_size_are_not_taken_over() -> None:
-    story = Story()
-    checkpoint = story.scan.encoded()
+def test_checkpoint_with_wrong_number_of_leaves_is_ignored() -> None:
+    scenario = ScrubScenario()
+    checkpoint = scenario.scrub.encoded()
     assert len(checkpoint) == LEAVES * LEAF_BYTES
-    story.one.sync()
-    assert story.one.store.close_clean(0, b"\x92\xc4\x03abc\xc4\x00")
-    story.one.start()
-    assert story.trees.stale_count == LEAVES
+    scenario.one.sync()
+    assert scenario.one.store.close_clean(0, b"\x92\xc4\x03abc\xc4\x00")
+    scenario.one.start()
+    assert scenario.trees.stale_count == LEAVES
 
 
 # Corruption and engine failures.
 
 
-def test_damage_that_is_no_records_makes_no_leaf_stale() -> None:
-    story = Story()
-    hint = SPACE_HINTS + story.keys[0][1:]
-    story.one.store.put(hint, b"\0" * 40)
-    story.one.damage(hint)
-    assert story.one.store.get(hint) == b""
-    story.scan.check_quarantine()
-    assert story.trees.stale_count == 0
-    assert not story.one.node.background.busy
+def test_corrupt_hint_does_not_make_a_merkle_leaf_stale() -> None:
+    scenario = ScrubScenario()
+    hint = SPACE_HINTS + scenario.keys[0][1:]
+    scenario.one.store.put(hint, b"\0" * 40)
+    scenario.one.damage(hint)
+    assert scenario.one.store.get(hint) == b""
+    scenario.scrub.check_quarantine()
+    assert scenario.trees.stale_count == 0
+    assert not scenario.one.node.background.busy
 
 
-def test_an_engine_that_fails_is_left_alone_until_the_next_timer(
+def test_scrub_waits_for_next_timer_after_an_engine_failure(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    story = Story(config=NodeConfig(scrub_interval_s=1_024)).killed()
-    asked = story.fail_reads(monkeypatch)
-    assert story.scan.work_for(STEP_UNITS_MAX) == 0
-    assert asked
-    story.one.advance(SECOND // 2)
-    assert len(asked) <= 3, "no busy loop"
+    scenario = ScrubScenario(config=NodeConfig(scrub_interval_s=1_024)).crash_and_restart()
+    attempts = scenario.fail_reads(monkeypatch)
+    assert scenario.scrub.work_for(STEP_UNITS_MAX) == 0
+    assert attempts
+    scenario.one.advance(SECOND // 2)
+    assert len(attempts) <= 3, "no busy loop"
     monkeypatch.undo()
-    story.one.advance(4 * SECOND)
-    assert story.right
+    scenario.one.advance(4 * SECOND)
+    assert scenario.leaves_are_correct
 
 
 # The periodic scrub.
 
 
-def test_the_scrub_reads_every_record_once_in_its_interval() -> None:
-    story = Story(records=100, config=NodeConfig(scrub_interval_s=2))
-    story.one.advance(SECOND)
-    assert 20 < story.one.env.counters.records_scanned < 80
-    story.one.advance(SECOND)
-    assert 95 <= story.one.env.counters.records_scanned <= 105
-    story.one.advance(4 * SECOND)
-    assert 290 <= story.one.env.counters.records_scanned <= 310
-    assert story.right
+def test_scrub_reads_every_record_once_per_interval() -> None:
+    scenario = ScrubScenario(records=100, config=NodeConfig(scrub_interval_s=2))
+    scenario.one.advance(SECOND)
+    assert 20 < scenario.one.env.counters.records_scanned < 80
+    scenario.one.advance(SECOND)
+    assert 95 <= scenario.one.env.counters.records_scanned <= 105
+    scenario.one.advance(4 * SECOND)
+    assert 290 <= scenario.one.env.counters.records_scanned <= 310
+    assert scenario.leaves_are_correct
 
 
-def test_a_leaf_that_has_come_out_wrong_is_put_right_counted_and_told() -> None:
-    story = Story(config=NodeConfig(scrub_interval_s=1))
-    leaf = leaf_of(story.keys[3])
-    story.trees.signed[leaf] ^= 1
-    assert not story.right
-    story.one.advance(2 * SECOND)
-    assert story.right
-    assert story.one.env.counters.leaves_mended == 1
-    (detail,) = (each for event, each in story.one.env.reported if event == "leaves_mended")
+def test_scrub_repairs_counts_and_logs_an_incorrect_leaf() -> None:
+    scenario = ScrubScenario(config=NodeConfig(scrub_interval_s=1))
+    leaf = leaf_of(scenario.keys[3])
+    scenario.trees.signed[leaf] ^= 1
+    assert not scenario.leaves_are_correct
+    scenario.one.advance(2 * SECOND)
+    assert scenario.leaves_are_correct
+    assert scenario.one.env.counters.leaves_mended == 1
+    (detail,) = (fields for event, fields in scenario.one.env.reported if event == "leaves_mended")
     assert detail["count"] == 1
     assert detail["first_leaf"] <= leaf < detail["first_leaf"] + STEP_LEAVES
 
 
-def test_more_damage_than_is_remembered_is_counted_once_and_comes_to_an_end(
+def test_scrub_finishes_when_corrupt_records_overflow_the_quarantine(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A corrupt record that no longer fits in the quarantine must not restart the scrub forever."""
     monkeypatch.setattr(write_buffer, "QUARANTINE_MAX", 16)
-    story = Story(200)
-    for key in story.keys[:100]:
-        story.one.damage(key)
-    story.trees.mark_all_stale()
-    story.one.node.background.wake(story.scan)
-    story.one.advance(SECOND)
-    assert story.trees.stale_count == 0
-    assert story.one.store.buffer.quarantine_count <= 200
+    scenario = ScrubScenario(200)
+    for key in scenario.keys[:100]:
+        scenario.one.damage(key)
+    scenario.trees.mark_all_stale()
+    scenario.one.node.background.wake(scenario.scrub)
+    scenario.one.advance(SECOND)
+    assert scenario.trees.stale_count == 0
+    assert scenario.one.store.buffer.quarantine_count <= 200

@@ -37,7 +37,9 @@ def spent(one: OneNode) -> int:
     return one.node.background.spent
 
 
-def test_a_small_table_is_listed_and_dropped_at_its_own_cost(small: tuple[OneNode, bytes]) -> None:
+def test_cost_of_listing_or_dropping_a_table_depends_on_its_own_size(
+    small: tuple[OneNode, bytes],
+) -> None:
     one, table = small
     costs = []
     for table_id, count in ((DEFAULT_TABLE_ID, 1000), (table, SMALL)):
@@ -54,7 +56,7 @@ def test_a_small_table_is_listed_and_dropped_at_its_own_cost(small: tuple[OneNod
     assert spent(one) - before < costs[0] // 5
 
 
-def test_deleted_keys_do_not_count_and_count_again_when_they_are_written() -> None:
+def test_record_count_excludes_deleted_keys_until_they_are_rewritten() -> None:
     one = OneNode(count=1, n=1, durable=False)
     counts = []
     for data, flags in ((b"", 0), (b"", TOMBSTONE), (b"", 0), (b"", TOMBSTONE)):
@@ -66,7 +68,7 @@ def test_deleted_keys_do_not_count_and_count_again_when_they_are_written() -> No
     assert counts == [1, 0, 1, 0]
 
 
-def test_the_scrub_finds_records_whose_places_got_lost(small: tuple[OneNode, bytes]) -> None:
+def test_scrub_restores_lost_ring_positions_of_a_table(small: tuple[OneNode, bytes]) -> None:
     one, table = small
     one.node.records.table_stats.forget(table)
     for _ in range(LEAVES // SCRUB_LEAVES):
@@ -79,38 +81,38 @@ def test_the_scrub_finds_records_whose_places_got_lost(small: tuple[OneNode, byt
     assert len(one.client.message(KeysAnswer).keys) == SMALL
 
 
-def test_a_record_that_was_damaged_after_it_was_counted_does_not_count_for_ever() -> None:
+def test_corrupt_record_is_eventually_removed_from_the_record_count() -> None:
     one = OneNode(count=1, n=1, config=NodeConfig(scrub_interval_s=1))
     for name in (b"alice", b"bob"):
         one.put(name, durability=0)
-    inventory = one.node.records.table_stats
-    assert inventory.of(DEFAULT_TABLE_ID)[0] == 2
+    stats = one.node.records.table_stats
+    assert stats.of(DEFAULT_TABLE_ID)[0] == 2
     one.damage(one.key(b"alice"))
     one.client.take()
     one.get(b"alice")  # This read detects the corruption.
     one.advance(5_000_000)
-    assert inventory.of(DEFAULT_TABLE_ID)[0] == 1
-    assert not inventory.is_estimate
+    assert stats.of(DEFAULT_TABLE_ID)[0] == 1
+    assert not stats.is_estimate
 
 
-def test_a_table_can_be_read_after_a_damaged_record_went_that_nobody_had_counted() -> None:
+def test_table_can_be_scanned_after_an_uncounted_corrupt_record_is_removed() -> None:
     one = OneNode(count=1, n=1)
     one.put(b"alice", durability=0)
-    key, inventory = one.key(b"alice"), TableStatsIndex()
-    inventory.on_damaged(key)
-    inventory.change(key, b"", None)
-    assert inventory.runs(DEFAULT_TABLE_ID, key[:1], SPACE_HINTS, 10)
+    key, stats = one.key(b"alice"), TableStatsIndex()
+    stats.on_damaged(key)
+    stats.change(key, b"", None)
+    assert stats.runs(DEFAULT_TABLE_ID, key[:1], SPACE_HINTS, 10)
 
 
-def test_a_value_counts_no_more_where_its_record_keeps_its_length_and_a_tombstone() -> None:
+def test_record_count_drops_on_delete_even_if_record_length_is_unchanged() -> None:
     one = OneNode(count=1, n=1)
     first, second, third = dot(1, 1), dot(2, 1), dot(3, 1)
-    gone = {each: value(each, b"", tombstone=True) for each in (first, third)}
-    shown = encode(
-        seen_of_dots([first, second]), {first: gone[first], second: value(second, bytes(16))}
+    tombstones = {version: value(version, b"", tombstone=True) for version in (first, third)}
+    live = encode(
+        seen_of_dots([first, second]), {first: tombstones[first], second: value(second, bytes(16))}
     )
-    deleted = encode(seen_of_dots([first, second, third]), gone)
-    assert len(shown) == len(deleted)
-    for record, count in ((shown, 1), (deleted, 0)):
+    deleted = encode(seen_of_dots([first, second, third]), tombstones)
+    assert len(live) == len(deleted)
+    for record, count in ((live, 1), (deleted, 0)):
         one.hold(b"alice", record)
         assert one.node.records.table_stats.of(DEFAULT_TABLE_ID)[0] == count
