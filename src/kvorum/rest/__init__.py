@@ -1,1 +1,1 @@
-"""The REST API: keys and tables over HTTP, for any language and for curl."""
+"""The REST API, which makes keys and tables available over HTTP."""

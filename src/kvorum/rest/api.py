@@ -1,8 +1,8 @@
-"""The routes of the REST API.
+"""The HTTP server of the REST API: authenticates requests and dispatches them to routes.
 
-HTTP requests become the very frames that native clients send, handed to the same node in the same
-turn; its answers come back as frames and leave as HTTP. So both ports have the same rules, and
-the node knows only one.
+Each HTTP request is translated into the frame that a native client would send, and is passed to the
+node in the same event loop iteration. The response frame is translated back into HTTP. Both ports
+therefore follow the same rules, and the node implements only the native protocol.
 """
 
 from functools import partial
@@ -33,7 +33,8 @@ from kvorum.rest.url_parsing import INDEX, OPENAPI, TABLE, parse_target
 from kvorum.server.node_driver import NodeDriver
 from kvorum.server.process import RunningNode
 
-# For programs whose address of DynamoDB leads here; their SDKs show the message.
+# The response to a DynamoDB client that connects to this port by mistake. It has DynamoDB's error
+# format, so that the AWS SDKs display the message.
 FOR_DYNAMODB: Final = HttpResponse(
     400,
     JSON_FIELDS,
@@ -51,14 +52,14 @@ class RestApi(HttpServer):
         self.put_ids = PutIds(turns.env.entropy)
         self.names = Names(self._name_of)
         index = {"kvorum": turns.node.software, "node": turns.node.name, "api": "/openapi.json"}
-        self.fixed = {  # answers that stay the same, by route
+        self.fixed = {  # Responses that never change, by route.
             route: HttpResponse(200, JSON_FIELDS, msgspec.json.encode(document) + b"\n")
             for route, document in ((INDEX, index), (OPENAPI, openapi(config)))
         }
 
     @classmethod
     def of_node(cls, node: RunningNode, address: Address) -> Self:
-        """Return the API of a running node that listens there."""
+        """Create the API for a running node. ``address`` is where the API listens."""
         return cls(node.turns, node.config, is_loopback(address.host))
 
     def _name_of(self, member: int) -> str:
@@ -69,7 +70,7 @@ class RestApi(HttpServer):
         return self.turns.node.registry.by_name(name)
 
     def table_id(self, name: bytes) -> bytes:
-        """Return the id of a table. Raises ``HttpProblem`` if there is none of this name."""
+        """Return the id of the named table. Raises ``HttpProblem`` if it does not exist."""
         settings = self.turns.node.registry.by_name(name.decode("latin-1"))
         if settings is None:
             shown = name[:128].decode("utf-8", "backslashreplace")
@@ -93,7 +94,8 @@ class RestApi(HttpServer):
         if access is not None and (need := need_of(head)) != NO_RIGHT:
             if head.route == TABLE and method == b"PUT":
                 need = access.right_to_create(need.tables)
-            # A proxy may send requests of several users on one connection, so each is looked at.
+            # Every request is authenticated separately, because a proxy may send requests of
+            # several users over one connection.
             head.caller = caller = admit(access, connection, headers, need)
             if caller is not None and head.route == TABLE and need.level == AccessLevel.ADMIN:
                 access.log_change(caller, method.decode("latin-1"), need.tables)

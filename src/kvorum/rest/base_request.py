@@ -1,4 +1,4 @@
-"""What all requests of the REST API have in common that the node answers."""
+"""The base class of all REST requests that are passed on to the node."""
 
 from abc import abstractmethod
 from typing import Any
@@ -15,7 +15,7 @@ from kvorum.wire.messages.union import Control
 
 
 class NodeRequest(HttpExchange):
-    """A request about one table, for which the node is asked as by a native client."""
+    """An HTTP request for one table, which is passed to the node as native requests."""
 
     __slots__ = ("_head", "_number", "_table", "api")
 
@@ -24,8 +24,8 @@ class NodeRequest(HttpExchange):
         self.api = head.api
         self._head = head
         self.gzip = accepts_gzip(head.headers.get(b"accept-encoding"))
-        self._table: bytes  # its id, once it is the request's turn
-        self._number = 0  # of the last question
+        self._table: bytes  # The table's id. It is set when processing of the request begins.
+        self._number = 0  # The request id of the most recent native request.
 
     @override
     def begin(self) -> None:
@@ -34,22 +34,25 @@ class NodeRequest(HttpExchange):
 
     @abstractmethod
     def _ask(self) -> None:
-        """Ask the node the next question of this request."""
+        """Send the next native request to the node."""
 
     def _send(self, question: Any) -> None:
-        """Ask the node by a control message, whose ``request`` is set here."""
+        """Assign a request id to a control message, and send the message to the node."""
         connection = self.connection
         question.request = self._number = connection.number_request(self)
         connection.turns.node.on_client(connection, encode(question)[LENGTH_BYTES:])
 
     @override
     def on_answer(self, number: int, frame: bytes) -> None:
-        """Answer with a refusal: only one for a limit comes as if to a get."""
+        """Respond with the error in ``frame``.
+
+        A control message gets a data frame as its response only if it exceeds a limit.
+        """
         self.finish(answer_failure(frame, "", ""))
 
     @override
     def on_message(self, message: Control) -> None:
-        """Answer with the reason why the node refuses."""
+        """Respond with an error if the node refused the control message."""
         if isinstance(message, ControlRefused):
             self.finish(answer_problem(problem_code(message.code), message.text))
         else:

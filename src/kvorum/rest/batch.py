@@ -1,9 +1,9 @@
-"""``POST /tables/NAME/batch``: many gets, puts and deletes at once, each with its own outcome.
+"""``POST /tables/NAME/batch``: several gets, puts and deletes in one HTTP request.
 
-The requests are independent of each other and done in no promised order, a window of them at a
-time. What a request would have answered alone stands in its result, in their order: the status,
-and in JSON what else would be headers and body. The batch itself is answered 200 whatever became
-of them.
+The operations are independent of each other and may run in any order. Only a limited number of them
+is in flight at a time. The response lists one result per operation, in request order. A result has
+the status that the operation would have had as a single request, and its headers and body as JSON
+fields. The batch itself has status 200 even if operations fail.
 """
 
 from typing import Final
@@ -51,13 +51,18 @@ from kvorum.wire.client_frames import ANY_VALUE, READ_FIRST, TOMBSTONE, TOUCH, g
 from kvorum.wire.framing import GET_OK, LENGTH_BYTES, PUT_OK, UNKNOWN
 
 BODY_BYTES_MAX: Final = 4 << 20
-ANSWER_BYTES_MAX: Final = 16 << 20  # what gets bring together; the rest must be asked for again
+# Once the results of the gets exceed this total size, the remaining gets fail with ``too_large``.
+ANSWER_BYTES_MAX: Final = 16 << 20
 WINDOW: Final = 64
-GET_WINDOW: Final = 8  # to begin with, since a get may bring little or much
+# The initial limit on operations in flight for gets. It is small because the size of the values is
+# not yet known.
+GET_WINDOW: Final = 8
 LARGE_ANSWER: Final = 65_536
 
 
 class Batch(NodeRequest):
+    """A batch request in progress."""
+
     __slots__ = (
         "_bytes", "_next", "_open", "_operations", "_results", "_timeout_ms", "_window",
     )  # fmt: skip
@@ -69,9 +74,9 @@ class Batch(NodeRequest):
         self._timeout_ms = parse_options(head.query, ("timeout_ms",)).timeout_ms
         self._operations: list[Operation] = []
         self._results: list[Result] = []
-        # What the node has been asked, by number: the result to fill, and the put; None: a get.
+        # Operations in flight, by request id: the result to fill in, and the put (None for a get).
         self._open: dict[int, tuple[Result, SentPut | None]] = {}
-        self._next = 0  # the first operation that has not been begun
+        self._next = 0  # Index of the first operation that has not been started.
         self._bytes = 0
         self._window = GET_WINDOW
 
@@ -83,7 +88,10 @@ class Batch(NodeRequest):
         self._go_on()
 
     def _go_on(self) -> None:
-        """Begin what the window has room for; an answer may come before the call returns."""
+        """Start as many operations as the window allows, and finish the batch when all are done.
+
+        The node may respond synchronously, so this method can be reentered.
+        """
         while self._next < len(self._operations) and len(self._open) < WINDOW and not self.done:
             operation, result = self._operations[self._next], self._results[self._next]
             if operation.op == "get" and len(self._open) >= self._window:
@@ -151,7 +159,8 @@ class Batch(NodeRequest):
         payload = frame[LENGTH_BYTES:]
         if sent is None:
             self._bytes += len(payload)
-            # Many small ones at a time; of large ones hardly more than one.
+            # Widen the window while responses are small. After a large response, allow only two
+            # operations in flight.
             self._window = min(2 * self._window, WINDOW) if len(payload) < LARGE_ANSWER else 2
             show_found(result, payload, self.api.names)
         else:
@@ -169,7 +178,8 @@ class Batch(NodeRequest):
             _show_problem(result, code, text, put_id)
         self._open.clear()
         for index in range(self._next, len(self._operations)):
-            # A write with the caller's own id may be the retry of one that was applied.
+            # If the client supplied a put id, this write may be a retry of a write that was already
+            # applied. Its outcome is then unknown.
             given_id = self._operations[index].put_id or ""
             code = "outcome_unknown" if given_id else "overloaded"
             _show_problem(self._results[index], code, f"{text}: it was not begun", given_id)
@@ -189,7 +199,9 @@ class Batch(NodeRequest):
         super().cancel()
         for _, sent in self._open.values():
             if sent is not None:
-                sent.end(True)  # Its caller has gone without knowing the id.
+                # The client disconnected without learning the put id, so it cannot retry with that
+                # id.
+                sent.end(True)
         self._open.clear()
 
 
@@ -201,7 +213,7 @@ def _key(operation: Operation) -> bytes:
 
 
 def show_found(outcome: Outcome, payload: bytes, names: Names) -> None:
-    """Put the answer to a get into an outcome."""
+    """Fill in ``outcome`` from the node's response to a get."""
     if payload[0] != GET_OK:
         _show_failure(outcome, payload, "timed_out", "")
         return
@@ -226,7 +238,8 @@ def show_found(outcome: Outcome, payload: bytes, names: Names) -> None:
     if found.values:
         dots = b"".join(sibling.dot for sibling in siblings)
         if found.resolution == Resolution.ATOMIC:
-            dots, outcome.time = b"", msgspec.UNSET  # Its clock is a row of a log.
+            # In an atomic table the clock field holds a Raft log index, not a time.
+            dots, outcome.time = b"", msgspec.UNSET
         outcome.etag = etag_of(found.context, dots).decode()
     outcome.replicas = [names.of(member) for member in found.replicas]
     outcome.coordinator = names.of(found.coordinator)
@@ -237,7 +250,7 @@ def show_found(outcome: Outcome, payload: bytes, names: Names) -> None:
 
 
 def show_stored(outcome: Outcome, payload: bytes, put_id: PutId, names: Names) -> None:
-    """Put the answer to a write into an outcome."""
+    """Fill in ``outcome`` from the node's response to a write."""
     if payload[0] != PUT_OK:
         _show_failure(outcome, payload, "outcome_unknown", str(put_id))
         return

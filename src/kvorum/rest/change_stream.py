@@ -1,11 +1,16 @@
-"""``GET /tables/NAME/changes``: the changes of an atomic table, as server-sent events.
+"""``GET /tables/NAME/changes``: the change feed of an atomic table, as server-sent events.
 
-An answer has the changes that there are, and ends. It names the position behind them, which a
-browser's ``EventSource`` sends back in ``Last-Event-ID`` as it connects again.
+Each response contains the changes that are available, and then ends. Its event id is the position
+after the last change. A browser's ``EventSource`` sends that id back in ``Last-Event-ID`` when it
+reconnects.
 
-An error would end an ``EventSource`` for good, without a reason that the page can read. So if the
-changes behind the position are gone, or it is of another cluster, an event ``anew`` says so, and
-all changes that there are follow. What may pass, as while a cluster is made anew, has it ask again.
+An HTTP error closes an ``EventSource`` permanently, and the web page cannot read the reason. Two
+kinds of errors are therefore reported with status 200:
+
+- If the changes after the position are no longer retained, or the position belongs to another
+  cluster, the response starts with an ``anew`` event, followed by all retained changes.
+- After a transient error, for example while a cluster is being recreated, the response tells the
+  ``EventSource`` to reconnect a little later.
 """
 
 import zlib
@@ -32,29 +37,30 @@ from kvorum.wire.messages.changes import NOW, OLDEST, Change, ChangesAnswer, Cha
 from kvorum.wire.messages.union import Control
 
 FIELDS: Final = b"Content-Type: text/event-stream\r\nCache-Control: no-cache\r\n"
-RETRY: Final = b"retry: 100\n\n"  # milliseconds until the next request
+RETRY: Final = b"retry: 100\n\n"  # Tells an ``EventSource`` to reconnect after 100 ms.
 ANEW: Final = (
     b'event: anew\ndata: {"detail":"changes behind Last-Event-ID are gone, or it is of another '
     b'cluster: all changes that there are follow, the oldest first"}\n\n'
 )
 MAY_PASS: Final = (429, 503)
-POSITION_BYTES_MAX: Final = 2 << 20  # the rows of 65,536 partitions, as text
+# Enough for the log indexes of 65,536 partitions in decimal notation.
+POSITION_BYTES_MAX: Final = 2 << 20
 
 
 class Changed(msgspec.Struct, forbid_unknown_fields=True):
-    """One change of a key."""
+    """One event of the change feed: a key was written or deleted."""
 
     key: Bytes
-    index: int  # grows with the changes of the key
+    index: int  # The Raft log index, which increases with every change of the key.
     sort_key: Bytes | UnsetType = UNSET
     value: Bytes | UnsetType = UNSET
     content_type: str | UnsetType = UNSET
     deleted: Yes | UnsetType = UNSET
-    expired: Yes | UnsetType = UNSET  # deleted because its time was up
+    expired: Yes | UnsetType = UNSET  # Set if the key was deleted because its time to live ended.
 
 
 def changed(change: Change) -> Changed:
-    """Return a change as JSON has it."""
+    """Convert a change to its JSON document."""
     _, row, _, expired, key, copy = change
     value = Value(split_values(record_of(copy))[0])
     document = Changed(bytes_document(partition_key_of(copy)), row)
@@ -70,12 +76,12 @@ def changed(change: Change) -> Changed:
 
 
 def encode_position(position: list[int]) -> bytes:
-    """Return a position as the id of an event."""
+    """Encode a position in the change feed as an event id."""
     return to_base64url(zlib.compress(b",".join([b"%d" % row for row in position])))
 
 
 def decode_position(text: bytes) -> list[int]:
-    """Return the position that an id stands for. Raises ``HttpProblem``."""
+    """Decode an event id into a position. Raises ``HttpProblem`` if it is invalid."""
     try:
         packer = zlib.decompressobj()
         rows = packer.decompress(from_base64url(text), POSITION_BYTES_MAX)
@@ -89,7 +95,7 @@ def decode_position(text: bytes) -> list[int]:
 
 
 class TableChanges(NodeRequest):
-    """One answer of a change stream."""
+    """One request for the change feed of a table."""
 
     __slots__ = ("_is_anew", "_last_id", "_position", "_until")
 
@@ -100,9 +106,10 @@ class TableChanges(NodeRequest):
         known = head.headers.get(b"last-event-id")
         self._position = decode_position(known) if known else [NOW]
         accepted = head.headers.get(b"accept", b"")
-        # Of an ``EventSource`` that connects again; else empty.
+        # The event id that a reconnecting ``EventSource`` sent. Empty for all other requests.
         self._last_id = known if known and b"text/event-stream" in accepted else b""
-        self._is_anew = False  # The node has refused the position.
+        # True if the node rejected the position, so that the feed restarts at the oldest change.
+        self._is_anew = False
 
     @override
     def begin(self) -> None:
@@ -114,7 +121,7 @@ class TableChanges(NodeRequest):
             self._ask_again(problem.detail)
 
     def _ask_again(self, reason: str) -> None:
-        """Let an ``EventSource`` connect once more, a little later."""
+        """Respond without events, and tell the ``EventSource`` to reconnect in one second."""
         comment = " ".join(reason.split()).encode()
         body = b"retry: 1000\n: %b\n\nid: %b\n\n" % (comment, self._last_id)
         self.finish(HttpResponse(200, FIELDS, body))
@@ -147,7 +154,9 @@ class TableChanges(NodeRequest):
     def _on_refused(self, refusal: ControlRefused) -> None:
         if refusal.code == BAD_REQUEST and self._position[0] >= 0:
             self._is_anew = True
-            self._position = [OLDEST]  # If the fault is another one, this is refused, too.
+            # If the position was not the cause, the node rejects this request too, and that error
+            # is reported.
+            self._position = [OLDEST]
             self._ask()
         elif self._last_id and FAILURES[problem_code(refusal.code)].status in MAY_PASS:
             self._ask_again(refusal.text)
@@ -156,5 +165,5 @@ class TableChanges(NodeRequest):
 
     @override
     def on_eof(self) -> None:
-        """Answer soon: the caller may have gone."""
+        """Stop waiting for changes, because the client may have disconnected."""
         self._until = 0

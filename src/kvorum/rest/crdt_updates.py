@@ -1,4 +1,4 @@
-"""``POST /tables/NAME/keys/KEY``: changes a set or map by its elements, or adds to a counter."""
+"""``POST /tables/NAME/keys/KEY``: updates elements of a set or map, or adds to a counter."""
 
 from typing import Any, Final
 
@@ -17,10 +17,15 @@ from kvorum.rest.url_parsing import Head
 
 
 class Change(msgspec.Struct, forbid_unknown_fields=True):
-    """The changes that a client asks for. Values are read by the codec that Python clients use."""
+    """An update of a set, map or counter.
+
+    A set accepts `add` and `remove` with lists of elements. A map accepts `set` with fields, and
+    `remove` with a list of field names. A counter accepts `add` with an integer.
+    """
 
     set: dict[str, msgspec.Raw] = {}
-    add: list[msgspec.Raw] | int = []  # elements of a set, or a number to a counter
+    # Elements to add to a set, or the amount to add to a counter.
+    add: list[msgspec.Raw] | int = []
     remove: list[msgspec.Raw] = []
 
 
@@ -33,7 +38,7 @@ TAKES: Final = {
 
 
 class KeyChange(KeyPut):
-    """A put of single elements, or of a number that is added."""
+    """A request that updates a set, map or counter."""
 
     __slots__ = ()
 
@@ -43,17 +48,21 @@ class KeyChange(KeyPut):
 
     @override
     def begin(self) -> None:
-        """Turn the document into what native clients send."""
+        """Convert the JSON body to the native encoding of an update, and send the put."""
         table = self.api.table_named(self._head.table.decode("latin-1"))
         resolution = table.resolution if table else Resolution.SET
-        # A table of plain values refuses every change, and says so better than a parser.
+        # For a table of plain values the body is not parsed. The node rejects the update, and its
+        # message is more helpful than a parse error.
         if resolution >= Resolution.SET:
             self.body = encode_change(self.body, resolution)
         super().begin()
 
 
 def encode_change(body: bytes, resolution: Resolution) -> bytes:
-    """Return the change that a document describes. Raises ``HttpProblem``."""
+    """Encode the update in a JSON body. Raises ``HttpProblem`` if it is invalid.
+
+    Values are decoded with the codec that Python clients use.
+    """
     takes = TAKES[resolution]
     try:
         change = decode_body(_change, body)

@@ -1,8 +1,9 @@
-"""Headers of the REST API: contexts, put ids, conditions, and types of values.
+"""Request headers of the REST API: contexts, put ids, preconditions and content types.
 
-A context travels as base64url without padding. A put id is the time of the first sending, in
-milliseconds since the Unix epoch, a dash, and 16 random bytes in hexadecimal. With the time in
-it, a node knows how old a put is that comes again, and refuses one that it may have forgotten.
+A context is encoded as base64url without padding. A put id consists of the time of the first
+attempt in milliseconds since the Unix epoch, a dash, and 16 random bytes in hexadecimal. The time
+tells a node how old a retried put is, so that the node can reject a retry whose id it may already
+have forgotten.
 """
 
 from binascii import unhexlify
@@ -15,25 +16,28 @@ from kvorum.model.records.record import CONTENT_TYPE_BYTES_MAX
 from kvorum.overrides import override
 from kvorum.text_encoding import from_base64url
 
-# No request has two of them.
+# Headers that may occur at most once in a request.
 SINGLE: Final = (
     b"x-kvorum-after",
     b"x-kvorum-context",
     b"x-kvorum-put-id",
     b"x-kvorum-trace",
 )
-# Those that a write must heed. If-Modified-Since and If-Range are for reads (RFC 9110, 13.1).
+# The precondition headers that apply to writes. If-Modified-Since and If-Range apply only to reads
+# (RFC 9110, section 13.1).
 CONDITIONS: Final = (b"if-match", b"if-none-match", b"if-unmodified-since")
 # The length of an atomic table's ETag: a context without dots as base64url, in quotes.
 ETAG_CHARS: Final = 2 + -(-4 * (HEAD_BYTES + CHECKSUM_BYTES) // 3)
 
 
 class PutId(NamedTuple):
-    """The id of one put, as it stands in native frames."""
+    """The id of a put, in the three fields that native frames use."""
 
     client: bytes
     counter: int
-    first_sent: int  # microseconds on the node's steady clock, which is all but the wall clock
+    # Time of the first attempt, in microseconds on the node's put id clock, which is close to the
+    # wall clock.
+    first_sent: int
 
     @override
     def __str__(self) -> str:
@@ -60,7 +64,7 @@ def parse_put_id(text: bytes) -> PutId:
 
 
 def decode_context(text: bytes, name: str = "X-Kvorum-Context") -> bytes:
-    """Return the context's bytes; whether it is one of this key is the node's to judge."""
+    """Decode a context. The node checks later whether it belongs to the key."""
     try:
         context = from_base64url(text)
     except ValueError:
@@ -73,7 +77,7 @@ def decode_context(text: bytes, name: str = "X-Kvorum-Context") -> bytes:
 
 
 def refuse_two_ways(replace: bool, context: bytes) -> None:
-    """Refuse a put that is to replace both what is there now and what a context has seen."""
+    """Reject a put that has both ``replace`` and a context."""
     if replace and context:
         raise HttpProblem(
             "bad_request",
@@ -83,7 +87,7 @@ def refuse_two_ways(replace: bool, context: bytes) -> None:
 
 
 def wants_trace(headers: Headers) -> bool:
-    """Return whether the caller wants to be told how its request went, step by step."""
+    """Return whether the client asked for a trace of its request."""
     text = headers.get(b"x-kvorum-trace", b"0")
     if text not in (b"0", b"1"):
         raise HttpProblem("bad_header", "X-Kvorum-Trace: 1 traces the request; 0 does not")
@@ -102,9 +106,9 @@ def refuse_conditions(headers: Headers, conditions: tuple[bytes, ...] = CONDITIO
 
 
 def condition_of(headers: Headers) -> bytes:
-    """Return the context for the condition of a write; empty if it has none.
+    """Return the context that expresses a write's precondition, or b"" if it has none.
 
-    Only atomic tables know conditions. The ETag of their keys is the context in quotes.
+    Only atomic tables support preconditions. The ETag of their keys is the context in quotes.
     """
     refuse_conditions(headers, (b"if-unmodified-since",))
     wanted, unwanted = headers.get(b"if-match"), headers.get(b"if-none-match")
@@ -114,7 +118,8 @@ def condition_of(headers: Headers) -> bytes:
         return ABSENT
     if wanted is None:
         return b""
-    # A proxy that compresses answers makes their ETags weak, or longer; they name the same version.
+    # A proxy that compresses responses may make the ETag weak or append a suffix to it. Such an
+    # ETag still identifies the same version.
     text = wanted.strip().removeprefix(b"W/")
     if len(text) > ETAG_CHARS:
         text = ETAG_ENCODING_SUFFIX.sub(b"", text)

@@ -1,8 +1,8 @@
-"""``GET /tables/NAME/keys``: the keys of a table, or the records of one key, as they come.
+"""``GET /tables/NAME/keys``: lists the keys of a table, or the records of one key.
 
-The answer is one JSON document, written in pieces: a piece for each page, and the next page is
-asked for only when the last one has been taken by the peer. It ends with a cursor, from which
-another request goes on, also where something came between.
+The response is a single JSON document that is streamed page by page. The next page is requested
+from the node only when the client has consumed enough of the output. The document ends with a
+cursor from which another request can continue, even if an error interrupted the listing.
 """
 
 import zlib
@@ -32,11 +32,11 @@ LIMIT_MAX: Final = 100_000
 CURSOR_BYTES_MAX: Final = 2048
 NO_CURSOR: Final = "after: not the cursor, whole and unchanged, of an earlier listing of this table"
 FIELDS: Final = b"Content-Type: application/json\r\nCache-Control: no-cache\r\n"
-GZIP_WINDOW: Final = 31  # zlib's word for a gzip stream
+GZIP_WINDOW: Final = 31  # The ``wbits`` value that makes zlib write the gzip format.
 
 
 class KeyListing(NodeRequest):
-    """One listing. It writes by itself, a page at a time."""
+    """A listing request. It writes its response to the connection page by page."""
 
     __slots__ = (
         "_after", "_begun", "_counted", "_limit", "_packer", "_rows", "_waiting",
@@ -57,8 +57,10 @@ class KeyListing(NodeRequest):
                 raise HttpProblem("bad_query", NO_CURSOR)
         self._packer = zlib.compressobj(GZIP_LEVEL, wbits=GZIP_WINDOW) if self.gzip else None
         self._counted = 0
-        self._begun = False  # the head is written: what goes wrong now stands in the document
-        self._waiting = False  # for the peer to read
+        # True once the response headers are written. Later errors are reported inside the JSON
+        # document.
+        self._begun = False
+        self._waiting = False  # True while the listing waits for the client to read more output.
 
     @override
     def begin(self) -> None:
@@ -124,7 +126,8 @@ class KeyListing(NodeRequest):
         if self._packer is not None:
             fields += b"Content-Encoding: gzip\r\n"
         if self.version_1_0:
-            self.close = True  # It ends where the connection ends.
+            # HTTP/1.0 has no chunked encoding, so closing the connection marks the end of the body.
+            self.close = True
         else:
             fields += b"Transfer-Encoding: chunked\r\n"
         if self.close or self.api.closing:

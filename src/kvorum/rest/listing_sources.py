@@ -1,7 +1,7 @@
-"""What a listing over HTTP reads: the keys of a table, or the records of one key.
+"""The two sources of a listing: the keys of a table, and the records of one key.
 
-Both ask the node for a page, turn it into documents, and know the position of the next page, from
-which another request can go on.
+A source builds the request for a page, converts the node's response to JSON documents, and tracks
+the position of the next page. A later HTTP request can resume at that position.
 """
 
 import zlib
@@ -34,29 +34,31 @@ PARAMETERS: Final = ("prefix", "after", "limit", "key", *RANGE_PARAMETERS)
 
 
 class Rows(ABC):
-    """The rows of one listing."""
+    """A source of rows for one listing."""
 
     def __init__(self) -> None:
-        self.position = b""  # of the next page; empty: the beginning, or after a page the end
-        self.problem = ""  # why the listing cannot go on now
+        # Position of the next page. It is empty before the first page and after the last page.
+        self.position = b""
+        self.problem = ""  # The error that interrupted the listing, or "" if there is none.
 
     @abstractmethod
     def query(self, table: bytes, limit: int) -> Message:
-        """Return the question for the next page."""
+        """Return the native request for the next page."""
 
     @abstractmethod
     def read_page(self, answer: Control) -> list[Row]:
-        """Return the rows of a page, and move on."""
+        """Return the rows of a page, and advance the position."""
 
     def cursor(self, table: bytes) -> bytes:
         """Return the position with a checksum that ties it to this listing.
 
-        Any bytes are a place: a cursor cut short, or made up, would pass over keys unnoticed.
+        Any byte string is a valid position. Without the checksum, a truncated or invented cursor
+        would silently skip keys.
         """
         return self.position + self._checksum(table, self.position)
 
     def go_on(self, table: bytes, cursor: bytes) -> bool:
-        """Begin where an earlier listing has ended; False if none ended with this cursor."""
+        """Resume at the cursor of an earlier listing. Return False if the cursor is invalid."""
         self.position = cursor[:-CHECKSUM_BYTES]
         checksum = cursor[-CHECKSUM_BYTES:]
         return self.position != b"" and checksum == self._checksum(table, self.position)
@@ -66,12 +68,12 @@ class Rows(ABC):
         return zlib.crc32(position, seed).to_bytes(CHECKSUM_BYTES, "little")
 
     def _subject(self) -> bytes:
-        """Return what tells this listing of a table from others that have cursors."""
+        """Return the bytes that distinguish this listing's cursors from others of the table."""
         return b""
 
 
 class TableKeys(Rows):
-    """The keys of a table that begin with a prefix, in the order of the ring."""
+    """The keys of a table that start with a prefix, in ring order."""
 
     def __init__(self, prefix: bytes) -> None:
         super().__init__()
@@ -91,10 +93,10 @@ class TableKeys(Rows):
 
 
 class KeyRecords(Rows):
-    """The records of a key between two sort keys, in their order."""
+    """The records of one key within a range of sort keys, ordered by sort key."""
 
     def __init__(self, found: dict[str, bytes], names: Names) -> None:
-        """``found`` are the parameters of the request."""
+        """``parameters`` are the query parameters of the request."""
         super().__init__()
         self._names = names
         self._key = found["key"]
@@ -141,7 +143,7 @@ class KeyRecords(Rows):
 
 
 def rows_of(found: dict[str, bytes], names: Names) -> Rows:
-    """Return what the parameters of a listing ask for. Raises ``HttpProblem``."""
+    """Return the source that the query parameters select. Raises ``HttpProblem``."""
     if "key" not in found:
         for name in RANGE_PARAMETERS:
             if name in found:

@@ -1,7 +1,8 @@
-"""``GET /tables/NAME/keys/KEY?wait=30``: a get that is answered as soon as there is something new.
+"""``GET /tables/NAME/keys/KEY?wait=30``: a get that waits until the key changes (long polling).
 
-With ``If-None-Match`` the caller knows the record of that ETag, without it none. The node reads the
-key, and again whenever its mark has changed (``features/ranges/watch.py``).
+With ``If-None-Match``, the request waits until the record has a different ETag. Without that
+header, it waits until the key has a value. The key is read once, and again whenever its change
+token (``mark``) changes. See ``features/ranges/watch.py``.
 """
 
 from kvorum.http.errors import HttpProblem
@@ -15,7 +16,7 @@ from kvorum.wire.messages.union import Control
 
 
 class WaitingGet(KeyGet):
-    """A get that is repeated until it finds what the caller does not know, or the time is over."""
+    """A get that is repeated until it finds something new to the client, or the wait ends."""
 
     __slots__ = ("_known", "_mark", "_reads", "_until")
 
@@ -24,9 +25,11 @@ class WaitingGet(KeyGet):
         if self.traced:
             raise HttpProblem("bad_header", "X-Kvorum-Trace: a GET that waits cannot be traced")
         self._mark: int | None = None
-        self._reads = False  # the node is asked for the key now, else for its mark
+        # True if the current native request reads the key, False if it fetches the change token.
+        self._reads = False
         self._until = self.connection.turns.env.now + options.wait * 1_000_000
-        self._known: HttpResponse | None = None  # the last one, which tells the caller nothing new
+        # The latest response, which contained nothing new to the client.
+        self._known: HttpResponse | None = None
 
     @override
     def _ask(self) -> None:
@@ -34,7 +37,7 @@ class WaitingGet(KeyGet):
             super()._ask()
             return
         head = self._head
-        wait_ms = 0  # The first mark is wanted at once.
+        wait_ms = 0  # The first request for the change token must not wait.
         if self._known is not None:
             wait_ms = (self._until - self.connection.turns.env.now) // 1000
         self._send(WaitQuery(0, self._table, head.key, head.sort_key, self._mark, wait_ms))
@@ -45,7 +48,7 @@ class WaitingGet(KeyGet):
             self._mark = message.mark
             self._reads = True
             self._ask()
-        elif self._known is not None:  # The node stops.
+        elif self._known is not None:  # The node is shutting down.
             self.finish(self._known)
         else:
             super().on_message(message)
@@ -63,14 +66,15 @@ class WaitingGet(KeyGet):
     def _tells_nothing_new(self, answer: HttpResponse) -> bool:
         if self._condition is None:
             return answer.status == 404
-        if answer.status == 300:  # which an If-None-Match does not change
+        # If-None-Match does not turn a 300 into a 304, so compare the ETags here.
+        if answer.status == 300:
             etag = answer.fields.partition(b"\r\nETag: ")[2].partition(b"\r\n")[0]
             return etag_matches(self._condition, etag)
         return answer.status == 304
 
     @override
     def on_eof(self) -> None:
-        """Answer now: the caller may have gone."""
+        """Respond immediately, because the client may have disconnected."""
         self._until = 0
         if self._known is not None and not self.done:
             self.give_up()

@@ -1,14 +1,16 @@
-"""Ids for puts that come over HTTP, and when a coordinator may forget them.
+"""Put ids for writes over HTTP, and the rules for when a coordinator may forget them.
 
-A coordinator remembers every id that may still be asked for again
-(``protocol/requests/deduplication.py``). Whoever brings an id may always ask again, so nothing is said to
-be settled. For all others the API counts under a client id of its own, shared by all its
-connections, and says with every put which is the lowest that is still open. An id whose outcome
-stayed unknown was told to its caller, who may ask again: then the API goes on under another client
-id, and the old one is never settled.
+A coordinator remembers every put id that may still be retried (see
+``protocol/requests/deduplication.py``). An id is "settled" when it will never be retried.
 
-A client library or a proxy may repeat a PUT or DELETE whose answer it has missed, and such a repeat
-gets an id of its own. So these ids are from the range of puts that may be repeated.
+If the HTTP client supplies the id, it may retry at any time, so such an id is never reported as
+settled. For all other puts, the API generates ids from a counter and a client id that all its
+connections share. Each put carries the lowest counter that is not yet settled. If the outcome of a
+put is unknown, the HTTP client receives the id and may retry with it. The API then switches to a
+new client id, so that the id of that put is never settled.
+
+An HTTP library or proxy may repeat a PUT or DELETE whose response was lost, and the repeated
+request gets a new id. Generated ids therefore come from the counter range for repeatable puts.
 """
 
 from collections.abc import Callable
@@ -23,17 +25,19 @@ from kvorum.wire.client_frames import AGAIN, CODE_OFFSET, put_frame
 from kvorum.wire.framing import LENGTH_BYTES, REFUSED, UNKNOWN
 
 CLIENT_ID_BYTES: Final = 8
-UNAVAILABLE: Final = (OVERLOADED, QUORUM_NOT_MET, NOT_OWNER)  # the refusals with status 503
+# The refusal codes that map to HTTP status 503.
+UNAVAILABLE: Final = (OVERLOADED, QUORUM_NOT_MET, NOT_OWNER)
 
 
 class SentPut:
-    """One put over HTTP, from its sending until its caller knows what became of it."""
+    """A put in flight, from when it is sent to the node until the client gets its outcome."""
 
     __slots__ = ("_ids", "_open", "put_id")
 
     def __init__(self, ids: "PutIds", put_id: PutId, open_ids: dict[int, None] | None) -> None:
         self._ids = ids
-        self._open = open_ids  # counters of the same client; None: the caller brought the id
+        # The unsettled counters of the same client id, or None if the HTTP client supplied the id.
+        self._open = open_ids
         self.put_id = put_id
 
     @property
@@ -76,10 +80,10 @@ class SentPut:
         )
 
     def conclude(self, frame: bytes) -> bytes:
-        """End the put with the node's response, and return the response to give to the caller.
+        """Finish the put with the node's response, and return the response for the client.
 
-        A put with the caller's own id may be the retry of one that was applied. If the cluster is
-        unavailable, nobody can rule that out, so the outcome is unknown.
+        A put with a client-supplied id may be a retry of a put that was already applied. If the
+        cluster is unavailable, that cannot be ruled out, so the refusal becomes an unknown outcome.
         """
         is_unavailable = (
             frame[LENGTH_BYTES] == REFUSED and frame[LENGTH_BYTES + CODE_OFFSET] in UNAVAILABLE
@@ -90,7 +94,7 @@ class SentPut:
         return frame
 
     def end(self, settled: bool) -> None:
-        """Forget the id if nobody will ask for it again; else its outcome is unknown."""
+        """Finish the put. ``settled`` is False if the client may still retry with this id."""
         open_ids, self._open = self._open, None
         if open_ids is None:
             return
@@ -101,7 +105,7 @@ class SentPut:
 
 
 class PutIds:
-    """Gives out ids."""
+    """Generates put ids for one REST API server."""
 
     __slots__ = ("_client", "_entropy", "_last", "_open")
 
@@ -110,13 +114,13 @@ class PutIds:
         self._begin()
 
     def _begin(self) -> None:
-        """Count under a new client id from now on."""
+        """Switch to a new random client id, and restart the counter."""
         self._client = self._entropy(CLIENT_ID_BYTES)
         self._last = REPEATABLE
-        self._open: dict[int, None] = {}  # counters, in their order
+        self._open: dict[int, None] = {}  # The unsettled counters, in increasing order.
 
     def send(self, given: PutId | None, now: int) -> SentPut:
-        """Return a put under the id that its caller has given, or one that no put had before."""
+        """Register a put under the id that the client supplied, or under a newly generated id."""
         if given is not None:
             return SentPut(self, given, None)
         self._last = counter = self._last + 1
@@ -124,6 +128,8 @@ class PutIds:
         return SentPut(self, PutId(self._client, counter, now), self._open)
 
     def doubt(self, open_ids: dict[int, None]) -> None:
-        """Let nobody forget these ids, as the outcome of one is unknown."""
+        """Stop using the client id of ``open_ids``, because one of its puts has an
+        unknown outcome.
+        """
         if open_ids is self._open:
             self._begin()

@@ -1,7 +1,8 @@
-"""JSON documents: bytes, tables, and the requests of a batch.
+"""JSON request bodies of the REST API: batches, table settings and byte strings.
 
-Bytes are ``{"text": ...}`` where they are UTF-8 and else ``{"base64": ...}``, as on the command
-line; what comes in may also be a plain string, which stands for its UTF-8 bytes.
+As on the command line, a byte string is written as ``{"text": ...}`` if it is valid UTF-8, and as
+``{"base64": ...}`` otherwise. Requests may also use a plain string, which stands for its UTF-8
+encoding.
 """
 
 from typing import Annotated, Any, Final, Literal, TypeVar
@@ -42,7 +43,7 @@ Lifetime = Annotated[int, documented(minimum=1, maximum=LONGEST_TTL_SECONDS)]
 
 
 class Operation(msgspec.Struct, forbid_unknown_fields=True):
-    """One request of a batch."""
+    """One operation of a batch. Its options have the same meaning as in a single request."""
 
     op: Literal["get", "put", "touch", "delete"]
     key: str | Bytes
@@ -59,7 +60,7 @@ class Operation(msgspec.Struct, forbid_unknown_fields=True):
     replace: bool = False
 
 
-# Fields that an operation does not take, and their defaults.
+# For each kind of operation, the fields that it does not accept, with their default values.
 FOREIGN: Final = {
     op: [
         (field.name, field.default)
@@ -67,7 +68,8 @@ FOREIGN: Final = {
         if field.name not in ("op", "key", "sort_key", *taken)
     ]
     for op, taken in {
-        "get": (*READ_OPTIONS, "content_type"),  # Some programs send it with all.
+        # Some clients send ``content_type`` with every operation.
+        "get": (*READ_OPTIONS, "content_type"),
         "put": (*PUT_OPTIONS, "value", "content_type", "context", "put_id"),
         "touch": (*TOUCH_OPTIONS, "context", "put_id"),
         "delete": (*DELETE_OPTIONS, "context", "put_id"),
@@ -76,7 +78,7 @@ FOREIGN: Final = {
 
 
 class Batch(msgspec.Struct, forbid_unknown_fields=True):
-    """The body of a batch."""
+    """The body of a batch request. Its operations are independent and may run in any order."""
 
     requests: Annotated[list[Operation], documented(minItems=1, maxItems=BATCH_REQUESTS_MAX)]
 
@@ -95,7 +97,7 @@ def decode_batch(body: bytes) -> list[Operation]:
 
 
 def decode_table(body: bytes) -> tuple[dict[str, Any], list[tuple[str, int]]]:
-    """Return the settings and limits of a table; an empty body asks for nothing in particular."""
+    """Return the table settings and limits in a request body. An empty body specifies none."""
     wish = decode_body(_object, body) if body else {}
     try:
         limits = msgspec.convert(wish.pop("limits", {}), dict[str, int])
@@ -137,7 +139,7 @@ def json_key(what: str, given: str | Bytes) -> bytes:
 
 
 def check_fields(operation: Operation) -> None:
-    """Refuse a field that its operation does not take."""
+    """Reject an operation that has a field which does not apply to its kind."""
     for name, default in FOREIGN[operation.op]:
         if getattr(operation, name) != default:
             raise HttpProblem("bad_body", f"{name} means nothing to a {operation.op}")

@@ -1,8 +1,8 @@
-"""What the REST API sends in JSON. The OpenAPI document takes its schemas from these structs.
+"""JSON response bodies of the REST API. The OpenAPI schemas are generated from these structs.
 
-Every error is ``application/problem+json`` (RFC 9457) with a ``code`` that never changes its
-meaning, the cause in ``detail``, and in ``action`` what to do about it. The reference page lists
-the same table, and a test compares them.
+Every error is an ``application/problem+json`` document (RFC 9457). Its ``code`` has a stable
+meaning, ``detail`` gives the cause, and ``action`` says what to do. A test checks that the
+reference page lists the same codes.
 """
 
 from collections.abc import Callable
@@ -19,7 +19,11 @@ KINDS: Final = {code: kind for code, kind in FAILURES.items() if kind.title}
 
 
 class Problem(msgspec.Struct, forbid_unknown_fields=True):
-    """The answer to a request that failed: what is wrong, why, and what to do."""
+    """An error response (RFC 9457).
+
+    `code` identifies the kind of error and is stable, `detail` gives the cause, and `action` says
+    what to do next.
+    """
 
     type: str
     title: str
@@ -31,7 +35,7 @@ class Problem(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Sibling(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
-    """One of several versions of a value."""
+    """One of several concurrent versions of a key: a value or a deletion."""
 
     value: Bytes | UnsetType = UNSET
     content_type: str | UnsetType = UNSET
@@ -42,7 +46,10 @@ class Sibling(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
 
 
 class Siblings(msgspec.Struct, forbid_unknown_fields=True):
-    """The answer to a get of a key with several values."""
+    """The response to a read of a key that has several concurrent values.
+
+    To resolve the conflict, write a merged value and send `context` in X-Kvorum-Context.
+    """
 
     siblings: list[Sibling]
     context: str
@@ -62,7 +69,7 @@ class Outcome(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
     time: str | UnsetType = UNSET
     expires: str | UnsetType = UNSET
     siblings: list[Sibling] | UnsetType = UNSET
-    elements: Any | UnsetType = UNSET  # of a set or map
+    elements: Any | UnsetType = UNSET  # The content of a set, map or counter.
     concurrent_delete: Yes | UnsetType = UNSET
     context: str | UnsetType = UNSET
     etag: str | UnsetType = UNSET
@@ -77,18 +84,22 @@ class Outcome(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
 
 
 class Result(Outcome, kw_only=True):
-    """The outcome of one request of a batch."""
+    """The result of one operation of a batch.
+
+    `status` is the HTTP status that the operation would have had as a single request.
+    """
 
     status: int
 
 
 class Results(msgspec.Struct, forbid_unknown_fields=True):
-    """The answer to a batch."""
+    """The response to a batch: one result per operation, in request order."""
 
     results: list[Result]
 
 
-# Any: a row of a listing is a key, and what a get of it finds if values were asked for.
+# A row of a listing: a key and, if values were requested, the result of reading it. The class is
+# built at run time, so its static type is Any.
 Row: Any = msgspec.defstruct(
     "Row",
     [
@@ -102,14 +113,18 @@ Row: Any = msgspec.defstruct(
 
 
 class Ending(msgspec.Struct, forbid_unknown_fields=True):
-    """The document behind the rows of a listing."""
+    """The fields that follow the rows in a listing."""
 
-    cursor: str | None  # None: the listing is complete
+    cursor: str | None  # None if the listing is complete.
     problem: Problem | UnsetType = UNSET
 
 
 class Keys(Ending, kw_only=True):
-    """A whole listing. It is written in pieces."""
+    """The response to a listing.
+
+    If `cursor` is not null, pass it as `after` to continue. `problem` is present if an error
+    interrupted the listing.
+    """
 
     keys: list[Row]
 
@@ -118,18 +133,18 @@ Table: Any = table_type(int | UnsetType, UNSET)
 
 
 class Tables(msgspec.Struct, forbid_unknown_fields=True):
-    """All tables."""
+    """The list of tables."""
 
     tables: list[Table]
 
 
 def table_document(table: TableDescription, name_of: Callable[[int], str]) -> Any:
-    """Return a table as JSON has it; ``name_of`` names a member."""
+    """Convert a table description to JSON. ``name_of`` maps a member id to a node name."""
     return Table(**table_fields(table, name_of, UNSET))
 
 
 def problem_document(code: str, detail: str, put_id: str = "") -> Problem:
-    """Return the document for one of ``KINDS``."""
+    """Return the error document for a code in ``KINDS``."""
     kind = KINDS[code]
     return Problem(
         f"urn:kvorum:problem:{code}",

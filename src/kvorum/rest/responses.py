@@ -1,8 +1,9 @@
-"""Native answer frames as HTTP: status, header lines and body.
+"""Converts native response frames to HTTP responses.
 
-An answer to a get becomes 200 with the value as its body, 300 with all siblings, or 404; of a
-delete standing beside one value a header tells. The ETag is a hash of what has been seen of the
-key and of the dots alive: the same on every node, and for every representation, hence weak.
+The response to a get has status 200 with the value as its body, 300 with all siblings, or 404. If a
+single value has a concurrent delete as its sibling, the status is 200 and a header reports the
+delete. The ETag is a hash of the key's context and the dots of its current versions. It is the same
+on every node and for every representation, which is why it is a weak ETag.
 """
 
 from collections.abc import Callable
@@ -46,7 +47,8 @@ from kvorum.wire.messages.tracing import TraceEvent
 
 OCTETS: Final = b"application/octet-stream"
 JSON: Final = b"application/json"
-# What is stored is somebody's, and must not be taken for a page of this server.
+# Stored values are untrusted, so browsers must not guess their content type and treat them as pages
+# of this server.
 VALUE_TAIL: Final = b"X-Content-Type-Options: nosniff\r\nCache-Control: no-cache\r\n"
 ETAG_BYTES: Final = 12
 MERGE: Final = (
@@ -56,12 +58,12 @@ MERGE: Final = (
 NOTHING_TO_TOUCH: Final = "there is no value that could live longer"
 CACHED_MAX: Final = 4096
 
-# dot, clock, expiry, length, flags, content type length
+# Unpacks a value header: dot, clock, expiry, length, flags and content type length.
 _unpack_value = Struct("<16sQQ16xIBB").unpack_from
 
 
 class Names:
-    """Members by name in header lines; what is asked again and again is kept."""
+    """Formats the header lines that name nodes, and caches them."""
 
     def __init__(self, name_of: Callable[[int], str]) -> None:
         self.of = name_of
@@ -88,7 +90,7 @@ class Names:
 
 
 def trace_lines(events: list[TraceEvent], names: Names) -> bytes:
-    """Return the steps of a traced request, a header line for each."""
+    """Return one X-Kvorum-Trace header line for each step of a traced request."""
     lines = []
     for event in events:
         detail = f';detail="{event.detail}"' if event.detail else ""
@@ -98,7 +100,7 @@ def trace_lines(events: list[TraceEvent], names: Names) -> bytes:
 
 
 def time_text(microseconds: int) -> str:
-    """Return a time as ISO 8601 has it, in UTC."""
+    """Format a Unix time in microseconds as ISO 8601, in UTC."""
     second, fraction = divmod(microseconds, 1_000_000)
     return f"{_second_text(second).decode()}.{fraction:06}Z"
 
@@ -108,13 +110,14 @@ def _second_text(second: int) -> bytes:
     try:
         return (EPOCH + timedelta(seconds=second)).strftime("%Y-%m-%dT%H:%M:%S").encode()
     except OverflowError:
-        return b"9999-12-31T23:59:59"  # Nothing keeps a node's clock from being absurd.
+        return b"9999-12-31T23:59:59"  # A node's clock may be wrong by any amount.
 
 
 def etag_of(context: bytes, dots: bytes) -> bytes:
-    """Return the ETag of a record of which ``context`` has been seen and ``dots`` are alive.
+    """Return the ETag of a record from its context and the dots of its current versions.
 
-    Without dots it is that of a key of an atomic table: the context, which If-Match can name.
+    For a key of an atomic table, ``dots`` is empty. The ETag is then the context itself, so that it
+    can be used in If-Match.
     """
     if not dots:
         return b'"%b"' % to_base64url(context)
@@ -125,10 +128,10 @@ def etag_of(context: bytes, dots: bytes) -> bytes:
 def answer_get(
     frame: bytes, names: Names, condition: bytes | None, wants_json: bool
 ) -> HttpResponse:
-    """Return the answer to a GET.
+    """Convert the node's response to a get into an HTTP response.
 
-    ``condition`` is an If-None-Match. It counts only where the answer is a success without it
-    (RFC 9110, section 13.2.1), and so not where there are siblings.
+    ``condition`` is the If-None-Match header. It applies only if the response would otherwise be a
+    success (RFC 9110, section 13.2.1), so it is ignored if the key has several values.
     """
     if frame[LENGTH_BYTES] != GET_OK:
         return answer_failure(frame, "timed_out", "")
@@ -154,7 +157,7 @@ def answer_get(
     type_at = value_at + VALUE_HEAD_BYTES
     data_at = type_at + type_length
     if flags >> RESOLUTION_SHIFT == Resolution.ATOMIC:
-        dot = b""  # The context alone names the value.
+        dot = b""  # In an atomic table, the context alone identifies the version.
     return _answer_one(
         context,
         dot,
@@ -167,7 +170,7 @@ def answer_get(
 
 
 def _reach_lines(flags: int) -> bytes:
-    """Return the header lines about acknowledged writes that an answer may lack."""
+    """Return the header lines which warn that a read may have missed acknowledged writes."""
     lines = b"X-Kvorum-Fallback-Read: true\r\n" if flags & FALLBACK_READ else b""
     return lines + (b"X-Kvorum-May-Miss-Acknowledged: true\r\n" if flags & MAY_MISS else b"")
 
@@ -190,7 +193,8 @@ def _answer_one(
     condition: bytes | None,
 ) -> HttpResponse:
     etag = etag_of(context, dots)
-    # What was stored by another port may hold anything; here it would end the header line.
+    # A content type that was stored through the native protocol may contain any bytes, including a
+    # line break that would end the header.
     shown = content_type if content_type and is_plain(content_type) else OCTETS
     if condition is not None and etag_matches(condition, etag):
         fields = b"ETag: %b\r\nCache-Control: no-cache\r\n%b%b" % (
@@ -199,7 +203,8 @@ def _answer_one(
             readers,
         )
         if worth_compressing(b"Content-Type: " + shown, len(value)):
-            fields += b"Vary: Accept-Encoding\r\n"  # As the answer with the value has it.
+            # A 304 must have the same Vary header as the corresponding 200.
+            fields += b"Vary: Accept-Encoding\r\n"
         return HttpResponse(304, fields)
     second, fraction = divmod(clock, 1_000_000)
     fields = b"Content-Type: %b\r\nETag: %b\r\n%bX-Kvorum-Context: %b\r\n%b%b" % (
@@ -214,7 +219,7 @@ def _answer_one(
 
 
 def nothing_found(known: bool, fallback_read: bool) -> tuple[str, str]:
-    """Return code and text of the problem that a key has no value; ``known``: it was deleted."""
+    """Return the error code and text for a key without a value. ``known`` means it was deleted."""
     code, text = ("deleted", "the key was deleted") if known else ("not_found", "there is no value")
     if fallback_read:
         text += " at the nodes that answered, and too few of the key's owners could be asked"
@@ -269,7 +274,7 @@ def _answer_several(
 def _answer_elements(
     frame: bytes, condition: bytes | None, readers: bytes, context: bytes
 ) -> HttpResponse:
-    """Return the answer to a GET of a set or map: all elements in one JSON document."""
+    """Return the response to a GET of a set, map or counter, whose content is one JSON document."""
     found = decode_found(frame[LENGTH_BYTES:])
     if not found.values:
         return _answer_none(found.known, found.fallback_read, context, readers)
@@ -289,7 +294,7 @@ def _answer_elements(
 
 
 def sibling_document(sibling: Sibling) -> response_schemas.Sibling:
-    """Return one of several versions as JSON has it."""
+    """Convert a sibling to its JSON document."""
     document = response_schemas.Sibling(dot=sibling.dot.hex(), time=time_text(sibling.clock))
     if sibling.value is None:
         document.deleted = True
@@ -300,7 +305,7 @@ def sibling_document(sibling: Sibling) -> response_schemas.Sibling:
 def show_version(
     document: response_schemas.Sibling | response_schemas.Outcome, sibling: Sibling
 ) -> None:
-    """Put a value into a document, and what is known of its write."""
+    """Fill in a document with a version's value and metadata."""
     if sibling.value is not None:
         document.value = bytes_document(sibling.value)
         document.content_type = sibling.content_type or OCTETS.decode()
@@ -311,13 +316,16 @@ def show_version(
 
 
 def multipart(siblings: tuple[Sibling, ...]) -> tuple[bytes, bytes]:
-    """Return (boundary, body). The boundary is a hash of the values, so that none can hold it."""
+    """Encode siblings as multipart/mixed, and return the boundary and the body.
+
+    The boundary is a hash of the values, so no value can contain it.
+    """
     digest = blake2b(digest_size=18)
     for sibling in siblings:
         digest.update(sibling.dot)
         digest.update(sibling.value or b"")
     boundary = b"kvorum-" + to_base64url(digest.digest())
-    parts = [MERGE.encode() + b"\r\n"]  # before the first part, where programs pass over it
+    parts = [MERGE.encode() + b"\r\n"]  # This text is the multipart preamble, which parsers ignore.
     for sibling in siblings:
         parts.append(b"--%b\r\n" % boundary)
         if sibling.value is None:
@@ -348,15 +356,13 @@ def answer_put(frame: bytes, names: Names, put_id: str) -> HttpResponse:
     acks_at = LENGTH_BYTES + PUT_OK_HEAD_BYTES
     context_at = acks_at + ACK_BYTES * ack_count
     context = frame[context_at:]
-    fields = (
-        b"%bX-Kvorum-Put-Id: %b\r\nX-Kvorum-W: %d\r\n%b%b"
-        % (
-            _context_line(context) if context else b"",  # Older nodes give none for elements.
-            put_id.encode(),
-            w,
-            names.ack_line(frame[acks_at:context_at]),
-            names.coordinator_line(coordinator),
-        )
+    fields = b"%bX-Kvorum-Put-Id: %b\r\nX-Kvorum-W: %d\r\n%b%b" % (
+        # Nodes of earlier releases return no context for an update of a set or map.
+        _context_line(context) if context else b"",
+        put_id.encode(),
+        w,
+        names.ack_line(frame[acks_at:context_at]),
+        names.coordinator_line(coordinator),
     )
     if siblings:
         fields += b"X-Kvorum-Sibling-Count: %d\r\n" % siblings
@@ -364,12 +370,12 @@ def answer_put(frame: bytes, names: Names, put_id: str) -> HttpResponse:
 
 
 def problem_code(refusal: int) -> str:
-    """Return the code of the problem that stands for a node's refusal."""
+    """Map a node's refusal code to the ``code`` of an HTTP error."""
     return REFUSALS.get(refusal, "bad_request")
 
 
 def answer_failure(frame: bytes, unknown: str, put_id: str) -> HttpResponse:
-    """Return the answer for a refusal, or for a write whose outcome is unknown."""
+    """Return the HTTP response for a refused request, or for one whose outcome is unknown."""
     code, text = decode_failure(frame[LENGTH_BYTES:])
     if frame[LENGTH_BYTES] == UNKNOWN:
         return answer_problem(unknown, text, put_id)

@@ -1,8 +1,8 @@
-"""Every route of the REST API: who answers, who may ask, and how the OpenAPI document has it.
+"""The routes of the REST API, with their handlers, required permissions and OpenAPI descriptions.
 
-The document is served at ``/openapi.json``. Its schemas are made of the structs that are sent and
-taken. The tests hold it against a running node: every answer must be one that stands here, and what
-breaks these rules must be refused.
+The OpenAPI document is served at ``/openapi.json``. Its schemas are generated from the structs of
+the requests and responses. Conformance tests compare it with a running node: every response must be
+described here, and every request that violates the description must be rejected.
 """
 
 from collections.abc import Callable, Sequence
@@ -95,7 +95,7 @@ _MEANINGS: Final = {
 
 
 def _options(*names: str) -> list[Document]:
-    """Return the parameters of these options."""
+    """Return the OpenAPI query parameters for the named options."""
     found = []
     for name in names:
         schema = schema_of(DurabilityName) if name == "durability" else schema_of(bool)
@@ -138,11 +138,11 @@ _IF_ABSENT: Final = _header(
 )
 
 
-# Answers.
+# Responses.
 
 
 def _problems(*codes: str) -> Document:
-    """Return an answer for each status that these problems, or those of any request, have."""
+    """Return the error responses by status, for ``codes`` and the errors of every request."""
     answers: Document = {}
     for code, kind in KINDS.items():
         if code not in codes and code not in _ANYWHERE:
@@ -289,18 +289,20 @@ def _wish(name: str) -> Document:
 
 
 class Operation(NamedTuple):
-    """One method of a route."""
+    """The handler and the OpenAPI description of one HTTP method of a route."""
 
     make: Make
     described: Document = {}
 
 
 class Route(NamedTuple):
-    """The operations under one path, and the rights that they need."""
+    """The operations of one path, and the permissions that they require."""
 
-    operations: dict[bytes, Operation]  # GET answers HEAD too
-    reads: AccessLevel  # the right to the table that a GET needs, or to monitor where there is none
-    writes: AccessLevel = AccessLevel.ADMIN  # what other methods need
+    operations: dict[bytes, Operation]  # By HTTP method. The GET operation also handles HEAD.
+    # The access level that GET requires on the table. If the path names no table, the level applies
+    # to monitoring.
+    reads: AccessLevel
+    writes: AccessLevel = AccessLevel.ADMIN  # The access level that all other methods require.
 
 
 def _fixed(head: Head) -> HttpExchange:
@@ -373,13 +375,14 @@ ROUTES: Final = {
             (*_WRITE_CODES, "bad_body"), (*_options(*DELETE_OPTIONS), *_CONDITIONS),
         )),
     }, AccessLevel.READ, AccessLevel.WRITE),
+    # Write permission is checked separately for each write in the batch.
     BATCH: Route({
         b"POST": Operation(Batch, _described(
             "batch", "Many requests at once, each with its own outcome", {"200": answer(Results)},
             ("bad_path", "bad_body", "unknown_table", "too_large", "unsupported_media_type"),
             _options("timeout_ms"), body_of(request_schemas.Batch),
         )),
-    }, AccessLevel.READ, AccessLevel.READ),  # Its puts are looked at one by one.
+    }, AccessLevel.READ, AccessLevel.READ),
     CHANGES: Route({
         b"GET": Operation(TableChanges, _described(
             "changes", "The changes of an atomic table, as server-sent events",
@@ -398,7 +401,7 @@ ROUTES: Final = {
 
 
 def need_of(head: Head) -> RequiredRight:
-    """Return the right that a request needs."""
+    """Return the permission that a request requires."""
     route = ROUTES[head.route]
     level = route.reads if head.method in (b"GET", b"HEAD") else route.writes
     if level == AccessLevel.NONE or head.method == b"OPTIONS":
@@ -407,12 +410,12 @@ def need_of(head: Head) -> RequiredRight:
 
 
 def allowed(route: Route) -> str:
-    """Return the methods of a route as ``Allow`` has them."""
+    """Return the value of the ``Allow`` header for a route."""
     names = ["GET, HEAD" if method == b"GET" else method.decode() for method in route.operations]
     return ", ".join([*names, "OPTIONS"])
 
 
-# The document.
+# The OpenAPI document.
 
 
 def openapi(config: NodeConfig) -> Document:

@@ -1,6 +1,6 @@
-"""Requests about tables: listed, shown, created, changed, dropped.
+"""Requests that list, show, create, change and drop tables.
 
-They are the clients' control messages; the node answers them as it answers any client.
+Each request is translated into the control message that a native client would send.
 """
 
 import re
@@ -43,7 +43,7 @@ def json_answer(status: int, document: object) -> HttpResponse:
 
 
 class TableRequest(NodeRequest):
-    """One question about tables."""
+    """The base class of requests that manage tables."""
 
     __slots__ = ("name",)
 
@@ -53,7 +53,8 @@ class TableRequest(NodeRequest):
 
     @override
     def begin(self) -> None:
-        self._ask()  # The node says itself whether there is such a table.
+        # The table is not looked up here, because the node reports a missing table itself.
+        self._ask()
 
     @override
     def on_message(self, message: Control) -> None:
@@ -70,7 +71,7 @@ class TableRequest(NodeRequest):
 
 
 class TableShow(TableRequest):
-    """GET /tables/NAME; where two tables carry the name, that which all requests use."""
+    """``GET /tables/NAME``. If two tables have the name, shows the one that requests use."""
 
     __slots__ = ()
 
@@ -84,7 +85,7 @@ class TableShow(TableRequest):
 
 
 class TablesShow(TableShow):
-    """GET /tables."""
+    """``GET /tables``: lists all tables."""
 
     __slots__ = ()
 
@@ -98,7 +99,7 @@ class TablesShow(TableShow):
 
 
 class TableChange(TableRequest):
-    """PUT creates a table, PATCH changes its settings."""
+    """``PUT /tables/NAME`` creates a table, and ``PATCH`` changes its settings."""
 
     __slots__ = ("_creates", "_existed")
 
@@ -108,7 +109,7 @@ class TableChange(TableRequest):
         refuse_conditions(head.headers)
         self.body_bytes_max = WISH_BYTES_MAX
         self._creates = head.method == b"PUT"
-        self._existed = False  # before it was to be created
+        self._existed = False  # Whether the table already existed before this PUT.
         length = head.headers.get(b"content-length", b"0")
         if b"transfer-encoding" in head.headers or int(length):
             require_json(head.headers)
@@ -138,7 +139,7 @@ class TableChange(TableRequest):
 
 
 class TableEnd(TableRequest):
-    """DELETE /tables/NAME; ``id`` says which, where two tables carry the name."""
+    """``DELETE /tables/NAME``. If two tables have the name, the parameter ``id`` selects one."""
 
     __slots__ = ("_table_id",)
 
@@ -146,7 +147,8 @@ class TableEnd(TableRequest):
         super().__init__(head)
         refuse_conditions(head.headers)
         digits = parse_query(head.query, ("id",)).get("id")
-        # An empty one is refused too: who gives it does not mean any table of that name.
+        # An empty id is rejected too. A client that sends an id means a specific table, so the
+        # request must not fall back to the name.
         if digits is not None and _ID.fullmatch(digits) is None:
             raise HttpProblem("bad_query", "id: 16 hexadecimal digits, as GET /tables shows them")
         self._table_id = bytes.fromhex((digits or b"").decode())

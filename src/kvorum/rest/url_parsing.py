@@ -1,9 +1,8 @@
-"""Request targets: which route, which table and key, which parameters.
+"""Parses request targets into a route, a table, a key and query parameters.
 
-A path is split at its slashes before it is decoded, so a key may hold any byte, a slash among
-them as ``%2F``; nothing is normalised, and ``..`` is a key like any other. What is not exactly
-right is refused: half a percent escape, a parameter that the route does not know, one given
-twice.
+The path is split at slashes before it is percent-decoded, so a key may contain any byte, including
+a slash written as ``%2F``. Paths are not normalized, so ``..`` is an ordinary key. Parsing is
+strict: incomplete percent escapes, unknown parameters and repeated parameters are rejected.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -29,10 +28,11 @@ KEYS: Final = "/tables/{table}/keys"
 KEY: Final = "/tables/{table}/keys/{key}"
 BATCH: Final = "/tables/{table}/batch"
 CHANGES: Final = "/tables/{table}/changes"
-SERVER: Final = "*"  # the node itself, for OPTIONS
+SERVER: Final = "*"  # The target of ``OPTIONS *``, which refers to the server as a whole.
 
-WAIT_SECONDS_MAX: Final = 300  # proxies end a connection that is quiet for long
-# Options that are numbers, with the least and the most.
+# Longer waits are not useful, because proxies close idle connections.
+WAIT_SECONDS_MAX: Final = 300
+# The numeric options, with their minimum and maximum values.
 NUMBERS: Final = {
     "r": (1, QUORUM_MAX), "w": (1, QUORUM_MAX), "timeout_ms": (1, 86_400_000),
     "wait": (0, WAIT_SECONDS_MAX), "ttl_seconds": (1, LONGEST_TTL_SECONDS),
@@ -42,9 +42,9 @@ _FLAGS: Final = {"true": 1, "1": 1, "false": 0, "0": 0}
 
 
 class Head:
-    """All that stands before the body of a request: its target, its headers, and who sends it.
+    """The head of a request: its parsed target, its headers and the authenticated caller.
 
-    ``query`` follows the question mark, and is not yet looked at.
+    ``query`` is the raw query string, which has not been parsed yet.
     """
 
     __slots__ = (
@@ -65,16 +65,17 @@ class Head:
         self.key = key
         self.sort_key = sort_key
         self.query = query
-        # A target does not have the rest.
+        # The remaining attributes do not come from the target. ``RestApi.exchange`` sets them.
         self.api: RestApi
         self.connection: HttpConnection
         self.method: bytes
         self.headers: Headers
-        self.caller: Caller | None = None  # who may ask for this; None: everybody may
+        # The authenticated caller, or None if the request needs no authentication.
+        self.caller: Caller | None = None
 
 
 def parse_target(target: bytes) -> Head:
-    """Return what a target names; raises ``HttpProblem`` if it leads nowhere."""
+    """Parse a request target. Raises ``HttpProblem`` if it matches no route."""
     if target[:1] != b"/":
         if target == b"*":
             return Head(SERVER)
@@ -115,15 +116,16 @@ class Options:
         self.sloppy = DEFAULT
         self.ttl_seconds = 0
         self.timeout_ms = 0
-        self.wait = 0  # seconds that a get may wait for something new
-        self.replace = False  # a put takes the place of all that the node finds
+        self.wait = 0  # How many seconds a get may wait for a change.
+        self.replace = False  # Whether a put replaces all values that the coordinator finds.
 
 
 READ_OPTIONS: Final = ("r", "sloppy", "timeout_ms", "wait")
 PUT_OPTIONS: Final = ("replace", "w", "durability", "sloppy", "timeout_ms", "ttl_seconds")
 TOUCH_OPTIONS: Final = ("w", "durability", "sloppy", "timeout_ms", "ttl_seconds")
 DELETE_OPTIONS: Final = ("w", "durability", "sloppy", "timeout_ms")
-NO_OPTIONS: Final = Options()  # shared; nobody changes it
+# Shared by all requests without a query string, so it must not be modified.
+NO_OPTIONS: Final = Options()
 
 
 def parse_options(query: bytes, known: tuple[str, ...]) -> Options:
@@ -144,7 +146,7 @@ def parse_options(query: bytes, known: tuple[str, ...]) -> Options:
 
 
 def flag(name: str, found: dict[str, bytes], otherwise: int) -> int:
-    """Return 1 or 0 for a parameter that says yes or no."""
+    """Return a boolean query parameter as 1 or 0, or ``otherwise`` if it is absent."""
     return _choice(name, found, _FLAGS) if name in found else otherwise
 
 
