@@ -112,7 +112,11 @@ class RestApi(HttpServer):
                 told.body_bytes_max = DISCARDED_BODY_BYTES_MAX
                 return told
             shown = method.decode("latin-1")
-            raise HttpProblem("method_not_allowed", f"{shown} is none of {allow}", allow)
+            raise HttpProblem(
+                "method_not_allowed",
+                f"the method {shown} is not allowed for this path; use one of {allow}",
+                allow,
+            )
         made = operation.make(head)
         if access is not None and head.caller is not None:
             made.pay = partial(access.count_bytes, head.caller)

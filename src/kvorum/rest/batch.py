@@ -115,7 +115,10 @@ class Batch(NodeRequest):
 
     def _begin_get(self, result: Result, operation: Operation) -> None:
         if self._bytes > ANSWER_BYTES_MAX:
-            text = f"the answers have {self._bytes} bytes; get this in another batch"
+            text = (
+                f"the results of this batch already have {self._bytes} bytes; get this key in "
+                "another batch"
+            )
             raise HttpProblem("too_large", text)
         key = _key(operation)
         sort_key = json_key("sort_key", operation.sort_key)
@@ -140,7 +143,7 @@ class Batch(NodeRequest):
         elif operation.op == "touch":
             flags, value = TOMBSTONE | READ_FIRST | TOUCH, ANY_VALUE
         elif isinstance(operation.value, msgspec.UnsetType):
-            raise HttpProblem("bad_body", "a put has a value")
+            raise HttpProblem("bad_body", "a put operation requires the field value")
         else:
             value = json_bytes("value", operation.value)
         connection = self.connection
@@ -168,7 +171,7 @@ class Batch(NodeRequest):
         self._go_on()
 
     def _on_timeout(self) -> None:
-        text = f"not within {self._timeout_ms} ms"
+        text = f"the batch did not finish within {self._timeout_ms} ms"
         for number, (result, sent) in self._open.items():
             self.connection.calls.pop(number, None)
             code, put_id = "timed_out", ""
@@ -182,7 +185,9 @@ class Batch(NodeRequest):
             # applied. Its outcome is then unknown.
             given_id = self._operations[index].put_id or ""
             code = "outcome_unknown" if given_id else "overloaded"
-            _show_problem(self._results[index], code, f"{text}: it was not begun", given_id)
+            _show_problem(
+                self._results[index], code, f"{text}; this operation was not started", given_id
+            )
         self._next = len(self._operations)
         self._finish_batch()
 

@@ -87,10 +87,12 @@ def decode_position(text: bytes) -> list[int]:
         rows = packer.decompress(from_base64url(text), POSITION_BYTES_MAX)
         position = [int(row) for row in rows.split(b",")]
         if not packer.eof or min(position) < 0 or max(position) >> 64:
-            raise ValueError("cut short, or no log has such a row")
+            raise ValueError("the position is truncated, or a log index is out of range")
         return position
     except (ValueError, zlib.error):
-        detail = "Last-Event-ID: not the id, whole and unchanged, of an event of this table"
+        detail = (
+            "Last-Event-ID is not a valid event id; send the id of an event of this table unchanged"
+        )
         raise HttpProblem("bad_header", detail) from None
 
 

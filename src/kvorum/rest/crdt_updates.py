@@ -86,5 +86,5 @@ def encode_change(body: bytes, resolution: Resolution) -> bytes:
     except (KvorumError, ValueError, RecursionError) as error:
         raise HttpProblem("bad_body", str(error)) from None
     if not encoded:
-        raise HttpProblem("bad_body", "it names no element")
+        raise HttpProblem("bad_body", "the update is empty; specify at least one element")
     return encoded

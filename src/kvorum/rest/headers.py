@@ -56,9 +56,9 @@ def parse_put_id(text: bytes) -> PutId:
     except ValueError:
         raise HttpProblem(
             "bad_header",
-            "X-Kvorum-Put-Id: milliseconds since 1970 of the first sending, a dash, and 32 "
-            "hexadecimal digits that no other put has, as in "
-            "1767225600000-8f14e45fceea167a5a36dedd4bea2543",
+            "X-Kvorum-Put-Id must consist of the time of the first attempt in milliseconds "
+            "since 1970, a dash, and 32 hexadecimal digits that are unique to this put, for "
+            "example 1767225600000-8f14e45fceea167a5a36dedd4bea2543",
         ) from None
     return PutId(raw[:8], int.from_bytes(raw[8:], "little"), int(milliseconds) * 1000)
 
@@ -69,10 +69,11 @@ def decode_context(text: bytes, name: str = "X-Kvorum-Context") -> bytes:
         context = from_base64url(text)
     except ValueError:
         raise HttpProblem(
-            "bad_context", f"{name} is not base64url; pass on what a GET or PUT returned"
+            "bad_context",
+            f"{name} is not base64url; send the value that a GET or PUT returned, unchanged",
         ) from None
     if not context:
-        raise HttpProblem("bad_context", f"{name} is empty; leave it out if there is none")
+        raise HttpProblem("bad_context", f"{name} is empty; leave it out if you have no context")
     return context
 
 
@@ -81,8 +82,9 @@ def refuse_two_ways(replace: bool, context: bytes) -> None:
     if replace and context:
         raise HttpProblem(
             "bad_request",
-            "replace: replaces all that is there now, and a context exactly what was read; leave "
-            "out one of the two",
+            "replace cannot be combined with a context or a precondition: replace overwrites "
+            "all current values, while a context overwrites only the values that were read; "
+            "send only one of them",
         )
 
 
@@ -90,7 +92,7 @@ def wants_trace(headers: Headers) -> bool:
     """Return whether the client asked for a trace of its request."""
     text = headers.get(b"x-kvorum-trace", b"0")
     if text not in (b"0", b"1"):
-        raise HttpProblem("bad_header", "X-Kvorum-Trace: 1 traces the request; 0 does not")
+        raise HttpProblem("bad_header", "X-Kvorum-Trace must be 1 to trace the request, or 0")
     return text == b"1"
 
 
@@ -99,9 +101,10 @@ def refuse_conditions(headers: Headers, conditions: tuple[bytes, ...] = CONDITIO
         if name in headers:
             raise HttpProblem(
                 "conditional_write",
-                f"{name.decode()}: atomic tables know If-None-Match: * and If-Match with the one "
-                "ETag of a GET. Other tables take every write and keep what is concurrent as "
-                "siblings; an X-Kvorum-Context says what a write replaces",
+                f"{name.decode()} is not supported for this request. Only atomic tables support "
+                "conditional writes, with If-None-Match: * or with If-Match and a single ETag "
+                "from a GET. Other tables accept every write and keep concurrent values as "
+                "siblings; use X-Kvorum-Context to specify which values a write replaces",
             )
 
 
@@ -133,7 +136,8 @@ def stored_content_type(headers: Headers) -> bytes:
     if headers.get(b"content-encoding", b"identity").strip().lower() != b"identity":
         raise HttpProblem(
             "unsupported_media_type",
-            "Content-Encoding is not kept with a value; send the value as it is",
+            "Content-Encoding is not supported, because it is not stored with the value; send "
+            "the value unencoded",
         )
     content_type = headers.get(b"content-type", b"").strip()
     if len(content_type) > CONTENT_TYPE_BYTES_MAX:
@@ -142,5 +146,5 @@ def stored_content_type(headers: Headers) -> bytes:
             f"Content-Type has {len(content_type)} bytes; the limit is {CONTENT_TYPE_BYTES_MAX}",
         )
     if content_type and not is_plain(content_type):
-        raise HttpProblem("bad_header", "Content-Type holds more than printable ASCII")
+        raise HttpProblem("bad_header", "Content-Type may contain only printable ASCII characters")
     return content_type

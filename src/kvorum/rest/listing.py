@@ -30,7 +30,9 @@ from kvorum.wire.messages.union import Control
 LIMIT_DEFAULT: Final = 1000
 LIMIT_MAX: Final = 100_000
 CURSOR_BYTES_MAX: Final = 2048
-NO_CURSOR: Final = "after: not the cursor, whole and unchanged, of an earlier listing of this table"
+NO_CURSOR: Final = (
+    "after is not a valid cursor; send the cursor of an earlier listing of this table unchanged"
+)
 FIELDS: Final = b"Content-Type: application/json\r\nCache-Control: no-cache\r\n"
 GZIP_WINDOW: Final = 31  # The ``wbits`` value that makes zlib write the gzip format.
 

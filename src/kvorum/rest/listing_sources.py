@@ -147,10 +147,16 @@ def rows_of(found: dict[str, bytes], names: Names) -> Rows:
     if "key" not in found:
         for name in RANGE_PARAMETERS:
             if name in found:
-                raise HttpProblem("bad_query", f"{name}: goes with key, whose records it is about")
+                raise HttpProblem(
+                    "bad_query", f"{name} can only be used together with the parameter key"
+                )
         return TableKeys(found.get("prefix", b""))
     if "prefix" in found:
-        raise HttpProblem("bad_query", "prefix: goes without key, which names the whole one")
+        raise HttpProblem(
+            "bad_query",
+            "prefix cannot be combined with key; use prefix to list keys, or key to list the "
+            "records of one key",
+        )
     return KeyRecords(found, names)
 
 

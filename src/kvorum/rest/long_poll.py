@@ -23,7 +23,10 @@ class WaitingGet(KeyGet):
     def __init__(self, head: Head, options: Options) -> None:
         super().__init__(head, options)
         if self.traced:
-            raise HttpProblem("bad_header", "X-Kvorum-Trace: a GET that waits cannot be traced")
+            raise HttpProblem(
+                "bad_header",
+                "a GET with the parameter wait cannot be traced; remove X-Kvorum-Trace",
+            )
         self._mark: int | None = None
         # True if the current native request reads the key, False if it fetches the change token.
         self._reads = False

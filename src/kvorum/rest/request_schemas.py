@@ -91,7 +91,8 @@ def decode_batch(body: bytes) -> list[Operation]:
     requests = decode_body(_batch, body).requests
     if not 1 <= len(requests) <= BATCH_REQUESTS_MAX:
         raise HttpProblem(
-            "bad_body", f"{len(requests)} requests; a batch has 1 to {BATCH_REQUESTS_MAX}"
+            "bad_body",
+            f"the batch has {len(requests)} requests, but must have 1 to {BATCH_REQUESTS_MAX}",
         )
     return requests
 
@@ -121,20 +122,24 @@ def json_bytes(what: str, given: str | Bytes) -> bytes:
             return given.encode()
         if isinstance(given.base64, bytes):
             if given.text is not UNSET:
-                text = "bytes are given as text or as base64, not as both"
+                text = "specify either text or base64, not both"
                 raise HttpProblem("bad_body", text)
             return given.base64
         if given.text is UNSET:
-            raise HttpProblem("bad_body", 'bytes are a string, {"text": ...} or {"base64": ...}')
+            raise HttpProblem(
+                "bad_body", f'{what} must be a string, {{"text": ...}} or {{"base64": ...}}'
+            )
         return given.text.encode()
     except UnicodeEncodeError:
-        raise HttpProblem("bad_body", f"{what}: a lone surrogate is not text") from None
+        raise HttpProblem(
+            "bad_body", f"{what} contains a lone surrogate, which cannot be encoded as UTF-8"
+        ) from None
 
 
 def json_key(what: str, given: str | Bytes) -> bytes:
     key = json_bytes(what, given)
     if len(key) > KEY_BYTES_MAX:
-        raise HttpProblem("too_large", f"{what} has {len(key)} bytes; {KEY_BYTES_MAX} is the most")
+        raise HttpProblem("too_large", f"{what} has {len(key)} bytes; the limit is {KEY_BYTES_MAX}")
     return key
 
 
@@ -142,7 +147,9 @@ def check_fields(operation: Operation) -> None:
     """Reject an operation that has a field which does not apply to its kind."""
     for name, default in FOREIGN[operation.op]:
         if getattr(operation, name) != default:
-            raise HttpProblem("bad_body", f"{name} means nothing to a {operation.op}")
+            raise HttpProblem(
+                "bad_body", f"the field {name} is not allowed in a {operation.op} operation"
+            )
 
 
 def operation_options(operation: Operation) -> Options:
@@ -152,7 +159,7 @@ def operation_options(operation: Operation) -> Options:
         if given is not UNSET:
             least, most = NUMBERS[name]
             if not least <= given <= most:
-                text = f"{name}={given}: a whole number from {least} to {most}"
+                text = f"{name}={given}: expected an integer from {least} to {most}"
                 raise HttpProblem("bad_body", text)
             setattr(options, name, given)
     if operation.durability is not UNSET:
@@ -179,12 +186,14 @@ def operation_content_type(operation: Operation) -> bytes:
     content_type = _ascii("content_type", operation.content_type)
     if len(content_type) > CONTENT_TYPE_BYTES_MAX or not is_plain(content_type):
         raise HttpProblem(
-            "bad_body", f"content_type: at most {CONTENT_TYPE_BYTES_MAX} printable ASCII characters"
+            "bad_body",
+            f"content_type must consist of at most {CONTENT_TYPE_BYTES_MAX} printable "
+            "ASCII characters",
         )
     return content_type
 
 
 def _ascii(what: str, text: str) -> bytes:
     if not text.isascii():
-        raise HttpProblem("bad_body", f"{what} holds more than ASCII")
+        raise HttpProblem("bad_body", f"{what} may contain only ASCII characters")
     return text.encode()

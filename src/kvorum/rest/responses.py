@@ -52,10 +52,11 @@ JSON: Final = b"application/json"
 VALUE_TAIL: Final = b"X-Content-Type-Options: nosniff\r\nCache-Control: no-cache\r\n"
 ETAG_BYTES: Final = 12
 MERGE: Final = (
-    "These values were written beside each other, and all are kept. To settle it, PUT one value "
-    "with ?replace=true, or with the X-Kvorum-Context of this answer: that replaces exactly these."
+    "These values were written concurrently, so all of them are kept as siblings. To resolve "
+    "the conflict, PUT one value with the X-Kvorum-Context of this response, which replaces "
+    "exactly these siblings, or with ?replace=true."
 )
-NOTHING_TO_TOUCH: Final = "there is no value that could live longer"
+NOTHING_TO_TOUCH: Final = "the key has no value, so its time to live cannot be changed"
 CACHED_MAX: Final = 4096
 
 # Unpacks a value header: dot, clock, expiry, length, flags and content type length.
@@ -222,7 +223,10 @@ def nothing_found(known: bool, fallback_read: bool) -> tuple[str, str]:
     """Return the error code and text for a key without a value. ``known`` means it was deleted."""
     code, text = ("deleted", "the key was deleted") if known else ("not_found", "there is no value")
     if fallback_read:
-        text += " at the nodes that answered, and too few of the key's owners could be asked"
+        text += (
+            " on the nodes that responded, but too few of the key's owners were reachable to "
+            "be certain"
+        )
     return code, text
 
 

@@ -81,16 +81,34 @@ def _header(name: str, schema: Document, description: str) -> Document:
 
 
 _MEANINGS: Final = {
-    "r": "answers that a get needs; the table's without it",
-    "w": "acks that a write needs; the table's without it",
-    "durability": "how many acks are on disk",
-    "sloppy": "whether listed fallbacks count",
-    "timeout_ms": "give up after this; the node's own limit stays",
-    "wait": "seconds to wait for another record than If-None-Match names; without that, for a "
-    "value",
-    "replace": "replace all that is there now; without it and without a context, values pile up as "
-    "siblings",
-    "ttl_seconds": "the value ends after so long",
+    "r": (
+        "Read quorum: the number of replicas that must respond. Defaults to the table's setting."
+    ),
+    "w": (
+        "Write quorum: the number of replicas that must acknowledge the write. Defaults to "
+        "the table's setting."
+    ),
+    "durability": (
+        "How many of the acknowledging replicas must have synced the write to disk. Defaults "
+        "to the table's setting."
+    ),
+    "sloppy": (
+        "Whether fallback nodes count toward the quorum in place of unreachable owners. "
+        "Defaults to the table's setting."
+    ),
+    "timeout_ms": (
+        "Timeout in milliseconds. The node's own timeout still applies. A write that times "
+        "out may still take effect."
+    ),
+    "wait": (
+        "Long polling: wait up to this many seconds until the key's ETag differs from "
+        "If-None-Match or, without that header, until the key has a value."
+    ),
+    "replace": (
+        "Replace all current values of the key. A write with neither this parameter nor "
+        "X-Kvorum-Context replaces nothing, so values accumulate as siblings."
+    ),
+    "ttl_seconds": "Time to live: the value expires after this many seconds.",
 }
 
 
@@ -109,32 +127,43 @@ def _options(*names: str) -> list[Document]:
 _CONTEXT: Final = _header(
     "X-Kvorum-Context",
     schema_of(Context),
-    "what was read: the write replaces it, and stands beside all else",
+    "The context from an earlier response for this key. The write replaces exactly the values "
+    "that the context covers. Values that were written concurrently remain as siblings.",
 )
 _AFTER: Final = _header(
     "X-Kvorum-After",
     schema_of(Context),
-    "what the answer must have seen: an X-Kvorum-Context of this key, also of another node",
+    "The X-Kvorum-Context of an earlier response for this key, from any node. The read returns "
+    "data that is at least as recent as that response.",
 )
 _PUT_ID_HEADER: Final = _header(
     "X-Kvorum-Put-Id",
     schema_of(PutIdText),
-    "the id of this write: sent again under it, it is made once",
+    "Idempotency key: a write that is retried with the same id is applied only once. The id "
+    "consists of the time of the first attempt in milliseconds since the Unix epoch, a dash, "
+    "and 32 random hexadecimal digits.",
 )
 _TRACE: Final = _header(
     "X-Kvorum-Trace",
     {"enum": ["0", "1"]},
-    "1: tell how the request went, in a header X-Kvorum-Trace for each step",
+    "Set to 1 to trace the request. The response then has one X-Kvorum-Trace header for each step.",
 )
 _IF_NONE_MATCH: Final = _header(
-    "If-None-Match", {"type": "string"}, "304 if the record still has this ETag"
+    "If-None-Match",
+    {"type": "string"},
+    "An ETag from an earlier read. The response is 304 if the key still has this ETag "
+    "and has a single value.",
 )
 
 _IF_MATCH: Final = _header(
-    "If-Match", {"type": "string"}, "atomic tables: 412 unless the key still has this ETag"
+    "If-Match",
+    {"type": "string"},
+    "Atomic tables only: write only if the key still has this ETag. Otherwise the response is 412.",
 )
 _IF_ABSENT: Final = _header(
-    "If-None-Match", {"enum": ["*"]}, "atomic tables: 412 if the key has a value"
+    "If-None-Match",
+    {"enum": ["*"]},
+    "Atomic tables only: write only if the key has no value. Otherwise the response is 412.",
 )
 
 
@@ -178,19 +207,21 @@ _READ_HEADERS: Final[Document] = {
     "X-Kvorum-Replicas": {"schema": {"type": "string"}},
     "X-Kvorum-Coordinator": {"schema": {"type": "string"}},
     "X-Kvorum-Expires": {
-        "description": "when the value expires by itself", "schema": {"type": "string"},
+        "description": "The time at which the value expires, in ISO 8601 format.", "schema": {"type": "string"},
     },
     "X-Kvorum-Fallback-Read": {
-        "description": "a fallback was read in an owner's stead", "schema": {"enum": ["true"]},
+        "description": ("Present if a fallback node was read in place of an owner. The response may lack "
+        "acknowledged writes."), "schema": {"enum": ["true"]},
     },
     "X-Kvorum-May-Miss-Acknowledged": {
-        "description": "an owner that is still catching up was counted",
+        "description": ("Present if an owner that is still catching up counted toward the read quorum. "
+        "The response may lack acknowledged writes."),
         "schema": {"enum": ["true"]},
     },
 }  # fmt: skip
 _STEPS: Final[Document] = {
     "X-Kvorum-Trace": {
-        "description": "a step of a traced request",
+        "description": "One step of a traced request. The header is repeated for each step.",
         "schema": {"type": "string"},
     },
 }
@@ -201,14 +232,21 @@ _WRITE_HEADERS: Final[Document] = {
     "X-Kvorum-Acks": {"required": True, "schema": {"type": "string"}},
     "X-Kvorum-W": {"required": True, "schema": {"type": "integer"}},
     "X-Kvorum-Sibling-Count": {
-        "description": "how many other values stand beside this one; absent if none does",
+        "description": (
+            "The number of other values that the key has as siblings of this write. Absent "
+            "if there are none."
+        ),
         "schema": {"type": "integer", "minimum": 1, "maximum": SIBLING_COUNT_MAX},
     },
 }
 _FOUND: Final[Document] = {
     status: {"description": text, "headers": _READ_HEADERS | _STEPS | _ETAG} | content
     for status, text, content in (
-        ("200", "the value", {"content": {"*/*": {"schema": {}}}}),
+        (
+            "200",
+            "The key has a single value, which is the response body.",
+            {"content": {"*/*": {"schema": {}}}},
+        ),
         (
             "300",
             "siblings",
@@ -245,35 +283,41 @@ _READS: Final = (*_options(*READ_OPTIONS), _AFTER, _IF_NONE_MATCH, _TRACE)
 _CONDITIONS: Final = (_CONTEXT, _PUT_ID_HEADER, _TRACE, _IF_MATCH, _IF_ABSENT)
 _TOUCHES: Final = (*_options(*TOUCH_OPTIONS), _PUT_ID_HEADER, _TRACE)
 _LISTED: Final = (
-    query("prefix", schema_of(str), "of the key; all are looked at all the same"),
-    query("after", schema_of(str), "the cursor of an earlier answer"),
+    query("prefix", schema_of(str), "List only keys that start with this prefix. The node still scans all keys of the "
+    "table."),
+    query("after", schema_of(str), "The cursor from an earlier response. The listing continues where that response "
+    "ended."),
     query(
         "limit",
         {"type": "integer", "minimum": 1, "maximum": LIMIT_MAX, "default": LIMIT_DEFAULT},
-        "how many at most",
+        "The maximum number of rows to return.",
     ),
-    query("key", {"type": "string", "minLength": 1}, "list the records of this key, in the order "
-          "of their sort keys; the parameters below go with it"),
-    query("start", schema_of(str), "the first sort key"),
-    query("end", schema_of(str), "the end of the sort keys, excluded"),
-    query("reverse", schema_of(bool), "begin at the end"),
-    query("values", schema_of(bool), "show what a get of each would find"),
+    query("key", {"type": "string", "minLength": 1}, "List the records of this key in sort key order, instead of the keys of the table. "
+    "The parameters start, end, reverse, values, r and sloppy require this parameter."),
+    query("start", schema_of(str), "The lower bound of the sort keys (inclusive)."),
+    query("end", schema_of(str), "The upper bound of the sort keys (exclusive)."),
+    query("reverse", schema_of(bool), "List the records in descending order of their sort keys."),
+    query("values", schema_of(bool), "Include the value and metadata of each record, as a read would return them."),
     *_options("r", "sloppy"),
 )  # fmt: skip
 _WAITED: Final = (
     query(
         "wait",
         {"type": "integer", "minimum": 0, "maximum": WAIT_SECONDS_MAX},
-        "seconds to wait for a change; without it the answer comes now",
+        "Wait up to this many seconds for a change. By default the response is sent immediately.",
     ),
     _header(
         "Last-Event-ID",
         schema_of(str),
-        "the last id that was received; without it the changes from now on",
+        "The id of the last event that was received. The feed continues after it. Without this "
+        "header, the feed starts at the current time.",
     ),
 )
 _WHICH: Final = query(
-    "id", {"type": "string", "pattern": "^[0-9a-fA-F]{16}$"}, "which, where two have the name"
+    "id",
+    {"type": "string", "pattern": "^[0-9a-fA-F]{16}$"},
+    "The id of the table to drop, as shown by GET /tables. Needed only if two tables "
+    "have the same name.",
 )
 _VALUE: Final[Document] = {
     "required": True,
@@ -316,49 +360,49 @@ def _get_key(head: Head) -> HttpExchange:
 
 
 def _refuse(head: Head) -> HttpExchange:
-    raise HttpProblem("bad_path", "only OPTIONS may ask about *, the node itself")
+    raise HttpProblem("bad_path", "the request target * is allowed only with OPTIONS")
 
 
 ROUTES: Final = {
     INDEX: Route({
-        b"GET": Operation(_fixed, _described("index", "What this is", {"200": answer(dict)})),
+        b"GET": Operation(_fixed, _described("index", "Show the node's name and software version", {"200": answer(dict)})),
     }, AccessLevel.NONE, AccessLevel.NONE),
     OPENAPI: Route({
-        b"GET": Operation(_fixed, _described("openapi", "This document", {"200": answer(dict)})),
+        b"GET": Operation(_fixed, _described("openapi", "Get this OpenAPI document", {"200": answer(dict)})),
     }, AccessLevel.NONE, AccessLevel.NONE),
     TABLES: Route({
         b"GET": Operation(TablesShow, _described(
-            "list_tables", "All tables", {"200": answer(Tables)},
+            "list_tables", "List the tables", {"200": answer(Tables)},
         )),
     }, AccessLevel.READ, AccessLevel.READ),
     TABLE: Route({
         b"GET": Operation(TableShow, _described(
-            "get_table", "One table", {"200": answer(Table)}, ("bad_path", "unknown_table"),
+            "get_table", "Show a table's settings and size", {"200": answer(Table)}, ("bad_path", "unknown_table"),
         )),
         b"PUT": Operation(TableChange, _described(
-            "create_table", "Create a table; again is fine if it has the settings given",
+            "create_table", "Create a table, or confirm that it exists with these settings",
             {"200": answer(Table), "201": answer(Table)}, (*_TABLE_CODES, "table_exists"), (),
             _wish("TableWish"),
         )),
         b"PATCH": Operation(TableChange, _described(
-            "set_table", "Change settings", {"200": answer(Table)}, _TABLE_CODES, (),
+            "set_table", "Change a table's settings", {"200": answer(Table)}, _TABLE_CODES, (),
             _wish("TableChange"),
         )),
         b"DELETE": Operation(TableEnd, _described(
-            "drop_table", "Drop a table for good; its keys are gone at once",
+            "drop_table", "Drop a table and permanently delete all its data",
             {"204": {"description": "dropped"}}, _TABLE_CODES, [_WHICH],
         )),
     }, AccessLevel.READ),
     KEYS: Route({
         b"GET": Operation(KeyListing, _described(
-            "list_keys", "Keys with a value, in the order of the ring", {"200": answer(Keys)},
+            "list_keys", "List the keys that have a value in ring order, or the records of one key", {"200": answer(Keys)},
             ("bad_path", "bad_request", "unknown_table", "throttled"), _LISTED,
         )),
     }, AccessLevel.READ),
     KEY: Route({
         b"GET": Operation(_get_key, _described("get", "Read a key", _FOUND, _READ_CODES, _READS)),
         b"POST": Operation(KeyChange, _described(
-            "change", "Change a set, map or counter", _STORED,
+            "change", "Update a set, map or counter", _STORED,
             (*_WRITE_CODES, "bad_body", "unsupported_media_type"), _TOUCHES, body_of(Change),
         )),
         b"PUT": Operation(KeyPut, _described(
@@ -367,27 +411,30 @@ ROUTES: Final = {
             (*_options(*PUT_OPTIONS), *_CONDITIONS), _VALUE,
         )),
         b"PATCH": Operation(KeyPut, _described(
-            "touch", "Give the value that is there another time to live", _STORED,
+            "touch", "Change the time to live of a key's value", _STORED,
             (*_WRITE_CODES, "not_found", "bad_body"), (*_TOUCHES, _IF_MATCH),
         )),
         b"DELETE": Operation(KeyPut, _described(
-            "delete", "Delete what the context has read, or else all that is there", _STORED,
+            "delete", "Delete the values that the context covers, or all current values if there "
+            "is no context", _STORED,
             (*_WRITE_CODES, "bad_body"), (*_options(*DELETE_OPTIONS), *_CONDITIONS),
         )),
     }, AccessLevel.READ, AccessLevel.WRITE),
     # Write permission is checked separately for each write in the batch.
     BATCH: Route({
         b"POST": Operation(Batch, _described(
-            "batch", "Many requests at once, each with its own outcome", {"200": answer(Results)},
+            "batch", "Run several independent reads and writes in one request", {"200": answer(Results)},
             ("bad_path", "bad_body", "unknown_table", "too_large", "unsupported_media_type"),
             _options("timeout_ms"), body_of(request_schemas.Batch),
         )),
     }, AccessLevel.READ, AccessLevel.READ),
     CHANGES: Route({
         b"GET": Operation(TableChanges, _described(
-            "changes", "The changes of an atomic table, as server-sent events",
+            "changes", "Read the change feed of an atomic table as server-sent events",
             {"200": answer(str, "text/event-stream")
-             | {"description": "each event is a `Changed`"}},
+             | {"description": ("A stream of events. The data of each change event is a `Changed` document. "
+             "An event named `anew` means that the feed could not continue at "
+             "Last-Event-ID and restarts with the oldest retained change.")}},
             ("bad_path", "bad_header", "bad_request", "unknown_table", "quorum_not_met",
              "throttled"),
             _WAITED,
@@ -427,12 +474,12 @@ def openapi(config: NodeConfig) -> Document:
         if path != SERVER
     }
     key = paths[KEY]
-    text = f"the value, at most {config.value_bytes_max} bytes; its type is kept"
+    text = f"The value, at most {config.value_bytes_max} bytes. Its Content-Type is stored with it."
     key["put"] = key["put"] | {"requestBody": _VALUE | {"description": text}}
     responses = key["get"]["responses"]
     key["head"] = key["get"] | {
         "operationId": "head",
-        "summary": "Read a key without its value",
+        "summary": "Read a key's headers without its value",
         "responses": responses | {status: _without_content(responses[status]) for status in _FOUND},
     }
     key["parameters"] = [_TABLE, _path("key", config.partition_key_bytes_max)]
@@ -448,9 +495,12 @@ def openapi(config: NodeConfig) -> Document:
         "info": {
             "title": "kvorum",
             "version": __version__,
-            "description": "An always-writable, replicated key-value store over HTTP. Concurrent "
-            "writes are kept as siblings; a write that carries X-Kvorum-Context replaces exactly "
-            "what its writer has read.",
+            "description": (
+                "The HTTP API of kvorum, a replicated, highly available key-value store. "
+                "Concurrent writes to a key are kept as siblings. A write that carries the "
+                "X-Kvorum-Context of an earlier read replaces exactly the values that the "
+                "read returned."
+            ),
             "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
         },
         "paths": paths,
@@ -467,7 +517,7 @@ def _path(name: str, most: int) -> Document:
         "name": name,
         "in": "path",
         "required": True,
-        "description": "bytes, percent-encoded; a slash is %2F",
+        "description": "Arbitrary bytes, percent-encoded. Write a slash as %2F.",
         "schema": {"type": "string", "minLength": 1, "maxLength": most},
     }
 

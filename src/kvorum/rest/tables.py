@@ -121,7 +121,9 @@ class TableChange(TableRequest):
             self._existed = self.api.table_named(self.name) is not None
             self._send(TableCreate.of(self.name, options, limits))
         elif "resolution" in options:
-            raise HttpProblem("bad_body", "the resolution of a table is fixed when it is created")
+            raise HttpProblem(
+                "bad_body", "the resolution of a table cannot be changed after the table is created"
+            )
         else:
             self._send(TableSet.of(self.name, options, limits))
 
@@ -150,7 +152,9 @@ class TableEnd(TableRequest):
         # An empty id is rejected too. A client that sends an id means a specific table, so the
         # request must not fall back to the name.
         if digits is not None and _ID.fullmatch(digits) is None:
-            raise HttpProblem("bad_query", "id: 16 hexadecimal digits, as GET /tables shows them")
+            raise HttpProblem(
+                "bad_query", "id must consist of 16 hexadecimal digits, as shown by GET /tables"
+            )
         self._table_id = bytes.fromhex((digits or b"").decode())
 
     @override

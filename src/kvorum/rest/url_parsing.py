@@ -79,9 +79,11 @@ def parse_target(target: bytes) -> Head:
     if target[:1] != b"/":
         if target == b"*":
             return Head(SERVER)
-        raise HttpProblem("bad_path", "a request target begins with a slash")
+        raise HttpProblem("bad_path", "the request target must start with a slash")
     if b"#" in target:
-        raise HttpProblem("bad_path", "a request target has no fragment; write # as %23")
+        raise HttpProblem(
+            "bad_path", "the request target must not contain a fragment; write # as %23"
+        )
     path, _, query = target.partition(b"?")
     parts = path.split(b"/")
     if b"%" in path:
@@ -100,7 +102,7 @@ def parse_target(target: bytes) -> Head:
             return Head(TABLE, table, query=query)
         case [_, b"" | b"tables" | b"openapi.json" as name]:
             return Head(f"/{name.decode()}", query=query)
-    text = f"nothing is at {printable_path(path)}; a slash within a key is written %2F"
+    text = f"no route matches {shown(path)}; if a key contains a slash, write it as %2F"
     raise HttpProblem("no_route", text)
 
 
@@ -154,5 +156,5 @@ def _choice(name: str, found: dict[str, bytes], choices: dict[str, int]) -> int:
     text = found[name].decode("latin-1")
     chosen = choices.get(text)
     if chosen is None:
-        raise HttpProblem("bad_query", f"{name}={text[:50]}: one of {', '.join(choices)}")
+        raise HttpProblem("bad_query", f"{name}={text[:50]}: expected one of {', '.join(choices)}")
     return chosen
