@@ -24,9 +24,9 @@ from kvorum.model.tables import TableSettings
 from kvorum.model.users import AccessLevel
 from kvorum.overrides import override
 from kvorum.protocol.request_handlers import NO_RIGHT
-from kvorum.rest.headers import SINGLE
+from kvorum.rest.headers import SINGLE_HEADERS
 from kvorum.rest.put_ids import PutIds
-from kvorum.rest.responses import Names, answer_problem
+from kvorum.rest.responses import NodeNames, answer_problem
 from kvorum.rest.routes import ROUTES, allowed, need_of, openapi
 from kvorum.rest.tables import JSON_FIELDS
 from kvorum.rest.url_parsing import INDEX, OPENAPI, TABLE, parse_target
@@ -35,7 +35,7 @@ from kvorum.server.process import RunningNode
 
 # The response to a DynamoDB client that connects to this port by mistake. It has DynamoDB's error
 # format, so that the AWS SDKs display the message.
-FOR_DYNAMODB: Final = HttpResponse(
+WRONG_PORT_FOR_DYNAMODB: Final = HttpResponse(
     400,
     JSON_FIELDS,
     b'{"__type":"UnknownOperationException","message":"This is the port of kvorum\'s own HTTP API. '
@@ -48,9 +48,11 @@ class RestApi(HttpServer):
 
     def __init__(self, turns: NodeDriver, config: NodeConfig, loopback: bool) -> None:
         super().__init__(turns, config, loopback)
-        self.single_headers = SINGLE if self.access is None else (*SINGLE, b"authorization")
+        self.single_headers = (
+            SINGLE_HEADERS if self.access is None else (*SINGLE_HEADERS, b"authorization")
+        )
         self.put_ids = PutIds(turns.env.entropy)
-        self.names = Names(self._name_of)
+        self.names = NodeNames(self._name_of)
         index = {"kvorum": turns.node.software, "node": turns.node.name, "api": "/openapi.json"}
         self.fixed = {  # Responses that never change, by route.
             route: HttpResponse(200, JSON_FIELDS, msgspec.json.encode(document) + b"\n")
@@ -63,8 +65,8 @@ class RestApi(HttpServer):
         return cls(node.turns, node.config, is_loopback(address.host))
 
     def _name_of(self, member: int) -> str:
-        known = self.turns.node.ring.member(member)
-        return known.name if known is not None else str(member)
+        entry = self.turns.node.ring.member(member)
+        return entry.name if entry is not None else str(member)
 
     def table_named(self, name: str) -> TableSettings | None:
         return self.turns.node.registry.by_name(name)
@@ -108,16 +110,16 @@ class RestApi(HttpServer):
                     connection, HttpResponse(204, b"Allow: %b\r\n" % allow.encode())
                 )
             if b"x-amz-target" in headers:
-                told = FixedExchange(connection, FOR_DYNAMODB)
-                told.body_bytes_max = DISCARDED_BODY_BYTES_MAX
-                return told
+                rejection = FixedExchange(connection, WRONG_PORT_FOR_DYNAMODB)
+                rejection.body_bytes_max = DISCARDED_BODY_BYTES_MAX
+                return rejection
             shown = method.decode("latin-1")
             raise HttpProblem(
                 "method_not_allowed",
                 f"the method {shown} is not allowed for this path; use one of {allow}",
                 allow,
             )
-        made = operation.make(head)
+        exchange = operation.make(head)
         if access is not None and head.caller is not None:
-            made.pay = partial(access.count_bytes, head.caller)
-        return made
+            exchange.pay = partial(access.count_bytes, head.caller)
+        return exchange

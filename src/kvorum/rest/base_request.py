@@ -7,7 +7,7 @@ from kvorum.http.exchange import HttpExchange
 from kvorum.http.headers import accepts_gzip
 from kvorum.overrides import override
 from kvorum.rest.responses import answer_failure, answer_problem, problem_code
-from kvorum.rest.url_parsing import Head
+from kvorum.rest.url_parsing import RequestHead
 from kvorum.wire.codec import encode
 from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages import ControlRefused
@@ -19,7 +19,7 @@ class NodeRequest(HttpExchange):
 
     __slots__ = ("_head", "_number", "_table", "api")
 
-    def __init__(self, head: Head) -> None:
+    def __init__(self, head: RequestHead) -> None:
         super().__init__(head.connection)
         self.api = head.api
         self._head = head
@@ -30,17 +30,17 @@ class NodeRequest(HttpExchange):
     @override
     def begin(self) -> None:
         self._table = self.api.table_id(self._head.table)
-        self._ask()
+        self._send_next()
 
     @abstractmethod
-    def _ask(self) -> None:
+    def _send_next(self) -> None:
         """Send the next native request to the node."""
 
-    def _send(self, question: Any) -> None:
+    def _send(self, message: Any) -> None:
         """Assign a request id to a control message, and send the message to the node."""
         connection = self.connection
-        question.request = self._number = connection.number_request(self)
-        connection.turns.node.on_client(connection, encode(question)[LENGTH_BYTES:])
+        message.request = self._number = connection.number_request(self)
+        connection.turns.node.on_client(connection, encode(message)[LENGTH_BYTES:])
 
     @override
     def on_answer(self, number: int, frame: bytes) -> None:

@@ -22,7 +22,7 @@ from kvorum.model.users import AccessLevel
 from kvorum.overrides import override
 from kvorum.protocol.request_handlers import RequiredRight
 from kvorum.rest.base_request import NodeRequest
-from kvorum.rest.headers import PutId, refuse_two_ways
+from kvorum.rest.headers import PutId, refuse_replace_with_context
 from kvorum.rest.put_ids import SentPut
 from kvorum.rest.request_schemas import (
     Operation,
@@ -38,36 +38,42 @@ from kvorum.rest.request_schemas import (
 from kvorum.rest.response_schemas import Outcome, Result, Results, problem_document
 from kvorum.rest.responses import (
     NOTHING_TO_TOUCH,
-    Names,
+    NodeNames,
     etag_of,
+    fill_version,
     nothing_found,
     problem_code,
-    show_version,
     sibling_document,
 )
-from kvorum.rest.url_parsing import Head, parse_options
+from kvorum.rest.url_parsing import RequestHead, parse_options
 from kvorum.text_encoding import to_base64url
 from kvorum.wire.client_frames import ANY_VALUE, READ_FIRST, TOMBSTONE, TOUCH, get_frame
 from kvorum.wire.framing import GET_OK, LENGTH_BYTES, PUT_OK, UNKNOWN
 
 BODY_BYTES_MAX: Final = 4 << 20
 # Once the results of the gets exceed this total size, the remaining gets fail with ``too_large``.
-ANSWER_BYTES_MAX: Final = 16 << 20
+RESPONSE_BYTES_MAX: Final = 16 << 20
 WINDOW: Final = 64
 # The initial limit on operations in flight for gets. It is small because the size of the values is
 # not yet known.
 GET_WINDOW: Final = 8
-LARGE_ANSWER: Final = 65_536
+LARGE_RESPONSE_BYTES: Final = 65_536
 
 
 class Batch(NodeRequest):
     """A batch request in progress."""
 
     __slots__ = (
-        "_bytes", "_next", "_open", "_operations", "_results", "_timeout_ms", "_window",
+        "_bytes",
+        "_in_flight",
+        "_next",
+        "_operations",
+        "_results",
+        "_timeout_ms",
+        "_window",
     )  # fmt: skip
 
-    def __init__(self, head: Head) -> None:
+    def __init__(self, head: RequestHead) -> None:
         super().__init__(head)
         require_json(head.headers)
         self.body_bytes_max = BODY_BYTES_MAX
@@ -75,26 +81,28 @@ class Batch(NodeRequest):
         self._operations: list[Operation] = []
         self._results: list[Result] = []
         # Operations in flight, by request id: the result to fill in, and the put (None for a get).
-        self._open: dict[int, tuple[Result, SentPut | None]] = {}
+        self._in_flight: dict[int, tuple[Result, SentPut | None]] = {}
         self._next = 0  # Index of the first operation that has not been started.
         self._bytes = 0
         self._window = GET_WINDOW
 
     @override
-    def _ask(self) -> None:
+    def _send_next(self) -> None:
         self._operations = decode_batch(self.body)
         self._results = [Result(status=0) for _ in self._operations]
         self.limit_time(self._timeout_ms, self._on_timeout)
-        self._go_on()
+        self._start_operations()
 
-    def _go_on(self) -> None:
+    def _start_operations(self) -> None:
         """Start as many operations as the window allows, and finish the batch when all are done.
 
         The node may respond synchronously, so this method can be reentered.
         """
-        while self._next < len(self._operations) and len(self._open) < WINDOW and not self.done:
+        while (
+            self._next < len(self._operations) and len(self._in_flight) < WINDOW and not self.done
+        ):
             operation, result = self._operations[self._next], self._results[self._next]
-            if operation.op == "get" and len(self._open) >= self._window:
+            if operation.op == "get" and len(self._in_flight) >= self._window:
                 break
             self._next += 1
             try:
@@ -109,12 +117,12 @@ class Batch(NodeRequest):
                 else:
                     self._begin_put(result, operation)
             except HttpProblem as problem:
-                _show_problem(result, problem.code, problem.detail)
-        if self._next == len(self._operations) and not self._open and not self.done:
+                _fill_problem(result, problem.code, problem.detail)
+        if self._next == len(self._operations) and not self._in_flight and not self.done:
             self._finish_batch()
 
     def _begin_get(self, result: Result, operation: Operation) -> None:
-        if self._bytes > ANSWER_BYTES_MAX:
+        if self._bytes > RESPONSE_BYTES_MAX:
             text = (
                 f"the results of this batch already have {self._bytes} bytes; get this key in "
                 "another batch"
@@ -125,7 +133,7 @@ class Batch(NodeRequest):
         options = operation_options(operation)
         connection = self.connection
         number = connection.number_request(self)
-        self._open[number] = result, None
+        self._in_flight[number] = result, None
         frame = get_frame(number, 0, self._table, key, sort_key, options.r, options.sloppy)
         connection.turns.node.on_client(connection, frame[LENGTH_BYTES:])
 
@@ -136,7 +144,7 @@ class Batch(NodeRequest):
         options = operation_options(operation)
         content_type = operation_content_type(operation)
         value = b""
-        refuse_two_ways(options.replace, context)
+        refuse_replace_with_context(options.replace, context)
         flags = READ_FIRST if options.replace else 0
         if operation.op == "delete":
             flags = TOMBSTONE if context else TOMBSTONE | READ_FIRST
@@ -150,7 +158,7 @@ class Batch(NodeRequest):
         steady = connection.turns.node.handshakes.steady
         sent = self.api.put_ids.send(operation_put_id(operation), steady)
         number = connection.number_request(self)
-        self._open[number] = result, sent
+        self._in_flight[number] = result, sent
         frame = sent.frame(
             number, flags, self._table, key, sort_key, context, value, content_type, options
         )
@@ -158,35 +166,39 @@ class Batch(NodeRequest):
 
     @override
     def on_answer(self, number: int, frame: bytes) -> None:
-        result, sent = self._open.pop(number)
+        result, sent = self._in_flight.pop(number)
         payload = frame[LENGTH_BYTES:]
         if sent is None:
             self._bytes += len(payload)
             # Widen the window while responses are small. After a large response, allow only two
             # operations in flight.
-            self._window = min(2 * self._window, WINDOW) if len(payload) < LARGE_ANSWER else 2
-            show_found(result, payload, self.api.names)
+            self._window = (
+                min(2 * self._window, WINDOW) if len(payload) < LARGE_RESPONSE_BYTES else 2
+            )
+            fill_get_outcome(result, payload, self.api.names)
         else:
-            show_stored(result, sent.conclude(frame)[LENGTH_BYTES:], sent.put_id, self.api.names)
-        self._go_on()
+            fill_put_outcome(
+                result, sent.conclude(frame)[LENGTH_BYTES:], sent.put_id, self.api.names
+            )
+        self._start_operations()
 
     def _on_timeout(self) -> None:
         text = f"the batch did not finish within {self._timeout_ms} ms"
-        for number, (result, sent) in self._open.items():
+        for number, (result, sent) in self._in_flight.items():
             self.connection.calls.pop(number, None)
             code, put_id = "timed_out", ""
             if sent is not None:
                 sent.end(False)
                 code, put_id = "outcome_unknown", str(sent.put_id)
-            _show_problem(result, code, text, put_id)
-        self._open.clear()
+            _fill_problem(result, code, text, put_id)
+        self._in_flight.clear()
         for index in range(self._next, len(self._operations)):
             # If the client supplied a put id, this write may be a retry of a write that was already
             # applied. Its outcome is then unknown.
-            given_id = self._operations[index].put_id or ""
-            code = "outcome_unknown" if given_id else "overloaded"
-            _show_problem(
-                self._results[index], code, f"{text}; this operation was not started", given_id
+            supplied_id = self._operations[index].put_id or ""
+            code = "outcome_unknown" if supplied_id else "overloaded"
+            _fill_problem(
+                self._results[index], code, f"{text}; this operation was not started", supplied_id
             )
         self._next = len(self._operations)
         self._finish_batch()
@@ -202,12 +214,12 @@ class Batch(NodeRequest):
     @override
     def cancel(self) -> None:
         super().cancel()
-        for _, sent in self._open.values():
+        for _, sent in self._in_flight.values():
             if sent is not None:
                 # The client disconnected without learning the put id, so it cannot retry with that
                 # id.
                 sent.end(True)
-        self._open.clear()
+        self._in_flight.clear()
 
 
 def _key(operation: Operation) -> bytes:
@@ -217,22 +229,22 @@ def _key(operation: Operation) -> bytes:
     return key
 
 
-def show_found(outcome: Outcome, payload: bytes, names: Names) -> None:
+def fill_get_outcome(outcome: Outcome, payload: bytes, names: NodeNames) -> None:
     """Fill in ``outcome`` from the node's response to a get."""
     if payload[0] != GET_OK:
-        _show_failure(outcome, payload, "timed_out", "")
+        _fill_failure(outcome, payload, "timed_out", "")
         return
     found = decode_found(payload)
     siblings = found.siblings
     if not found.values:
-        _show_problem(outcome, *nothing_found(found.known, found.fallback_read))
+        _fill_problem(outcome, *nothing_found(found.known, found.fallback_read))
     elif found.resolution >= Resolution.SET:
         outcome.status = 200
         outcome.elements = document_of(found)
     elif len(found.values) == 1:
         outcome.status = 200
-        only = next(sibling for sibling in siblings if sibling.value is not None)
-        show_version(outcome, only)
+        live_sibling = next(sibling for sibling in siblings if sibling.value is not None)
+        fill_version(outcome, live_sibling)
         if len(siblings) > 1:
             outcome.concurrent_delete = True
     else:
@@ -254,14 +266,14 @@ def show_found(outcome: Outcome, payload: bytes, names: Names) -> None:
         outcome.fallback_read = True
 
 
-def show_stored(outcome: Outcome, payload: bytes, put_id: PutId, names: Names) -> None:
+def fill_put_outcome(outcome: Outcome, payload: bytes, put_id: PutId, names: NodeNames) -> None:
     """Fill in ``outcome`` from the node's response to a write."""
     if payload[0] != PUT_OK:
-        _show_failure(outcome, payload, "outcome_unknown", str(put_id))
+        _fill_failure(outcome, payload, "outcome_unknown", str(put_id))
         return
     stored = decode_stored(payload, b"")
     if not stored.acks:
-        _show_problem(outcome, "not_found", NOTHING_TO_TOUCH)
+        _fill_problem(outcome, "not_found", NOTHING_TO_TOUCH)
         return
     outcome.status = 204
     outcome.context = to_base64url(stored.context).decode()
@@ -273,12 +285,12 @@ def show_stored(outcome: Outcome, payload: bytes, put_id: PutId, names: Names) -
         outcome.sibling_count = stored.sibling_count
 
 
-def _show_failure(outcome: Outcome, payload: bytes, unknown: str, put_id: str) -> None:
+def _fill_failure(outcome: Outcome, payload: bytes, unknown: str, put_id: str) -> None:
     refusal, text = decode_failure(payload)
     code = unknown if payload[0] == UNKNOWN else problem_code(refusal)
-    _show_problem(outcome, code, text, put_id if payload[0] == UNKNOWN else "")
+    _fill_problem(outcome, code, text, put_id if payload[0] == UNKNOWN else "")
 
 
-def _show_problem(outcome: Outcome, code: str, text: str, put_id: str = "") -> None:
+def _fill_problem(outcome: Outcome, code: str, text: str, put_id: str = "") -> None:
     outcome.problem = problem_document(code, text, put_id)
     outcome.status = outcome.problem.status

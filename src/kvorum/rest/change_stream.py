@@ -30,7 +30,7 @@ from kvorum.model.records.stored_record import partition_key_of, record_of
 from kvorum.overrides import override
 from kvorum.rest.base_request import NodeRequest
 from kvorum.rest.responses import problem_code
-from kvorum.rest.url_parsing import WAIT_SECONDS_MAX, Head
+from kvorum.rest.url_parsing import WAIT_SECONDS_MAX, RequestHead
 from kvorum.text_encoding import from_base64url, to_base64url
 from kvorum.wire.messages import ControlRefused
 from kvorum.wire.messages.changes import NOW, OLDEST, Change, ChangesAnswer, ChangesQuery
@@ -38,11 +38,11 @@ from kvorum.wire.messages.union import Control
 
 FIELDS: Final = b"Content-Type: text/event-stream\r\nCache-Control: no-cache\r\n"
 RETRY: Final = b"retry: 100\n\n"  # Tells an ``EventSource`` to reconnect after 100 ms.
-ANEW: Final = (
+RESTART_EVENT: Final = (
     b'event: anew\ndata: {"detail":"changes behind Last-Event-ID are gone, or it is of another '
     b'cluster: all changes that there are follow, the oldest first"}\n\n'
 )
-MAY_PASS: Final = (429, 503)
+TRANSIENT_STATUSES: Final = (429, 503)
 # Enough for the log indexes of 65,536 partitions in decimal notation.
 POSITION_BYTES_MAX: Final = 2 << 20
 
@@ -59,11 +59,11 @@ class Changed(msgspec.Struct, forbid_unknown_fields=True):
     expired: Yes | UnsetType = UNSET  # Set if the key was deleted because its time to live ended.
 
 
-def changed(change: Change) -> Changed:
+def change_document(change: Change) -> Changed:
     """Convert a change to its JSON document."""
-    _, row, _, expired, key, copy = change
-    value = Value(split_values(record_of(copy))[0])
-    document = Changed(bytes_document(partition_key_of(copy)), row)
+    _, index, _, expired, key, stored_record = change
+    value = Value(split_values(record_of(stored_record))[0])
+    document = Changed(bytes_document(partition_key_of(stored_record)), index)
     if len(key) > SORT_KEY_OFFSET:
         document.sort_key = bytes_document(key[SORT_KEY_OFFSET:])
     if value.tombstone:
@@ -77,16 +77,16 @@ def changed(change: Change) -> Changed:
 
 def encode_position(position: list[int]) -> bytes:
     """Encode a position in the change feed as an event id."""
-    return to_base64url(zlib.compress(b",".join([b"%d" % row for row in position])))
+    return to_base64url(zlib.compress(b",".join([b"%d" % index for index in position])))
 
 
 def decode_position(text: bytes) -> list[int]:
     """Decode an event id into a position. Raises ``HttpProblem`` if it is invalid."""
     try:
-        packer = zlib.decompressobj()
-        rows = packer.decompress(from_base64url(text), POSITION_BYTES_MAX)
-        position = [int(row) for row in rows.split(b",")]
-        if not packer.eof or min(position) < 0 or max(position) >> 64:
+        decompressor = zlib.decompressobj()
+        indexes = decompressor.decompress(from_base64url(text), POSITION_BYTES_MAX)
+        position = [int(index) for index in indexes.split(b",")]
+        if not decompressor.eof or min(position) < 0 or max(position) >> 64:
             raise ValueError("the position is truncated, or a log index is out of range")
         return position
     except (ValueError, zlib.error):
@@ -99,19 +99,19 @@ def decode_position(text: bytes) -> list[int]:
 class TableChanges(NodeRequest):
     """One request for the change feed of a table."""
 
-    __slots__ = ("_is_anew", "_last_id", "_position", "_until")
+    __slots__ = ("_has_restarted", "_last_id", "_position", "_until")
 
-    def __init__(self, head: Head) -> None:
+    def __init__(self, head: RequestHead) -> None:
         super().__init__(head)
         wait = int_parameter("wait", parse_query(head.query, ("wait",)), 0, WAIT_SECONDS_MAX, 0)
         self._until = self.connection.turns.env.now + wait * 1_000_000
-        known = head.headers.get(b"last-event-id")
-        self._position = decode_position(known) if known else [NOW]
+        last_id = head.headers.get(b"last-event-id")
+        self._position = decode_position(last_id) if last_id else [NOW]
         accepted = head.headers.get(b"accept", b"")
         # The event id that a reconnecting ``EventSource`` sent. Empty for all other requests.
-        self._last_id = known if known and b"text/event-stream" in accepted else b""
+        self._last_id = last_id if last_id and b"text/event-stream" in accepted else b""
         # True if the node rejected the position, so that the feed restarts at the oldest change.
-        self._is_anew = False
+        self._has_restarted = False
 
     @override
     def begin(self) -> None:
@@ -120,16 +120,16 @@ class TableChanges(NodeRequest):
         except HttpProblem as problem:
             if problem.code != "unknown_table" or not self._last_id:
                 raise
-            self._ask_again(problem.detail)
+            self._request_reconnect(problem.detail)
 
-    def _ask_again(self, reason: str) -> None:
+    def _request_reconnect(self, reason: str) -> None:
         """Respond without events, and tell the ``EventSource`` to reconnect in one second."""
         comment = " ".join(reason.split()).encode()
         body = b"retry: 1000\n: %b\n\nid: %b\n\n" % (comment, self._last_id)
         self.finish(HttpResponse(200, FIELDS, body))
 
     @override
-    def _ask(self) -> None:
+    def _send_next(self) -> None:
         wait_ms = max(self._until - self.connection.turns.env.now, 0) // 1000
         self._send(ChangesQuery(0, self._table, self._position, wait_ms))
 
@@ -142,26 +142,27 @@ class TableChanges(NodeRequest):
             super().on_message(message)
             return
         self._position = message.position
-        is_due = message.changes or self._is_anew
+        is_due = message.changes or self._has_restarted
         if not is_due and self.connection.turns.env.now < self._until:
-            self._ask()
+            self._send_next()
             return
         events = [
-            b"data: %b\n\n" % msgspec.json.encode(changed(change)) for change in message.changes
+            b"data: %b\n\n" % msgspec.json.encode(change_document(change))
+            for change in message.changes
         ]
         end = b"id: %b\n\n" % encode_position(message.position)
-        head = RETRY + ANEW if self._is_anew else RETRY
+        head = RETRY + RESTART_EVENT if self._has_restarted else RETRY
         self.finish(HttpResponse(200, FIELDS, b"".join([head, *events, end])))
 
     def _on_refused(self, refusal: ControlRefused) -> None:
         if refusal.code == BAD_REQUEST and self._position[0] >= 0:
-            self._is_anew = True
+            self._has_restarted = True
             # If the position was not the cause, the node rejects this request too, and that error
             # is reported.
             self._position = [OLDEST]
-            self._ask()
-        elif self._last_id and FAILURES[problem_code(refusal.code)].status in MAY_PASS:
-            self._ask_again(refusal.text)
+            self._send_next()
+        elif self._last_id and FAILURES[problem_code(refusal.code)].status in TRANSIENT_STATUSES:
+            self._request_reconnect(refusal.text)
         else:
             super().on_message(refusal)
 

@@ -13,7 +13,7 @@ from kvorum.model.quorum import Resolution
 from kvorum.overrides import override
 from kvorum.rest.keys import KeyPut
 from kvorum.rest.request_schemas import decode_body
-from kvorum.rest.url_parsing import Head
+from kvorum.rest.url_parsing import RequestHead
 
 
 class Change(msgspec.Struct, forbid_unknown_fields=True):
@@ -30,7 +30,7 @@ class Change(msgspec.Struct, forbid_unknown_fields=True):
 
 
 _change = msgspec.json.Decoder(Change)
-TAKES: Final = {
+USAGE_BY_RESOLUTION: Final = {
     Resolution.SET: 'a set takes {"add": [ELEMENT, ...], "remove": [ELEMENT, ...]}',
     Resolution.MAP: 'a map takes {"set": {NAME: VALUE, ...}, "remove": [NAME, ...]}',
     Resolution.COUNTER: 'a counter takes {"add": NUMBER}',
@@ -42,7 +42,7 @@ class KeyChange(KeyPut):
 
     __slots__ = ()
 
-    def __init__(self, head: Head) -> None:
+    def __init__(self, head: RequestHead) -> None:
         super().__init__(head)
         require_json(head.headers)
 
@@ -63,25 +63,25 @@ def encode_change(body: bytes, resolution: Resolution) -> bytes:
 
     Values are decoded with the codec that Python clients use.
     """
-    takes = TAKES[resolution]
+    usage = USAGE_BY_RESOLUTION[resolution]
     try:
         change = decode_body(_change, body)
     except HttpProblem as problem:
-        raise HttpProblem("bad_body", f"{takes}: {problem.detail}") from None
+        raise HttpProblem("bad_body", f"{usage}: {problem.detail}") from None
     if resolution is Resolution.COUNTER:
         if change.set or change.remove or not isinstance(change.add, int):
-            raise HttpProblem("bad_body", takes)
+            raise HttpProblem("bad_body", usage)
         return b"%d" % change.add
     is_map = resolution is Resolution.MAP
     if isinstance(change.add, int) or (change.add if is_map else change.set):
-        raise HttpProblem("bad_body", takes)
+        raise HttpProblem("bad_body", usage)
     try:
-        remove: list[Any] = [JSON.decode(bytes(each)) for each in change.remove]
+        remove: list[Any] = [JSON.decode(bytes(element)) for element in change.remove]
         if is_map:
             fields = {name: JSON.decode(bytes(value)) for name, value in change.set.items()}
             encoded = map_change(JSON, fields, remove)
         else:
-            elements = [JSON.decode(bytes(each)) for each in change.add]
+            elements = [JSON.decode(bytes(element)) for element in change.add]
             encoded = set_change(JSON, elements, remove)
     except (KvorumError, ValueError, RecursionError) as error:
         raise HttpProblem("bad_body", str(error)) from None

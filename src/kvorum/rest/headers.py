@@ -17,7 +17,7 @@ from kvorum.overrides import override
 from kvorum.text_encoding import from_base64url
 
 # Headers that may occur at most once in a request.
-SINGLE: Final = (
+SINGLE_HEADERS: Final = (
     b"x-kvorum-after",
     b"x-kvorum-context",
     b"x-kvorum-put-id",
@@ -77,7 +77,7 @@ def decode_context(text: bytes, name: str = "X-Kvorum-Context") -> bytes:
     return context
 
 
-def refuse_two_ways(replace: bool, context: bytes) -> None:
+def refuse_replace_with_context(replace: bool, context: bytes) -> None:
     """Reject a put that has both ``replace`` and a context."""
     if replace and context:
         raise HttpProblem(
@@ -114,16 +114,16 @@ def condition_of(headers: Headers) -> bytes:
     Only atomic tables support preconditions. The ETag of their keys is the context in quotes.
     """
     refuse_conditions(headers, (b"if-unmodified-since",))
-    wanted, unwanted = headers.get(b"if-match"), headers.get(b"if-none-match")
-    if unwanted is not None:
-        if wanted is not None or unwanted.strip() != b"*":
+    if_match, if_none_match = headers.get(b"if-match"), headers.get(b"if-none-match")
+    if if_none_match is not None:
+        if if_match is not None or if_none_match.strip() != b"*":
             refuse_conditions(headers)
         return ABSENT
-    if wanted is None:
+    if if_match is None:
         return b""
     # A proxy that compresses responses may make the ETag weak or append a suffix to it. Such an
     # ETag still identifies the same version.
-    text = wanted.strip().removeprefix(b"W/")
+    text = if_match.strip().removeprefix(b"W/")
     if len(text) > ETAG_CHARS:
         text = ETAG_ENCODING_SUFFIX.sub(b"", text)
     if len(text) < 3 or not text.startswith(b'"') or not text.endswith(b'"') or b"," in text:

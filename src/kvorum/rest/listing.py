@@ -19,7 +19,7 @@ from kvorum.rest.base_request import NodeRequest
 from kvorum.rest.listing_sources import PARAMETERS, rows_of
 from kvorum.rest.response_schemas import Ending, Problem, Row, problem_document
 from kvorum.rest.responses import problem_code
-from kvorum.rest.url_parsing import Head
+from kvorum.rest.url_parsing import RequestHead
 from kvorum.text_encoding import from_base64url, to_base64url
 from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages import ControlRefused
@@ -30,7 +30,7 @@ from kvorum.wire.messages.union import Control
 LIMIT_DEFAULT: Final = 1000
 LIMIT_MAX: Final = 100_000
 CURSOR_BYTES_MAX: Final = 2048
-NO_CURSOR: Final = (
+INVALID_CURSOR: Final = (
     "after is not a valid cursor; send the cursor of an earlier listing of this table unchanged"
 )
 FIELDS: Final = b"Content-Type: application/json\r\nCache-Control: no-cache\r\n"
@@ -41,24 +41,30 @@ class KeyListing(NodeRequest):
     """A listing request. It writes its response to the connection page by page."""
 
     __slots__ = (
-        "_after", "_begun", "_counted", "_limit", "_packer", "_rows", "_waiting",
+        "_after",
+        "_begun",
+        "_compressor",
+        "_limit",
+        "_rows",
+        "_rows_written",
+        "_waiting",
     )  # fmt: skip
 
-    def __init__(self, head: Head) -> None:
+    def __init__(self, head: RequestHead) -> None:
         super().__init__(head)
-        found = parse_query(head.query, PARAMETERS)
-        self._rows = rows_of(found, self.api.names)
-        self._limit = int_parameter("limit", found, 1, LIMIT_MAX, LIMIT_DEFAULT)
+        parameters = parse_query(head.query, PARAMETERS)
+        self._rows = rows_of(parameters, self.api.names)
+        self._limit = int_parameter("limit", parameters, 1, LIMIT_MAX, LIMIT_DEFAULT)
         self._after = b""
-        if "after" in found:
+        if "after" in parameters:
             try:
-                self._after = from_base64url(found["after"])
+                self._after = from_base64url(parameters["after"])
             except ValueError:
-                raise HttpProblem("bad_query", NO_CURSOR) from None
+                raise HttpProblem("bad_query", INVALID_CURSOR) from None
             if not 0 < len(self._after) <= CURSOR_BYTES_MAX:
-                raise HttpProblem("bad_query", NO_CURSOR)
-        self._packer = zlib.compressobj(GZIP_LEVEL, wbits=GZIP_WINDOW) if self.gzip else None
-        self._counted = 0
+                raise HttpProblem("bad_query", INVALID_CURSOR)
+        self._compressor = zlib.compressobj(GZIP_LEVEL, wbits=GZIP_WINDOW) if self.gzip else None
+        self._rows_written = 0
         # True once the response headers are written. Later errors are reported inside the JSON
         # document.
         self._begun = False
@@ -67,17 +73,17 @@ class KeyListing(NodeRequest):
     @override
     def begin(self) -> None:
         self._table = table = self.api.table_id(self._head.table)
-        if self._after and not self._rows.go_on(table, self._after):
-            raise HttpProblem("bad_query", NO_CURSOR)
+        if self._after and not self._rows.resume_at(table, self._after):
+            raise HttpProblem("bad_query", INVALID_CURSOR)
         if self.head_only:
             self._write_head()
             self._finish_listing()
         else:
-            self._ask()
+            self._send_next()
 
     @override
-    def _ask(self) -> None:
-        self._send(self._rows.query(self._table, self._limit - self._counted))
+    def _send_next(self) -> None:
+        self._send(self._rows.query(self._table, self._limit - self._rows_written))
 
     @override
     def on_answer(self, number: int, frame: bytes) -> None:
@@ -98,18 +104,18 @@ class KeyListing(NodeRequest):
         self._write_rows(rows.read_page(message))
         if rows.problem:
             self._end(problem_document("quorum_not_met", rows.problem))
-        elif not rows.position or self._counted >= self._limit:
+        elif not rows.position or self._rows_written >= self._limit:
             self._end(None)
         elif self.connection.paused:
             self._waiting = True
         else:
-            self._ask()
+            self._send_next()
 
     @override
     def on_writable(self) -> None:
         if self._waiting:
             self._waiting = False
-            self._ask()
+            self._send_next()
 
     def _write_rows(self, rows: list[Row]) -> None:
         parts: list[bytes] = []
@@ -118,14 +124,14 @@ class KeyListing(NodeRequest):
             self._write_head()
             parts.append(b'{"keys":[')
         for row in rows:
-            parts.append(b",\n" if self._counted else b"\n")
+            parts.append(b",\n" if self._rows_written else b"\n")
             parts.append(msgspec.json.encode(row))
-            self._counted += 1
+            self._rows_written += 1
         self._write(b"".join(parts), False)
 
     def _write_head(self) -> None:
         fields = FIELDS + b"Vary: Accept-Encoding\r\n"
-        if self._packer is not None:
+        if self._compressor is not None:
             fields += b"Content-Encoding: gzip\r\n"
         if self.version_1_0:
             # HTTP/1.0 has no chunked encoding, so closing the connection marks the end of the body.
@@ -138,10 +144,10 @@ class KeyListing(NodeRequest):
         self.connection.write(STATUS_LINES[200] + self.api.date_line() + fields + b"\r\n")
 
     def _write(self, data: bytes, at_end: bool) -> None:
-        packer = self._packer
-        if packer is not None:
-            data = packer.compress(data)
-            data += packer.flush() if at_end else packer.flush(zlib.Z_SYNC_FLUSH)
+        compressor = self._compressor
+        if compressor is not None:
+            data = compressor.compress(data)
+            data += compressor.flush() if at_end else compressor.flush(zlib.Z_SYNC_FLUSH)
         if not self.version_1_0:
             data = b"%x\r\n%b\r\n" % (len(data), data) if data else b""
             data += b"0\r\n\r\n" if at_end else b""

@@ -18,9 +18,9 @@ from kvorum.http.query_string import int_parameter
 from kvorum.model.key_hashing import SPACE_RECORDS
 from kvorum.model.tables import QUORUM_MAX
 from kvorum.overrides import override
-from kvorum.rest.batch import show_found
+from kvorum.rest.batch import fill_get_outcome
 from kvorum.rest.response_schemas import Row
-from kvorum.rest.responses import Names
+from kvorum.rest.responses import NodeNames
 from kvorum.rest.url_parsing import flag
 from kvorum.wire.client_frames import DEFAULT
 from kvorum.wire.messages import Message
@@ -33,7 +33,7 @@ RANGE_PARAMETERS: Final = ("start", "end", "reverse", "values", "r", "sloppy")
 PARAMETERS: Final = ("prefix", "after", "limit", "key", *RANGE_PARAMETERS)
 
 
-class Rows(ABC):
+class RowSource(ABC):
     """A source of rows for one listing."""
 
     def __init__(self) -> None:
@@ -57,7 +57,7 @@ class Rows(ABC):
         """
         return self.position + self._checksum(table, self.position)
 
-    def go_on(self, table: bytes, cursor: bytes) -> bool:
+    def resume_at(self, table: bytes, cursor: bytes) -> bool:
         """Resume at the cursor of an earlier listing. Return False if the cursor is invalid."""
         self.position = cursor[:-CHECKSUM_BYTES]
         checksum = cursor[-CHECKSUM_BYTES:]
@@ -72,7 +72,7 @@ class Rows(ABC):
         return b""
 
 
-class TableKeys(Rows):
+class TableKeys(RowSource):
     """The keys of a table that start with a prefix, in ring order."""
 
     def __init__(self, prefix: bytes) -> None:
@@ -92,20 +92,20 @@ class TableKeys(Rows):
         return [_row(key, sort_key) for key, sort_key in answer.keys]
 
 
-class KeyRecords(Rows):
+class KeyRecords(RowSource):
     """The records of one key within a range of sort keys, ordered by sort key."""
 
-    def __init__(self, found: dict[str, bytes], names: Names) -> None:
+    def __init__(self, parameters: dict[str, bytes], names: NodeNames) -> None:
         """``parameters`` are the query parameters of the request."""
         super().__init__()
         self._names = names
-        self._key = found["key"]
-        self._start = found.get("start", b"")
-        self._end = found.get("end")
-        self._reverse = flag("reverse", found, 0) != 0
-        self._values = flag("values", found, 0) != 0
-        self._r = int_parameter("r", found, 1, QUORUM_MAX, 0)
-        self._sloppy = flag("sloppy", found, DEFAULT)
+        self._key = parameters["key"]
+        self._start = parameters.get("start", b"")
+        self._end = parameters.get("end")
+        self._reverse = flag("reverse", parameters, 0) != 0
+        self._values = flag("values", parameters, 0) != 0
+        self._r = int_parameter("r", parameters, 1, QUORUM_MAX, 0)
+        self._sloppy = flag("sloppy", parameters, DEFAULT)
 
     @override
     def query(self, table: bytes, limit: int) -> Message:
@@ -130,10 +130,10 @@ class KeyRecords(Rows):
         assert isinstance(answer, RangeAnswer)
         self.position = answer.resume or b""
         rows = []
-        for sort_key, found in answer.rows:
+        for sort_key, payload in answer.rows:
             row = _row(self._key, sort_key)
-            if found:
-                show_found(row, found, self._names)
+            if payload:
+                fill_get_outcome(row, payload, self._names)
             rows.append(row)
         return rows
 
@@ -142,22 +142,22 @@ class KeyRecords(Rows):
         return b"key " + self._key
 
 
-def rows_of(found: dict[str, bytes], names: Names) -> Rows:
+def rows_of(parameters: dict[str, bytes], names: NodeNames) -> RowSource:
     """Return the source that the query parameters select. Raises ``HttpProblem``."""
-    if "key" not in found:
+    if "key" not in parameters:
         for name in RANGE_PARAMETERS:
-            if name in found:
+            if name in parameters:
                 raise HttpProblem(
                     "bad_query", f"{name} can only be used together with the parameter key"
                 )
-        return TableKeys(found.get("prefix", b""))
-    if "prefix" in found:
+        return TableKeys(parameters.get("prefix", b""))
+    if "prefix" in parameters:
         raise HttpProblem(
             "bad_query",
             "prefix cannot be combined with key; use prefix to list keys, or key to list the "
             "records of one key",
         )
-    return KeyRecords(found, names)
+    return KeyRecords(parameters, names)
 
 
 def _row(key: bytes, sort_key: bytes) -> Row:

@@ -10,7 +10,7 @@ from kvorum.http.exchange import HttpResponse
 from kvorum.http.headers import etag_matches
 from kvorum.overrides import override
 from kvorum.rest.keys import KeyGet
-from kvorum.rest.url_parsing import Head, Options
+from kvorum.rest.url_parsing import Options, RequestHead
 from kvorum.wire.messages.changes import WaitAnswer, WaitQuery
 from kvorum.wire.messages.union import Control
 
@@ -18,9 +18,9 @@ from kvorum.wire.messages.union import Control
 class WaitingGet(KeyGet):
     """A get that is repeated until it finds something new to the client, or the wait ends."""
 
-    __slots__ = ("_known", "_mark", "_reads", "_until")
+    __slots__ = ("_is_reading", "_mark", "_unchanged_response", "_until")
 
-    def __init__(self, head: Head, options: Options) -> None:
+    def __init__(self, head: RequestHead, options: Options) -> None:
         super().__init__(head, options)
         if self.traced:
             raise HttpProblem(
@@ -29,19 +29,19 @@ class WaitingGet(KeyGet):
             )
         self._mark: int | None = None
         # True if the current native request reads the key, False if it fetches the change token.
-        self._reads = False
+        self._is_reading = False
         self._until = self.connection.turns.env.now + options.wait * 1_000_000
         # The latest response, which contained nothing new to the client.
-        self._known: HttpResponse | None = None
+        self._unchanged_response: HttpResponse | None = None
 
     @override
-    def _ask(self) -> None:
-        if self._reads:
-            super()._ask()
+    def _send_next(self) -> None:
+        if self._is_reading:
+            super()._send_next()
             return
         head = self._head
         wait_ms = 0  # The first request for the change token must not wait.
-        if self._known is not None:
+        if self._unchanged_response is not None:
             wait_ms = (self._until - self.connection.turns.env.now) // 1000
         self._send(WaitQuery(0, self._table, head.key, head.sort_key, self._mark, wait_ms))
 
@@ -49,24 +49,24 @@ class WaitingGet(KeyGet):
     def on_message(self, message: Control) -> None:
         if isinstance(message, WaitAnswer):
             self._mark = message.mark
-            self._reads = True
-            self._ask()
-        elif self._known is not None:  # The node is shutting down.
-            self.finish(self._known)
+            self._is_reading = True
+            self._send_next()
+        elif self._unchanged_response is not None:  # The node is shutting down.
+            self.finish(self._unchanged_response)
         else:
             super().on_message(message)
 
     @override
     def on_answer(self, number: int, frame: bytes) -> None:
         answer = self._answer_of(frame)
-        if self.connection.turns.env.now < self._until and self._tells_nothing_new(answer):
-            self._known = answer
-            self._reads = False
-            self._ask()
+        if self.connection.turns.env.now < self._until and self._is_unchanged(answer):
+            self._unchanged_response = answer
+            self._is_reading = False
+            self._send_next()
         else:
             self.finish(answer)
 
-    def _tells_nothing_new(self, answer: HttpResponse) -> bool:
+    def _is_unchanged(self, answer: HttpResponse) -> bool:
         if self._condition is None:
             return answer.status == 404
         # If-None-Match does not turn a 300 into a 304, so compare the ETags here.
@@ -79,6 +79,6 @@ class WaitingGet(KeyGet):
     def on_eof(self) -> None:
         """Respond immediately, because the client may have disconnected."""
         self._until = 0
-        if self._known is not None and not self.done:
+        if self._unchanged_response is not None and not self.done:
             self.give_up()
-            self.finish(self._known)
+            self.finish(self._unchanged_response)

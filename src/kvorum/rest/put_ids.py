@@ -101,7 +101,7 @@ class SentPut:
         if settled:
             open_ids.pop(self.put_id.counter, None)
         else:
-            self._ids.doubt(open_ids)
+            self._ids.retire_client_id(open_ids)
 
 
 class PutIds:
@@ -111,25 +111,25 @@ class PutIds:
 
     def __init__(self, entropy: Callable[[int], bytes]) -> None:
         self._entropy = entropy
-        self._begin()
+        self._switch_client_id()
 
-    def _begin(self) -> None:
+    def _switch_client_id(self) -> None:
         """Switch to a new random client id, and restart the counter."""
         self._client = self._entropy(CLIENT_ID_BYTES)
         self._last = REPEATABLE
         self._open: dict[int, None] = {}  # The unsettled counters, in increasing order.
 
-    def send(self, given: PutId | None, now: int) -> SentPut:
+    def send(self, supplied_id: PutId | None, now: int) -> SentPut:
         """Register a put under the id that the client supplied, or under a newly generated id."""
-        if given is not None:
-            return SentPut(self, given, None)
+        if supplied_id is not None:
+            return SentPut(self, supplied_id, None)
         self._last = counter = self._last + 1
         self._open[counter] = None
         return SentPut(self, PutId(self._client, counter, now), self._open)
 
-    def doubt(self, open_ids: dict[int, None]) -> None:
+    def retire_client_id(self, open_ids: dict[int, None]) -> None:
         """Stop using the client id of ``open_ids``, because one of its puts has an
         unknown outcome.
         """
         if open_ids is self._open:
-            self._begin()
+            self._switch_client_id()

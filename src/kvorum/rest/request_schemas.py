@@ -61,7 +61,7 @@ class Operation(msgspec.Struct, forbid_unknown_fields=True):
 
 
 # For each kind of operation, the fields that it does not accept, with their default values.
-FOREIGN: Final = {
+DISALLOWED_FIELDS: Final = {
     op: [
         (field.name, field.default)
         for field in msgspec.structs.fields(Operation)
@@ -99,10 +99,10 @@ def decode_batch(body: bytes) -> list[Operation]:
 
 def decode_table(body: bytes) -> tuple[dict[str, Any], list[tuple[str, int]]]:
     """Return the table settings and limits in a request body. An empty body specifies none."""
-    wish = decode_body(_object, body) if body else {}
+    settings = decode_body(_object, body) if body else {}
     try:
-        limits = msgspec.convert(wish.pop("limits", {}), dict[str, int])
-        return checked_options(wish), limit_pairs(limits)
+        limits = msgspec.convert(settings.pop("limits", {}), dict[str, int])
+        return checked_options(settings), limit_pairs(limits)
     except msgspec.ValidationError as error:
         raise HttpProblem("bad_body", f"limits: {error}") from None
     except ValueError as error:
@@ -116,36 +116,38 @@ def decode_body(decoder: "msgspec.json.Decoder[T]", body: bytes) -> T:
         raise HttpProblem("bad_body", str(error)) from None
 
 
-def json_bytes(what: str, given: str | Bytes) -> bytes:
+def json_bytes(field_name: str, content: str | Bytes) -> bytes:
     try:
-        if isinstance(given, str):
-            return given.encode()
-        if isinstance(given.base64, bytes):
-            if given.text is not UNSET:
+        if isinstance(content, str):
+            return content.encode()
+        if isinstance(content.base64, bytes):
+            if content.text is not UNSET:
                 text = "specify either text or base64, not both"
                 raise HttpProblem("bad_body", text)
-            return given.base64
-        if given.text is UNSET:
+            return content.base64
+        if content.text is UNSET:
             raise HttpProblem(
-                "bad_body", f'{what} must be a string, {{"text": ...}} or {{"base64": ...}}'
+                "bad_body", f'{field_name} must be a string, {{"text": ...}} or {{"base64": ...}}'
             )
-        return given.text.encode()
+        return content.text.encode()
     except UnicodeEncodeError:
         raise HttpProblem(
-            "bad_body", f"{what} contains a lone surrogate, which cannot be encoded as UTF-8"
+            "bad_body", f"{field_name} contains a lone surrogate, which cannot be encoded as UTF-8"
         ) from None
 
 
-def json_key(what: str, given: str | Bytes) -> bytes:
-    key = json_bytes(what, given)
+def json_key(field_name: str, content: str | Bytes) -> bytes:
+    key = json_bytes(field_name, content)
     if len(key) > KEY_BYTES_MAX:
-        raise HttpProblem("too_large", f"{what} has {len(key)} bytes; the limit is {KEY_BYTES_MAX}")
+        raise HttpProblem(
+            "too_large", f"{field_name} has {len(key)} bytes; the limit is {KEY_BYTES_MAX}"
+        )
     return key
 
 
 def check_fields(operation: Operation) -> None:
     """Reject an operation that has a field which does not apply to its kind."""
-    for name, default in FOREIGN[operation.op]:
+    for name, default in DISALLOWED_FIELDS[operation.op]:
         if getattr(operation, name) != default:
             raise HttpProblem(
                 "bad_body", f"the field {name} is not allowed in a {operation.op} operation"
@@ -155,13 +157,13 @@ def check_fields(operation: Operation) -> None:
 def operation_options(operation: Operation) -> Options:
     options = Options()
     for name in ("r", "w", "ttl_seconds"):
-        given = getattr(operation, name)
-        if given is not UNSET:
-            least, most = NUMBERS[name]
-            if not least <= given <= most:
-                text = f"{name}={given}: expected an integer from {least} to {most}"
+        number = getattr(operation, name)
+        if number is not UNSET:
+            minimum, maximum = NUMBERS[name]
+            if not minimum <= number <= maximum:
+                text = f"{name}={number}: expected an integer from {minimum} to {maximum}"
                 raise HttpProblem("bad_body", text)
-            setattr(options, name, given)
+            setattr(options, name, number)
     if operation.durability is not UNSET:
         options.durability = DURABILITIES[operation.durability]
     if operation.sloppy is not UNSET:
@@ -193,7 +195,7 @@ def operation_content_type(operation: Operation) -> bytes:
     return content_type
 
 
-def _ascii(what: str, text: str) -> bytes:
+def _ascii(field_name: str, text: str) -> bytes:
     if not text.isascii():
-        raise HttpProblem("bad_body", f"{what} may contain only ASCII characters")
+        raise HttpProblem("bad_body", f"{field_name} may contain only ASCII characters")
     return text.encode()

@@ -51,7 +51,7 @@ JSON: Final = b"application/json"
 # of this server.
 VALUE_TAIL: Final = b"X-Content-Type-Options: nosniff\r\nCache-Control: no-cache\r\n"
 ETAG_BYTES: Final = 12
-MERGE: Final = (
+MERGE_ADVICE: Final = (
     "These values were written concurrently, so all of them are kept as siblings. To resolve "
     "the conflict, PUT one value with the X-Kvorum-Context of this response, which replaces "
     "exactly these siblings, or with ?replace=true."
@@ -63,34 +63,34 @@ CACHED_MAX: Final = 4096
 _unpack_value = Struct("<16sQQ16xIBB").unpack_from
 
 
-class Names:
+class NodeNames:
     """Formats the header lines that name nodes, and caches them."""
 
     def __init__(self, name_of: Callable[[int], str]) -> None:
         self.of = name_of
-        kept = lru_cache(CACHED_MAX)
-        self.ack_line = kept(self._ack_line)
-        self.reader_lines = kept(self._reader_lines)
-        self.coordinator_line = kept(self._coordinator_line)
+        cached = lru_cache(CACHED_MAX)
+        self.ack_line = cached(self._ack_line)
+        self.reader_lines = cached(self._reader_lines)
+        self.coordinator_line = cached(self._coordinator_line)
 
     def _ack_line(self, acks: bytes) -> bytes:
-        shown = []
+        entries = []
         for position in range(0, len(acks), ACK_BYTES):
             member, level, fallback = unpack_ack(acks, position)
-            stands_in = ";fallback" if fallback else ""
-            shown.append(f"{self.of(member)};level={LEVEL_NAMES[level]}{stands_in}")
-        return f"X-Kvorum-Acks: {', '.join(shown)}\r\n".encode()
+            suffix = ";fallback" if fallback else ""
+            entries.append(f"{self.of(member)};level={LEVEL_NAMES[level]}{suffix}")
+        return f"X-Kvorum-Acks: {', '.join(entries)}\r\n".encode()
 
     def _reader_lines(self, coordinator: int, replicas: bytes) -> bytes:
         members = [replicas[at : at + 2] for at in range(0, len(replicas), 2)]
-        shown = ", ".join(self.of(int.from_bytes(each, "little")) for each in members)
-        return f"X-Kvorum-Replicas: {shown}\r\n".encode() + self.coordinator_line(coordinator)
+        node_names = ", ".join(self.of(int.from_bytes(member, "little")) for member in members)
+        return f"X-Kvorum-Replicas: {node_names}\r\n".encode() + self.coordinator_line(coordinator)
 
     def _coordinator_line(self, member: int) -> bytes:
         return f"X-Kvorum-Coordinator: {self.of(member)}\r\n".encode()
 
 
-def trace_lines(events: list[TraceEvent], names: Names) -> bytes:
+def trace_lines(events: list[TraceEvent], names: NodeNames) -> bytes:
     """Return one X-Kvorum-Trace header line for each step of a traced request."""
     lines = []
     for event in events:
@@ -127,7 +127,7 @@ def etag_of(context: bytes, dots: bytes) -> bytes:
 
 
 def answer_get(
-    frame: bytes, names: Names, condition: bytes | None, wants_json: bool
+    frame: bytes, names: NodeNames, condition: bytes | None, wants_json: bool
 ) -> HttpResponse:
     """Convert the node's response to a get into an HTTP response.
 
@@ -144,7 +144,7 @@ def answer_get(
     context = frame[context_at:value_at]
     readers = names.reader_lines(coordinator, frame[LENGTH_BYTES + GET_OK_HEAD_BYTES : context_at])
     if flags & (MAY_MISS | FALLBACK_READ):
-        readers += _reach_lines(flags)
+        readers += _staleness_lines(flags)
     if flags >> RESOLUTION_SHIFT >= Resolution.SET:
         return _answer_elements(frame, condition, readers, context)
     if count != 1:
@@ -170,7 +170,7 @@ def answer_get(
     )
 
 
-def _reach_lines(flags: int) -> bytes:
+def _staleness_lines(flags: int) -> bytes:
     """Return the header lines which warn that a read may have missed acknowledged writes."""
     lines = b"X-Kvorum-Fallback-Read: true\r\n" if flags & FALLBACK_READ else b""
     return lines + (b"X-Kvorum-May-Miss-Acknowledged: true\r\n" if flags & MAY_MISS else b"")
@@ -196,20 +196,20 @@ def _answer_one(
     etag = etag_of(context, dots)
     # A content type that was stored through the native protocol may contain any bytes, including a
     # line break that would end the header.
-    shown = content_type if content_type and is_plain(content_type) else OCTETS
+    safe_type = content_type if content_type and is_plain(content_type) else OCTETS
     if condition is not None and etag_matches(condition, etag):
         fields = b"ETag: %b\r\nCache-Control: no-cache\r\n%b%b" % (
             etag,
             _context_line(context),
             readers,
         )
-        if worth_compressing(b"Content-Type: " + shown, len(value)):
+        if worth_compressing(b"Content-Type: " + safe_type, len(value)):
             # A 304 must have the same Vary header as the corresponding 200.
             fields += b"Vary: Accept-Encoding\r\n"
         return HttpResponse(304, fields)
     second, fraction = divmod(clock, 1_000_000)
     fields = b"Content-Type: %b\r\nETag: %b\r\n%bX-Kvorum-Context: %b\r\n%b%b" % (
-        shown,
+        safe_type,
         etag,
         b"X-Kvorum-Time: %b.%06dZ\r\n" % (_second_text(second), fraction) if dots else b"",
         to_base64url(context),
@@ -245,20 +245,22 @@ def _answer_several(
         return _answer_none(found.known, found.fallback_read, context, readers)
     dots = b"".join(sibling.dot for sibling in siblings)
     if len(found.values) == 1:
-        only = next(sibling for sibling in siblings if sibling.value is not None)
-        readers += expiry_line(only.expiry)
+        live_sibling = next(sibling for sibling in siblings if sibling.value is not None)
+        readers += expiry_line(live_sibling.expiry)
         if len(siblings) > 1:
             readers += b"X-Kvorum-Concurrent-Delete: true\r\n"
-        content_type = only.content_type.encode("utf-8", "replace")
-        assert only.value is not None
-        return _answer_one(context, dots, content_type, only.value, only.clock, readers, condition)
+        content_type = live_sibling.content_type.encode("utf-8", "replace")
+        assert live_sibling.value is not None
+        return _answer_one(
+            context, dots, content_type, live_sibling.value, live_sibling.clock, readers, condition
+        )
     etag = etag_of(context, dots)
     if wants_json:
         document = Siblings(
             [sibling_document(each) for each in siblings],
             to_base64url(context).decode(),
             etag.decode(),
-            MERGE,
+            MERGE_ADVICE,
         )
         content_type = JSON
         body = msgspec.json.encode(document) + b"\n"
@@ -288,10 +290,10 @@ def _answer_elements(
     body = msgspec.json.encode(document_of(found)) + b"\n"
     return _answer_one(
         context,
-        b"".join([each.dot for each in siblings]),
+        b"".join([sibling.dot for sibling in siblings]),
         JSON,
         body,
-        max(each.clock for each in siblings),
+        max(sibling.clock for sibling in siblings),
         readers,
         condition,
     )
@@ -302,11 +304,11 @@ def sibling_document(sibling: Sibling) -> response_schemas.Sibling:
     document = response_schemas.Sibling(dot=sibling.dot.hex(), time=time_text(sibling.clock))
     if sibling.value is None:
         document.deleted = True
-    show_version(document, sibling)
+    fill_version(document, sibling)
     return document
 
 
-def show_version(
+def fill_version(
     document: response_schemas.Sibling | response_schemas.Outcome, sibling: Sibling
 ) -> None:
     """Fill in a document with a version's value and metadata."""
@@ -329,7 +331,9 @@ def multipart(siblings: tuple[Sibling, ...]) -> tuple[bytes, bytes]:
         digest.update(sibling.dot)
         digest.update(sibling.value or b"")
     boundary = b"kvorum-" + to_base64url(digest.digest())
-    parts = [MERGE.encode() + b"\r\n"]  # This text is the multipart preamble, which parsers ignore.
+    parts = [
+        MERGE_ADVICE.encode() + b"\r\n"
+    ]  # This text is the multipart preamble, which parsers ignore.
     for sibling in siblings:
         parts.append(b"--%b\r\n" % boundary)
         if sibling.value is None:
@@ -351,7 +355,7 @@ def multipart(siblings: tuple[Sibling, ...]) -> tuple[bytes, bytes]:
     return boundary, b"".join(parts)
 
 
-def answer_put(frame: bytes, names: Names, put_id: str) -> HttpResponse:
+def answer_put(frame: bytes, names: NodeNames, put_id: str) -> HttpResponse:
     if frame[LENGTH_BYTES] != PUT_OK:
         return answer_failure(frame, "outcome_unknown", put_id)
     _, siblings, ack_count, _, coordinator, w, _ = unpack_put_ok(frame, LENGTH_BYTES)
@@ -387,8 +391,8 @@ def answer_failure(frame: bytes, unknown: str, put_id: str) -> HttpResponse:
     answer = answer_problem(problem_code(code), text, put_id, wait_ms=wait_ms)
     if code == CONFLICT:
         context = decode_conflict(frame[LENGTH_BYTES:], BYTES, b"").found.context
-        there = b"ETag: %b\r\n%b" % (etag_of(context, b""), _context_line(context))
-        return answer._replace(fields=answer.fields + there)
+        version_headers = b"ETag: %b\r\n%b" % (etag_of(context, b""), _context_line(context))
+        return answer._replace(fields=answer.fields + version_headers)
     return answer
 
 

@@ -37,7 +37,7 @@ from kvorum.rest.listing import LIMIT_DEFAULT, LIMIT_MAX, KeyListing
 from kvorum.rest.long_poll import WaitingGet
 from kvorum.rest.request_schemas import Context, PutIdText
 from kvorum.rest.response_schemas import KINDS, Keys, Problem, Results, Siblings, Table, Tables
-from kvorum.rest.tables import TableChange, TableEnd, TableShow, TablesShow
+from kvorum.rest.tables import DropTableRequest, GetTableRequest, ListTablesRequest, TableChange
 from kvorum.rest.url_parsing import (
     BATCH,
     CHANGES,
@@ -54,13 +54,13 @@ from kvorum.rest.url_parsing import (
     TABLES,
     TOUCH_OPTIONS,
     WAIT_SECONDS_MAX,
-    Head,
+    RequestHead,
     parse_options,
 )
 from kvorum.wire.client_frames import SIBLING_COUNT_MAX
 
-Make = Callable[[Head], HttpExchange]
-_ANYWHERE: Final = (
+Make = Callable[[RequestHead], HttpExchange]
+_COMMON_CODES: Final = (
     "malformed", "bad_header", "request_timeout", "uri_too_long", "misdirected", "head_too_large",
     "expectation_failed", "unsupported", "overloaded", "stopping",
 )  # fmt: skip
@@ -80,7 +80,7 @@ def _header(name: str, schema: Document, description: str) -> Document:
     return {"name": name, "in": "header", "schema": schema, "description": description}
 
 
-_MEANINGS: Final = {
+_OPTION_DESCRIPTIONS: Final = {
     "r": (
         "Read quorum: the number of replicas that must respond. Defaults to the table's setting."
     ),
@@ -114,14 +114,14 @@ _MEANINGS: Final = {
 
 def _options(*names: str) -> list[Document]:
     """Return the OpenAPI query parameters for the named options."""
-    found = []
+    parameters = []
     for name in names:
         schema = schema_of(DurabilityName) if name == "durability" else schema_of(bool)
         if name in NUMBERS:
-            least, most = NUMBERS[name]
-            schema = {"type": "integer", "minimum": least, "maximum": most}
-        found.append(query(name, schema, _MEANINGS[name]))
-    return found
+            minimum, maximum = NUMBERS[name]
+            schema = {"type": "integer", "minimum": minimum, "maximum": maximum}
+        parameters.append(query(name, schema, _OPTION_DESCRIPTIONS[name]))
+    return parameters
 
 
 _CONTEXT: Final = _header(
@@ -174,19 +174,19 @@ def _problems(*codes: str) -> Document:
     """Return the error responses by status, for ``codes`` and the errors of every request."""
     answers: Document = {}
     for code, kind in KINDS.items():
-        if code not in codes and code not in _ANYWHERE:
+        if code not in codes and code not in _COMMON_CODES:
             continue
-        known = answers.setdefault(str(kind.status), problem(Problem, ""))
+        response = answers.setdefault(str(kind.status), problem(Problem, ""))
         text = f"`{code}`: {kind.title}. {kind.action}"
-        known["description"] += ("\n\n" if known["description"] else "") + text
+        response["description"] += ("\n\n" if response["description"] else "") + text
         if code == "not_found":
-            known["headers"] = _READ_HEADERS
+            response["headers"] = _READ_HEADERS
         if kind.status == 503:
-            known["headers"] = {
+            response["headers"] = {
                 "Retry-After": {"schema": {"type": "integer", "const": RETRY_AFTER_SECONDS}}
             }
         if code == "throttled":
-            known["headers"] = {"Retry-After": {"schema": {"type": "integer", "minimum": 1}}}
+            response["headers"] = {"Retry-After": {"schema": {"type": "integer", "minimum": 1}}}
     return dict(sorted(answers.items()))
 
 
@@ -219,7 +219,7 @@ _READ_HEADERS: Final[Document] = {
         "schema": {"enum": ["true"]},
     },
 }  # fmt: skip
-_STEPS: Final[Document] = {
+_TRACE_HEADERS: Final[Document] = {
     "X-Kvorum-Trace": {
         "description": "One step of a traced request. The header is repeated for each step.",
         "schema": {"type": "string"},
@@ -240,7 +240,7 @@ _WRITE_HEADERS: Final[Document] = {
     },
 }
 _FOUND: Final[Document] = {
-    status: {"description": text, "headers": _READ_HEADERS | _STEPS | _ETAG} | content
+    status: {"description": text, "headers": _READ_HEADERS | _TRACE_HEADERS | _ETAG} | content
     for status, text, content in (
         (
             "200",
@@ -261,7 +261,7 @@ _FOUND: Final[Document] = {
     )
 }
 _STORED: Final[Document] = {
-    "204": {"description": "written", "headers": _WRITE_HEADERS | _STEPS},
+    "204": {"description": "written", "headers": _WRITE_HEADERS | _TRACE_HEADERS},
 }
 _READ_CODES: Final = (
     "bad_path", "bad_request", "bad_context", "not_found", "deleted", "unknown_table", "too_large",
@@ -282,7 +282,7 @@ _TABLE_CODES: Final = (
 _READS: Final = (*_options(*READ_OPTIONS), _AFTER, _IF_NONE_MATCH, _TRACE)
 _CONDITIONS: Final = (_CONTEXT, _PUT_ID_HEADER, _TRACE, _IF_MATCH, _IF_ABSENT)
 _TOUCHES: Final = (*_options(*TOUCH_OPTIONS), _PUT_ID_HEADER, _TRACE)
-_LISTED: Final = (
+_LISTING_PARAMETERS: Final = (
     query("prefix", schema_of(str), "List only keys that start with this prefix. The node still scans all keys of the "
     "table."),
     query("after", schema_of(str), "The cursor from an earlier response. The listing continues where that response "
@@ -300,7 +300,7 @@ _LISTED: Final = (
     query("values", schema_of(bool), "Include the value and metadata of each record, as a read would return them."),
     *_options("r", "sloppy"),
 )  # fmt: skip
-_WAITED: Final = (
+_FEED_PARAMETERS: Final = (
     query(
         "wait",
         {"type": "integer", "minimum": 0, "maximum": WAIT_SECONDS_MAX},
@@ -313,7 +313,7 @@ _WAITED: Final = (
         "header, the feed starts at the current time.",
     ),
 )
-_WHICH: Final = query(
+_TABLE_ID: Final = query(
     "id",
     {"type": "string", "pattern": "^[0-9a-fA-F]{16}$"},
     "The id of the table to drop, as shown by GET /tables. Needed only if two tables "
@@ -325,14 +325,14 @@ _VALUE: Final[Document] = {
 }
 
 
-def _wish(name: str) -> Document:
+def _settings_body(name: str) -> Document:
     return {"content": {"application/json": {"schema": {"$ref": f"{SCHEMA_REF_PREFIX}{name}"}}}}
 
 
 # Routes.
 
 
-class Operation(NamedTuple):
+class RestOperation(NamedTuple):
     """The handler and the OpenAPI description of one HTTP method of a route."""
 
     make: Make
@@ -342,79 +342,79 @@ class Operation(NamedTuple):
 class Route(NamedTuple):
     """The operations of one path, and the permissions that they require."""
 
-    operations: dict[bytes, Operation]  # By HTTP method. The GET operation also handles HEAD.
+    operations: dict[bytes, RestOperation]  # By HTTP method. The GET operation also handles HEAD.
     # The access level that GET requires on the table. If the path names no table, the level applies
     # to monitoring.
     reads: AccessLevel
     writes: AccessLevel = AccessLevel.ADMIN  # The access level that all other methods require.
 
 
-def _fixed(head: Head) -> HttpExchange:
+def _fixed(head: RequestHead) -> HttpExchange:
     parse_query(head.query, ())
     return FixedExchange(head.connection, head.api.fixed[head.route])
 
 
-def _get_key(head: Head) -> HttpExchange:
+def _get_key(head: RequestHead) -> HttpExchange:
     options = parse_options(head.query, READ_OPTIONS)
     return (WaitingGet if options.wait else KeyGet)(head, options)
 
 
-def _refuse(head: Head) -> HttpExchange:
+def _refuse(head: RequestHead) -> HttpExchange:
     raise HttpProblem("bad_path", "the request target * is allowed only with OPTIONS")
 
 
 ROUTES: Final = {
     INDEX: Route({
-        b"GET": Operation(_fixed, _described("index", "Show the node's name and software version", {"200": answer(dict)})),
+        b"GET": RestOperation(_fixed, _described("index", "Show the node's name and software version", {"200": answer(dict)})),
     }, AccessLevel.NONE, AccessLevel.NONE),
     OPENAPI: Route({
-        b"GET": Operation(_fixed, _described("openapi", "Get this OpenAPI document", {"200": answer(dict)})),
+        b"GET": RestOperation(_fixed, _described("openapi", "Get this OpenAPI document", {"200": answer(dict)})),
     }, AccessLevel.NONE, AccessLevel.NONE),
     TABLES: Route({
-        b"GET": Operation(TablesShow, _described(
+        b"GET": RestOperation(ListTablesRequest, _described(
             "list_tables", "List the tables", {"200": answer(Tables)},
         )),
     }, AccessLevel.READ, AccessLevel.READ),
     TABLE: Route({
-        b"GET": Operation(TableShow, _described(
+        b"GET": RestOperation(GetTableRequest, _described(
             "get_table", "Show a table's settings and size", {"200": answer(Table)}, ("bad_path", "unknown_table"),
         )),
-        b"PUT": Operation(TableChange, _described(
+        b"PUT": RestOperation(TableChange, _described(
             "create_table", "Create a table, or confirm that it exists with these settings",
             {"200": answer(Table), "201": answer(Table)}, (*_TABLE_CODES, "table_exists"), (),
-            _wish("TableWish"),
+            _settings_body("TableWish"),
         )),
-        b"PATCH": Operation(TableChange, _described(
+        b"PATCH": RestOperation(TableChange, _described(
             "set_table", "Change a table's settings", {"200": answer(Table)}, _TABLE_CODES, (),
-            _wish("TableChange"),
+            _settings_body("TableChange"),
         )),
-        b"DELETE": Operation(TableEnd, _described(
+        b"DELETE": RestOperation(DropTableRequest, _described(
             "drop_table", "Drop a table and permanently delete all its data",
-            {"204": {"description": "dropped"}}, _TABLE_CODES, [_WHICH],
+            {"204": {"description": "dropped"}}, _TABLE_CODES, [_TABLE_ID],
         )),
     }, AccessLevel.READ),
     KEYS: Route({
-        b"GET": Operation(KeyListing, _described(
+        b"GET": RestOperation(KeyListing, _described(
             "list_keys", "List the keys that have a value in ring order, or the records of one key", {"200": answer(Keys)},
-            ("bad_path", "bad_request", "unknown_table", "throttled"), _LISTED,
+            ("bad_path", "bad_request", "unknown_table", "throttled"), _LISTING_PARAMETERS,
         )),
     }, AccessLevel.READ),
     KEY: Route({
-        b"GET": Operation(_get_key, _described("get", "Read a key", _FOUND, _READ_CODES, _READS)),
-        b"POST": Operation(KeyChange, _described(
+        b"GET": RestOperation(_get_key, _described("get", "Read a key", _FOUND, _READ_CODES, _READS)),
+        b"POST": RestOperation(KeyChange, _described(
             "change", "Update a set, map or counter", _STORED,
             (*_WRITE_CODES, "bad_body", "unsupported_media_type"), _TOUCHES, body_of(Change),
         )),
-        b"PUT": Operation(KeyPut, _described(
+        b"PUT": RestOperation(KeyPut, _described(
             "put", "Write a value", _STORED,
             (*_WRITE_CODES, "length_required", "unsupported_media_type"),
             (*_options(*PUT_OPTIONS), *_CONDITIONS), _VALUE,
         )),
-        b"PATCH": Operation(KeyPut, _described(
+        b"PATCH": RestOperation(KeyPut, _described(
             "touch", "Change the time to live of a key's value", _STORED,
             (*_WRITE_CODES, "not_found", "bad_body"), (*_TOUCHES, _IF_MATCH),
         )),
-        b"DELETE": Operation(KeyPut, _described(
+        b"DELETE": RestOperation(KeyPut, _described(
             "delete", "Delete the values that the context covers, or all current values if there "
             "is no context", _STORED,
             (*_WRITE_CODES, "bad_body"), (*_options(*DELETE_OPTIONS), *_CONDITIONS),
@@ -422,14 +422,14 @@ ROUTES: Final = {
     }, AccessLevel.READ, AccessLevel.WRITE),
     # Write permission is checked separately for each write in the batch.
     BATCH: Route({
-        b"POST": Operation(Batch, _described(
+        b"POST": RestOperation(Batch, _described(
             "batch", "Run several independent reads and writes in one request", {"200": answer(Results)},
             ("bad_path", "bad_body", "unknown_table", "too_large", "unsupported_media_type"),
             _options("timeout_ms"), body_of(request_schemas.Batch),
         )),
     }, AccessLevel.READ, AccessLevel.READ),
     CHANGES: Route({
-        b"GET": Operation(TableChanges, _described(
+        b"GET": RestOperation(TableChanges, _described(
             "changes", "Read the change feed of an atomic table as server-sent events",
             {"200": answer(str, "text/event-stream")
              | {"description": ("A stream of events. The data of each change event is a `Changed` document. "
@@ -437,17 +437,17 @@ ROUTES: Final = {
              "Last-Event-ID and restarts with the oldest retained change.")}},
             ("bad_path", "bad_header", "bad_request", "unknown_table", "quorum_not_met",
              "throttled"),
-            _WAITED,
+            _FEED_PARAMETERS,
         )),
     }, AccessLevel.READ, AccessLevel.READ),
     SERVER: Route(
-        dict.fromkeys((b"GET", b"POST", b"PUT", b"PATCH", b"DELETE"), Operation(_refuse)),
+        dict.fromkeys((b"GET", b"POST", b"PUT", b"PATCH", b"DELETE"), RestOperation(_refuse)),
         AccessLevel.NONE, AccessLevel.NONE,
     ),
 }  # fmt: skip
 
 
-def need_of(head: Head) -> RequiredRight:
+def need_of(head: RequestHead) -> RequiredRight:
     """Return the permission that a request requires."""
     route = ROUTES[head.route]
     level = route.reads if head.method in (b"GET", b"HEAD") else route.writes
@@ -469,7 +469,7 @@ def openapi(config: NodeConfig) -> Document:
     """Return the OpenAPI 3.1 document of a node with these settings."""
     paths: Document = {
         path: ({"parameters": [_TABLE]} if "{table}" in path else {})
-        | {method.decode().lower(): one.described for method, one in route.operations.items()}
+        | {method.decode().lower(): entry.described for method, entry in route.operations.items()}
         for path, route in ROUTES.items()
         if path != SERVER
     }
@@ -485,10 +485,10 @@ def openapi(config: NodeConfig) -> Document:
     key["parameters"] = [_TABLE, _path("key", config.partition_key_bytes_max)]
     sort_key = _path("sort_key", config.sort_key_bytes_max)
     paths[KEY + "/{sort_key}"] = {
-        name: [*one, sort_key]
+        name: [*entry, sort_key]
         if name == "parameters"
-        else one | {"operationId": f"{one['operationId']}_sorted"}
-        for name, one in key.items()
+        else entry | {"operationId": f"{entry['operationId']}_sorted"}
+        for name, entry in key.items()
     }
     return {
         "openapi": "3.1.0",
@@ -512,21 +512,21 @@ def _without_content(response: Document) -> Document:
     return {name: part for name, part in response.items() if name != "content"}
 
 
-def _path(name: str, most: int) -> Document:
+def _path(name: str, max_length: int) -> Document:
     return {
         "name": name,
         "in": "path",
         "required": True,
         "description": "Arbitrary bytes, percent-encoded. Write a slash as %2F.",
-        "schema": {"type": "string", "minLength": 1, "maxLength": most},
+        "schema": {"type": "string", "minLength": 1, "maxLength": max_length},
     }
 
 
 def _schemas() -> Document:
     schemas = schemas_of(Change, Siblings, Keys, Tables, Results, request_schemas.Batch, Changed)
     schemas["Bytes"] |= {"minProperties": 1, "maxProperties": 1}
-    wish = schemas["Table"]["properties"]
-    settings = {name: wish[name] for name in (*OPTION_TYPES, "limits")}
+    table_properties = schemas["Table"]["properties"]
+    settings = {name: table_properties[name] for name in (*OPTION_TYPES, "limits")}
     schemas["TableWish"] = {
         "type": "object",
         "properties": settings,

@@ -20,7 +20,7 @@ from kvorum.rest.headers import refuse_conditions
 from kvorum.rest.request_schemas import decode_table
 from kvorum.rest.response_schemas import Tables, table_document
 from kvorum.rest.responses import answer_problem
-from kvorum.rest.url_parsing import Head
+from kvorum.rest.url_parsing import RequestHead
 from kvorum.wire.messages import (
     ControlRefused,
     TableAnswer,
@@ -32,7 +32,7 @@ from kvorum.wire.messages import (
 )
 from kvorum.wire.messages.union import Control
 
-WISH_BYTES_MAX: Final = 65_536
+SETTINGS_BYTES_MAX: Final = 65_536
 _ID: Final = re.compile(rb"[0-9a-fA-F]{16}")
 JSON_FIELDS: Final = b"Content-Type: application/json\r\nCache-Control: no-cache\r\n"
 
@@ -47,14 +47,14 @@ class TableRequest(NodeRequest):
 
     __slots__ = ("name",)
 
-    def __init__(self, head: Head) -> None:
+    def __init__(self, head: RequestHead) -> None:
         super().__init__(head)
         self.name = head.table.decode("utf-8", "backslashreplace")
 
     @override
     def begin(self) -> None:
         # The table is not looked up here, because the node reports a missing table itself.
-        self._ask()
+        self._send_next()
 
     @override
     def on_message(self, message: Control) -> None:
@@ -67,30 +67,30 @@ class TableRequest(NodeRequest):
         return json_answer(200, self.documents(message)[0])
 
     def documents(self, message: TableAnswer) -> list[Any]:
-        return [table_document(each, self.api.names.of) for each in describe_tables(message)]
+        return [table_document(table, self.api.names.of) for table in describe_tables(message)]
 
 
-class TableShow(TableRequest):
+class GetTableRequest(TableRequest):
     """``GET /tables/NAME``. If two tables have the name, shows the one that requests use."""
 
     __slots__ = ()
 
-    def __init__(self, head: Head) -> None:
+    def __init__(self, head: RequestHead) -> None:
         super().__init__(head)
         parse_query(head.query, ())
 
     @override
-    def _ask(self) -> None:
+    def _send_next(self) -> None:
         self._send(TableQuery(0, self.name))
 
 
-class TablesShow(TableShow):
+class ListTablesRequest(GetTableRequest):
     """``GET /tables``: lists all tables."""
 
     __slots__ = ()
 
     @override
-    def _ask(self) -> None:
+    def _send_next(self) -> None:
         self._send(TableList(0))
 
     @override
@@ -103,11 +103,11 @@ class TableChange(TableRequest):
 
     __slots__ = ("_creates", "_existed")
 
-    def __init__(self, head: Head) -> None:
+    def __init__(self, head: RequestHead) -> None:
         super().__init__(head)
         parse_query(head.query, ())
         refuse_conditions(head.headers)
-        self.body_bytes_max = WISH_BYTES_MAX
+        self.body_bytes_max = SETTINGS_BYTES_MAX
         self._creates = head.method == b"PUT"
         self._existed = False  # Whether the table already existed before this PUT.
         length = head.headers.get(b"content-length", b"0")
@@ -115,7 +115,7 @@ class TableChange(TableRequest):
             require_json(head.headers)
 
     @override
-    def _ask(self) -> None:
+    def _send_next(self) -> None:
         options, limits = decode_table(self.body)
         if self._creates:
             self._existed = self.api.table_named(self.name) is not None
@@ -140,12 +140,12 @@ class TableChange(TableRequest):
         return json_answer(201 if created else 200, self.documents(message)[0])
 
 
-class TableEnd(TableRequest):
+class DropTableRequest(TableRequest):
     """``DELETE /tables/NAME``. If two tables have the name, the parameter ``id`` selects one."""
 
     __slots__ = ("_table_id",)
 
-    def __init__(self, head: Head) -> None:
+    def __init__(self, head: RequestHead) -> None:
         super().__init__(head)
         refuse_conditions(head.headers)
         digits = parse_query(head.query, ("id",)).get("id")
@@ -158,7 +158,7 @@ class TableEnd(TableRequest):
         self._table_id = bytes.fromhex((digits or b"").decode())
 
     @override
-    def _ask(self) -> None:
+    def _send_next(self) -> None:
         self._send(TableDrop(0, self.name, self._table_id))
 
     @override

@@ -41,7 +41,7 @@ DURABILITIES: Final = {durability.name.lower(): int(durability) for durability i
 _FLAGS: Final = {"true": 1, "1": 1, "false": 0, "0": 0}
 
 
-class Head:
+class RequestHead:
     """The head of a request: its parsed target, its headers and the authenticated caller.
 
     ``query`` is the raw query string, which has not been parsed yet.
@@ -74,11 +74,11 @@ class Head:
         self.caller: Caller | None = None
 
 
-def parse_target(target: bytes) -> Head:
+def parse_target(target: bytes) -> RequestHead:
     """Parse a request target. Raises ``HttpProblem`` if it matches no route."""
     if target[:1] != b"/":
         if target == b"*":
-            return Head(SERVER)
+            return RequestHead(SERVER)
         raise HttpProblem("bad_path", "the request target must start with a slash")
     if b"#" in target:
         raise HttpProblem(
@@ -90,18 +90,18 @@ def parse_target(target: bytes) -> Head:
         parts = [percent_decoded(part) for part in parts]
     match parts:
         case [_, b"tables", table, b"keys", key] if table and key:
-            return Head(KEY, table, key, b"", query)
+            return RequestHead(KEY, table, key, b"", query)
         case [_, b"tables", table, b"keys", key, sort_key] if table and key and sort_key:
-            return Head(KEY, table, key, sort_key, query)
+            return RequestHead(KEY, table, key, sort_key, query)
         case [_, b"tables", table, b"keys", _] | [_, b"tables", table, b"keys", _, _] if table:
             text = "the key or sort key is empty; without a sort key, leave out the last slash"
             raise HttpProblem("bad_path", text)
         case [_, b"tables", table, b"keys" | b"batch" | b"changes" as below] if table:
-            return Head(f"{TABLE}/{below.decode()}", table, query=query)
+            return RequestHead(f"{TABLE}/{below.decode()}", table, query=query)
         case [_, b"tables", table] if table:
-            return Head(TABLE, table, query=query)
+            return RequestHead(TABLE, table, query=query)
         case [_, b"" | b"tables" | b"openapi.json" as name]:
-            return Head(f"/{name.decode()}", query=query)
+            return RequestHead(f"/{name.decode()}", query=query)
     text = f"no route matches {shown(path)}; if a key contains a slash, write it as %2F"
     raise HttpProblem("no_route", text)
 
@@ -133,27 +133,27 @@ NO_OPTIONS: Final = Options()
 def parse_options(query: bytes, known: tuple[str, ...]) -> Options:
     if not query:
         return NO_OPTIONS
-    found = parse_query(query, known)
+    parameters = parse_query(query, known)
     options = Options()
-    for name in found:
+    for name in parameters:
         if name in NUMBERS:
-            setattr(options, name, int_parameter(name, found, *NUMBERS[name], 0))
+            setattr(options, name, int_parameter(name, parameters, *NUMBERS[name], 0))
         elif name == "durability":
-            options.durability = _choice(name, found, DURABILITIES)
+            options.durability = _choice(name, parameters, DURABILITIES)
         elif name == "sloppy":
-            options.sloppy = flag(name, found, DEFAULT)
+            options.sloppy = flag(name, parameters, DEFAULT)
         else:
-            options.replace = flag(name, found, 0) != 0
+            options.replace = flag(name, parameters, 0) != 0
     return options
 
 
-def flag(name: str, found: dict[str, bytes], otherwise: int) -> int:
+def flag(name: str, parameters: dict[str, bytes], otherwise: int) -> int:
     """Return a boolean query parameter as 1 or 0, or ``otherwise`` if it is absent."""
-    return _choice(name, found, _FLAGS) if name in found else otherwise
+    return _choice(name, parameters, _FLAGS) if name in parameters else otherwise
 
 
-def _choice(name: str, found: dict[str, bytes], choices: dict[str, int]) -> int:
-    text = found[name].decode("latin-1")
+def _choice(name: str, parameters: dict[str, bytes], choices: dict[str, int]) -> int:
+    text = parameters[name].decode("latin-1")
     chosen = choices.get(text)
     if chosen is None:
         raise HttpProblem("bad_query", f"{name}={text[:50]}: expected one of {', '.join(choices)}")

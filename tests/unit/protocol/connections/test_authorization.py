@@ -265,7 +265,7 @@ def test_every_rest_route_requires_the_expected_right() -> None:
     for number, route in ROUTES.items():
         rights = {}
         for method in (*route.operations, *([b"HEAD"] if b"GET" in route.operations else [])):
-            target = url_parsing.Head(number, b"" if number == url_parsing.TABLES else b"t")
+            target = url_parsing.RequestHead(number, b"" if number == url_parsing.TABLES else b"t")
             target.method = method
             rights[method] = rest_need_of(target)
         assert rights == REST_RIGHTS[number], number
