@@ -86,7 +86,7 @@ def receive(cluster: Cluster, node: str, key: bytes, record: bytes) -> None:
     process = process_of(cluster, node)
     copy = encode_stored_record(NO_LOCAL_DOT, key, record)
     with cluster.turns:
-        process.run_turn(partial(process.node.merger.keep, place_of(cluster, key), copy))
+        process.run_turn(partial(process.node.merger.merge_received, place_of(cluster, key), copy))
 
 
 def test_what_any_owner_has_is_there_and_copied_once(

@@ -77,8 +77,8 @@ def backup(
 
     The backup contains all writes that any region acknowledged before the command began. If it may
     lack some, for example because a region is unreachable, it is marked incomplete. --keep never
-    removes the last complete backup. Each partition is copied at a different time, so a backup is
-    not a snapshot of the whole cluster.
+    removes the last complete backup. Each partition is copied as of one moment, but these moments
+    differ, so a backup is not a snapshot of the whole cluster.
 
     With --every, the command runs until Ctrl-C or SIGTERM. It reports failures and retries.
     """

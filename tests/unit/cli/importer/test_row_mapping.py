@@ -422,7 +422,11 @@ def test_fields_that_are_called_as_a_type_are_no_item_of_dynamodb() -> None:
 
 @pytest.mark.parametrize(
     ("key", "cause"),
-    [('{"0":"a"}', "orient='records'"), ('{"0":"a","1":"b"}', "pandas"), ('{"name":"a"}', "text")],
+    [
+        ('{"0":"a"}', "orient='records'"),
+        ('{"0":"a","1":"b"}', "pandas"),
+        ('{"name":"a"}', "must be a string or a number"),
+    ],
 )
 def test_an_object_is_taken_for_a_key_only_if_it_names_a_type(key: str, cause: str) -> None:
     [bad] = read(f'{{"id":{key},"price":5}}'.encode(), chosen("id"))

@@ -146,7 +146,7 @@ def test_each_region_of_a_new_cluster_has_nodes_of_its_own(tmp_path: Path) -> No
     with LocalCluster(topology, tmp_path, "lmdb"):
         pass
     assert local_topology(tmp_path, None, "lmdb", 7401, 32) == topology
-    with pytest.raises(SettingsInvalid, match="with the regions eu, us. Omit --regions"):
+    with pytest.raises(SettingsInvalid, match=r"with the regions eu, us\. Omit --regions"):
         local_topology(tmp_path, None, "lmdb", 7401, 32, ["eu", "asia"])
 
 
