@@ -1,4 +1,4 @@
-"""Conditions on an item: ConditionExpression, FilterExpression, and the tree behind both."""
+"""Validates and evaluates ConditionExpression and FilterExpression."""
 
 from typing import Final
 
@@ -20,7 +20,10 @@ _DISTINCT: Final = (*_COMPARISONS, "BETWEEN", "IN", "begins_with", "contains")
 
 
 class Condition:
-    """A condition whose names and values are known. ``calls`` are all operators and functions."""
+    """A condition whose placeholders have been resolved.
+
+    ``calls`` lists all operators and functions in the tree.
+    """
 
     __slots__ = ("calls", "root")
 
@@ -30,17 +33,17 @@ class Condition:
 
     @property
     def attributes(self) -> list[str]:
-        """The names of the attributes that the condition looks at."""
+        """The names of the top-level attributes that the condition refers to."""
         operands = [operand for call in self.calls for operand in call.operands]
         return list(dict.fromkeys(str(each[0]) for each in operands if isinstance(each, tuple)))
 
     def holds(self, item: Item) -> bool:
-        """Return whether an item meets the condition; a missing item is an empty one."""
+        """Return whether an item meets the condition. Pass an empty item for a missing one."""
         return _holds(self.root, item)
 
 
 def parse_condition(text: str, places: Places, parameter: str = "ConditionExpression") -> Condition:
-    """Return the condition that this parameter of a request has. Raises ``Failure``."""
+    """Parse and validate a condition. Raises ``Failure``, whose message names ``parameter``."""
     try:
         return Condition(*bound_condition(read_condition(text), places))
     except ExpressionInvalid as error:
@@ -48,7 +51,7 @@ def parse_condition(text: str, places: Places, parameter: str = "ConditionExpres
 
 
 def bound_condition(tree: Operand, places: Places) -> tuple[Call, list[Call]]:
-    """Return a condition with its names and values, and all calls in it.
+    """Resolve a condition's placeholders, validate it, and return its root and all its calls.
 
     Raises ``ExpressionInvalid``.
     """
@@ -73,7 +76,7 @@ def _check_distinct(call: Call) -> None:
 
 
 def _check_types(call: Call) -> None:
-    """Refuse what cannot hold for any item, since a value in the request has the wrong type."""
+    """Reject a call whose constant operands are invalid for its operator or function."""
     name = call.name
     kinds = [_known_type(operand) for operand in call.operands]
     check_order(call)
@@ -91,7 +94,7 @@ def _check_types(call: Call) -> None:
 
 
 def check_order(call: Call) -> None:
-    """Refuse values that have no order, or no beginning, where one is asked for."""
+    """Reject operands whose type cannot be ordered, or cannot be used with ``begins_with``."""
     name = call.name
     if name not in _ORDERING and name != "begins_with":
         return
@@ -165,7 +168,7 @@ def _value(operand: Operand, item: Item) -> Value | None:
 
 
 def meets(name: str, values: list[Value | None]) -> bool:
-    """Return whether a comparison or function holds for these values; None is a missing one."""
+    """Evaluate a comparison or function. None in ``values`` stands for a missing attribute."""
     first = values[0]
     second = values[1] if len(values) > 1 else None
     match name:

@@ -1,4 +1,4 @@
-"""Document paths: where a value stands in an item, such as ``("cart", 0, "price")``."""
+"""Document paths and projections. A path such as ``("cart", 0, "price")`` locates a value."""
 
 from collections.abc import Iterable
 from typing import Any, TypeAlias
@@ -7,7 +7,7 @@ from kvorum.dynamodb.expressions.parser import ExpressionInvalid, Path, read_pro
 from kvorum.dynamodb.expressions.placeholders import Places, invalid_expression
 from kvorum.dynamodb.schema.attribute_values import Item, Value
 
-# Of names and indexes. A path ends in an empty tree.
+# A set of paths as a tree of attribute names and list indexes. Each path ends at an empty dict.
 Tree: TypeAlias = dict[str | int, Any]
 
 
@@ -31,12 +31,12 @@ def member(value: Value, part: str | int) -> Value | None:
 
 
 def shown(path: Path) -> str:
-    """Return a path as the service writes it into errors: ``[cart, [0], price]``."""
+    """Format a path as DynamoDB does in error messages: ``[cart, [0], price]``."""
     return f"[{', '.join(part if isinstance(part, str) else f'[{part}]' for part in path)}]"
 
 
 def tree_of(paths: Iterable[Path]) -> Tree:
-    """Return the paths as a tree. Raises ``ExpressionInvalid`` if one contradicts another one."""
+    """Merge paths into a tree. Raises ``ExpressionInvalid`` if two paths overlap or conflict."""
     tree: Tree = {}
     earlier: list[Path] = []
     conflict: ExpressionInvalid | None = None
@@ -46,7 +46,7 @@ def tree_of(paths: Iterable[Path]) -> Tree:
             below = node.get(part)
             if below is None:
                 if place and node and type(next(iter(node))) is not type(part) and not conflict:
-                    # One path takes for a list what the other one takes for a map.
+                    # One path treats this value as a list, and another path treats it as a map.
                     other = next(
                         each
                         for each in earlier
@@ -76,16 +76,17 @@ def _contradiction(kind: str, one: Path, two: Path) -> ExpressionInvalid:
 
 
 class Projection:
-    """Some parts of items."""
+    """A set of paths that selects parts of an item."""
 
     __slots__ = ("attributes", "tree")
 
     def __init__(self, paths: Iterable[Path]) -> None:
         self.tree = tree_of(paths)
-        self.attributes = list(self.tree)  # the names of the attributes that it has parts of
+        # The names of the top-level attributes that the paths start with.
+        self.attributes = list(self.tree)
 
     def of(self, item: Item) -> Item:
-        """Return the parts that an item has, in maps and lists like those around them."""
+        """Return the selected parts of an item, nested in maps and lists as in the item."""
         part = _part({"M": item}, self.tree) if self.tree else None
         members: Item = part["M"] if part else {}
         return members
@@ -106,7 +107,7 @@ def _part(value: Value, tree: Tree) -> Value | None:
 
 
 def parse_projection(text: str, places: Places) -> Projection:
-    """Return what a ProjectionExpression chooses. Raises ``Failure``."""
+    """Parse a ProjectionExpression. Raises ``Failure`` if it is invalid."""
     try:
         return Projection([places.path(path) for path in read_projection(text)])
     except ExpressionInvalid as error:

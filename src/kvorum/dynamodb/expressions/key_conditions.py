@@ -1,4 +1,4 @@
-"""Which part of a table a Query reads: one partition, and a range of its sort keys."""
+"""Key conditions, which select the partition key and the range of sort keys that a Query reads."""
 
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
@@ -15,9 +15,11 @@ _MIRRORED: Final = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 
 
 class KeyRange(NamedTuple):
-    """The items to read. Bounds that are None are open; ``prefix`` is what sort keys begin with.
+    """The range of items that a Query reads.
 
-    That is about the attribute of the sort key behind those that have the values in ``equal``.
+    A bound of None means that the range is open at that end. ``prefix`` is the operand of
+    ``begins_with``. If the sort key has several attributes, ``equal`` holds the values of the
+    leading attributes, and the bounds and the prefix apply to the next attribute.
     """
 
     partition: list[Value]
@@ -29,13 +31,14 @@ class KeyRange(NamedTuple):
     equal: Sequence[Value] = ()
 
     def sort_keys(self, schema: KeySchema) -> tuple[bytes, bytes | None]:
-        """Return the sort keys of a table between which the items are; None: the end of all."""
+        """Return the range as encoded sort keys of a table. An end of None means unbounded."""
         return self._bounds(schema.ranges[0].name) if schema.ranges else (b"", None)
 
     def entries(self, schema: KeySchema) -> tuple[bytes, bytes | None]:
-        """Return the sort keys of an index's entries between which the items are; None: the end.
+        """Return the range as encoded sort keys of index entries. An end of None means unbounded.
 
-        They have the beginning of long sort keys alone, so there may be others between these two.
+        Index entries store only a prefix of long sort keys, so the returned range may include
+        entries that do not match.
         """
         if len(schema.ranges) == len(self.equal):
             return b"", None
@@ -63,20 +66,20 @@ class KeyRange(NamedTuple):
 
 
 def end_of_prefix(prefix: bytes) -> bytes | None:
-    """Return the first key behind all that begin with ``prefix``; None if there is none."""
+    """Return the smallest key above all keys with this prefix, or None if there is none."""
     kept = prefix.rstrip(b"\xff")
     return kept[:-1] + bytes((kept[-1] + 1,)) if kept else None
 
 
 class KeyTest(NamedTuple):
-    """A comparison of one key: an operator, or ``begins_with``, and its values."""
+    """A condition on one key attribute: an operator or ``begins_with``, and its operands."""
 
     operator: str
     values: list[Value]
 
 
 class KeyCondition:
-    """The conditions of a Query on keys, by attribute."""
+    """The key conditions of a Query, by attribute name."""
 
     __slots__ = ("tests",)
 
@@ -84,7 +87,7 @@ class KeyCondition:
         self.tests = tests
 
     def range(self, schema: KeySchema) -> KeyRange:
-        """Return what to read of a table or index. Raises ``Failure`` if the keys don't fit."""
+        """Return the range to read. Raises ``Failure`` if the conditions do not fit the schema."""
         keys, hashes = schema.names, len(schema.hashes)
         if not self.tests:
             raise invalid("Conditions can be of length 1 or 2 only")
@@ -119,7 +122,7 @@ class KeyCondition:
         return KeyRange(partition, low=value, low_included=operator == ">=", equal=equal)
 
     def _check_ranges(self, schema: KeySchema) -> None:
-        """Refuse a condition on a part of a sort key if the parts before it may have any value."""
+        """Reject a condition on a sort key attribute unless all earlier ones have an equality."""
         names = [each.name for each in schema.ranges]
         last = max([place for place, name in enumerate(names) if name in self.tests], default=0)
         equal = [name for name, test in self.tests.items() if test.operator == "="]
@@ -136,7 +139,7 @@ class KeyCondition:
 
 
 def joined_by(operator: str, test: Operand) -> list[Call]:
-    """Return the conditions that an operator joins; a single one if there is none."""
+    """Flatten nested uses of ``operator`` into a list of the conditions that they join."""
     assert isinstance(test, Call)
     if test.name != operator:
         return [test]
@@ -144,9 +147,10 @@ def joined_by(operator: str, test: Operand) -> list[Call]:
 
 
 def parse_key_condition(text: str, places: Places) -> Call:
-    """Return the root of a KeyConditionExpression. Raises ``Failure``."""
+    """Parse a KeyConditionExpression into a tree. Raises ``Failure`` if it is invalid."""
     try:
-        # The fault that is told is the first one in the text.
+        # Each part is validated separately, so that the first error in the text is the one
+        # reported.
         parts = joined_by("AND", read_condition(text))
         tests = [bound_condition(part, places)[0] for part in parts]
         return tests[0] if len(tests) == 1 else Call("AND", tuple(tests))
@@ -155,7 +159,7 @@ def parse_key_condition(text: str, places: Places) -> Call:
 
 
 def key_condition(root: Call) -> KeyCondition:
-    """Return the conditions that an expression puts on keys. Raises ``Failure``."""
+    """Convert a parsed expression to conditions by key attribute. Raises ``Failure``."""
     tests: dict[str, KeyTest] = {}
     try:
         for call in joined_by("AND", root):
@@ -171,7 +175,7 @@ def key_condition(root: Call) -> KeyCondition:
 
 
 def _test(call: Call) -> tuple[str, KeyTest]:
-    """Return which attribute a comparison is about, and the comparison."""
+    """Return the name of the attribute that a comparison tests, and the test."""
     if call.name not in _MIRRORED and call.name not in ("BETWEEN", "begins_with"):
         raise invalid(f"Invalid operator used in KeyConditionExpression: {call.name}")
     paths = [operand for operand in call.operands if isinstance(operand, tuple)]

@@ -1,7 +1,7 @@
-"""The parameters that expressions have replaced, for programs that still send them.
+"""DynamoDB's legacy parameters, such as Expected and AttributeUpdates, which predate expressions.
 
-They become the same conditions, updates and projections. All functions take a parameter as the JSON
-of the API has it, and raise ``Failure`` if it is wrong.
+They are converted to the same conditions, updates and projections as expressions. Each function
+takes a parameter in the API's JSON form, and raises ``Failure`` if it is invalid.
 """
 
 from typing import Any, Final
@@ -29,12 +29,12 @@ def _malformed_parameter(message: str) -> Failure:
 
 
 def filter_condition(conditions: dict[str, Any], operator: str | None) -> Condition:
-    """Return the condition of a QueryFilter or ScanFilter with its ConditionalOperator."""
+    """Convert a QueryFilter or ScanFilter and its ConditionalOperator to a condition."""
     return _joined([_test(name, each) for name, each in conditions.items()], operator)
 
 
 def expected_condition(expected: dict[str, Any], operator: str | None) -> Condition:
-    """Return the condition of Expected with its ConditionalOperator."""
+    """Convert Expected and its ConditionalOperator to a condition."""
     return _joined([_expected_test(name, each) for name, each in expected.items()], operator)
 
 
@@ -50,7 +50,7 @@ def _joined(tests: list[Call], operator: str | None) -> Condition:
 
 
 def _expected_test(name: str, expected: dict[str, Any]) -> Call:
-    """Return what is expected of an attribute: an older form has Value and Exists alone."""
+    """Convert one entry of Expected, which uses either a ComparisonOperator or Value and Exists."""
     check_name(name)
     comparison, values = expected.get("ComparisonOperator"), expected.get("AttributeValueList")
     value, exists = expected.get("Value"), expected.get("Exists")
@@ -82,7 +82,7 @@ def _expected_test(name: str, expected: dict[str, Any]) -> Call:
 
 
 def _test(name: str, condition: dict[str, Any]) -> Call:
-    """Return the comparison of one attribute."""
+    """Convert a legacy condition on one attribute to an expression tree."""
     check_name(name)
     operator, values = _checked_condition(condition)
     test = Call(_MEANINGS[operator], ((name,), *values))
@@ -115,7 +115,7 @@ def _checked_condition(condition: dict[str, Any]) -> tuple[str, list[Value]]:
 
 
 def key_condition(conditions: dict[str, Any]) -> KeyCondition:
-    """Return the conditions of KeyConditions."""
+    """Convert the KeyConditions parameter."""
     tests = {}
     for name, condition in conditions.items():
         operator, values = _checked_condition(condition)
@@ -126,7 +126,7 @@ def key_condition(conditions: dict[str, Any]) -> KeyCondition:
 
 
 def attribute_updates(updates: dict[str, Any]) -> Update:
-    """Return what AttributeUpdates change."""
+    """Convert the AttributeUpdates parameter to an update."""
     return Update(
         [_change(name, update) for name, update in updates.items()],
         mismatch="Type mismatch for attribute to update",
@@ -151,7 +151,7 @@ def _change(name: str, update: dict[str, Any]) -> Change:
 
 
 def attributes_to_get(names: list[str]) -> Projection:
-    """Return what AttributesToGet chooses."""
+    """Convert the AttributesToGet parameter to a projection."""
     once: dict[str, None] = {}
     for name in names:
         check_name(name)

@@ -1,11 +1,11 @@
-"""The syntax of expressions: from a text to a tree of operators, document paths and placeholders.
+"""Parses expressions into trees of operators, document paths and placeholders.
 
-Operators and functions become a ``Call``. Its operands are calls, document paths, which are tuples
-of names and indexes, and placeholders of values such as ``":v"``. A placeholder of a name is a part
-of a path and begins with "#". ``Places`` puts names and values in their place.
+Each operator or function becomes a ``Call``. An operand is another call, a document path (a tuple
+of names and indexes), or a value placeholder such as ``":v"``. A name placeholder starts with "#"
+and is an element of a path. ``Placeholders`` later substitutes the actual names and values.
 
-A syntax error names the token that doesn't fit, and the text from the token before it to the one
-after it.
+As in DynamoDB, a syntax error quotes the unexpected token, and the text from the previous token to
+the next one.
 """
 
 import re
@@ -24,8 +24,9 @@ SIZE_MAX: Final = 4096
 OPERATORS_MAX: Final = 300
 INDEX_MAX: Final = 2**32 - 2
 PATH_MAX: Final = 32
-DEPTH_MAX: Final = 150  # One level needs two operators, or has no use.
-KEPT: Final = 400  # expressions of each kind
+# Half of ``OPERATORS_MAX``, because each useful level of nesting needs two operators.
+DEPTH_MAX: Final = 150
+KEPT: Final = 400  # The number of parsed expressions of each kind that are cached.
 KEPT_SIZE_MAX: Final = 500
 
 Syntax = TypeVar("Syntax")
@@ -33,7 +34,7 @@ Path: TypeAlias = tuple[str | int, ...]
 
 
 class ExpressionInvalid(Exception):
-    """An expression that cannot be used; the text says why in the words of the service."""
+    """An invalid expression. The message uses DynamoDB's wording."""
 
 
 class Call:
@@ -50,7 +51,7 @@ Operand: TypeAlias = Call | Path | str | Value
 
 
 class Action(NamedTuple):
-    """One change of an update. ``clause`` is its keyword; REMOVE has no value."""
+    """One action of an update expression. ``clause`` is its keyword. REMOVE has no value."""
 
     clause: str
     path: Path
@@ -64,7 +65,7 @@ _END: Final = "<EOF>"
 _NAME_STARTS: Final = f"#{ascii_letters}"
 _CLAUSES: Final = ("SET", "REMOVE", "ADD", "DELETE")
 _KEYWORDS: Final = {word: word for word in (*_CLAUSES, "AND", "OR", "NOT", "IN", "BETWEEN")}
-_OR, _AND, _NOT, _COMPARISON = range(1, 5)  # The higher, the tighter an operator binds.
+_OR, _AND, _NOT, _COMPARISON = range(1, 5)  # Precedence levels. A higher level binds more tightly.
 _BINDING: Final = {
     "OR": _OR, "AND": _AND, "IN": _COMPARISON, "BETWEEN": _COMPARISON,
     "=": _COMPARISON, "<>": _COMPARISON, "<": _COMPARISON, "<=": _COMPARISON,
@@ -78,16 +79,17 @@ _IN_UPDATES: Final = ("if_not_exists", "list_append")
 
 
 class _Reader:
-    """Reads one expression, a token at a time.
+    """The base class of the recursive descent parsers for expressions.
 
-    Faults other than syntax errors are told at the end, the one that is first in ``order``.
+    Syntax errors are raised immediately. Other errors are collected in ``faults``, and ``finish``
+    raises the one whose kind comes first in ``order``.
     """
 
     order: tuple[str, ...] = ("path", "index", "parentheses", "unknown", "misused", "reserved")
 
     def __init__(self, text: str) -> None:
         self.text = text
-        # Keywords are in capitals.
+        # Keywords are converted to upper case.
         self.tokens: list[str] = [
             _KEYWORDS.get(word.upper(), word) for word in _TOKEN.findall(text)
         ]
@@ -97,35 +99,36 @@ class _Reader:
         self.at = 0
         self.operators = 0
         self.depth = 0
-        self.closed = (-1, -1)  # the places of the parentheses that were closed last
+        self.closed = (-1, -1)  # Token positions of the most recently closed pair of parentheses.
         self.faults: dict[str, str] = {}
 
     def took(self, wanted: str) -> bool:
-        """Go past a token if it is the next one, and return whether it was."""
+        """Consume the next token if it is ``expected``, and return whether it was."""
         if self.tokens[self.at] != wanted:
             return False
         self.at += 1
         return True
 
     def expect_token(self, expected: str) -> None:
-        """Go past a token. Raises ``ExpressionInvalid`` if another one is there."""
+        """Consume the next token. Raises ``ExpressionInvalid`` if it is not ``expected``."""
         if self.tokens[self.at] != expected:
             raise self.unexpected()
         self.at += 1
 
     def unexpected(self) -> ExpressionInvalid:
-        """Return the error that the next token doesn't fit."""
+        """Return a syntax error for the next token."""
         tokens = islice(_TOKEN.finditer(self.text), max(self.at - 1, 0), self.at + 2)
         around = [match.span() for match in tokens]
         near = self.text[around[0][0] : around[-1][1]]
         place = min(self.at, 1)
         token = _END
         if self.tokens[self.at] != _END:
-            token = self.text[around[place][0] : around[place][1]]  # as it was written
+            # Quote the token in its original case.
+            token = self.text[around[place][0] : around[place][1]]
         return ExpressionInvalid(f'Syntax error; token: "{token}", near: "{near}"')
 
     def finish(self) -> None:
-        """Check that the text ends here and has no other fault. Raises ``ExpressionInvalid``."""
+        """Raise ``ExpressionInvalid`` if tokens remain or an error was recorded."""
         if self.tokens[self.at] != _END:
             raise self.unexpected()
         if self.operators > OPERATORS_MAX:
@@ -137,7 +140,7 @@ class _Reader:
                 raise ExpressionInvalid(self.faults[fault])
 
     def path(self) -> Path:
-        """Return the document path that begins here."""
+        """Parse a document path."""
         parts: list[str | int] = [self._name()]
         while True:
             if self.took("."):
@@ -175,18 +178,19 @@ class _Reader:
 
 
 class _OperandReader(_Reader, ABC):
-    """Reads an expression that has values, functions and parentheses."""
+    """A parser for expressions that contain values, functions and parentheses."""
 
     functions: tuple[str, ...]
-    elsewhere: tuple[str, ...]  # functions of the other kind of expression
+    # Functions that are valid only in the other kind of expression (condition or update).
+    elsewhere: tuple[str, ...]
     kind: str
 
     @abstractmethod
     def whole(self) -> Operand:
-        """Return what may stand alone, and so in parentheses."""
+        """Parse a complete expression, such as the content of parentheses."""
 
     def placeholder(self) -> str:
-        """Return the placeholder of a value that stands here."""
+        """Parse a value placeholder."""
         token = self.tokens[self.at]
         if token[0] != ":" or token == ":":
             raise self.unexpected()
@@ -194,7 +198,7 @@ class _OperandReader(_Reader, ABC):
         return token
 
     def operand(self) -> Operand:
-        """Return the path, placeholder, function or expression in parentheses that stands here."""
+        """Parse a path, a placeholder, a function call or a parenthesized expression."""
         token = self.tokens[self.at]
         if token == "(":
             return self._grouped()
@@ -216,7 +220,7 @@ class _OperandReader(_Reader, ABC):
         return inner
 
     def enter(self) -> None:
-        """Go past a token behind which one level of the expression begins."""
+        """Consume a token that opens a nesting level, and enforce the depth limit."""
         if self.depth == DEPTH_MAX:
             raise self.unexpected()
         self.depth += 1
@@ -239,7 +243,7 @@ class _OperandReader(_Reader, ABC):
         return self.call(name, operands)
 
     def operands(self) -> tuple[Operand, ...]:
-        """Return the operands in the parentheses that begin here."""
+        """Parse a parenthesized list of operands."""
         self.expect_token("(")
         found = [self.value_of(self.operand())]
         while self.took(","):
@@ -248,12 +252,14 @@ class _OperandReader(_Reader, ABC):
         return tuple(found)
 
     def call(self, name: str, operands: tuple[Operand, ...]) -> Call:
-        """Return an operator or function, and count it."""
+        """Create a ``Call``, and count it toward the limit on operators."""
         self.operators += 1
         return Call(name, operands)
 
     def value_of(self, operand: Operand) -> Operand:
-        """Return an operand that has just been read. Refuse it if it is a condition."""
+        """Check that an operand which was just parsed is a value, not a condition,
+        and return it.
+        """
         if type(operand) is Call:
             if operand.name in _BINDING or operand.name == "NOT":
                 raise self.unexpected()
@@ -262,7 +268,7 @@ class _OperandReader(_Reader, ABC):
         return operand
 
     def misused(self, function: str) -> None:
-        """Note that a condition stands where a value is needed, or the other way round."""
+        """Record that a function is used as a value but is a condition, or vice versa."""
         text = "The function is not allowed to be used this way in an expression; function: "
         self.faults.setdefault("misused", text + function)
 
@@ -279,7 +285,7 @@ class _ConditionReader(_OperandReader):
 
     @override
     def whole(self, binding: int = _OR) -> Operand:
-        """Return the expression that begins here; its operators bind at least as tightly."""
+        """Parse an expression whose operators have at least the precedence ``binding``."""
         if self.tokens[self.at] == "NOT":
             self.enter()
             left: Operand = self.call("NOT", (self.condition_of(self.whole(_NOT)),))
@@ -295,14 +301,14 @@ class _ConditionReader(_OperandReader):
             self.at += 1
             right = self.condition_of(self.whole(found + 1))
             if type(left) is Call and left.name == operator:
-                # Long chains don't become deep trees.
+                # Flatten chains of the same operator, so that they do not become deep trees.
                 left = self.call(operator, (*left.operands, right))
             else:
                 left = self.call(operator, (left, right))
         return left
 
     def _compared(self, left: Operand, operator: str) -> tuple[Operand, ...]:
-        """Return the operands of a comparison, whose operator stands here."""
+        """Consume a comparison operator, parse its right side, and return all its operands."""
         self.at += 1
         if operator == "IN":
             return (left, *self.operands())
@@ -313,7 +319,9 @@ class _ConditionReader(_OperandReader):
         return (left, low, self.value_of(self.operand()))
 
     def condition_of(self, operand: Operand) -> Operand:
-        """Return a condition that has just been read. Refuse it if it is a value."""
+        """Check that an operand which was just parsed is a condition, not a value,
+        and return it.
+        """
         if type(operand) is not Call:
             raise self.unexpected()
         if operand.name == "size":
@@ -355,7 +363,7 @@ class _UpdateReader(_OperandReader):
 
     @override
     def whole(self) -> Operand:
-        """Return the value that stands here: one operand, or the sum or difference of two."""
+        """Parse the value of a SET action: one operand, or the sum or difference of two."""
         left = self.value_of(self.operand())
         operator = self.tokens[self.at]
         if operator not in ("+", "-"):
@@ -374,7 +382,7 @@ class _ProjectionReader(_Reader):
 
 
 def _kept(read: Callable[[str], Syntax]) -> Callable[[str], Syntax]:
-    """Return a function that remembers what it has read: applications repeat a few short texts."""
+    """Wrap a parser with a size check and a cache. Applications repeat a few short expressions."""
     remembered = lru_cache(KEPT)(read)
 
     def remembering(text: str) -> Syntax:

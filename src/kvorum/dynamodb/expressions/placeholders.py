@@ -1,4 +1,4 @@
-"""Placeholders: what ``#name`` and ``:value`` stand for in the expressions of one request."""
+"""Resolves the placeholders ``#name`` and ``:value`` in the expressions of a request."""
 
 import re
 from collections.abc import Iterable, Mapping
@@ -11,9 +11,9 @@ from kvorum.dynamodb.schema.attribute_values import Value, check_name, checked, 
 _NAME: Final = re.compile(r"#[A-Za-z0-9_]+")
 _VALUE: Final = re.compile(r":[A-Za-z0-9_]+")
 PLACEHOLDER_BYTES_MAX: Final = 255
-VALUES_BYTES_MAX: Final = 2 << 20  # of all values together
+VALUES_BYTES_MAX: Final = 2 << 20  # Limit on the total size of ExpressionAttributeValues.
 
-# How many operands the functions take.
+# The number of operands of each function.
 _COUNTS: Final = {
     "attribute_exists": 1, "attribute_not_exists": 1, "size": 1, "attribute_type": 2,
     "begins_with": 2, "contains": 2, "if_not_exists": 2, "list_append": 2,
@@ -22,7 +22,7 @@ _OF_PATHS: Final = ("attribute_exists", "attribute_not_exists", "attribute_type"
 
 
 class Places:
-    """The names and values of one request, and which of them its expressions have used."""
+    """The placeholders of one request. Tracks which of them its expressions have used."""
 
     __slots__ = ("names", "nested", "unused_names", "unused_values", "values")
 
@@ -31,10 +31,11 @@ class Places:
         self.values = values or {}
         self.unused_names = dict.fromkeys(self.names)
         self.unused_values = dict.fromkeys(self.values)
-        self.nested: set[str] = set()  # attributes of which the expressions name parts
+        # Top-level attributes into which some expression has a nested path.
+        self.nested: set[str] = set()
 
     def path(self, path: Path) -> Path:
-        """Return a path with names in place of placeholders. Raises ``ExpressionInvalid``."""
+        """Substitute the name placeholders in a path. Raises ``ExpressionInvalid``."""
         if any(type(part) is str and part[0] == "#" for part in path):
             path = tuple(
                 self._name(part) if type(part) is str and part[0] == "#" else part for part in path
@@ -54,9 +55,10 @@ class Places:
         return name
 
     def operand(self, operand: Operand, calls: list[Call]) -> Operand:
-        """Return an operand with names and values in place of placeholders.
+        """Substitute all placeholders in an operand.
 
-        Operators and functions in it are added to ``calls``. Raises ``ExpressionInvalid``.
+        The operand's operators and functions are appended to ``calls``. Raises
+        ``ExpressionInvalid``.
         """
         if isinstance(operand, tuple):
             return self.path(operand)
@@ -78,7 +80,7 @@ class Places:
         return operand
 
     def check_all_used(self) -> None:
-        """Refuse the request if no expression has used one of its placeholders."""
+        """Reject the request if it defines a placeholder that no expression uses."""
         for kind, unused in (("Names", self.unused_names), ("Values", self.unused_values)):
             if unused:
                 raise malformed(
@@ -88,7 +90,7 @@ class Places:
 
 
 def check_places(names: dict[str, str] | None, values: dict[str, Value] | None) -> None:
-    """Check the names and values that a client has sent, and bring the values into normal form."""
+    """Validate the placeholders of a request, and normalize their values in place."""
     if names is not None:
         _check_placeholders("ExpressionAttributeNames", names, _NAME)
         for placeholder, name in names.items():
@@ -129,14 +131,15 @@ def _check_placeholders(parameter: str, given: Iterable[str], form: re.Pattern[s
 def check_parameters(
     request: Mapping[str, Any], expressions: Iterable[str], others: Iterable[str]
 ) -> None:
-    """Refuse expressions beside the older parameters, and placeholders without expressions.
+    """Reject expressions mixed with legacy parameters, and placeholders without expressions.
 
-    ``expressions`` and ``others`` name the parameters of both kinds that the operation has.
+    ``expressions`` and ``others`` are the names of the operation's expression parameters and legacy
+    parameters.
     """
     given = [name for name in expressions if request.get(name) is not None]
     older = [name for name in others if request.get(name) is not None]
     if "KeyConditions" in older and "KeyConditionExpression" not in given:
-        older.remove("KeyConditions")  # A FilterExpression may stand beside them.
+        older.remove("KeyConditions")  # KeyConditions may be combined with a FilterExpression.
     if given and older:
         raise malformed(
             "Can not use both expression and non-expression parameters in the same request:"
@@ -150,12 +153,13 @@ def check_parameters(
         missing = f": {' and '.join(with_values)} {'are' if len(with_values) > 1 else 'is'} null"
         raise malformed(
             "ExpressionAttributeValues can only be specified when using expressions"
-            f"{missing if 'ProjectionExpression' in expressions else ''}"  # in reads
+            # DynamoDB adds this detail only for reads.
+            f"{missing if 'ProjectionExpression' in expressions else ''}"
         )
 
 
 def check_counts(calls: Iterable[Call]) -> None:
-    """Refuse functions with too few or too many operands. Raises ``ExpressionInvalid``."""
+    """Raise ``ExpressionInvalid`` if a function has the wrong number or kind of operands."""
     for call in calls:
         if len(call.operands) != _COUNTS.get(call.name, len(call.operands)):
             raise ExpressionInvalid(
@@ -170,7 +174,7 @@ def check_counts(calls: Iterable[Call]) -> None:
 
 
 def wrong_type(function: str, kind: str) -> ExpressionInvalid:
-    """Return the error that an operator or function doesn't take a value of this type."""
+    """Return the error for an operand of a type that an operator or function does not accept."""
     return ExpressionInvalid(
         "Incorrect operand type for operator or function; operator or function:"
         f" {function}, operand type: {kind}"
@@ -178,5 +182,5 @@ def wrong_type(function: str, kind: str) -> ExpressionInvalid:
 
 
 def invalid_expression(parameter: str, error: ExpressionInvalid) -> Failure:
-    """Return the answer to a request with a wrong expression in this parameter."""
+    """Return the API error for an invalid expression in the named parameter."""
     return malformed(f"Invalid {parameter}: {error}")

@@ -1,6 +1,7 @@
-"""Words that may not be names of attributes in an expression, in any case.
+"""DynamoDB's reserved words, which expressions may not use as attribute names.
 
-A placeholder such as ``#name`` may stand for them.
+The comparison is case-insensitive. To refer to such an attribute, use a placeholder such as
+``#name``.
 """
 
 from typing import Final

@@ -1,8 +1,8 @@
-"""Changes of an item: what an UpdateExpression does, and the actions behind it.
+"""Validates an UpdateExpression and applies it to an item.
 
-All values are taken from the item as it was. Then the actions take place: first those that write,
-in the order of their paths, so that elements beyond the end of a list are added in order. Elements
-that are removed leave their lists last, so that no index moves before.
+All operands are evaluated against the item as it was before the update. The actions that write are
+then applied in the order of their paths, so that elements beyond the end of a list are appended in
+order. List elements are removed last, so that removals do not shift the indexes of other actions.
 """
 
 from operator import itemgetter
@@ -40,7 +40,7 @@ WRONG_OPERAND: Final = "An operand in the update expression has an incorrect dat
 
 
 class Change(NamedTuple):
-    """One action of an update, whose names and values are known. REMOVE has no operand."""
+    """One action of an update, with its placeholders resolved. REMOVE has no operand."""
 
     clause: str
     path: Path
@@ -50,19 +50,21 @@ class Change(NamedTuple):
 class Update:
     """The changes that a request makes to an item.
 
-    ``mismatch`` is the error if ADD or DELETE meets a value of another type.
+    ``mismatch`` is the error message to use if ADD or DELETE finds a value of a different type.
     """
 
     __slots__ = ("changes", "mismatch", "parts", "touched")
 
     def __init__(self, changes: list[Change], mismatch: str = WRONG_OPERAND) -> None:
         self.changes = changes
-        self.parts = 1 + len(changes)  # No more values go into an item, with all old ones as one.
+        # Upper bound on the number of values that make up the updated item, counting the old item
+        # as one value.
+        self.parts = 1 + len(changes)
         self.mismatch = mismatch
         self.touched = Projection(change.path for change in changes)
 
     def known_values(self) -> Item:
-        """Return attributes whose type is known without the item, with a value of that type."""
+        """Return a sample value for each attribute whose new type does not depend on the item."""
         known: Item = {}
         for change in self.changes:
             operand = change.operand
@@ -73,20 +75,20 @@ class Update:
         return known
 
     def old_parts(self, item: Item) -> Item:
-        """Return what UPDATED_OLD shows of the item as it was."""
+        """Return the parts of the old item that UPDATED_OLD returns."""
         return self.touched.of(item)
 
     def new_parts(self, item: Item) -> Item:
-        """Return what UPDATED_NEW shows of the changed item.
+        """Return the parts of the updated item that UPDATED_NEW returns.
 
-        That may be an element which has moved to the place of a removed one.
+        They may include a list element that has moved to the index of a removed element.
         """
         return self.touched.of(item)
 
     def apply(self, item: Item, size: int = ITEM_BYTES_MAX) -> Item:
-        """Return the changed item; the given one stays as it is. Raises ``Failure``.
+        """Return the updated item without modifying ``item``. Raises ``Failure``.
 
-        ``size`` is that of JSON which has both the item and all new values.
+        ``size`` is the length of JSON that contains both the item and all new values.
         """
         written: list[tuple[Path, Value]] = []
         removed = []
@@ -103,7 +105,8 @@ class Update:
             _write(changed, path, value)
         _remove(changed, removed)
         result: Item = changed["M"]
-        # A few words may ask for many copies of a large value, so its size comes first.
+        # A short expression can create many copies of a large value, so check the size before
+        # anything traverses the whole result.
         most = size * self.parts
         if most > ITEM_BYTES_MAX:
             calls = [each.operand for each in self.changes if isinstance(each.operand, Call)]
@@ -116,7 +119,7 @@ class Update:
         return result
 
     def _combined(self, clause: str, present: Value | None, value: Value) -> Value | None:
-        """Return an attribute after ADD or DELETE; None if nothing is left of it."""
+        """Return an attribute's value after ADD or DELETE, or None if the attribute is removed."""
         if present is None:
             return value if clause == "ADD" else None
         kind = type_of(value)
@@ -134,7 +137,7 @@ class Update:
 
 
 def _value(operand: Operand, item: Item) -> Value:
-    """Return what an operand stands for in an item. Raises ``Failure``."""
+    """Evaluate an operand against an item. Raises ``Failure``."""
     if isinstance(operand, dict):
         return operand
     if isinstance(operand, tuple):
@@ -162,7 +165,7 @@ def _value(operand: Operand, item: Item) -> Value:
 
 
 def _has_large_value(call: Call) -> bool:
-    """Return whether an operand has a value that no item can have, needed or not."""
+    """Return whether any constant operand, even an unused one, exceeds the item size limit."""
     return any(
         _has_large_value(each)
         if isinstance(each, Call)
@@ -172,7 +175,7 @@ def _has_large_value(call: Call) -> bool:
 
 
 def _copied(value: Value, tree: Tree) -> Value:
-    """Return a value whose parts along the paths of a tree are copies, which may be changed."""
+    """Copy a value along the paths in ``tree``, so that those parts can be modified."""
     parts: Any
     if "M" in value:
         parts = dict(value["M"])
@@ -189,7 +192,7 @@ def _copied(value: Value, tree: Tree) -> Value:
 
 
 def _container(item: Value, path: Path) -> Any:
-    """Return the map or list that the last part of a path is in. Raises ``Failure``."""
+    """Return the map or list that contains the last element of a path. Raises ``Failure``."""
     value: Value | None = item
     for part in path[:-1]:
         value = None if value is None else member(value, part)
@@ -208,7 +211,7 @@ def _write(item: Value, path: Path, value: Value) -> None:
 
 
 def _remove(item: Value, paths: list[Path]) -> None:
-    """Remove what stands at these paths. Elements leave each list in one go: it may be long."""
+    """Remove the values at these paths. Each list is compacted only once, as it may be long."""
     lists: dict[Path, list[Value | None]] = {}
     for path in paths:
         parts, last = _container(item, path), path[-1]
@@ -226,7 +229,7 @@ def _too_large() -> Failure:
 
 
 def parse_update(text: str, places: Places) -> Update:
-    """Return what an UpdateExpression does. Raises ``Failure``."""
+    """Parse and validate an UpdateExpression. Raises ``Failure``."""
     calls: list[Call] = []
     try:
         update = Update(

@@ -1,8 +1,9 @@
-"""BatchGetItem and BatchWriteItem: single operations without conditions, many at a time.
+"""BatchGetItem and BatchWriteItem, which run many unconditional reads or writes.
 
-A batch that is wrong anywhere is refused whole. What the node cannot do at the moment comes back as
-unprocessed, and SDKs send it again at once. So a batch that comes too early as a whole is refused,
-for which they pause.
+If any part of a batch is invalid, the whole batch is rejected. Operations that the node cannot
+perform at the moment are returned as unprocessed, and SDKs resend those immediately. If throttling
+leaves the entire batch unprocessed, the batch therefore fails with an error, which makes SDKs back
+off.
 """
 
 from collections.abc import Iterable
@@ -43,15 +44,17 @@ from kvorum.model.users import AccessLevel
 GETS_MAX: Final = 100
 WRITES_MAX: Final = 25
 ANSWER_BYTES_MAX: Final = 16 << 20
-WRITTEN_AT_ONCE: Final = 1 << 20  # bytes
-AT_ONCE: Final = 25  # keys, so that little is read in vain when the answer is full
+WRITTEN_AT_ONCE: Final = 1 << 20  # The total size in bytes of the writes that are sent together.
+# The number of keys that are read together. It is small, so that few reads are wasted when the
+# response is full.
+AT_ONCE: Final = 25
 DUPLICATES: Final = "Provided list of item keys contains duplicates"
 
 
 class _Get(NamedTuple):
-    """One key of a batch."""
+    """The read of one key in a batch."""
 
-    table: str  # as the request names it
+    table: str  # The table's name or ARN, as written in the request.
     key: Item
     question: NodeRequest
     projection: Projection | None
@@ -59,7 +62,7 @@ class _Get(NamedTuple):
 
 
 def batch_get_item(call: ApiCall) -> Steps[bytes]:
-    """BatchGetItem."""
+    """Handle BatchGetItem."""
     body = call.body
     request, checked = yield from call.compute(body, partial(_checked_gets, body))
     gets: list[_Get] = []
@@ -72,7 +75,8 @@ def batch_get_item(call: ApiCall) -> Steps[bytes]:
     size = 0
     for start in range(0, len(gets), AT_ONCE):
         some = gets[start : start + AT_ONCE]
-        answers: list[Any] = [Failure("", "")] * len(some)  # They would bring too much.
+        # If the response is already full, these keys are returned as unprocessed.
+        answers: list[Any] = [Failure("", "")] * len(some)
         if size < ANSWER_BYTES_MAX:
             answers = yield from call.try_send_all([get.question for get in some])
             values = [None if isinstance(each, Failure) else each for each in answers]
@@ -84,7 +88,7 @@ def batch_get_item(call: ApiCall) -> Steps[bytes]:
         for get, answer in zip(some, answers, strict=True):
             name = get.table
             if not isinstance(answer, Failure) and size + len(answer or b"") > ANSWER_BYTES_MAX:
-                size = ANSWER_BYTES_MAX  # so that no more are asked for
+                size = ANSWER_BYTES_MAX  # Mark the response as full, so that no more keys are read.
                 answer = Failure("", "")
             if isinstance(answer, Failure):
                 missed.setdefault(name, []).append(get.key)
@@ -108,14 +112,14 @@ def batch_get_item(call: ApiCall) -> Steps[bytes]:
 
 
 def _check_some_done(failures: list[Failure], count: int) -> None:
-    """Refuse a batch of ``count`` parts if none was done, and a limit is the reason."""
+    """Raise a throttling error if all ``count`` operations failed and any was throttled."""
     early = [each for each in failures if each.name == "ThrottlingException"]
     if early and len(failures) == count:
         raise Failure("ProvisionedThroughputExceededException", early[0].message)
 
 
 def _parts_of(found: dict[str, list[msgspec.Raw]], others: dict[str, Any]) -> list[bytes]:
-    """Return a long answer in parts: items, and what stands between them."""
+    """Return a large response as a list of fragments: the items and the JSON between them."""
     parts = [b'{"Responses":{']
     for name, items in found.items():
         parts.append(encode(name) + b":[")
@@ -148,7 +152,7 @@ def _checked_gets(body: bytes) -> tuple[BatchGetItem, dict[str, Wanted]]:
 def _gets_of(
     call: ApiCall, name: str, wanted: KeysAndAttributes, checked: Wanted
 ) -> Steps[list[_Get]]:
-    """Return the gets that are wanted of one table."""
+    """Return the reads that the batch requests from one table."""
     projection, nested = checked
     table = yield from call.api.catalog.find(call, name, AccessLevel.READ)
     places = [table.schema.key_of(key) for key in wanted.keys]
@@ -161,7 +165,7 @@ def _gets_of(
 
 
 def _check_together(wanted: Iterable[KeysAndAttributes]) -> None:
-    """Refuse expressions for one table beside older parameters for another one."""
+    """Reject a batch that uses expressions for one table and legacy parameters for another."""
     merged = KeysAndAttributes(keys=[])
     for each in wanted:
         merged.projection_expression = merged.projection_expression or each.projection_expression
@@ -170,7 +174,7 @@ def _check_together(wanted: Iterable[KeysAndAttributes]) -> None:
 
 
 def batch_write_item(call: ApiCall) -> Steps[bytes]:
-    """BatchWriteItem."""
+    """Handle BatchWriteItem."""
     body = call.body
     request = yield from call.compute(body, partial(_checked_writes, body))
     totals = CapacityTotals(
@@ -207,7 +211,7 @@ def batch_write_item(call: ApiCall) -> Steps[bytes]:
             totals.add(name, answer)
     answer = encode({"UnprocessedItems": unprocessed} | totals.response_members())
 
-    def forget() -> None:  # Freeing a million values takes long, too.
+    def forget() -> None:  # Freeing a million values is also slow enough to block the event loop.
         for held in (unprocessed, ordered, request.request_items):
             held.clear()
         while asked:
@@ -218,9 +222,10 @@ def batch_write_item(call: ApiCall) -> Steps[bytes]:
 
 
 def _next_writes(writes: list[ItemWrite]) -> list[ItemWrite]:
-    """Return the first writes, as many as may go at once.
+    """Return the leading writes that may be sent together.
 
-    Large ones would hold each other up until all of them run out of time, again and again.
+    If many large writes were sent together, they would delay each other until all timed out, and so
+    would every retry.
     """
     size = 0
     for number, write in enumerate(writes):
@@ -254,14 +259,15 @@ def _check_write(write: WriteRequest, size: int) -> None:
 
 
 def _order(table: DynamoTable, write: WriteRequest, options: dict[str, Any]) -> ItemWrite:
-    """Return what the leader of an item is to do."""
+    """Convert one write of a batch to the request for the item's Raft leader."""
     if write.delete_request is not None:
         delete = DeleteItem(table_name=table.name, key=write.delete_request.key, **options)
         return write_of(table, delete)
     assert write.put_request is not None
     item = write.put_request.item
     if any(kind not in item.get(name, {}) for name, kind in table.schema.attributes):
-        raise invalid(MISMATCH)  # Single writes tell which key is missing or wrong.
+        # Unlike PutItem, BatchWriteItem does not report which key attribute is missing or wrong.
+        raise invalid(MISMATCH)
     return write_of(table, PutItem(table_name=table.name, item=item, **options))
 
 

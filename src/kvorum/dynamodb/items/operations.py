@@ -1,4 +1,8 @@
-"""Operations on single items: the node that is asked checks them, and the leader does them."""
+"""GetItem, PutItem, UpdateItem and DeleteItem.
+
+The node that receives a request validates it, and the Raft leader of the item's partition executes
+it.
+"""
 
 from collections.abc import Callable, Collection
 from functools import cache, partial
@@ -39,7 +43,8 @@ OPTIONS: Final = (
     "condition_expression", "expected", "conditional_operator", "return_values",
     "return_consumed_capacity", "return_item_collection_metrics",
 )  # fmt: skip
-# Which attributes a read wants, None for all, and of which it names parts.
+# The projection of a read (None for all attributes), and the attributes into which it has nested
+# paths.
 Wanted: TypeAlias = tuple[Projection | None, Collection[str]]
 _options_of: Final = attrgetter(*OPTIONS)
 PLACEHOLDERS: Final = ("ExpressionAttributeNames", "ExpressionAttributeValues")
@@ -49,14 +54,14 @@ PLACEHOLDERS: Final = ("ExpressionAttributeNames", "ExpressionAttributeValues")
 def _members(
     kind: type[Shape], names: tuple[str, ...]
 ) -> tuple[list[str], Callable[[Shape], tuple[Any, ...]]]:
-    """Return which of these members a request has, and a function that returns what they are."""
+    """Return those of ``names`` that a request type has, and a getter for their values."""
     fields = dict(zip(kind.__struct_encode_fields__, kind.__struct_fields__, strict=True))
     there = [name for name in names if name in fields]
     return there, attrgetter(*[fields[name] for name in there])
 
 
 def check_kinds(request: Shape, expressions: tuple[str, ...], others: tuple[str, ...]) -> None:
-    """Refuse expressions beside older parameters, and placeholders without expressions."""
+    """Reject expressions mixed with legacy parameters, and placeholders without expressions."""
     names, members_of = _members(type(request), expressions + others + PLACEHOLDERS)
     members = members_of(request)
     if members.count(None) < len(members):
@@ -64,14 +69,14 @@ def check_kinds(request: Shape, expressions: tuple[str, ...], others: tuple[str,
 
 
 def places_of(names: dict[str, str] | None, values: Item | None) -> Places:
-    """Return the placeholders of a request. Raises ``Failure`` for one that cannot be."""
+    """Validate and return the placeholders of a request. Raises ``Failure``."""
     if names is not None or values is not None:
         check_places(names, values)
     return Places(names, values)
 
 
 def projection_of(request: Projected, places: Places) -> Projection | None:
-    """Return which attributes a read wants; None for all. Raises ``Failure``."""
+    """Return the projection of a read, or None for all attributes. Raises ``Failure``."""
     if request.projection_expression is not None:
         return parse_projection(request.projection_expression, places)
     if request.attributes_to_get is not None:
@@ -80,7 +85,7 @@ def projection_of(request: Projected, places: Places) -> Projection | None:
 
 
 def get_item(call: ApiCall) -> Steps[bytes]:
-    """GetItem."""
+    """Handle GetItem."""
     body = call.body
     request, (projection, nested) = yield from call.compute(body, partial(_checked_get, body))
     table = yield from call.api.catalog.find(call, request.table_name, AccessLevel.READ)
@@ -107,7 +112,7 @@ def _checked_get(body: bytes) -> tuple[request_types.GetItem, Wanted]:
 
 
 def check_read(request: Projected, keys: list[Item]) -> Wanted:
-    """Check all of a read that does not depend on its table; return what it wants to see."""
+    """Validate a read as far as possible without its table, and return its projection."""
     check_kinds(request, ("ProjectionExpression",), ("AttributesToGet",))
     for key in keys:
         checked_item(key)
@@ -122,7 +127,7 @@ def check_read(request: Projected, keys: list[Item]) -> Wanted:
 def read_item(
     call: ApiCall, stored: bytes | None, projection: Projection | None, is_counted: bool
 ) -> Steps[tuple[msgspec.Raw | None, int]]:
-    """Return what a read shows of a stored item, and its size if that counts."""
+    """Return the projected JSON of a stored item, and the item's size if ``is_counted``."""
     if stored is None:
         return None, 0
     if projection is None and not is_counted:
@@ -138,17 +143,17 @@ def read_item(
 
 
 def put_item(call: ApiCall) -> Steps[bytes]:
-    """PutItem."""
+    """Handle PutItem."""
     return _write_counted(call, request_types.PutItem)
 
 
 def delete_item(call: ApiCall) -> Steps[bytes]:
-    """DeleteItem."""
+    """Handle DeleteItem."""
     return _write_counted(call, request_types.DeleteItem)
 
 
 def update_item(call: ApiCall) -> Steps[bytes]:
-    """UpdateItem."""
+    """Handle UpdateItem."""
     return _write_counted(call, request_types.UpdateItem)
 
 
@@ -160,7 +165,7 @@ def _write_counted(call: ApiCall, kind: type[request_types.Write]) -> Steps[byte
 
 
 def write_item(call: ApiCall, kind: type[request_types.Write]) -> Steps[bytes]:
-    """Carry out the write that the body of a call stands for."""
+    """Decode the call's body as a write request of type ``kind``, and execute it."""
     body = call.body
     request, meaning = yield from call.compute(body, partial(_checked, kind, body))
     table = yield from call.api.catalog.find(call, request.table_name, AccessLevel.WRITE)
@@ -174,16 +179,17 @@ def _checked(kind: type[request_types.Write], body: bytes) -> tuple[request_type
 
 
 class Meaning(NamedTuple):
-    """The parts of a write's expressions that depend on the keys of its table."""
+    """The parts of a write's expressions that must still be checked against the table's keys."""
 
     update: Update | None = None
-    nested: Collection[str] = ()  # attributes of which they name parts
+    # Top-level attributes into which the expressions have nested paths.
+    nested: Collection[str] = ()
 
 
 def check_write(request: request_types.Write, size: int) -> Meaning:
-    """Check all of a write that does not depend on its table; return what does.
+    """Validate a write as far as possible without its table, and return what remains to check.
 
-    ``size`` is that of the request, in bytes.
+    ``size`` is the size of the request in bytes.
     """
     if isinstance(request, request_types.UpdateItem):
         check_kinds(
@@ -218,7 +224,7 @@ def check_write(request: request_types.Write, size: int) -> Meaning:
 def write_of(
     table: DynamoTable, request: request_types.Write, meaning: Meaning | None = None
 ) -> ItemWrite:
-    """Return what the leader of the item is to do. Raises ``Failure`` for a wrong key."""
+    """Build the request for the item's Raft leader. Raises ``Failure`` for an invalid key."""
     update, nested = meaning or Meaning()
     if isinstance(request, request_types.PutItem):
         item = request.item
@@ -249,6 +255,10 @@ def _check_returned(request: request_types.Write) -> None:
 
 
 def check_size(item: Item, most: int) -> None:
-    """Refuse an item that is too large. ``most`` is the size of JSON that has it, which is more."""
+    """Reject an item that is too large.
+
+    ``json_size`` is the size of JSON that contains the item. It is an upper bound, so small items
+    need not be measured.
+    """
     if most > ITEM_BYTES_MAX and size_of(item, ITEM_BYTES_MAX) > ITEM_BYTES_MAX:
         raise invalid("Item size has exceeded the maximum allowed size")

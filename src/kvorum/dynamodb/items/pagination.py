@@ -1,4 +1,4 @@
-"""Starting keys: where a page of a Query or Scan goes on, as the last one has told."""
+"""Validates ExclusiveStartKey, the key after which a Query or Scan continues."""
 
 from typing import Final
 
@@ -13,11 +13,12 @@ START_INVALID: Final = "The provided starting key is invalid"
 
 
 def checked_start(start: Item) -> Item:
-    """Return a starting key in normal form. Raises ``Failure`` if it has no such values."""
+    """Normalize a starting key. Raises ``Failure`` if one of its values is invalid."""
     try:
         return checked_item(start)
     except Failure as failure:
-        if failure.message.startswith("Supplied AttributeValue"):  # with no type, or several
+        # The value has no type, or more than one.
+        if failure.message.startswith("Supplied AttributeValue"):
             raise invalid(f"{START_INVALID}: {failure.message}") from None
         raise
 
@@ -25,7 +26,7 @@ def checked_start(start: Item) -> Item:
 def place_of_start(
     table: DynamoTable, index: SecondaryIndex | None, start: Item, is_scan: bool = False
 ) -> StorageKey:
-    """Return where the last item of another page stands. Raises ``Failure``."""
+    """Return the storage key that a starting key refers to. Raises ``Failure``."""
     schema = table.schema if index is None else index.schema
     is_plain_scan = is_scan and index is None
     if len(start) != len(dict.fromkeys(table.schema.names + schema.names)):
@@ -50,7 +51,7 @@ def place_of_start(
 
 
 def check_start(start: Item, schema: KeySchema, condition: KeyCondition) -> None:
-    """Refuse a starting key that a Query with these conditions does not come to."""
+    """Reject a starting key that lies outside the range of a Query's key conditions."""
     hashes = schema.names[: len(schema.hashes)]
     if not condition.holds(start, schema.names[len(hashes) :]):
         raise invalid("The provided starting key does not match the range key predicate")

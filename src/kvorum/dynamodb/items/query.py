@@ -1,4 +1,4 @@
-"""Query and Scan: pages of items in the order of their keys, or of the ring."""
+"""Query and Scan, which return pages of items in sort key order or in ring order."""
 
 from collections.abc import Iterable
 from functools import partial
@@ -53,12 +53,14 @@ from kvorum.model.users import AccessLevel
 from kvorum.protocol.requests.range_chunks import end_of_key
 
 PAGE_BYTES_MAX: Final = 1 << 20
-CALLS_AT_ONCE: Final = 2  # operators and functions that take as long as to decode an item
-ITEMS_AT_ONCE: Final = 16  # to which entries of an index lead
+# Evaluating this many operators or functions takes about as long as decoding an item.
+CALLS_AT_ONCE: Final = 2
+# The number of items that are fetched together when reading through an index.
+ITEMS_AT_ONCE: Final = 16
 
 
 class _Reader:
-    """One page as it grows: what a Query or Scan has looked at, and what it returns of that."""
+    """Builds one page of a Query or Scan from the items that are evaluated."""
 
     __slots__ = (
         "count", "fetched", "fetches", "filter", "found", "index", "is_full", "keys", "last",
@@ -77,17 +79,24 @@ class _Reader:
         self.table = table
         self.index = index
         self.filter = condition
-        self.keys: KeyCondition | None = None  # if there may be items that do not meet it
+        # Set if the range that is read may contain items that do not meet the key condition.
+        self.keys: KeyCondition | None = None
         self.projection = projection
-        self.limit = request.limit or 0  # 0: as many as the page takes
-        self.found: list[msgspec.Raw] = []  # JSON, so that large pages are quick to answer
+        # 0 means that only the page size limits the number of items.
+        self.limit = request.limit or 0
+        # The items to return. They are already encoded, so that a large response is quick to build.
+        self.found: list[msgspec.Raw] = []
         self.count = 0
         self.looked_at = 0
-        self.size = 0  # of what the table or index has of the items looked at
-        self.read = 0  # bytes, with what was fetched from the table for an index
-        self.fetched = 0.0  # units for that
+        # Total size of the evaluated items, counting only the attributes that the table or index
+        # holds.
+        self.size = 0
+        # Bytes that count toward the page size, including items fetched from the table for an
+        # index.
+        self.read = 0
+        self.fetched = 0.0  # Capacity units consumed by fetching items from the table for an index.
         self.fetches = _fetches(request, index, condition, projection)
-        self.last: Item | None = None  # the last one of them
+        self.last: Item | None = None  # The last evaluated item.
         self.is_full = False
 
     @property
@@ -96,7 +105,7 @@ class _Reader:
         return min(ITEMS_AT_ONCE, self.limit - self.looked_at) if self.limit else ITEMS_AT_ONCE
 
     def read_items(self, values: Iterable[bytes]) -> bool:
-        """Look at items until the page is full; return whether it is."""
+        """Evaluate items until the page is full, and return whether it is full."""
         own = None if self.index is None else self.index.attributes
         for value in values:
             item = decode_item(value)
@@ -113,7 +122,8 @@ class _Reader:
             if self.fetches:
                 size = size_of(item)
                 self.fetched += read_units(size, self.request.consistent_read)
-                self.read += -(-size // READ_BYTES) * READ_BYTES  # as the service counts these
+                # DynamoDB rounds fetched items up to whole read units.
+                self.read += -(-size // READ_BYTES) * READ_BYTES
             if self.filter is None or self.filter.holds(item):
                 self.count += 1
                 if self.request.select != "COUNT":
@@ -124,7 +134,9 @@ class _Reader:
         return self.is_full
 
     def _shown(self, value: bytes, item: Item, entry: Item) -> msgspec.Raw:
-        """Return what the page has of an item, of which the index has an entry."""
+        """Return the JSON to include for an item. ``entry`` holds its projected
+        index attributes.
+        """
         if self.projection is not None:
             return msgspec.Raw(encode(self.projection.of(item)))
         if entry is item or self.request.select == "ALL_ATTRIBUTES":
@@ -132,7 +144,7 @@ class _Reader:
         return msgspec.Raw(encode(entry))
 
     def answer(self) -> bytes:
-        """Return the answer, with the key to go on from if there may be more."""
+        """Return the response, with LastEvaluatedKey if more items may follow."""
         table, index = self.table, self.index
         answer: dict[str, Any] = {"Count": self.count, "ScannedCount": self.looked_at}
         if self.request.select != "COUNT":
@@ -158,7 +170,7 @@ def _fetches(
     condition: Condition | None,
     projection: Projection | None,
 ) -> bool:
-    """Return whether a request wants what a local index lacks, so that its table is read, too."""
+    """Return whether a request needs attributes that its local index does not project."""
     if index is None or index.attributes is None or index.is_global:
         return False
     names = [name for part in (condition, projection) if part for name in part.attributes]
@@ -166,7 +178,7 @@ def _fetches(
 
 
 def _check_select(request: Page, projection: Projection | None) -> None:
-    """Refuse a Select that does not fit the other parameters."""
+    """Reject a Select value that conflicts with the other parameters."""
     select = request.select
     if select == "ALL_PROJECTED_ATTRIBUTES" and request.index_name is None:
         raise malformed(
@@ -198,7 +210,7 @@ def _filter_of(
 
 
 def _index_of(call: ApiCall, request: Page, table: DynamoTable) -> Steps[SecondaryIndex | None]:
-    """Return the index that a request names, if it can be read that way. Raises ``Failure``."""
+    """Return the index that a request names, if any. Raises ``Failure`` if it cannot be read."""
     if request.index_name is None:
         return None
     index = yield from index_of(call, table, request.index_name)
@@ -213,7 +225,7 @@ def _check_projected(
     wanted: Condition | None,
     projection: Projection | None,
 ) -> None:
-    """Refuse what a global index does not have."""
+    """Reject a request for attributes that its global index does not project."""
     if index is None or not index.is_global or index.attributes is None:
         return
     if request.select == "ALL_ATTRIBUTES":
@@ -235,10 +247,10 @@ def _check_projected(
 def _take(
     call: ApiCall, page: _Reader, read: LeaderScanResult, partition_key: bytes = b""
 ) -> Steps[bool]:
-    """Have a page look at the items of a slice; return whether it is full.
+    """Add the items of a scan result to a page, and return whether the page is full.
 
-    An index leads to its items by entries. Claims that were left behind are released where the
-    partition key is known.
+    For an index, the result holds index entries, and their items are fetched from the table. If
+    ``partition_key`` is given, abandoned claims on stale entries are released.
     """
     table, index = page.table, page.index
     if index is None:
@@ -273,7 +285,7 @@ def _take(
 
 
 def _keys_of(call: ApiCall, index: SecondaryIndex, values: list[bytes | None]) -> Steps[list[Item]]:
-    """Return what stored items have of an index's keys."""
+    """Return the index key attributes of each stored item."""
     names = index.schema.names
 
     def decoded() -> list[Item]:
@@ -293,7 +305,7 @@ def _look_at(call: ApiCall, page: _Reader, values: list[bytes | None]) -> Steps[
 
 
 class _Checked(NamedTuple):
-    """The parts of a Query or Scan that do not depend on its table."""
+    """The parts of a Query or Scan that can be validated without its table."""
 
     start: Item | None
     places: Places
@@ -303,7 +315,7 @@ class _Checked(NamedTuple):
 
 
 def query(call: ApiCall) -> Steps[bytes]:
-    """Query."""
+    """Handle Query."""
     request, checked = yield from call.compute(call.body, lambda: _checked_query(call.body))
     start, places, condition, wanted, projection = checked
     assert condition is not None
@@ -340,7 +352,7 @@ def query(call: ApiCall) -> Steps[bytes]:
         low, high = (low, read.start) if reverse else (read.end, high)
         yield from _take(call, page, read, partition_key)
         if low < high and not page.is_full:
-            yield from call.pause(0)  # Others go first.
+            yield from call.pause(0)  # Let other requests run.
     return page.answer()
 
 
@@ -382,7 +394,7 @@ def _start_and_places(request: Page) -> tuple[Item | None, Places]:
 
 
 def _check_filter(request: Query, condition: Condition | None, schema: KeySchema) -> None:
-    """Refuse a filter on a key: the key condition is there for that."""
+    """Reject a filter on a key attribute, which belongs in the key condition."""
     filtered = () if condition is None else condition.attributes
     for name in schema.names:
         if name in filtered:
@@ -396,7 +408,7 @@ def _check_filter(request: Query, condition: Condition | None, schema: KeySchema
 
 
 def scan(call: ApiCall) -> Steps[bytes]:
-    """Scan."""
+    """Handle Scan."""
     request, checked = yield from call.compute(call.body, lambda: _checked_scan(call.body))
     start, places, _, wanted, projection = checked
     low, high = _segment(request)
@@ -429,7 +441,7 @@ def _checked_scan(body: bytes) -> tuple[Scan, _Checked]:
 
 
 def _segment(request: Scan) -> tuple[bytes, bytes]:
-    """Return the engine keys between which a segment of the ring is."""
+    """Return the range of engine keys that the requested segment covers."""
     total, segment = request.total_segments, request.segment
     if total is None and segment is None:
         total, segment = 1, 0
@@ -460,7 +472,7 @@ def _scan_after(
     low: bytes,
     high: bytes,
 ) -> bytes:
-    """Return the engine key behind the last item of another page."""
+    """Return the engine key at which a Scan continues after its starting key."""
     source = table.id if index is None else index.id
     place = place_of_start(table, index, start, is_scan=True)
     key = call.connection.turns.node.requests.locator.engine_key(source, *place)
@@ -473,7 +485,7 @@ def _scan_after(
 
 
 def _read_ring(call: ApiCall, page: _Reader, low: bytes, high: bytes) -> Steps[None]:
-    """Read the items between two engine keys, in the order of the ring."""
+    """Fill a page with the items between two engine keys, in ring order."""
 
     def take(read: LeaderScanResult) -> Steps[bool]:
         return (yield from _take(call, page, read))

@@ -1,13 +1,14 @@
-"""TransactWriteItems and TransactGetItems: up to a hundred items, all or none, in one moment.
+"""TransactWriteItems and TransactGetItems, which write or read up to 100 items atomically.
 
-``dynamodb/store/locks.py`` describes how writes do that. Reads take no locks: they read all items twice, and
-again until nothing has changed in between.
+``dynamodb/store/locks.py`` describes the locking protocol of writes. Reads take no locks. They read
+all items repeatedly until two consecutive rounds return the same versions.
 
-Copies of a request with the same token share one decision record and the put ids of their locks.
-A copy that finds no decision locks the items, and leaders recognize the put ids if another copy got
-there first. Leaders forget put ids after twice the retry window. So the locks and the commit carry
-the time at which the request arrived, and leaders reject them once it is more than one retry window
-ago: a node that was frozen cannot apply a transaction that a retry has applied meanwhile.
+Duplicates of a request with the same client token share one commit record and the put ids of their
+locks. A duplicate that finds no decision locks the items, and the leaders recognize the put ids if
+another duplicate locked them first. Leaders forget put ids after twice the retry window. The locks
+and the commit therefore carry the time at which the request arrived, and leaders reject them if
+that time is more than one retry window ago. As a result, a node that was paused cannot apply a
+transaction that a retry has applied in the meantime.
 """
 
 from typing import Any, Final
@@ -53,22 +54,25 @@ from kvorum.dynamodb.store.writes import ItemWrite, PendingWrite, release_claims
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.users import AccessLevel
 
-FACTOR: Final = 2  # what transactions cost, compared to other reads and writes
+FACTOR: Final = 2  # Transactions consume this many times the capacity of ordinary reads and writes.
 BYTES_MAX: Final = 4 << 20
 TWICE: Final = "Transaction request cannot include multiple operations on one item"
 DELAYED: Final = "The node was stalled for so long that the outcome of the transaction is unknown"
-KEPT: Final = 600_000_000  # microseconds for which a token can be repeated
-ATTEMPTS_MAX: Final = 1000  # with one token
-ROUNDS_MAX: Final = 20  # of reads, in which others may write the items
+KEPT: Final = 600_000_000  # How long a client token remains valid for idempotent retries.
+ATTEMPTS_MAX: Final = 1000  # The maximum number of attempts with the same client token.
+# The maximum number of read rounds before TransactGetItems reports a conflict with concurrent
+# writes.
+ROUNDS_MAX: Final = 20
 
-Checked = tuple[request_types.Write, Meaning, bool]  # the last: it only checks a condition
+# A validated write, its expressions, and whether it is only a ConditionCheck.
+Checked = tuple[request_types.Write, Meaning, bool]
 
 
 # Writes.
 
 
 def transact_write_items(call: ApiCall) -> Steps[bytes]:
-    """TransactWriteItems."""
+    """Handle TransactWriteItems."""
     request, checked, contents = yield from call.compute(call.body, lambda: _checked(call.body))
     totals = CapacityTotals(
         [each.table_name for each, _, _ in checked],
@@ -107,10 +111,11 @@ def transact_write_items(call: ApiCall) -> Steps[bytes]:
     node = call.connection.turns.node
     seats = node.feature(AtomicTables).groups
     if not any(failures) and not seats.support_any_start_index(list(node.ring.member_ids)):
-        wanted = yield from _earlier_form(call, request)  # Some members are of an older version.
+        wanted = yield from _earlier_form(call, request)  # Some nodes run an earlier release.
     if (yield from _conclude(call, opened, table, decision, wanted)):
         for each in opened:
-            if isinstance(each.answer, bytes):  # Not if the same call has come twice, and won.
+            # There is no response if a duplicate of this call committed first.
+            if isinstance(each.answer, bytes):
                 totals.add(each.write.table.name, each.answer)
         return encode(totals.response_members("Write", FACTOR))
     for failure in failures:
@@ -133,14 +138,15 @@ def _conclude(
         (state,) = yield from call.try_send_all([commit])
     commit_failure = state if isinstance(state, Failure) else None
     if not isinstance(state, bytes):
-        # The first decision stands, so this also reveals whether a failed commit took effect.
+        # The first decision is final, so proposing an abort also reveals whether a failed commit
+        # took effect.
         (state,) = yield from call.send_all([call.change_request(table, place, DECIDE, ABORTED)])
     committed = is_committed(state)
     # After this time, a retry at another node may have committed and its decision expired.
     may_have_expired = not committed and call.age >= KEPT
     if committed or may_have_expired:
-        # All copies of a call claim index entries with the same tokens. A copy that failed must
-        # not release the claims that a successful copy relies on.
+        # All duplicates of a call claim index entries with the same tokens. A duplicate that failed
+        # must not release the claims that a successful one relies on.
         for each in opened:
             each.claimed = []
     yield from _unlock(call, opened, table, decision, committed)
@@ -152,7 +158,10 @@ def _conclude(
 
 
 def _checked(body: bytes) -> tuple[TransactWriteItems, list[Checked], bytes]:
-    """Return a request, its writes, and what tells it from others with the same token."""
+    """Return the request, its validated writes, and a fingerprint of its content.
+
+    The fingerprint distinguishes different requests that use the same client token.
+    """
     request = decode(TransactWriteItems, body)
     checked = [_check(each, len(body)) for each in request.transact_items]
     if len(body) > BYTES_MAX:
@@ -165,7 +174,7 @@ def _contents(items: bytes) -> bytes:
 
 
 def _earlier_form(call: ApiCall, request: TransactWriteItems) -> Steps[bytes]:
-    """Return what older versions store of a committed transaction: all members as they came."""
+    """Return the commit record as earlier releases wrote it, without sorting members or sets."""
 
     def state() -> bytes:
         given = msgspec.to_builtins(decode(TransactWriteItems, call.body).transact_items)
@@ -176,24 +185,24 @@ def _earlier_form(call: ApiCall, request: TransactWriteItems) -> Steps[bytes]:
 
 
 def _with_given_sets(found: Any, given: Any) -> Any:
-    """Return the normal form of a part of a request, but for the order of sets."""
+    """Return a normalized part of a request, with its sets in their original order."""
     if isinstance(found, dict):
         return {name: _with_given_sets(each, given[name]) for name, each in found.items()}
     if not isinstance(found, list):
         return found
-    if found and isinstance(found[0], str):  # a set
+    if found and isinstance(found[0], str):  # A list of strings is the content of a set.
         return given if set(given) == set(found) else [normal(each) for each in given]
     return [_with_given_sets(*both) for both in zip(found, given, strict=True)]
 
 
 def _check_payload(size: int) -> None:
-    """Refuse a transaction with items that are too large together."""
+    """Reject a transaction whose items exceed the limit on their total size."""
     if size > BYTES_MAX:
         raise invalid(f"Transaction payload size cannot exceed 4MB. Payload Size: {size}")
 
 
 def _size_of(write: request_types.Write) -> int:
-    """Return how many bytes a write counts for the limit of a transaction."""
+    """Return the number of bytes that a write counts toward the transaction's size limit."""
     values = size_of(write.expression_attribute_values or {})
     if isinstance(write, request_types.PutItem):
         return size_of(write.item) + values
@@ -212,7 +221,7 @@ def _check(item: TransactWriteItem, size: int) -> Checked:
         raise invalid("TransactItems can only contain one of Check, Put, Update or Delete")
     write = wanted[0]
     if item.update is None and write.condition_expression is None:
-        # Placeholders may be there for nothing here, but have to be right.
+        # Without an expression, unused placeholders are allowed here, but they must be valid.
         places_of(write.expression_attribute_names, write.expression_attribute_values)
         write = msgspec.structs.replace(
             write, expression_attribute_names=None, expression_attribute_values=None
@@ -223,7 +232,7 @@ def _check(item: TransactWriteItem, size: int) -> Checked:
 def _writes(
     call: ApiCall, checked: list[Checked], options: dict[str, str]
 ) -> Steps[list[ItemWrite]]:
-    """Return what the leaders are to do. Raises ``Failure`` if two writes are of one item."""
+    """Build the requests for the leaders. Raises ``Failure`` if two writes target one item."""
     writes: list[ItemWrite] = []
     failures: list[Failure | None] = []
     places: set[tuple[bytes, bytes, bytes]] = set()
@@ -250,7 +259,10 @@ def _writes(
 def _unlock(
     call: ApiCall, opened: list[PendingWrite], table: bytes, decision: bytes, committed: bool
 ) -> Steps[None]:
-    """Store all items as it was decided. What cannot be reached now, others will store."""
+    """Apply the decision to all items and unlock them.
+
+    If an item is unreachable now, a later request that finds its lock applies the decision.
+    """
     argument = msgspec.msgpack.encode([decision, committed])
     questions = [
         call.change_request(each.write.table.id, each.write.place, UNLOCK_ITEM, argument)
@@ -270,14 +282,14 @@ def _unlock(
 
 
 def _reason(failure: Failure) -> Failure:
-    """Return the failure of an item that does not fit its table, if it cancels a transaction."""
+    """Return a validation error as a cancellation reason, or raise it if it is not one."""
     if "cannot contain an empty" in failure.message:
-        raise failure  # This refuses the request.
+        raise failure  # This error rejects the whole request instead of canceling the transaction.
     return failure
 
 
 def _cancelled(failures: list[Failure | None]) -> Failure:
-    """Return the failure that tells for each item whether it was the reason."""
+    """Return a TransactionCanceledException from each item's failure, or None if it had none."""
     reasons: list[dict[str, Any]] = []
     for failure in failures:
         if failure is None:
@@ -288,7 +300,7 @@ def _cancelled(failures: list[Failure | None]) -> Failure:
 
 
 def cancelled(reasons: list[dict[str, Any]]) -> Failure:
-    """Return the failure of a transaction, with a reason for each item."""
+    """Return a TransactionCanceledException with one cancellation reason per item."""
     shown = ", ".join([reason["Code"] for reason in reasons])
     return Failure(
         "TransactionCanceledException",
@@ -300,7 +312,7 @@ def cancelled(reasons: list[dict[str, Any]]) -> Failure:
 def _repeated_answer(
     call: ApiCall, request: TransactWriteItems, writes: list[ItemWrite]
 ) -> Steps[bytes]:
-    """Return the answer to a transaction that was committed before: it counts as a read."""
+    """Return the response to a retry of a committed transaction, which is charged as a read."""
     wanted = request.return_consumed_capacity
     if wanted in (None, "NONE"):
         return b"{}"
@@ -324,7 +336,7 @@ def _read_capacity(wanted: str | None, units: dict[str, float]) -> list[dict[str
 
 
 def transact_get_items(call: ApiCall) -> Steps[bytes]:
-    """TransactGetItems."""
+    """Handle TransactGetItems."""
     request = decode(TransactGetItems, call.body)
     projections: list[Projection | None] = []
     questions: list[NodeRequest] = []
@@ -375,7 +387,7 @@ def transact_get_items(call: ApiCall) -> Steps[bytes]:
 
 
 def _snapshot(call: ApiCall, questions: list[NodeRequest]) -> Steps[list[bytes | None]]:
-    """Return what several items were at one moment."""
+    """Read a consistent snapshot of several items."""
     before: Any = None
     for _ in range(ROUNDS_MAX):
         versions, stored = yield from call.send_all_with_contexts(questions)

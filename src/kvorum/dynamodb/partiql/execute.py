@@ -1,4 +1,4 @@
-"""The operations that take PartiQL, carried out by those on items."""
+"""Executes PartiQL statements by translating them to the operations on items."""
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Sequence
@@ -42,17 +42,18 @@ WRITES: Final[dict[str, type[Write]]] = {
     "DELETE": DeleteItem,
 }
 DUPLICATE: Final = "Duplicate primary key exists in table"
-# What the writes of a transaction are called there.
+# The member of TransactWriteItem that corresponds to each kind of statement.
 PARTS: Final = {"INSERT": "Put", "UPDATE": "Update", "DELETE": "Delete", "EXISTS": "ConditionCheck"}
-# Failures of a batch that tell which table they are about.
+# The error codes for which a batch response includes the table name.
 NAMING_TABLES: Final = ("ConditionalCheckFailed", "DuplicateItem")
-READ_AT_ONCE: Final = 2000  # characters of a statement; more would hold the loop up
+# Statements with more characters are parsed in a thread, because they would block the event loop.
+READ_AT_ONCE: Final = 2000
 WRONG_TOKEN: Final = "Invalid NextToken"
 NO_CONDITION: Final = "EXISTS can only be used in transactions"
 
 
 def execute_statement(call: ApiCall) -> Steps[bytes]:
-    """ExecuteStatement."""
+    """Handle ExecuteStatement."""
     request = yield from call.compute(call.body, lambda: decode(ExecuteStatement, call.body))
     statement = yield from _read_statement(call, request)
     if statement.kind == "EXISTS":
@@ -70,7 +71,7 @@ def execute_statement(call: ApiCall) -> Steps[bytes]:
 
 
 def _read_statement(call: ApiCall, request: BatchStatementRequest) -> Steps[Statement]:
-    """Return what a statement says. Raises ``Failure``."""
+    """Parse the statement of a request. Raises ``Failure`` if it is invalid."""
 
     def read() -> Statement:
         return parse_statement(request.statement, request.parameters)
@@ -80,7 +81,9 @@ def _read_statement(call: ApiCall, request: BatchStatementRequest) -> Steps[Stat
 
 
 def _ask(call: ApiCall, operation: Operation, request: dict[str, Any]) -> Steps[bytes]:
-    """Return the answer of another operation. Members of the request that are None don't count."""
+    """Run another API operation and return its response. Members that are None or
+    {} are omitted.
+    """
     call.body = encode({name: each for name, each in request.items() if each not in (None, {})})
     return (yield from operation(call))
 
@@ -95,7 +98,7 @@ def _write(
     table: DynamoTable,
     capacity: str | None,
 ) -> Steps[dict[str, Any]]:
-    """Return the answer to the PutItem, UpdateItem or DeleteItem that a statement stands for."""
+    """Run a statement as PutItem, UpdateItem or DeleteItem, and return the response."""
     told = _asked(request, statement, table)
     told["ReturnConsumedCapacity"] = capacity
     try:
@@ -112,7 +115,7 @@ def _write(
 def _asked(
     request: BatchStatementRequest, statement: Statement, table: DynamoTable
 ) -> dict[str, Any]:
-    """Return the request of another operation that a statement stands for."""
+    """Translate a write statement to the request of the equivalent item operation."""
     keys = table.schema.names
     expressions = Expressions()
     condition = absent = Test("attribute_not_exists", ((keys[0],),))
@@ -123,7 +126,7 @@ def _asked(
         told["Key"] = statement.key(keys)
         assert statement.where is not None
         condition = statement.where.root
-        if statement.kind == "DELETE":  # Nothing to delete is no failure.
+        if statement.kind == "DELETE":  # Deleting an item that does not exist is not an error.
             condition = Test("OR", (absent, condition))
         elif statement.kind == "UPDATE":
             told["UpdateExpression"] = expressions.update(statement.changes)
@@ -139,15 +142,16 @@ def _asked(
 
 
 class _Place(msgspec.Struct, array_like=True):
-    """The beginning of a page, as a NextToken carries it."""
+    """The position at which a page starts. It is encoded in NextToken."""
 
-    statement: bytes  # a digest, since a token belongs to one statement
+    # A digest of the statement, because a token is valid only for the statement that produced it.
+    statement: bytes
     partition: int = 0
     start: Item | None = None
 
 
 def _place_of(request: ExecuteStatement) -> _Place:
-    """Return where a page begins. Raises ``Failure`` for the token of another statement."""
+    """Return the position at which a page starts. Raises ``Failure`` for an invalid token."""
     said = encode_in_order([request.statement, request.parameters])
     first = _Place(sha256(said).digest()[:8])
     if request.next_token is None:
@@ -164,7 +168,7 @@ def _place_of(request: ExecuteStatement) -> _Place:
 def _select(
     call: ApiCall, request: ExecuteStatement, statement: Statement, table: DynamoTable
 ) -> Steps[dict[str, Any]]:
-    """Return a page of what a SELECT finds: by Query where WHERE names partitions, or by Scan."""
+    """Return one page of a SELECT. Uses Query if WHERE names partition keys, and Scan otherwise."""
     place = _place_of(request)
     index = None
     if statement.index_name:
@@ -177,7 +181,7 @@ def _select(
     schema = table.schema if index is None else index.schema
     partitions = _partitions(statement, schema)
     if not 0 <= place.partition < len(partitions or [None]):
-        raise invalid(WRONG_TOKEN)  # The table has other keys by now.
+        raise invalid(WRONG_TOKEN)  # The table's key schema has changed since the token was issued.
     rows: list[msgspec.Raw] = []
     told: dict[str, Any] = {"Items": rows}
     left, size = request.limit, 0
@@ -221,7 +225,7 @@ def _select(
 
 
 def _sum(one: dict[str, Any], other: dict[str, Any] | None) -> dict[str, Any]:
-    """Return the capacity that two reads of one table have taken together."""
+    """Add up the ConsumedCapacity of two reads of the same table."""
     if other is None:
         return one
     return {
@@ -235,7 +239,7 @@ def _sum(one: dict[str, Any], other: dict[str, Any] | None) -> dict[str, Any]:
 
 
 class _Page(msgspec.Struct, rename="pascal"):
-    """The answer of a Query or Scan."""
+    """The response of a Query or Scan."""
 
     scanned_count: int
     items: list[msgspec.Raw]
@@ -244,7 +248,7 @@ class _Page(msgspec.Struct, rename="pascal"):
 
 
 def _read(raw: bytes, statement: Statement) -> _Page:
-    """Return the answer of a Query or Scan with the rows that the statement wants of it."""
+    """Decode a Query or Scan response, and apply the statement's WHERE clause and columns."""
     page = msgspec.json.decode(raw, type=_Page)
     found, page.items = page.items, []
     for each in found:
@@ -255,7 +259,7 @@ def _read(raw: bytes, statement: Statement) -> _Page:
 
 
 def _partitions(statement: Statement, schema: KeySchema) -> list[Test] | None:
-    """Return the conditions on keys that a statement is read by, in their order; None for all."""
+    """Return one key condition per partition key, in reading order, or None if a Scan is needed."""
     keys = [*schema.names, None]
     partitions = None
     if len(schema.hashes) == 1:
@@ -287,7 +291,7 @@ def _partition_value(condition: Test) -> Any:
 
 
 def batch_execute_statement(call: ApiCall) -> Steps[bytes]:
-    """BatchExecuteStatement: reads or writes of single items, each of which may fail."""
+    """Handle BatchExecuteStatement. Each statement reads or writes one item, and may fail alone."""
     request = yield from call.compute(call.body, lambda: decode(BatchExecuteStatement, call.body))
     statements: list[Statement | Failure] = []
     for each in request.statements:
@@ -320,7 +324,10 @@ def batch_execute_statement(call: ApiCall) -> Steps[bytes]:
 
 
 def _check_items_differ(call: ApiCall, statements: Sequence[Statement | Failure]) -> Steps[None]:
-    """Refuse a batch with two statements about one item. Others that are wrong fail alone."""
+    """Reject a batch in which two statements target the same item.
+
+    Invalid statements are skipped here, because they fail individually later.
+    """
     places = []
     for statement in statements:
         try:
@@ -341,7 +348,7 @@ def _check_items_differ(call: ApiCall, statements: Sequence[Statement | Failure]
 def _single(
     call: ApiCall, request: BatchStatementRequest, statement: Statement, totals: CapacityTotals
 ) -> Steps[Item | None]:
-    """Return the item that a statement of a batch reads, or that its write returns."""
+    """Run one statement of a batch, and return the item that it reads or returns."""
     wanted = totals.options.get("return_consumed_capacity")
     table = yield from call.api.catalog.find(call, statement.table, AccessLevel.READ)
     if statement.kind == "EXISTS":
@@ -375,7 +382,7 @@ def _single(
 
 
 def execute_transaction(call: ApiCall) -> Steps[bytes]:
-    """ExecuteTransaction: reads or writes of up to a hundred items in one moment."""
+    """Handle ExecuteTransaction, which reads or writes up to 100 items atomically."""
     request = yield from call.compute(call.body, lambda: decode(ExecuteTransaction, call.body))
     asked: list[dict[str, Any]] = []
     statements: list[Statement] = []

@@ -1,4 +1,4 @@
-"""Reads PartiQL statements, a token at a time."""
+"""A recursive descent parser for PartiQL statements."""
 
 import re
 from collections.abc import Callable
@@ -32,17 +32,17 @@ _KEYWORDS: Final = frozenset(
 )  # fmt: skip
 _COMPARISONS: Final = {"=": "=", "<>": "<>", "!=": "<>", "<": "<", "<=": "<=", ">": ">", ">=": ">="}
 _MIRRORED: Final = {"<": ">", "<=": ">=", ">": "<", ">=": "<="}
-# The functions of conditions, and how many operands they take.
+# The functions allowed in conditions, with their number of operands.
 _TESTS: Final = {
     "begins_with": 2, "contains": 2, "attribute_type": 2, "attribute_exists": 1,
     "attribute_not_exists": 1,
 }  # fmt: skip
-# What may follow IS, beside MISSING.
+# The type names that may follow IS, other than MISSING, with their DynamoDB types.
 _KINDS: Final = {
     "NULL": "NULL", "BOOLEAN": "BOOL", "BOOL": "BOOL", "BLOB": "B", "STRING": "S", "NUMERIC": "N",
     "LIST": "L", "STRUCT": "M", "TUPLE": "M",
 }  # fmt: skip
-# The functions behind SET, and the clause of an UpdateExpression that each is.
+# The functions allowed in SET, with the UpdateExpression clause that each translates to.
 _CHANGES: Final = {
     "list_append": "SET",
     "if_not_exists": "SET",
@@ -50,7 +50,7 @@ _CHANGES: Final = {
     "set_delete": "DELETE",
 }
 _DEPTH_MAX: Final = 100
-# What the service says of malformed statements.
+# DynamoDB's error messages for malformed statements.
 NO_ACTION: Final = "Expected data manipulation"
 NO_NAME: Final = "Expected identifier for simple path"
 TOO_MUCH: Final = "Unexpected token after expression"
@@ -62,12 +62,12 @@ def _malformed(why: str) -> NoReturn:
 
 
 class _Reader:
-    """Reads a statement, a token at a time. Each token is its kind and its text."""
+    """Parses one statement. Each token is a pair of its kind and its text."""
 
     def __init__(self, text: str, parameters: list[Value]) -> None:
         self.text = text
         self.tokens: list[tuple[str, str]] = []
-        self.starts: list[int] = []  # of the tokens in the text
+        self.starts: list[int] = []  # The offset of each token in the text.
         for match in _TOKEN.finditer(text.rstrip().removesuffix(";")):
             kind = str(match.lastgroup)
             self.starts.append(match.start(kind))
@@ -85,25 +85,25 @@ class _Reader:
         self.calls: list[Call] = []
 
     def took(self, word: str) -> bool:
-        """Go past a keyword or sign if it comes next, and return whether it did."""
+        """Consume the next token if it is this keyword or symbol, and return whether it was."""
         if self.marks[self.at] != word:
             return False
         self.at += 1
         return True
 
     def expect_word(self, word: str, fault: str = "") -> None:
-        """Go past a keyword or sign. Raises ``Failure`` if something else comes next."""
+        """Consume a keyword or symbol. Raises ``Failure`` if the next token is different."""
         if self.marks[self.at] != word:
             self.unexpected(fault)
         self.at += 1
 
     def unexpected(self, fault: str = "") -> NoReturn:
-        """Refuse the next token."""
+        """Raise a syntax error for the next token."""
         kind = "keyword" if self.tokens[self.at][0] == "keyword" else "term"
         _malformed(fault or f"Unexpected {kind}")
 
     def place(self, number: int) -> str:
-        """Return the line, column and length of a token."""
+        """Return the position of a token as "line:column:length"."""
         start = self.starts[number]
         line_start = self.text.rfind("\n", 0, start) + 1
         line = self.text.count("\n", 0, start) + 1
@@ -140,7 +140,7 @@ class _Reader:
         return call
 
     def deeper(self, read: Callable[[], Part]) -> Part:
-        """Return what ``read`` returns one level further down."""
+        """Call ``read`` one nesting level deeper, and enforce the depth limit."""
         if self.depth == _DEPTH_MAX:
             _malformed("The statement is nested too deeply")
         self.depth += 1
@@ -149,7 +149,7 @@ class _Reader:
         return part
 
     def separated(self, end: str, read: Callable[[], Part]) -> list[Part]:
-        """Return the parts between commas up to this sign, which is passed."""
+        """Parse a comma-separated list, and consume the closing symbol ``end``."""
         parts: list[Part] = []
         while not self.took(end):
             if parts:
@@ -160,7 +160,7 @@ class _Reader:
     # Values
 
     def value(self) -> Value:
-        """Return a literal or the next parameter."""
+        """Parse a literal, or a "?" that stands for the next parameter."""
         kind, word = self.tokens[self.at]
         self.at += 1
         if kind == "text":
@@ -204,7 +204,7 @@ class _Reader:
         return checked({f"{kind}S": [member[kind] for member in members]})
 
     def operand(self) -> Operand:
-        """Return a path, a value, or the size of a path."""
+        """Parse a path, a value or ``size(path)``."""
         kind, word = self.tokens[self.at]
         if kind not in ("word", "quoted"):
             return self.value()
@@ -218,7 +218,7 @@ class _Reader:
     # Conditions
 
     def condition(self, operator: str = "OR") -> Call:
-        """Return conditions that are joined by this operator, or by those that bind tighter."""
+        """Parse conditions joined by ``operator`` or by operators of higher precedence."""
         tests = [self._negated() if operator == "AND" else self.condition("AND")]
         while self.took(operator):
             tests.append(self._negated() if operator == "AND" else self.condition("AND"))
@@ -272,7 +272,7 @@ class _Reader:
         return self.call("NOT", test) if negated else test
 
     def _truth_of(self, test: Call) -> Call:
-        """Return a test that may be compared with TRUE or FALSE."""
+        """Parse an optional comparison of ``test`` with TRUE or FALSE, and return the result."""
         operator = _COMPARISONS.get(self.marks[self.at])
         if operator not in ("=", "<>"):
             return test
@@ -295,7 +295,7 @@ class _Reader:
         return self.call("NOT", test) if negated else test
 
     def where(self) -> Condition | None:
-        """Return the condition behind WHERE, if there is one."""
+        """Parse an optional WHERE clause."""
         if not self.took("WHERE"):
             return None
         self.calls = []
@@ -310,7 +310,7 @@ class _Reader:
     # Statements
 
     def statement(self) -> Statement:
-        """Return the whole statement."""
+        """Parse the whole statement."""
         kind, word = self.tokens[self.at]
         readers = {
             "SELECT": self._select,
@@ -440,8 +440,8 @@ class _Reader:
 
 
 def parse_statement(text: str, parameters: list[Value] | None = None) -> Statement:
-    """Return what a statement says, with the parameters that its question marks stand for.
+    """Parse a statement, substituting ``parameters`` for its question marks.
 
-    Raises ``Failure``.
+    Raises ``Failure`` if the statement is invalid.
     """
     return _Reader(text, [checked(value) for value in parameters or []]).statement()

@@ -1,6 +1,7 @@
-"""PartiQL: statements in the style of SQL, which become conditions and expressions of the API.
+"""Parsed PartiQL statements, and their translation to DynamoDB expressions.
 
-A statement reads one table or index, or writes one item whose whole key its WHERE names.
+A statement either reads one table or index, or writes a single item whose full primary key it
+specifies.
 """
 
 from collections.abc import Iterable
@@ -18,20 +19,21 @@ PARTITIONS_MAX: Final = 50
 
 
 class Statement(NamedTuple):
-    """The parts of a statement; ``kind`` is its first word."""
+    """A parsed statement. ``kind`` is its first keyword, for example "SELECT"."""
 
     kind: str
     table: str
     index_name: str = ""
-    columns: tuple[Path, ...] = ()  # Empty for all.
+    columns: tuple[Path, ...] = ()  # Empty for ``SELECT *``.
     where: Condition | None = None
-    order: tuple[tuple[str, bool], ...] = ()  # names of keys, and whether they descend
+    # The ORDER BY clause, as pairs of a key attribute and whether the order is descending.
+    order: tuple[tuple[str, bool], ...] = ()
     item: Item | None = None
     changes: tuple[Change, ...] = ()
-    returning: str = "NONE"  # as ReturnValues of UpdateItem
+    returning: str = "NONE"  # The RETURNING clause, as a ReturnValues value of UpdateItem.
 
     def row(self, item: Item) -> Item:
-        """Return the columns of an item. A path is named by what follows its last dot."""
+        """Return the selected columns of an item. A column is named after its path's last name."""
         if not self.columns:
             return item
         row = {}
@@ -42,12 +44,12 @@ class Statement(NamedTuple):
         return row
 
     def attributes(self, names: Iterable[str]) -> list[str]:
-        """Return the names of the attributes that are read; ``names`` are those of a whole row."""
+        """Return the names of the attributes to read. ``names`` are those of ``SELECT *``."""
         columns = [str(path[0]) for path in self.columns] or names
         return list(dict.fromkeys([*columns, *(self.where.attributes if self.where else ())]))
 
     def key(self, names: list[str]) -> Item:
-        """Return the key of the one item that WHERE allows. Raises ``Failure``."""
+        """Return the primary key that WHERE specifies. Raises ``Failure`` if it is incomplete."""
         equal: Item = {}
         for test in self._tests():
             path, value = test.operands[0], test.operands[-1]
@@ -60,9 +62,9 @@ class Statement(NamedTuple):
         return {name: equal[name] for name in names}
 
     def partitions(self, partition_key: str, sort_key: str | None) -> list[Call] | None:
-        """Return a condition on the keys for each partition that WHERE allows; None for all.
+        """Return a key condition for each partition key that WHERE allows, or None for all keys.
 
-        What these find must still be compared with WHERE.
+        The items that these conditions select must still be filtered by the WHERE clause.
         """
         tests = self._tests()
         values = next(filter(None, (_values_of(partition_key, test) for test in tests)), None)
@@ -76,7 +78,7 @@ class Statement(NamedTuple):
 
 
 class Expressions:
-    """Writes conditions and changes as the expressions of a request, with its placeholders."""
+    """Formats conditions and updates as expressions, and collects their placeholders."""
 
     def __init__(self) -> None:
         self.names: dict[str, str] = {}
@@ -84,7 +86,7 @@ class Expressions:
         self._known: dict[str, str] = {}
 
     def update(self, changes: Iterable[Change]) -> str:
-        """Return an UpdateExpression."""
+        """Format update actions as an UpdateExpression."""
         clauses: dict[str, list[str]] = {}
         for clause, path, operand in changes:
             text = self.text(path)
@@ -94,7 +96,7 @@ class Expressions:
         return " ".join(f"{clause} {', '.join(texts)}" for clause, texts in clauses.items())
 
     def text(self, operand: Operand) -> str:
-        """Return a path, a value or a condition."""
+        """Format a path, a value or a condition."""
         if isinstance(operand, tuple):
             parts = [f"[{part}]" if isinstance(part, int) else self._name(part) for part in operand]
             return ".".join(parts).replace(".[", "[")
@@ -116,7 +118,7 @@ class Expressions:
         return f" {name} ".join(texts) if not name[0].islower() else f"{name}({', '.join(texts)})"
 
     def _inner(self, operand: Operand, around: str) -> str:
-        """Return an operand, in parentheses where it would not bind tightly enough without."""
+        """Format an operand, in parentheses if its precedence is lower than that of ``around``."""
         text = self.text(operand)
         looser = ("OR",) if around == "AND" else ("AND", "OR") if around == "NOT" else ()
         return f"({text})" if isinstance(operand, Call) and operand.name in looser else text
@@ -135,7 +137,7 @@ def _column(path: Path) -> str:
 
 
 def _values_of(name: str, test: Call) -> list[Value]:
-    """Return the values that an attribute may have; none if the condition allows others."""
+    """Return the values to which a condition restricts an attribute, or [] if it does not."""
     values: list[Value] = []
     for each in joined_by("OR", test):
         if each.name not in ("=", "IN") or each.operands[0] != (name,):

@@ -1,7 +1,8 @@
-"""Attribute values: JSON objects with one member, which names the type of its content.
+"""Validates, normalizes and measures DynamoDB attribute values.
 
-``{"S": "text"}``, ``{"N": "12.5"}``, ``{"L": [{"BOOL": true}]}``. Items are stored as this JSON,
-in the normal form that ``checked`` returns. Binary content stays in Base64.
+An attribute value is a JSON object with one member, whose name is the type: ``{"S": "text"}``,
+``{"N": "12.5"}`` or ``{"L": [{"BOOL": true}]}``. Items are stored as this JSON, in the normal form
+that ``checked`` returns. Binary content stays in Base64.
 """
 
 import re
@@ -18,7 +19,8 @@ Item: TypeAlias = dict[str, Value]
 DEPTH_MAX: Final = 32
 ITEM_BYTES_MAX: Final = 400 * 1024
 NAME_BYTES_MAX: Final = 65535
-# In JSON that is looked through on the loop; each value has two at least.
+# The maximum number of quote characters in JSON that is processed on the event loop. It limits the
+# number of values, because each value has at least two quotes.
 QUOTES_MAX: Final = 10_000
 TYPES: Final = ("S", "N", "B", "SS", "NS", "BS", "M", "L", "NULL", "BOOL")
 _NOT_BASE64: Final = re.compile(r"[^A-Za-z0-9+/=]|=[^=]")
@@ -27,21 +29,21 @@ _NULL_MEMBERS: Final = {
     "NS": "Numeric sets may not contain null",
     "BS": "Binary sets may not contain null or empty values",
 }
-# What the service calls scalars of the wrong type.
+# DynamoDB's names for JSON scalars in type errors.
 _SCALARS: Final[dict[type, str]] = {
     str: "STRING_VALUE",
     int: "NUMBER_VALUE",
     float: "DECIMAL_VALUE",
     bool: "TRUE_VALUE",
 }
-# The members of each kind of set; the order of a set has no meaning.
+# The element type of each set type. The order of a set's elements is not significant.
 SETS: Final = {"SS": "S", "NS": "N", "BS": "B"}
 
 
 def typed(value: Any, depth: int = 1, name: str | None = None) -> Value:
-    """Return a value from any JSON without the members that the service ignores.
+    """Convert arbitrary JSON to an attribute value, dropping the members that DynamoDB ignores.
 
-    Raises ``Failure`` if the JSON has another type somewhere than the service expects.
+    Raises ``Failure`` if any part of the JSON has an unexpected type.
     """
     if depth > DEPTH_MAX:
         raise too_deep()
@@ -81,7 +83,7 @@ def _binary(content: Any) -> str:
 
 
 def expect(content: Any, expected: type, name: str) -> Any:
-    """Return JSON that has the expected type; ``name`` is what the service calls it."""
+    """Return ``content`` if it has the expected type. ``name`` is the type's name in errors."""
     if type(content) is expected:
         return content
     if isinstance(content, dict):
@@ -106,12 +108,12 @@ def expect(content: Any, expected: type, name: str) -> Any:
 
 
 def unserializable(message: str) -> Failure:
-    """Return the failure of a request whose JSON has the wrong types."""
+    """Return the error for a request whose JSON has the wrong types."""
     return Failure("SerializationException", message)
 
 
 def too_deep() -> Failure:
-    """Return the failure of a request whose values are nested too deeply."""
+    """Return the error for a request whose values are nested too deeply."""
     return invalid(
         "Nesting Levels have exceeded supported limits: Attributes in the item have nested levels"
         " beyond supported limit"
@@ -119,7 +121,7 @@ def too_deep() -> Failure:
 
 
 def decoded(binary: str) -> bytes:
-    """Return the bytes that Base64 stands for. Raises ``Failure``."""
+    """Decode Base64. Raises ``Failure`` if it is malformed."""
     try:
         return b64decode(binary, validate=True)
     except ValueError as error:
@@ -127,7 +129,7 @@ def decoded(binary: str) -> bytes:
 
 
 def _check_binary(binary: str) -> None:
-    """Refuse Base64 that is malformed, or not the only one for its bytes."""
+    """Reject Base64 that is malformed or is not the canonical encoding of its bytes."""
     if b64encode(decoded(binary)).decode() != binary:
         raise _not_binary(binary)
 
@@ -144,23 +146,23 @@ def _not_binary(binary: str) -> Failure:
 
 
 def has_many_values(json: bytes, times: int = 1) -> bool:
-    """Return whether looking through JSON so many times would hold the loop up."""
+    """Return whether ``times`` passes over this JSON would block the event loop for too long."""
     return times * json.count(b'"') > QUOTES_MAX
 
 
 def checked_item(item: Item) -> Item:
-    """Return an item in normal form. Raises ``Failure`` if one of its values is wrong."""
+    """Validate an item, normalize it in place, and return it. Raises ``Failure``."""
     if "" in item or sum(map(len, item)) > NAME_BYTES_MAX // 4:
         for name in item:
             check_name(name)
     for value in item.values():
-        if len(value) != 1 or "S" not in value:  # Every text is right.
+        if len(value) != 1 or "S" not in value:  # Fast path: strings need no validation.
             checked(value)
     return item
 
 
 def check_name(name: str) -> None:
-    """Refuse the name of an attribute that is empty or too long. Raises ``Failure``."""
+    """Raise ``Failure`` if an attribute name is empty or too long."""
     if not name:
         raise malformed("Empty attribute name")
     if len(name.encode()) > NAME_BYTES_MAX:
@@ -168,9 +170,9 @@ def check_name(name: str) -> None:
 
 
 def checked(value: Value, depth: int = 1) -> Value:
-    """Return a value in normal form, which replaces the given one.
+    """Validate a value, normalize it in place, and return it.
 
-    Raises ``Failure`` if there is no such value, or if it is nested too deeply.
+    Raises ``Failure`` if the value is invalid or nested too deeply.
     """
     if depth > DEPTH_MAX:
         raise too_deep()
@@ -225,16 +227,16 @@ def _checked_set(kind: str, members: list[str]) -> list[str]:
 
 
 def in_order(kind: str, members: list[str]) -> list[str]:
-    """Return the members of a set by value, as the service does, so that equal sets are the same.
+    """Sort the elements of a set by value, as DynamoDB does, so that equal sets are identical.
 
-    Older versions keep members as they come.
+    Earlier releases stored the elements in the order of the request.
     """
     keys = {"SS": None, "NS": numbers.sortable, "BS": b64decode}
     return sorted(members, key=keys[kind])
 
 
 def check_depth(value: Value, depth: int) -> None:
-    """Refuse a value that is nested too deeply, if it stands at this depth."""
+    """Reject a value that would be nested too deeply if it were placed at ``depth``."""
     if depth > DEPTH_MAX:
         raise too_deep()
     members = value["M"].values() if "M" in value else value.get("L", ())
@@ -244,9 +246,9 @@ def check_depth(value: Value, depth: int) -> None:
 
 
 def size_of(item: Item, most: int = sys.maxsize) -> int:
-    """Return the size of an item in bytes, as the service counts it for limits and capacity.
+    """Return the size of an item in bytes, as DynamoDB counts it for limits and capacity.
 
-    Counting ends when the size is more than ``most``.
+    Counting stops as soon as the size exceeds ``limit``.
     """
     size = 0
     for name, value in item.items():
@@ -257,7 +259,7 @@ def size_of(item: Item, most: int = sys.maxsize) -> int:
 
 
 def size_of_value(value: Value, most: int = sys.maxsize) -> int:
-    """Return the size of a value without its name; counting ends as in ``size_of``."""
+    """Return the size of a value without its name. ``limit`` works as in ``size_of``."""
     ((kind, content),) = value.items()
     if kind == "S":
         return _text_size(content)
@@ -280,7 +282,7 @@ def size_of_value(value: Value, most: int = sys.maxsize) -> int:
 
 
 def binary_size(binary: str) -> int:
-    """Return how many bytes Base64 stands for."""
+    """Return the decoded length of a Base64 string."""
     return len(binary) // 4 * 3 - binary.endswith("=") - binary.endswith("==")
 
 

@@ -1,4 +1,4 @@
-"""Comparisons of attribute values: equality, order, and what contains what."""
+"""Comparisons of attribute values: equality, ordering and containment."""
 
 from decimal import Decimal
 from typing import Any, Final
@@ -9,7 +9,7 @@ ORDERED: Final = ("S", "N", "B")
 
 
 def equal(one: Value | None, other: Value | None) -> bool:
-    """Return whether two values are there and equal. The order of a set has no meaning."""
+    """Return whether both values exist and are equal. The order within sets is ignored."""
     if one is None or other is None:
         return False
     if one == other:
@@ -28,7 +28,7 @@ def equal(one: Value | None, other: Value | None) -> bool:
 
 
 def sort_key(value: Value) -> Any:
-    """Return what has the order of the strings, numbers or binaries it is made from."""
+    """Return a key by which strings, numbers or binary values can be sorted."""
     ((kind, content),) = value.items()
     if kind == "N":
         return Decimal(content)
@@ -36,7 +36,7 @@ def sort_key(value: Value) -> Any:
 
 
 def less(one: Value | None, other: Value | None, or_equal: bool = False) -> bool:
-    """Return whether a value comes before another one. Values of different types never do."""
+    """Return whether the first value is less than the second. False if their types differ."""
     if one is None or other is None:
         return False
     kind = type_of(one)
@@ -47,7 +47,7 @@ def less(one: Value | None, other: Value | None, or_equal: bool = False) -> bool
 
 
 def begins_with(value: Value | None, start: Value | None) -> bool:
-    """Return whether a string or binary begins with another one."""
+    """Return whether a string or binary value starts with ``start``."""
     if value is None or start is None or type_of(value) != type_of(start):
         return False
     if "S" in value:
@@ -56,7 +56,7 @@ def begins_with(value: Value | None, start: Value | None) -> bool:
 
 
 def contains(value: Value | None, member: Value | None) -> bool:
-    """Return whether a string or binary has a part, a set a member, or a list an element."""
+    """Return whether ``member`` is a substring of ``value``, or an element of a set or list."""
     if value is None or member is None:
         return False
     kind, wanted = type_of(value), type_of(member)
@@ -72,7 +72,7 @@ def contains(value: Value | None, member: Value | None) -> bool:
 
 
 def size(value: Value | None) -> Value | None:
-    """Return the length of a value: of a string in UTF-16 units, of a binary in bytes."""
+    """Evaluate ``size()``. Strings are measured in UTF-16 code units, binary values in bytes."""
     if value is None:
         return None
     ((kind, content),) = value.items()

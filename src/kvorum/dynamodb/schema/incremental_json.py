@@ -1,7 +1,8 @@
-"""JSON that is long or has many values, read a value at a time.
+"""A JSON parser for large requests, which decodes one value at a time.
 
-A decoder keeps Python's lock until it is done. So even from another thread it would hold the loop
-up: for 20 ms at the longest requests, and for 400 ms if those have many short values.
+A native decoder holds the global interpreter lock until it is done, so it would block the event
+loop even if it ran in another thread: for 20 ms on the largest requests, and for 400 ms if they
+consist of many short values.
 """
 
 import re
@@ -20,33 +21,38 @@ from kvorum.dynamodb.schema.attribute_values import (
 )
 from kvorum.dynamodb.schema.request_types import AttributeValue
 
-LONG: Final = 1 << 20  # bytes
-TEXT_BYTES_MAX: Final = 6 * ITEM_BYTES_MAX  # as JSON may write the longest text that is allowed
-VALUES_MAX: Final = 300_000  # in one request
-LEVELS_MAX: Final = 2 * DEPTH_MAX + 10  # of braces; a request has some around its values
+LONG: Final = 1 << 20  # JSON above this size is parsed incrementally.
+# The longest valid string, if JSON escapes each of its bytes with six characters.
+TEXT_BYTES_MAX: Final = 6 * ITEM_BYTES_MAX
+VALUES_MAX: Final = 300_000  # The maximum number of JSON values in one request.
+# The maximum JSON nesting depth. Each level of an attribute value needs two, and the request adds a
+# few more.
+LEVELS_MAX: Final = 2 * DEPTH_MAX + 10
 SPACE: Final = ord(" ")
 _SPACES: Final = re.compile(rb"[ \t\r\n]{1,100000}+")
-_SIMPLE: Final = re.compile(rb'\{"([A-Z]{1,4})":"([ !#-\[\]-~]{0,1000}+)"\}')  # a value of an item
+# Fast path for a short attribute value without escapes, such as {"S":"text"}.
+_SIMPLE: Final = re.compile(rb'\{"([A-Z]{1,4})":"([ !#-\[\]-~]{0,1000}+)"\}')
 _SCALAR: Final = re.compile(rb"[-+.\w]{1,400}+")
 _decode_text: Final = msgspec.json.Decoder(str).decode
 _decode_item: Callable[[bytes], Item] = msgspec.json.Decoder[Any](dict[str, AttributeValue]).decode
 
 
 def is_long(json: bytes) -> bool:
-    """Return whether a decoder would hold the loop up."""
+    """Return whether a native decoder would block the event loop for too long on this JSON."""
     return len(json) > LONG or has_many_values(json)
 
 
 def decode_item(json: bytes) -> Item:
-    """Return an item that is known to be right."""
+    """Decode an item that has already been validated."""
     item: Item = read(json) if has_many_values(json) else _decode_item(json)
     return item
 
 
 def read(json: bytes) -> Any:
-    """Return what JSON stands for.
+    """Parse JSON incrementally.
 
-    Raises ``Failure`` if no request can be so large, and ``ValueError`` if it is malformed.
+    Raises ``Failure`` if it exceeds the limits of any request, and ``ValueError`` if it is
+    malformed.
     """
     reader = _Reader(json)
     try:
@@ -54,7 +60,9 @@ def read(json: bytes) -> Any:
     except IndexError:
         raise ValueError("it is cut short") from None
     finally:
-        for each in reader.begun:  # Freed at once, many values would hold the loop up, too.
+        # Free partial results one value at a time, because freeing them all at once would also
+        # block the event loop.
+        for each in reader.begun:
             while each:
                 each.popitem() if isinstance(each, dict) else each.pop()
     if json[reader.at :].strip():
@@ -63,18 +71,19 @@ def read(json: bytes) -> Any:
 
 
 class _Reader:
-    """Reads JSON from a place on. Raises ``IndexError`` at its end."""
+    """A recursive descent JSON parser. Raises ``IndexError`` if the input ends too early."""
 
     __slots__ = ("at", "begun", "json", "values")
 
     def __init__(self, json: bytes) -> None:
         self.json = json
         self.at = 0
-        self.begun: list[dict[str, Any] | list[Any]] = []  # whose end has yet to come
+        # The objects and arrays that have been opened but not yet closed.
+        self.begun: list[dict[str, Any] | list[Any]] = []
         self.values = 0
 
     def next(self) -> int:
-        """Go past spaces, and return the byte that follows."""
+        """Skip whitespace, and return the next byte without consuming it."""
         while (byte := self.json[self.at]) <= SPACE:
             space = _SPACES.match(self.json, self.at)
             if space is None:
@@ -83,7 +92,7 @@ class _Reader:
         return byte
 
     def expect_byte(self, wanted: bytes) -> int:
-        """Go past one of these bytes, and return which it was."""
+        """Consume the next byte, which must be one of ``allowed``, and return it."""
         byte = self.next()
         if byte not in wanted:
             raise ValueError(f"{chr(byte)!r} stands where one of {wanted!r} is expected")
@@ -91,7 +100,7 @@ class _Reader:
         return byte
 
     def value(self, level: int) -> Any:
-        """Return the value that begins here."""
+        """Parse a value."""
         self.values += 1
         if self.values > VALUES_MAX:
             raise _too_large()
@@ -115,7 +124,7 @@ class _Reader:
         return msgspec.json.decode(scalar[0])
 
     def text(self) -> str:
-        """Return the text that begins here."""
+        """Parse a string."""
         start = end = self.at
         while True:
             end = self.json.find(b'"', end + 1, start + TEXT_BYTES_MAX)
@@ -124,7 +133,8 @@ class _Reader:
             before = end
             while self.json[before - 1] == ord("\\"):
                 before -= 1
-            if (end - before) % 2 == 0:  # Else it belongs to the text.
+            # A quote after an odd number of backslashes is escaped, and does not end the string.
+            if (end - before) % 2 == 0:
                 break
         self.at = end + 1
         return _decode_text(self.json[start : self.at])

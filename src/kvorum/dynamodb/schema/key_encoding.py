@@ -1,4 +1,4 @@
-"""Keys of items as bytes: partition keys to be hashed, sort keys in the order of their values."""
+"""Encodes the keys of items as bytes. The encoding of sort keys preserves their order."""
 
 from base64 import b64decode
 from typing import Final, NamedTuple
@@ -22,13 +22,14 @@ class KeyAttribute(NamedTuple):
 
 
 class KeySchema(NamedTuple):
-    """The attributes that identify an item of a table, or place it in an index.
+    """The key attributes of a table or index.
 
-    Both keys of a global index may consist of several attributes.
+    In a global index, both the partition key and the sort key may consist of several attributes.
     """
 
-    hashes: tuple[KeyAttribute, ...]  # of the partition key
-    ranges: tuple[KeyAttribute, ...]  # of the sort key, if there is one
+    hashes: tuple[KeyAttribute, ...]  # The attributes of the partition key.
+    # The attributes of the sort key. Empty if there is no sort key.
+    ranges: tuple[KeyAttribute, ...]
 
     @property
     def attributes(self) -> tuple[KeyAttribute, ...]:
@@ -39,7 +40,7 @@ class KeySchema(NamedTuple):
         return [each.name for each in self.attributes]
 
     def key_of(self, key: Item) -> tuple[bytes, bytes]:
-        """Return partition key and sort key of a key that stands alone. Raises ``Failure``."""
+        """Encode a Key parameter as (partition key, sort key). Raises ``Failure``."""
         attributes = self.attributes
         if len(key) != len(attributes):
             raise invalid(MISMATCH)
@@ -50,7 +51,7 @@ class KeySchema(NamedTuple):
         return self._bytes_of(key)
 
     def key_in(self, item: Item) -> tuple[bytes, bytes]:
-        """Return partition key and sort key of an item. Raises ``Failure``."""
+        """Encode the key of a whole item as (partition key, sort key). Raises ``Failure``."""
         for name, kind in self.attributes:
             value = item.get(name)
             if value is None:
@@ -74,17 +75,17 @@ class KeySchema(NamedTuple):
         return partition_key, sort_key
 
     def has_other_types(self, item: Item) -> bool:
-        """Return whether an item has a value for a key that no key of this type can be."""
+        """Return whether an item has a key attribute of a different type than the schema's."""
         return any(name in item and kind not in item[name] for name, kind in self.attributes)
 
     def partition_key(self, values: list[Value]) -> bytes:
-        """Return the partition key that these values are. Raises ``Failure`` if one is empty."""
+        """Encode values as a partition key. Raises ``Failure`` if a value is empty."""
         if len(values) == 1:
             return key_bytes(self.hashes[0].name, values[0])
         return digest(*[key_bytes(*each) for each in zip(self.names, values, strict=False)])
 
     def only(self, item: Item) -> Item:
-        """Return the key of an item."""
+        """Return only the key attributes of an item."""
         return {name: item[name] for name in self.names}
 
 
@@ -102,7 +103,7 @@ def key_bytes(name: str, value: Value) -> bytes:
 
 
 def digest(*parts: bytes) -> bytes:
-    """Return a short name for some bytes."""
+    """Return a 16-byte hash of a sequence of byte strings."""
     hashing = blake2b(digest_size=DIGEST_BYTES)
     for part in parts:
         hashing.update(len(part).to_bytes(8, "big") + part)
@@ -110,7 +111,7 @@ def digest(*parts: bytes) -> bytes:
 
 
 def too_long(is_range: bool) -> Failure:
-    """Return the failure of a key that is too long."""
+    """Return the error for a sort key (if ``is_range``) or partition key that is too long."""
     if is_range:
         return invalid_parameter(
             f"Aggregated size of all range keys has exceeded the size limit of {RANGE_BYTES_MAX}"

@@ -1,7 +1,7 @@
-"""Numbers: up to 38 decimal digits, which travel as texts.
+"""DynamoDB numbers, which have up to 38 significant digits and are transmitted as strings.
 
-Each number has one normal form, without exponent, leading and trailing zeros, so that equal
-numbers are equal texts.
+Each number has one normal form, without an exponent or redundant zeros, so equal numbers are equal
+strings.
 """
 
 import re
@@ -11,11 +11,12 @@ from typing import Final
 from kvorum.dynamodb.errors import invalid
 
 DIGITS_MAX: Final = 38
-HIGHEST: Final = 125  # the power of ten of the first digit
+# ``HIGHEST`` and ``LOWEST`` bound the decimal exponent of the first significant digit.
+HIGHEST: Final = 125
 LOWEST: Final = -130
 _FORM: Final = re.compile(r"([+-]?)([0-9]*)(?:\.([0-9]*))?(?:[eE]([+-]?)0*([0-9]+))?")
 _NEGATED: Final = str.maketrans("0123456789", "9876543210")
-# Any two numbers have less digits than this between their first and their last one.
+# This precision is enough to add or subtract any two valid numbers without rounding.
 _exact: Final = Context(prec=HIGHEST - LOWEST + 2 * DIGITS_MAX)
 
 
@@ -30,7 +31,9 @@ def normal(text: str) -> str:
     if not digits:
         if "e" not in text.lower():
             return "0"
-        first += 1  # A zero is a digit here.
+        # For zero written with an exponent, the zero itself counts as the first digit in the range
+        # check.
+        first += 1
     if first > HIGHEST:
         raise invalid(
             "Number overflow. Attempting to store a number with magnitude larger than supported"
@@ -53,7 +56,7 @@ def normal(text: str) -> str:
 
 
 def _parts(text: str) -> tuple[str, int, str]:
-    """Return "-" or nothing, the power of ten of the first digit, and the digits that count."""
+    """Return the sign ("-" or ""), the exponent of the first digit, and the significant digits."""
     form = _FORM.fullmatch(text)
     if form is None or not (form[2] or form[3]):
         shown = f": {text}" if text else ""
@@ -61,23 +64,25 @@ def _parts(text: str) -> tuple[str, int, str]:
     sign, whole, fraction, exponent_sign, exponent = form.groups("")
     digits = (whole + fraction).lstrip("0")
     first = len(whole) - 1 - (len(whole) + len(fraction) - len(digits))
-    power = int(exponent[:9] or "0")  # With nine digits it is out of range in any case.
+    # Nine digits are enough, because such an exponent is out of range anyway.
+    power = int(exponent[:9] or "0")
     first += -power if exponent_sign == "-" else power
     return sign.strip("+"), first, digits.rstrip("0")
 
 
 def total(one: str, other: str, minus: bool = False) -> str:
-    """Return the sum or difference of two numbers, exactly. Raises ``Failure`` like ``normal``."""
+    """Return the exact sum or difference of two numbers. Raises ``Failure`` like ``normal``."""
     combine = _exact.subtract if minus else _exact.add
     return normal(f"{combine(Decimal(one), Decimal(other)):f}")
 
 
 def size(number: str) -> int:
-    """Return how many bytes a number in normal form counts: one for two digits, and one.
+    """Return the size in bytes that DynamoDB counts for a number in normal form.
 
-    The pairs begin at the point, outer zeros do not count, and a minus counts one.
+    The size is one byte, plus one for each pair of digits, plus one for a minus sign. Pairs are
+    aligned at the decimal point, and leading and trailing zeros are not counted.
     """
-    if number.isdigit():  # as most are
+    if number.isdigit():  # Fast path for non-negative integers, which are the most common.
         sign, first, count = "", len(number) - 1, len(number.rstrip("0"))
     else:
         sign, first, digits = _parts(number)
@@ -86,7 +91,7 @@ def size(number: str) -> int:
 
 
 def sortable(number: str) -> bytes:
-    """Return bytes that have the same order as the numbers in normal form they stand for."""
+    """Encode a number in normal form as bytes that sort in numeric order."""
     sign, first, digits = _parts(number)
     if not digits:
         return b"\x80"

@@ -1,7 +1,7 @@
-"""What requests of the API consist of, with the limits that the service states for each member.
+"""The request types of the DynamoDB API, with the constraints that AWS specifies for each member.
 
-A request that fits is read at once. ``request_validation.py`` tells why another one is refused, in the words of
-the service, from these same types.
+msgspec decodes a valid request directly into these types. For an invalid request,
+``request_validation.py`` uses the same types to produce DynamoDB's error message.
 """
 
 from typing import TYPE_CHECKING, Annotated, Literal, TypeAlias, TypedDict
@@ -12,10 +12,10 @@ from kvorum.dynamodb.schema.attribute_values import Item, Value
 
 
 class AttributeValue(TypedDict, total=False):
-    """The form of a value by which msgspec checks the types of its JSON at no cost.
+    """The JSON shape of an attribute value, which lets msgspec check types while it decodes.
 
-    msgspec leaves out members with unknown names, as the service does. If it refuses a request,
-    ``typed`` tells why in the words of the service.
+    Like DynamoDB, msgspec drops unknown members. If msgspec rejects a value, ``typed`` produces
+    DynamoDB's error message.
     """
 
     S: str
@@ -31,7 +31,8 @@ class AttributeValue(TypedDict, total=False):
 
 
 if not TYPE_CHECKING:
-    # Read as the former, so that the types of the JSON are checked; used as the latter.
+    # At run time the values are decoded as ``AttributeValue``, so that msgspec checks their JSON
+    # types. Type checkers see the plain dict aliases.
     Value = AttributeValue
     Item = dict[str, AttributeValue]
 
@@ -41,11 +42,12 @@ AttributeName: TypeAlias = str  # ``attribute_values.py`` checks its length.
 KeyName: TypeAlias = Annotated[str, Meta(min_length=1, max_length=255)]
 Names: TypeAlias = Annotated[list[AttributeName], Meta(min_length=1)]
 Positive: TypeAlias = Annotated[int, Meta(ge=1)]
-# In the metadata of limits: problems that newer checks of the service tell, which show no value.
+# Metadata key that marks constraints for which DynamoDB uses its newer error format, which omits
+# the value.
 NEWER = "newer"
 Tokens: TypeAlias = dict[str, AttributeName]
 
-# In the order in which the service lists them.
+# The values are in the order in which DynamoDB's error messages list them.
 ReturnValues: TypeAlias = Literal["ALL_NEW", "UPDATED_OLD", "ALL_OLD", "NONE", "UPDATED_NEW"]
 Capacity: TypeAlias = Literal["INDEXES", "TOTAL", "NONE"]
 Metrics: TypeAlias = Literal["SIZE", "NONE"]
@@ -61,10 +63,10 @@ Select: TypeAlias = Literal[
 
 
 class Shape(Struct, rename="pascal", omit_defaults=True, gc=False):
-    """A structure of the API. Members that it does not have are ignored, and so are nulls."""
+    """The base class of API structures. Unknown members and null values are ignored."""
 
 
-# Older parameters, which expressions have replaced.
+# Legacy parameters, which predate expressions.
 
 
 class Condition(Shape):
@@ -88,7 +90,7 @@ class AttributeValueUpdate(Shape):
 
 
 class Write(Shape, kw_only=True):
-    """The members that all writes of one item have."""
+    """The members that PutItem, UpdateItem and DeleteItem have in common."""
 
     table_name: Name
     condition_expression: str | None = None
@@ -117,7 +119,7 @@ class UpdateItem(Write, kw_only=True):
 
 
 class Projected(Shape, kw_only=True):
-    """The members by which a read says which attributes it wants."""
+    """The members that select which attributes a read returns, and its consistency."""
 
     projection_expression: str | None = None
     expression_attribute_names: Tokens | None = None
@@ -230,7 +232,7 @@ class TransactUpdate(UpdateItem, kw_only=True):
 
 
 class TransactWriteItem(Shape):
-    """One write of a transaction, or a condition that has to hold."""
+    """One write or condition check of a transaction."""
 
     condition_check: ConditionCheck | None = None
     put: PutItem | None = None
@@ -331,10 +333,11 @@ class Tag(Shape):
 
 
 class TableWish(Shape, kw_only=True):
-    """The settings that a table can be given when it is created, and later."""
+    """The settings that CreateTable and UpdateTable have in common."""
 
     table_name: str | None = (
-        None  # checked by ``dynamodb/tables/operations.py``, with texts of its own
+        # Validated in ``dynamodb/tables/operations.py``, because its error messages are different.
+        None
     )
     attribute_definitions: list[AttributeDefinition] | None = None
     billing_mode: Literal["PROVISIONED", "PAY_PER_REQUEST"] | None = None
@@ -381,7 +384,7 @@ class UpdateTable(TableWish, kw_only=True):
 
 
 class NamedTable(Shape):
-    """A request that names a table and nothing else."""
+    """A request whose only required member is the table name."""
 
     table_name: str | None = None
 

@@ -1,7 +1,8 @@
-"""Reads requests, and says what is wrong with them in the words of the service.
+"""Decodes requests, and reports invalid ones with DynamoDB's error messages.
 
-First come the types of the JSON: the first wrong one ends the request. Then come lengths, ranges
-and enumerations: all that are wrong are told together. Both follow from ``request_types.py``.
+JSON types are checked first, and the first type error ends validation. Violations of lengths,
+ranges and enumerations are collected and reported together. Both kinds of checks are derived from
+``request_types.py``.
 """
 
 import re
@@ -38,9 +39,12 @@ from kvorum.dynamodb.schema.request_types import (
 
 T = TypeVar("T", bound=Shape)
 COMPLAINTS_MAX: Final = 10
-SHOWN_MAX: Final = 2000  # characters of a value
-ELEMENTS_SHOWN_MAX: Final = 200  # of a list; most have more than ten characters
-ARN: Final = "arn:aws:dynamodb:"  # which may stand for the name of a table
+SHOWN_MAX: Final = 2000  # The maximum number of characters of a value that an error message quotes.
+# The maximum number of list elements that are quoted. Most elements have over ten characters, so
+# this many fill ``SHOWN_MAX``.
+ELEMENTS_SHOWN_MAX: Final = 200
+# Prefix of an ARN, which a request may use instead of a table name.
+ARN: Final = "arn:aws:dynamodb:"
 ENUM: Final = "enum value set"
 RETURNED: Final = ("ALL_OLD", "UPDATED_OLD", "ALL_NEW", "UPDATED_NEW", "NONE")
 _NAMES: Final[dict[type, str]] = {str: "String", int: "Integer", bool: "Boolean", float: "Double"}
@@ -53,20 +57,21 @@ def _decoder(kind: type[T]) -> msgspec.json.Decoder[T]:
 
 @cache
 def _fields_of(kind: type[Shape]) -> list[tuple[msgspec.structs.FieldInfo, Any]]:
-    """Return the members of a structure with their types and limits."""
+    """Return the fields of a structure with their annotated types."""
     hints = get_type_hints(kind, include_extras=True)
     return [(field, hints[field.name]) for field in msgspec.structs.fields(kind)]
 
 
 def decode(kind: type[T], body: bytes) -> T:
-    """Return the request that a body stands for. Raises ``Failure``."""
+    """Decode and validate a request body. Raises ``Failure`` if it is invalid."""
     is_long = incremental_json.is_long(body)
     if not is_long:
         try:
             request: T = _decoder(kind).decode(body or b"{}")
             return request
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-            pass  # It may be right all the same, as nulls are ignored.
+            # The request may still be valid, because DynamoDB ignores nulls that msgspec rejects.
+            pass
     complaints: list[str] = []
     try:
         given = incremental_json.read(body) if is_long else msgspec.json.decode(body)
@@ -81,7 +86,7 @@ def decode(kind: type[T], body: bytes) -> T:
 
 
 def _told(kind: type[Shape], given: dict[str, Any], complaints: list[str]) -> list[str]:
-    """Return those faults that the service tells: some checks end at the first one."""
+    """Return the violations that DynamoDB would report. Some of its checks stop at the first."""
     if kind is BatchWriteItem:
         return [each for each in complaints if ENUM in each] or complaints
     if kind not in (PutItem, UpdateItem):
@@ -99,7 +104,7 @@ def _told(kind: type[Shape], given: dict[str, Any], complaints: list[str]) -> li
 
 
 def refuse(kind: Any, content: str, path: str) -> None:
-    """Refuse a text that does not keep to the limits of its type."""
+    """Raise ``Failure`` if a string violates the constraints of the type ``kind``."""
     complaints: list[str] = []
     _Walk(complaints).read(kind, content, path)
     if complaints:
@@ -107,7 +112,7 @@ def refuse(kind: Any, content: str, path: str) -> None:
 
 
 def complaint_of(complaints: list[str]) -> Failure:
-    """Return the failure that tells of all members that do not keep to their limits."""
+    """Return the ValidationException that lists these constraint violations."""
     count = len(complaints)
     return invalid(
         f"{count} validation error{'s' if count > 1 else ''} detected: "
@@ -116,22 +121,23 @@ def complaint_of(complaints: list[str]) -> Failure:
 
 
 class _Walk:
-    """Goes through a request and its type side by side."""
+    """Traverses a request together with its type, and collects constraint violations."""
 
     def __init__(self, complaints: list[str]) -> None:
         self._complaints = complaints
 
     def read(self, kind: Any, content: Any, path: str) -> Any:
-        """Return what a member means. Raises ``Failure`` if it has another type in the JSON."""
+        """Convert JSON to the type ``kind``. Raises ``Failure`` if it has the wrong JSON type."""
         limits: Meta | None = None
         while get_origin(kind) in (Union, UnionType, Annotated):
             if get_origin(kind) is Annotated:
                 kind, limits = get_args(kind)[:2]
             else:
-                kind = get_args(kind)[0]  # The other is None.
+                # The only unions are optional types, whose second alternative is None.
+                kind = get_args(kind)[0]
         if kind is AttributeValue:
             return typed(content)
-        if content is None:  # in a list
+        if content is None:  # Only list elements can be null here.
             return self._miss(path)
         if get_origin(kind) is Literal:
             text = expect(content, str, "String")
@@ -151,7 +157,7 @@ class _Walk:
             name = "structure" if path.endswith(".member") else "map"
             return self._read_structure(kind, expect(content, dict, name), path)
         elif kind is int and isinstance(content, float):
-            found = int(content)  # as the service reads it
+            found = int(content)  # DynamoDB truncates fractions.
         else:
             content = float(content) if kind is float and type(content) is int else content
             found = expect(content, kind, _NAMES[kind])
@@ -219,7 +225,7 @@ class _Walk:
 
 
 def _is_limited(kind: Any) -> bool:
-    """Return whether a type is of texts or lists that have limits."""
+    """Return whether a type is a string or list with constraints."""
     return get_origin(kind) is Annotated and (get_args(kind)[0] is str or _is_list(kind))
 
 
@@ -228,12 +234,12 @@ def _is_list(kind: Any) -> bool:
 
 
 def table_named(name: str) -> str:
-    """Return the name of a table that may be given by its ARN."""
+    """Return the table name from a table name or ARN."""
     return name.rpartition(":table/")[2] if name.startswith(ARN) else name
 
 
 def _limits(limits: Meta) -> list[str]:
-    """Return what the service says of each limit."""
+    """Return DynamoDB's description of each length and pattern constraint."""
     found = []
     if limits.max_length is not None:
         found.append(f"have length less than or equal to {limits.max_length}")
@@ -245,7 +251,7 @@ def _limits(limits: Meta) -> list[str]:
 
 
 def _problems(limits: Meta, content: Any) -> list[str]:
-    """Return which limits a text, number, list or map does not keep to."""
+    """Return descriptions of the constraints that a string, number, list or map violates."""
     if isinstance(content, int):
         if limits.le is not None and content > limits.le:
             return [f"have value less than or equal to {limits.le}"]
@@ -267,7 +273,7 @@ def _lower(name: str) -> str:
 
 
 def _shown(content: Any) -> str:
-    """Return a value as the service shows it."""
+    """Format a value as DynamoDB does in error messages."""
     if isinstance(content, Shape):
         members = zip(content.__struct_encode_fields__, content.__struct_fields__, strict=True)
         shown = [f"{_lower(name)}={_shown(getattr(content, field))}" for name, field in members]
