@@ -58,7 +58,7 @@ def read(json: bytes) -> Any:
     try:
         found = reader.value(0)
     except IndexError:
-        raise ValueError("it is cut short") from None
+        raise ValueError("the JSON is truncated") from None
     finally:
         # Free partial results one value at a time, because freeing them all at once would also
         # block the event loop.
@@ -66,7 +66,7 @@ def read(json: bytes) -> Any:
             while each:
                 each.popitem() if isinstance(each, dict) else each.pop()
     if json[reader.at :].strip():
-        raise ValueError("something follows")
+        raise ValueError("unexpected data after the end of the JSON")
     return found
 
 
@@ -95,7 +95,7 @@ class _Reader:
         """Consume the next byte, which must be one of ``allowed``, and return it."""
         byte = self.next()
         if byte not in wanted:
-            raise ValueError(f"{chr(byte)!r} stands where one of {wanted!r} is expected")
+            raise ValueError(f"expected one of {wanted!r}, but found {chr(byte)!r}")
         self.at += 1
         return byte
 
@@ -119,7 +119,7 @@ class _Reader:
             return found
         scalar = _SCALAR.match(self.json, self.at)
         if scalar is None:
-            raise ValueError(f"{chr(byte)!r} begins no value")
+            raise ValueError(f"expected a value, but found {chr(byte)!r}")
         self.at = scalar.end()
         return msgspec.json.decode(scalar[0])
 
@@ -147,7 +147,7 @@ class _Reader:
             return found
         while True:
             if self.next() != ord('"'):
-                raise ValueError("a member has no name")
+                raise ValueError("expected the name of an object member")
             name = self.text()
             self.expect_byte(b":")
             found[name] = self.value(level)
