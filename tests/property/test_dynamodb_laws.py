@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.expressions.conditions import parse_condition
 from kvorum.dynamodb.expressions.document_paths import parse_projection
-from kvorum.dynamodb.expressions.placeholders import Places
+from kvorum.dynamodb.expressions.placeholders import Placeholders
 from kvorum.dynamodb.expressions.updates import parse_update
 from kvorum.dynamodb.schema import incremental_json
 
@@ -53,7 +53,7 @@ def test_and_or_and_not_bind_as_in_python(tree: tuple[str, str]) -> None:
     text, python = tree
     if "((" in text:
         return  # Some of these parentheses have no use, which is refused.
-    assert parse_condition(text, Places(None, VALUES)).holds(ITEM) is eval(python)
+    assert parse_condition(text, Placeholders(None, VALUES)).holds(ITEM) is eval(python)
 
 
 WORDS = """SET REMOVE ADD DELETE AND OR NOT IN BETWEEN a b c size contains if_not_exists list_append
@@ -63,7 +63,7 @@ words = st.sampled_from(WORDS.split())
 
 @given(st.lists(words, max_size=12).map(" ".join))
 def test_any_text_is_carried_out_or_refused(text: str) -> None:
-    places = Places(None, VALUES)
+    places = Placeholders(None, VALUES)
     message_of(lambda: parse_condition(text, places).holds(ITEM))
     message_of(lambda: parse_update(text, places).apply(ITEM))
     message_of(lambda: parse_projection(text, places).of(ITEM))
@@ -109,4 +109,4 @@ def test_long_json_stands_for_the_same_as_short_json(
 @pytest.mark.parametrize("again", ["(", "NOT ", "size(", "if_not_exists(a,", "[0]", ".a", "a,"])
 def test_no_repetition_exhausts_the_stack(parse: Any, start: str, again: str) -> None:
     text = (start + again * 2000)[:4096]
-    assert message_of(lambda: parse(text, Places(None, VALUES))).startswith("Invalid")
+    assert message_of(lambda: parse(text, Placeholders(None, VALUES))).startswith("Invalid")

@@ -21,7 +21,7 @@ from xxhash import xxh3_128_digest
 from kvorum.dynamodb.errors import Failure, condition_failed, invalid
 from kvorum.dynamodb.expressions import legacy_parameters
 from kvorum.dynamodb.expressions.conditions import Condition, parse_condition
-from kvorum.dynamodb.expressions.placeholders import Places
+from kvorum.dynamodb.expressions.placeholders import Placeholders
 from kvorum.dynamodb.expressions.updates import Update, parse_update
 from kvorum.dynamodb.schema.attribute_values import Item, has_many_values, size_of
 from kvorum.dynamodb.schema.incremental_json import decode_item as decode_json
@@ -184,7 +184,7 @@ def _refusal(failure: Failure) -> NotWritten:
 # Parsing of writes, shared by the node that validates a write and the leader that applies it.
 
 
-def condition_of(write: Write, places: Places) -> Condition | None:
+def condition_of(write: Write, places: Placeholders) -> Condition | None:
     """Parse the condition of a write, if it has one. Raises ``Failure`` if it is invalid."""
     if write.condition_expression is not None:
         return parse_condition(write.condition_expression, places)
@@ -194,7 +194,7 @@ def condition_of(write: Write, places: Places) -> Condition | None:
     return None
 
 
-def update_of(update: UpdateItem, places: Places) -> Update | None:
+def update_of(update: UpdateItem, places: Placeholders) -> Update | None:
     """Parse the update actions of an UpdateItem, if any. Raises ``Failure`` if they are invalid."""
     if update.update_expression is not None:
         return parse_update(update.update_expression, places)
@@ -212,7 +212,9 @@ class _WriteEvaluation:
         self.write = write
         self.indexes = indexes
         self.old = None if value is None else decode_item(value)
-        self.places = Places(write.expression_attribute_names, write.expression_attribute_values)
+        self.places = Placeholders(
+            write.expression_attribute_names, write.expression_attribute_values
+        )
 
     def check(self) -> None:
         """Raise ``Failure`` unless the item meets the condition of the write."""

@@ -2,10 +2,10 @@
 
 from typing import Final
 
-from kvorum.dynamodb.expressions.document_paths import found, shown
+from kvorum.dynamodb.expressions.document_paths import format_path, value_at
 from kvorum.dynamodb.expressions.parser import Call, ExpressionInvalid, Operand, read_condition
 from kvorum.dynamodb.expressions.placeholders import (
-    Places,
+    Placeholders,
     check_counts,
     invalid_expression,
     wrong_type,
@@ -42,7 +42,9 @@ class Condition:
         return _holds(self.root, item)
 
 
-def parse_condition(text: str, places: Places, parameter: str = "ConditionExpression") -> Condition:
+def parse_condition(
+    text: str, places: Placeholders, parameter: str = "ConditionExpression"
+) -> Condition:
     """Parse and validate a condition. Raises ``Failure``, whose message names ``parameter``."""
     try:
         return Condition(*bound_condition(read_condition(text), places))
@@ -50,7 +52,7 @@ def parse_condition(text: str, places: Places, parameter: str = "ConditionExpres
         raise invalid_expression(parameter, error) from error
 
 
-def bound_condition(tree: Operand, places: Places) -> tuple[Call, list[Call]]:
+def bound_condition(tree: Operand, places: Placeholders) -> tuple[Call, list[Call]]:
     """Resolve a condition's placeholders, validate it, and return its root and all its calls.
 
     Raises ``ExpressionInvalid``.
@@ -71,7 +73,7 @@ def _check_distinct(call: Call) -> None:
     if call.name in _DISTINCT and isinstance(first, tuple) and first in call.operands[1:]:
         raise ExpressionInvalid(
             "The first operand must be distinct from the remaining operands for this operator or"
-            f" function; operator: {call.name}, first operand: {shown(first)}"
+            f" function; operator: {call.name}, first operand: {format_path(first)}"
         )
 
 
@@ -136,11 +138,11 @@ def _check_bounds(low: Operand, high: Operand) -> None:
         return
     raise ExpressionInvalid(
         f"The BETWEEN operator requires {fault}; lower bound operand: AttributeValue:"
-        f" {_shown(low)}, upper bound operand: AttributeValue: {_shown(high)}"
+        f" {_format_value(low)}, upper bound operand: AttributeValue: {_format_value(high)}"
     )
 
 
-def _shown(value: Value) -> str:
+def _format_value(value: Value) -> str:
     ((kind, content),) = value.items()
     return f"{{{kind}:{content}}}"
 
@@ -162,7 +164,7 @@ def _value(operand: Operand, item: Item) -> Value | None:
     if isinstance(operand, dict):
         return operand
     if isinstance(operand, tuple):
-        return found(item, operand)
+        return value_at(item, operand)
     assert isinstance(operand, Call)
     return comparisons.size(_value(operand.operands[0], item))
 
@@ -185,7 +187,7 @@ def meets(name: str, values: list[Value | None]) -> bool:
                 first, values[2], True
             )
         case "IN":
-            return any(comparisons.equal(first, each) for each in values[1:])
+            return any(comparisons.equal(first, candidate) for candidate in values[1:])
         case "attribute_exists":
             return first is not None
         case "attribute_not_exists":

@@ -4,14 +4,14 @@ from collections.abc import Iterable
 from typing import Any, TypeAlias
 
 from kvorum.dynamodb.expressions.parser import ExpressionInvalid, Path, read_projection
-from kvorum.dynamodb.expressions.placeholders import Places, invalid_expression
+from kvorum.dynamodb.expressions.placeholders import Placeholders, invalid_expression
 from kvorum.dynamodb.schema.attribute_values import Item, Value
 
 # A set of paths as a tree of attribute names and list indexes. Each path ends at an empty dict.
 Tree: TypeAlias = dict[str | int, Any]
 
 
-def found(item: Item, path: Path) -> Value | None:
+def value_at(item: Item, path: Path) -> Value | None:
     """Return the value at a path, if there is one."""
     value = member({"M": item}, path[0])
     for part in path[1:]:
@@ -30,7 +30,7 @@ def member(value: Value, part: str | int) -> Value | None:
     return elements[part] if part < len(elements) else None
 
 
-def shown(path: Path) -> str:
+def format_path(path: Path) -> str:
     """Format a path as DynamoDB does in error messages: ``[cart, [0], price]``."""
     return f"[{', '.join(part if isinstance(part, str) else f'[{part}]' for part in path)}]"
 
@@ -42,26 +42,27 @@ def tree_of(paths: Iterable[Path]) -> Tree:
     conflict: ExpressionInvalid | None = None
     for path in paths:
         node = tree
-        for place, part in enumerate(path):
-            below = node.get(part)
-            if below is None:
-                if place and node and type(next(iter(node))) is not type(part) and not conflict:
+        for depth, part in enumerate(path):
+            child = node.get(part)
+            if child is None:
+                if depth and node and type(next(iter(node))) is not type(part) and not conflict:
                     # One path treats this value as a list, and another path treats it as a map.
                     other = next(
-                        each
-                        for each in earlier
-                        if each[:place] == path[:place] and type(each[place]) is not type(part)
+                        earlier_path
+                        for earlier_path in earlier
+                        if earlier_path[:depth] == path[:depth]
+                        and type(earlier_path[depth]) is not type(part)
                     )
                     conflict = _contradiction("conflict", other, path)
-                below = node[part] = {}
-            elif not below or place == len(path) - 1:
+                child = node[part] = {}
+            elif not child or depth == len(path) - 1:
                 other = next(
-                    each
-                    for each in earlier
-                    if all(a == b for a, b in zip(each, path, strict=False))
+                    earlier_path
+                    for earlier_path in earlier
+                    if all(a == b for a, b in zip(earlier_path, path, strict=False))
                 )
                 raise _contradiction("overlap", other, path)
-            node = below
+            node = child
         earlier.append(path)
     if conflict:
         raise conflict
@@ -71,7 +72,7 @@ def tree_of(paths: Iterable[Path]) -> Tree:
 def _contradiction(kind: str, one: Path, two: Path) -> ExpressionInvalid:
     return ExpressionInvalid(
         f"Two document paths {kind} with each other; must remove or rewrite one of these paths;"
-        f" path one: {shown(one)}, path two: {shown(two)}"
+        f" path one: {format_path(one)}, path two: {format_path(two)}"
     )
 
 
@@ -87,26 +88,26 @@ class Projection:
 
     def of(self, item: Item) -> Item:
         """Return the selected parts of an item, nested in maps and lists as in the item."""
-        part = _part({"M": item}, self.tree) if self.tree else None
+        part = _project({"M": item}, self.tree) if self.tree else None
         members: Item = part["M"] if part else {}
         return members
 
 
-def _part(value: Value, tree: Tree) -> Value | None:
+def _project(value: Value, tree: Tree) -> Value | None:
     if not tree:
         return value
-    found = {}
+    selected = {}
     for step in sorted(tree) if "L" in value else tree:
-        below = member(value, step)
-        part = None if below is None else _part(below, tree[step])
+        child = member(value, step)
+        part = None if child is None else _project(child, tree[step])
         if part is not None:
-            found[step] = part
-    if not found:
+            selected[step] = part
+    if not selected:
         return None
-    return {"L": list(found.values())} if "L" in value else {"M": found}
+    return {"L": list(selected.values())} if "L" in value else {"M": selected}
 
 
-def parse_projection(text: str, places: Places) -> Projection:
+def parse_projection(text: str, places: Placeholders) -> Projection:
     """Parse a ProjectionExpression. Raises ``Failure`` if it is invalid."""
     try:
         return Projection([places.path(path) for path in read_projection(text)])

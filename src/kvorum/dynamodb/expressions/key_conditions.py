@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 from kvorum.dynamodb.errors import invalid, invalid_parameter
 from kvorum.dynamodb.expressions.conditions import bound_condition, meets
 from kvorum.dynamodb.expressions.parser import Call, ExpressionInvalid, Operand, read_condition
-from kvorum.dynamodb.expressions.placeholders import Places, invalid_expression
+from kvorum.dynamodb.expressions.placeholders import Placeholders, invalid_expression
 from kvorum.dynamodb.schema.attribute_values import Item, Value, type_of
 from kvorum.dynamodb.schema.key_encoding import KeySchema, key_bytes
 from kvorum.dynamodb.store.index_maintenance import ATTRIBUTE_END, SORT_KEY_PREFIX_BYTES, escaped
@@ -44,7 +44,10 @@ class KeyRange(NamedTuple):
             return b"", None
         parts = zip(schema.ranges, self.equal, strict=False)
         before = b"".join(
-            [escaped(key_bytes(each.name, value)) + ATTRIBUTE_END for each, value in parts]
+            [
+                escaped(key_bytes(attribute.name, value)) + ATTRIBUTE_END
+                for attribute, value in parts
+            ]
         )
         first, end = self._bounds(schema.ranges[len(self.equal)].name)
         low = before + escaped(first)
@@ -67,8 +70,8 @@ class KeyRange(NamedTuple):
 
 def end_of_prefix(prefix: bytes) -> bytes | None:
     """Return the smallest key above all keys with this prefix, or None if there is none."""
-    kept = prefix.rstrip(b"\xff")
-    return kept[:-1] + bytes((kept[-1] + 1,)) if kept else None
+    stem = prefix.rstrip(b"\xff")
+    return stem[:-1] + bytes((stem[-1] + 1,)) if stem else None
 
 
 class KeyTest(NamedTuple):
@@ -123,8 +126,10 @@ class KeyCondition:
 
     def _check_ranges(self, schema: KeySchema) -> None:
         """Reject a condition on a sort key attribute unless all earlier ones have an equality."""
-        names = [each.name for each in schema.ranges]
-        last = max([place for place, name in enumerate(names) if name in self.tests], default=0)
+        names = [attribute.name for attribute in schema.ranges]
+        last = max(
+            [position for position, name in enumerate(names) if name in self.tests], default=0
+        )
         equal = [name for name, test in self.tests.items() if test.operator == "="]
         if missing := [name for name in names[:last] if name not in equal]:
             raise invalid(
@@ -143,10 +148,10 @@ def joined_by(operator: str, test: Operand) -> list[Call]:
     assert isinstance(test, Call)
     if test.name != operator:
         return [test]
-    return [each for operand in test.operands for each in joined_by(operator, operand)]
+    return [condition for operand in test.operands for condition in joined_by(operator, operand)]
 
 
-def parse_key_condition(text: str, places: Places) -> Call:
+def parse_key_condition(text: str, places: Placeholders) -> Call:
     """Parse a KeyConditionExpression into a tree. Raises ``Failure`` if it is invalid."""
     try:
         # Each part is validated separately, so that the first error in the text is the one

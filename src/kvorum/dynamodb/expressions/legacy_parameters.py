@@ -11,17 +11,17 @@ from kvorum.dynamodb.expressions.conditions import Condition
 from kvorum.dynamodb.expressions.document_paths import Projection
 from kvorum.dynamodb.expressions.key_conditions import KeyCondition, KeyTest
 from kvorum.dynamodb.expressions.parser import Call
-from kvorum.dynamodb.expressions.updates import Change, Update
+from kvorum.dynamodb.expressions.updates import Update, UpdateAction
 from kvorum.dynamodb.schema import comparisons
 from kvorum.dynamodb.schema.attribute_values import SETS, Value, check_name, checked, type_of
 
-_MEANINGS: Final = {
+_EXPRESSION_OPERATORS: Final = {
     "EQ": "=", "NE": "<>", "LT": "<", "LE": "<=", "GT": ">", "GE": ">=", "BETWEEN": "BETWEEN",
     "IN": "IN", "NULL": "attribute_not_exists", "NOT_NULL": "attribute_exists",
     "CONTAINS": "contains", "NOT_CONTAINS": "contains", "BEGINS_WITH": "begins_with",
 }  # fmt: skip
-_COUNTS: Final = {"NULL": 0, "NOT_NULL": 0, "BETWEEN": 2}
-_OF_KEYS: Final = ("EQ", "LE", "LT", "GE", "GT", "BEGINS_WITH", "BETWEEN")
+_OPERAND_COUNTS: Final = {"NULL": 0, "NOT_NULL": 0, "BETWEEN": 2}
+_KEY_OPERATORS: Final = ("EQ", "LE", "LT", "GE", "GT", "BEGINS_WITH", "BETWEEN")
 
 
 def _malformed_parameter(message: str) -> Failure:
@@ -30,12 +30,14 @@ def _malformed_parameter(message: str) -> Failure:
 
 def filter_condition(conditions: dict[str, Any], operator: str | None) -> Condition:
     """Convert a QueryFilter or ScanFilter and its ConditionalOperator to a condition."""
-    return _joined([_test(name, each) for name, each in conditions.items()], operator)
+    return _joined([_test(name, condition) for name, condition in conditions.items()], operator)
 
 
 def expected_condition(expected: dict[str, Any], operator: str | None) -> Condition:
     """Convert Expected and its ConditionalOperator to a condition."""
-    return _joined([_expected_test(name, each) for name, each in expected.items()], operator)
+    return _joined(
+        [_expected_test(name, expectation) for name, expectation in expected.items()], operator
+    )
 
 
 def _joined(tests: list[Call], operator: str | None) -> Condition:
@@ -45,7 +47,7 @@ def _joined(tests: list[Call], operator: str | None) -> Condition:
             if tests
             else "ConditionalOperator cannot be used without Filter or Expected"
         )
-    inner = [each for test in tests for each in test.operands if isinstance(each, Call)]
+    inner = [operand for test in tests for operand in test.operands if isinstance(operand, Call)]
     return Condition(Call(operator or "AND", tuple(tests)), [*tests, *inner])
 
 
@@ -59,14 +61,14 @@ def _expected_test(name: str, expected: dict[str, Any]) -> Call:
     elif comparison is not None and exists is not None:
         fault = "Exists and ComparisonOperator cannot be used together"
     elif comparison is not None:
-        if values is None and value is None and _COUNTS.get(comparison, 1):
+        if values is None and value is None and _OPERAND_COUNTS.get(comparison, 1):
             fault = (
                 f"Value or AttributeValueList must be used with ComparisonOperator: {comparison}"
             )
         else:
-            given = values if value is None else [value]
+            operands = values if value is None else [value]
             return _test(
-                name, {"ComparisonOperator": comparison, "AttributeValueList": given or []}
+                name, {"ComparisonOperator": comparison, "AttributeValueList": operands or []}
             )
     elif values is not None:
         fault = "AttributeValueList can only be used with a ComparisonOperator"
@@ -85,7 +87,7 @@ def _test(name: str, condition: dict[str, Any]) -> Call:
     """Convert a legacy condition on one attribute to an expression tree."""
     check_name(name)
     operator, values = _checked_condition(condition)
-    test = Call(_MEANINGS[operator], ((name,), *values))
+    test = Call(_EXPRESSION_OPERATORS[operator], ((name,), *values))
     if operator != "NOT_CONTAINS":
         return test
     return Call("AND", (Call("attribute_exists", ((name,),)), Call("NOT", (test,))))
@@ -94,7 +96,7 @@ def _test(name: str, condition: dict[str, Any]) -> Call:
 def _checked_condition(condition: dict[str, Any]) -> tuple[str, list[Value]]:
     operator: str = condition["ComparisonOperator"]
     values = [checked(value) for value in condition.get("AttributeValueList") or []]
-    if len(values) != _COUNTS.get(operator, 1) and (operator != "IN" or not values):
+    if len(values) != _OPERAND_COUNTS.get(operator, 1) and (operator != "IN" or not values):
         raise _malformed_parameter(
             f"Invalid number of argument(s) for the {operator} ComparisonOperator"
         )
@@ -119,9 +121,9 @@ def key_condition(conditions: dict[str, Any]) -> KeyCondition:
     tests = {}
     for name, condition in conditions.items():
         operator, values = _checked_condition(condition)
-        if operator not in _OF_KEYS:
+        if operator not in _KEY_OPERATORS:
             raise invalid("Attempted conditional constraint is not an indexable operation")
-        tests[name] = KeyTest(_MEANINGS[operator], values)
+        tests[name] = KeyTest(_EXPRESSION_OPERATORS[operator], values)
     return KeyCondition(tests)
 
 
@@ -133,7 +135,7 @@ def attribute_updates(updates: dict[str, Any]) -> Update:
     )
 
 
-def _change(name: str, update: dict[str, Any]) -> Change:
+def _change(name: str, update: dict[str, Any]) -> UpdateAction:
     check_name(name)
     action, value = update.get("Action") or "PUT", update.get("Value")
     if value is None:
@@ -141,21 +143,21 @@ def _change(name: str, update: dict[str, Any]) -> Change:
             raise invalid_parameter(
                 "Only DELETE action is allowed when no attribute value is specified"
             )
-        return Change("REMOVE", (name,), None)
+        return UpdateAction("REMOVE", (name,), None)
     kind = type_of(checked(value))
     if action == "DELETE" and kind not in SETS:
         raise invalid_parameter(f"DELETE action with value is not supported for the type {kind}")
     if action == "ADD" and kind not in (*SETS, "N", "L"):
         raise invalid_parameter(f"ADD action is not supported for the type {kind}")
-    return Change("SET" if action == "PUT" else action, (name,), value)
+    return UpdateAction("SET" if action == "PUT" else action, (name,), value)
 
 
 def attributes_to_get(names: list[str]) -> Projection:
     """Convert the AttributesToGet parameter to a projection."""
-    once: dict[str, None] = {}
+    seen: dict[str, None] = {}
     for name in names:
         check_name(name)
-        if name in once:
+        if name in seen:
             raise invalid_parameter(f"Duplicate value in attribute name: {name}")
-        once[name] = None
+        seen[name] = None
     return Projection((name,) for name in names)

@@ -26,8 +26,8 @@ INDEX_MAX: Final = 2**32 - 2
 PATH_MAX: Final = 32
 # Half of ``OPERATORS_MAX``, because each useful level of nesting needs two operators.
 DEPTH_MAX: Final = 150
-KEPT: Final = 400  # The number of parsed expressions of each kind that are cached.
-KEPT_SIZE_MAX: Final = 500
+CACHED_EXPRESSIONS: Final = 400  # The number of parsed expressions of each kind that are cached.
+CACHED_SIZE_MAX: Final = 500
 
 Syntax = TypeVar("Syntax")
 Path: TypeAlias = tuple[str | int, ...]
@@ -66,7 +66,7 @@ _NAME_STARTS: Final = f"#{ascii_letters}"
 _CLAUSES: Final = ("SET", "REMOVE", "ADD", "DELETE")
 _KEYWORDS: Final = {word: word for word in (*_CLAUSES, "AND", "OR", "NOT", "IN", "BETWEEN")}
 _OR, _AND, _NOT, _COMPARISON = range(1, 5)  # Precedence levels. A higher level binds more tightly.
-_BINDING: Final = {
+_PRECEDENCE: Final = {
     "OR": _OR, "AND": _AND, "IN": _COMPARISON, "BETWEEN": _COMPARISON,
     "=": _COMPARISON, "<>": _COMPARISON, "<": _COMPARISON, "<=": _COMPARISON,
     ">": _COMPARISON, ">=": _COMPARISON,
@@ -102,9 +102,9 @@ class _Reader:
         self.closed = (-1, -1)  # Token positions of the most recently closed pair of parentheses.
         self.faults: dict[str, str] = {}
 
-    def took(self, wanted: str) -> bool:
+    def accept(self, expected: str) -> bool:
         """Consume the next token if it is ``expected``, and return whether it was."""
-        if self.tokens[self.at] != wanted:
+        if self.tokens[self.at] != expected:
             return False
         self.at += 1
         return True
@@ -120,11 +120,11 @@ class _Reader:
         tokens = islice(_TOKEN.finditer(self.text), max(self.at - 1, 0), self.at + 2)
         around = [match.span() for match in tokens]
         near = self.text[around[0][0] : around[-1][1]]
-        place = min(self.at, 1)
+        position = min(self.at, 1)
         token = _END
         if self.tokens[self.at] != _END:
             # Quote the token in its original case.
-            token = self.text[around[place][0] : around[place][1]]
+            token = self.text[around[position][0] : around[position][1]]
         return ExpressionInvalid(f'Syntax error; token: "{token}", near: "{near}"')
 
     def finish(self) -> None:
@@ -143,9 +143,9 @@ class _Reader:
         """Parse a document path."""
         parts: list[str | int] = [self._name()]
         while True:
-            if self.took("."):
+            if self.accept("."):
                 parts.append(self._name())
-            elif self.took("["):
+            elif self.accept("["):
                 if self.tokens[self.at][0] not in digits:
                     raise self.unexpected()
                 parts.append(self._index(int(self.tokens[self.at])))
@@ -186,7 +186,7 @@ class _OperandReader(_Reader, ABC):
     kind: str
 
     @abstractmethod
-    def whole(self) -> Operand:
+    def expression(self) -> Operand:
         """Parse a complete expression, such as the content of parentheses."""
 
     def placeholder(self) -> str:
@@ -211,7 +211,7 @@ class _OperandReader(_Reader, ABC):
     def _grouped(self) -> Operand:
         start = self.at
         self.enter()
-        inner = self.whole()
+        inner = self.expression()
         if self.closed == (start + 1, self.at - 1):
             self.faults["parentheses"] = "The expression has redundant parentheses;"
         self.closed = (start, self.at)
@@ -245,11 +245,11 @@ class _OperandReader(_Reader, ABC):
     def operands(self) -> tuple[Operand, ...]:
         """Parse a parenthesized list of operands."""
         self.expect_token("(")
-        found = [self.value_of(self.operand())]
-        while self.took(","):
-            found.append(self.value_of(self.operand()))
+        operands = [self.value_of(self.operand())]
+        while self.accept(","):
+            operands.append(self.value_of(self.operand()))
         self.expect_token(")")
-        return tuple(found)
+        return tuple(operands)
 
     def call(self, name: str, operands: tuple[Operand, ...]) -> Call:
         """Create a ``Call``, and count it toward the limit on operators."""
@@ -261,7 +261,7 @@ class _OperandReader(_Reader, ABC):
         and return it.
         """
         if type(operand) is Call:
-            if operand.name in _BINDING or operand.name == "NOT":
+            if operand.name in _PRECEDENCE or operand.name == "NOT":
                 raise self.unexpected()
             if operand.name in _TESTS:
                 self.misused(operand.name)
@@ -279,27 +279,27 @@ class _ConditionReader(_OperandReader):
     kind = "a condition"
 
     def read(self) -> Operand:
-        condition = self.condition_of(self.whole())
+        condition = self.condition_of(self.expression())
         self.finish()
         return condition
 
     @override
-    def whole(self, binding: int = _OR) -> Operand:
+    def expression(self, binding: int = _OR) -> Operand:
         """Parse an expression whose operators have at least the precedence ``binding``."""
         if self.tokens[self.at] == "NOT":
             self.enter()
-            left: Operand = self.call("NOT", (self.condition_of(self.whole(_NOT)),))
+            left: Operand = self.call("NOT", (self.condition_of(self.expression(_NOT)),))
             self.depth -= 1
         else:
             left = self.operand()
-        while (found := _BINDING.get(self.tokens[self.at], 0)) >= binding:
+        while (precedence := _PRECEDENCE.get(self.tokens[self.at], 0)) >= binding:
             operator = self.tokens[self.at]
-            if found == _COMPARISON:
+            if precedence == _COMPARISON:
                 left = self.call(operator, self._compared(self.value_of(left), operator))
                 continue
             self.condition_of(left)
             self.at += 1
-            right = self.condition_of(self.whole(found + 1))
+            right = self.condition_of(self.expression(precedence + 1))
             if type(left) is Call and left.name == operator:
                 # Flatten chains of the same operator, so that they do not become deep trees.
                 left = self.call(operator, (*left.operands, right))
@@ -347,7 +347,7 @@ class _UpdateReader(_OperandReader):
                 )
             self.at += 1
             actions.append(self._action(clause))
-            while self.took(","):
+            while self.accept(","):
                 actions.append(self._action(clause))
         self.finish()
         return tuple(actions)
@@ -359,10 +359,10 @@ class _UpdateReader(_OperandReader):
         if clause != "SET":
             return Action(clause, path, self.placeholder())
         self.expect_token("=")
-        return Action(clause, path, self.whole())
+        return Action(clause, path, self.expression())
 
     @override
-    def whole(self) -> Operand:
+    def expression(self) -> Operand:
         """Parse the value of a SET action: one operand, or the sum or difference of two."""
         left = self.value_of(self.operand())
         operator = self.tokens[self.at]
@@ -375,15 +375,15 @@ class _UpdateReader(_OperandReader):
 class _ProjectionReader(_Reader):
     def read(self) -> tuple[Path, ...]:
         paths = [self.path()]
-        while self.took(","):
+        while self.accept(","):
             paths.append(self.path())
         self.finish()
         return tuple(paths)
 
 
-def _kept(read: Callable[[str], Syntax]) -> Callable[[str], Syntax]:
+def _with_cache(read: Callable[[str], Syntax]) -> Callable[[str], Syntax]:
     """Wrap a parser with a size check and a cache. Applications repeat a few short expressions."""
-    remembered = lru_cache(KEPT)(read)
+    cached_read = lru_cache(CACHED_EXPRESSIONS)(read)
 
     def remembering(text: str) -> Syntax:
         size = len(text) if text.isascii() else len(text.encode("utf-8", "surrogatepass"))
@@ -391,11 +391,11 @@ def _kept(read: Callable[[str], Syntax]) -> Callable[[str], Syntax]:
             raise ExpressionInvalid(
                 f"Expression size has exceeded the maximum allowed size; expression size: {size}"
             )
-        return remembered(text) if size <= KEPT_SIZE_MAX else read(text)
+        return cached_read(text) if size <= CACHED_SIZE_MAX else read(text)
 
     return remembering
 
 
-read_condition: Final = _kept(lambda text: _ConditionReader(text).read())
-read_update: Final = _kept(lambda text: _UpdateReader(text).read())
-read_projection: Final = _kept(lambda text: _ProjectionReader(text).read())
+read_condition: Final = _with_cache(lambda text: _ConditionReader(text).read())
+read_update: Final = _with_cache(lambda text: _UpdateReader(text).read())
+read_projection: Final = _with_cache(lambda text: _ProjectionReader(text).read())

@@ -14,14 +14,19 @@ PLACEHOLDER_BYTES_MAX: Final = 255
 VALUES_BYTES_MAX: Final = 2 << 20  # Limit on the total size of ExpressionAttributeValues.
 
 # The number of operands of each function.
-_COUNTS: Final = {
+_OPERAND_COUNTS: Final = {
     "attribute_exists": 1, "attribute_not_exists": 1, "size": 1, "attribute_type": 2,
     "begins_with": 2, "contains": 2, "if_not_exists": 2, "list_append": 2,
 }  # fmt: skip
-_OF_PATHS: Final = ("attribute_exists", "attribute_not_exists", "attribute_type", "if_not_exists")
+_PATH_FUNCTIONS: Final = (
+    "attribute_exists",
+    "attribute_not_exists",
+    "attribute_type",
+    "if_not_exists",
+)
 
 
-class Places:
+class Placeholders:
     """The placeholders of one request. Tracks which of them its expressions have used."""
 
     __slots__ = ("names", "nested", "unused_names", "unused_values", "values")
@@ -73,8 +78,8 @@ class Places:
             return value
         if isinstance(operand, Call):
             operands = []
-            for each in operand.operands:
-                operands.append(self.operand(each, calls))
+            for child in operand.operands:
+                operands.append(self.operand(child, calls))
             operand = Call(operand.name, tuple(operands))
             calls.append(operand)
         return operand
@@ -89,10 +94,10 @@ class Places:
                 )
 
 
-def check_places(names: dict[str, str] | None, values: dict[str, Value] | None) -> None:
+def check_placeholders(names: dict[str, str] | None, values: dict[str, Value] | None) -> None:
     """Validate the placeholders of a request, and normalize their values in place."""
     if names is not None:
-        _check_placeholders("ExpressionAttributeNames", names, _NAME)
+        _check_placeholder_syntax("ExpressionAttributeNames", names, _NAME)
         for placeholder, name in names.items():
             if not name:
                 raise malformed(
@@ -101,7 +106,7 @@ def check_places(names: dict[str, str] | None, values: dict[str, Value] | None) 
                 )
             check_name(name)
     if values is not None:
-        _check_placeholders("ExpressionAttributeValues", values, _VALUE)
+        _check_placeholder_syntax("ExpressionAttributeValues", values, _VALUE)
         for placeholder, value in values.items():
             try:
                 checked(value)
@@ -115,16 +120,18 @@ def check_places(names: dict[str, str] | None, values: dict[str, Value] | None) 
             raise malformed("ExpressionAttributeValues exceeds max size")
 
 
-def _check_placeholders(parameter: str, given: Iterable[str], form: re.Pattern[str]) -> None:
-    if not given:
+def _check_placeholder_syntax(
+    parameter: str, placeholders: Iterable[str], pattern: re.Pattern[str]
+) -> None:
+    if not placeholders:
         raise malformed(f"{parameter} must not be empty")
-    for placeholder in given:
+    for placeholder in placeholders:
         if len(placeholder) > PLACEHOLDER_BYTES_MAX:
             raise malformed(
                 f"{parameter} contains invalid key: The expression attribute map contains a key"
                 " that is too long"
             )
-        if form.fullmatch(placeholder) is None:
+        if pattern.fullmatch(placeholder) is None:
             raise malformed(f'{parameter} contains invalid key: Syntax error; key: "{placeholder}"')
 
 
@@ -136,20 +143,24 @@ def check_parameters(
     ``expressions`` and ``others`` are the names of the operation's expression parameters and legacy
     parameters.
     """
-    given = [name for name in expressions if request.get(name) is not None]
-    older = [name for name in others if request.get(name) is not None]
-    if "KeyConditions" in older and "KeyConditionExpression" not in given:
-        older.remove("KeyConditions")  # KeyConditions may be combined with a FilterExpression.
-    if given and older:
+    used_expressions = [name for name in expressions if request.get(name) is not None]
+    used_legacy = [name for name in others if request.get(name) is not None]
+    if "KeyConditions" in used_legacy and "KeyConditionExpression" not in used_expressions:
+        used_legacy.remove(
+            "KeyConditions"
+        )  # KeyConditions may be combined with a FilterExpression.
+    if used_expressions and used_legacy:
         raise malformed(
             "Can not use both expression and non-expression parameters in the same request:"
-            f" Non-expression parameters: {{{', '.join(older)}}}"
-            f" Expression parameters: {{{', '.join(given)}}}"
+            f" Non-expression parameters: {{{', '.join(used_legacy)}}}"
+            f" Expression parameters: {{{', '.join(used_expressions)}}}"
         )
-    if request.get("ExpressionAttributeNames") is not None and not given:
+    if request.get("ExpressionAttributeNames") is not None and not used_expressions:
         raise malformed("ExpressionAttributeNames can only be specified when using expressions")
     with_values = [name for name in expressions if name != "ProjectionExpression"]
-    if request.get("ExpressionAttributeValues") is not None and not set(given) & set(with_values):
+    if request.get("ExpressionAttributeValues") is not None and not set(used_expressions) & set(
+        with_values
+    ):
         missing = f": {' and '.join(with_values)} {'are' if len(with_values) > 1 else 'is'} null"
         raise malformed(
             "ExpressionAttributeValues can only be specified when using expressions"
@@ -161,13 +172,13 @@ def check_parameters(
 def check_counts(calls: Iterable[Call]) -> None:
     """Raise ``ExpressionInvalid`` if a function has the wrong number or kind of operands."""
     for call in calls:
-        if len(call.operands) != _COUNTS.get(call.name, len(call.operands)):
+        if len(call.operands) != _OPERAND_COUNTS.get(call.name, len(call.operands)):
             raise ExpressionInvalid(
                 "Incorrect number of operands for operator or function; operator or function:"
                 f" {call.name}, number of operands: {len(call.operands)}"
             )
     for call in calls:
-        if call.name in _OF_PATHS and not isinstance(call.operands[0], tuple):
+        if call.name in _PATH_FUNCTIONS and not isinstance(call.operands[0], tuple):
             raise ExpressionInvalid(
                 f"Operator or function requires a document path; operator or function: {call.name}"
             )

@@ -9,10 +9,10 @@ from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 from kvorum.dynamodb.errors import Failure, invalid
-from kvorum.dynamodb.expressions.document_paths import Projection, Tree, found, member
+from kvorum.dynamodb.expressions.document_paths import Projection, Tree, member, value_at
 from kvorum.dynamodb.expressions.parser import Call, ExpressionInvalid, Operand, Path, read_update
 from kvorum.dynamodb.expressions.placeholders import (
-    Places,
+    Placeholders,
     check_counts,
     invalid_expression,
     wrong_type,
@@ -39,7 +39,7 @@ _LONG_NAMES: Final = {
 WRONG_OPERAND: Final = "An operand in the update expression has an incorrect data type"
 
 
-class Change(NamedTuple):
+class UpdateAction(NamedTuple):
     """One action of an update, with its placeholders resolved. REMOVE has no operand."""
 
     clause: str
@@ -55,7 +55,7 @@ class Update:
 
     __slots__ = ("changes", "mismatch", "parts", "touched")
 
-    def __init__(self, changes: list[Change], mismatch: str = WRONG_OPERAND) -> None:
+    def __init__(self, changes: list[UpdateAction], mismatch: str = WRONG_OPERAND) -> None:
         self.changes = changes
         # Upper bound on the number of values that make up the updated item, counting the old item
         # as one value.
@@ -95,7 +95,7 @@ class Update:
         for clause, path, operand in self.changes:
             value = None if operand is None else _value(operand, item)
             if clause in ("ADD", "DELETE") and value is not None:
-                value = self._combined(clause, found(item, path), value)
+                value = self._combined(clause, value_at(item, path), value)
             if value is None:
                 removed.append(path)
             else:
@@ -107,9 +107,9 @@ class Update:
         result: Item = changed["M"]
         # A short expression can create many copies of a large value, so check the size before
         # anything traverses the whole result.
-        most = size * self.parts
-        if most > ITEM_BYTES_MAX:
-            calls = [each.operand for each in self.changes if isinstance(each.operand, Call)]
+        size_bound = size * self.parts
+        if size_bound > ITEM_BYTES_MAX:
+            calls = [change.operand for change in self.changes if isinstance(change.operand, Call)]
             is_large = size_of(result, ITEM_BYTES_MAX) > ITEM_BYTES_MAX
             if is_large or any(map(_has_large_value, calls)):
                 raise _too_large()
@@ -131,9 +131,9 @@ class Update:
             return {"L": present["L"] + value["L"]}
         if clause == "ADD":
             return {kind: in_order(kind, list({*present[kind], *value[kind]}))}
-        gone = set(value[kind])
-        left = [each for each in present[kind] if each not in gone]
-        return {kind: left} if left else None
+        deleted = set(value[kind])
+        remaining = [element for element in present[kind] if element not in deleted]
+        return {kind: remaining} if remaining else None
 
 
 def _value(operand: Operand, item: Item) -> Value:
@@ -141,7 +141,7 @@ def _value(operand: Operand, item: Item) -> Value:
     if isinstance(operand, dict):
         return operand
     if isinstance(operand, tuple):
-        value = found(item, operand)
+        value = value_at(item, operand)
         if value is None:
             raise invalid(
                 "The provided expression refers to an attribute that does not exist in the item"
@@ -151,7 +151,7 @@ def _value(operand: Operand, item: Item) -> Value:
     first, second = operand.operands
     if operand.name == "if_not_exists":
         assert isinstance(first, tuple)
-        present = found(item, first)
+        present = value_at(item, first)
         return present if present is not None else _value(second, item)
     one, other = _value(first, item), _value(second, item)
     kind = "L" if operand.name == "list_append" else "N"
@@ -167,10 +167,10 @@ def _value(operand: Operand, item: Item) -> Value:
 def _has_large_value(call: Call) -> bool:
     """Return whether any constant operand, even an unused one, exceeds the item size limit."""
     return any(
-        _has_large_value(each)
-        if isinstance(each, Call)
-        else isinstance(each, dict) and size_of_value(each, ITEM_BYTES_MAX) > ITEM_BYTES_MAX
-        for each in call.operands
+        _has_large_value(operand)
+        if isinstance(operand, Call)
+        else isinstance(operand, dict) and size_of_value(operand, ITEM_BYTES_MAX) > ITEM_BYTES_MAX
+        for operand in call.operands
     )
 
 
@@ -179,13 +179,13 @@ def _copied(value: Value, tree: Tree) -> Value:
     parts: Any
     if "M" in value:
         parts = dict(value["M"])
-        known = [name for name in tree if name in parts]
+        existing = [name for name in tree if name in parts]
     elif "L" in value:
         parts = list(value["L"])
-        known = [index for index in tree if isinstance(index, int) and index < len(parts)]
+        existing = [index for index in tree if isinstance(index, int) and index < len(parts)]
     else:
         return value
-    for part in known:
+    for part in existing:
         if tree[part]:
             parts[part] = _copied(parts[part], tree[part])
     return {type_of(value): parts}
@@ -228,13 +228,13 @@ def _too_large() -> Failure:
     return invalid("Item size to update has exceeded the maximum allowed size")
 
 
-def parse_update(text: str, places: Places) -> Update:
+def parse_update(text: str, places: Placeholders) -> Update:
     """Parse and validate an UpdateExpression. Raises ``Failure``."""
     calls: list[Call] = []
     try:
         update = Update(
             [
-                Change(
+                UpdateAction(
                     action.clause,
                     places.path(action.path),
                     None if action.value is None else places.operand(action.value, calls),
@@ -256,13 +256,13 @@ def parse_update(text: str, places: Places) -> Update:
 def _check_types(call: Call) -> None:
     if call.name == "if_not_exists":
         return
-    wanted = "L" if call.name == "list_append" else "N"
+    expected_type = "L" if call.name == "list_append" else "N"
     for operand in call.operands:
-        if isinstance(operand, dict) and wanted not in operand:
+        if isinstance(operand, dict) and expected_type not in operand:
             raise wrong_type(call.name, type_of(operand))
 
 
-def _check_change(change: Change) -> None:
+def _check_change(change: UpdateAction) -> None:
     if change.clause not in ("ADD", "DELETE") or not isinstance(change.operand, dict):
         return
     kind = type_of(change.operand)

@@ -16,7 +16,7 @@ from kvorum.dynamodb.api_call import LARGE_WORK_BYTES, ApiCall, NodeRequest, Ste
 from kvorum.dynamodb.errors import Failure, invalid
 from kvorum.dynamodb.expressions.document_paths import Projection
 from kvorum.dynamodb.items.operations import (
-    Wanted,
+    ReadProjection,
     check_kinds,
     check_read,
     check_size,
@@ -34,7 +34,7 @@ from kvorum.dynamodb.schema.request_types import (
     PutItem,
     WriteRequest,
 )
-from kvorum.dynamodb.schema.request_validation import complaint_of, decode
+from kvorum.dynamodb.schema.request_validation import decode, validation_error
 from kvorum.dynamodb.store.catalog import DynamoTable
 from kvorum.dynamodb.store.commit_records import resolve_locks
 from kvorum.dynamodb.store.consumed_capacity import CapacityTotals, consumed_capacity_of, read_units
@@ -43,11 +43,11 @@ from kvorum.model.users import AccessLevel
 
 GETS_MAX: Final = 100
 WRITES_MAX: Final = 25
-ANSWER_BYTES_MAX: Final = 16 << 20
-WRITTEN_AT_ONCE: Final = 1 << 20  # The total size in bytes of the writes that are sent together.
+RESPONSE_BYTES_MAX: Final = 16 << 20
+WRITE_CHUNK_BYTES: Final = 1 << 20  # The total size in bytes of the writes that are sent together.
 # The number of keys that are read together. It is small, so that few reads are wasted when the
 # response is full.
-AT_ONCE: Final = 25
+READ_CHUNK_KEYS: Final = 25
 DUPLICATES: Final = "Provided list of item keys contains duplicates"
 
 
@@ -66,62 +66,64 @@ def batch_get_item(call: ApiCall) -> Steps[bytes]:
     body = call.body
     request, checked = yield from call.compute(body, partial(_checked_gets, body))
     gets: list[_Get] = []
-    for name, wanted in request.request_items.items():
-        gets += yield from _gets_of(call, name, wanted, checked[name])
-    found: dict[str, list[msgspec.Raw]] = {name: [] for name in request.request_items}
-    units: dict[str, float] = dict.fromkeys(found, 0.0)
-    missed: dict[str, list[Item]] = {}
+    for name, table_request in request.request_items.items():
+        gets += yield from _gets_of(call, name, table_request, checked[name])
+    items_by_table: dict[str, list[msgspec.Raw]] = {name: [] for name in request.request_items}
+    units: dict[str, float] = dict.fromkeys(items_by_table, 0.0)
+    unprocessed_keys: dict[str, list[Item]] = {}
     failures: list[Failure] = []
     size = 0
-    for start in range(0, len(gets), AT_ONCE):
-        some = gets[start : start + AT_ONCE]
+    for start in range(0, len(gets), READ_CHUNK_KEYS):
+        chunk = gets[start : start + READ_CHUNK_KEYS]
         # If the response is already full, these keys are returned as unprocessed.
-        answers: list[Any] = [Failure("", "")] * len(some)
-        if size < ANSWER_BYTES_MAX:
-            answers = yield from call.try_send_all([get.question for get in some])
-            values = [None if isinstance(each, Failure) else each for each in answers]
+        answers: list[Any] = [Failure("", "")] * len(chunk)
+        if size < RESPONSE_BYTES_MAX:
+            answers = yield from call.try_send_all([get.question for get in chunk])
+            values = [None if isinstance(response, Failure) else response for response in answers]
             values = yield from resolve_locks(call, values)
             answers = [
-                each if isinstance(each, Failure) else value
-                for each, value in zip(answers, values, strict=True)
+                response if isinstance(response, Failure) else value
+                for response, value in zip(answers, values, strict=True)
             ]
-        for get, answer in zip(some, answers, strict=True):
+        for get, answer in zip(chunk, answers, strict=True):
             name = get.table
-            if not isinstance(answer, Failure) and size + len(answer or b"") > ANSWER_BYTES_MAX:
-                size = ANSWER_BYTES_MAX  # Mark the response as full, so that no more keys are read.
+            if not isinstance(answer, Failure) and size + len(answer or b"") > RESPONSE_BYTES_MAX:
+                size = (
+                    RESPONSE_BYTES_MAX  # Mark the response as full, so that no more keys are read.
+                )
                 answer = Failure("", "")
             if isinstance(answer, Failure):
-                missed.setdefault(name, []).append(get.key)
+                unprocessed_keys.setdefault(name, []).append(get.key)
                 failures.append(answer)
                 continue
             is_counted = request.return_consumed_capacity is not None
-            item, counted = yield from read_item(call, answer, get.projection, is_counted)
+            item, item_size = yield from read_item(call, answer, get.projection, is_counted)
             if item is not None:
-                found[name].append(item)
+                items_by_table[name].append(item)
             size += len(answer or b"")
-            units[name] += read_units(counted, get.is_consistent)
+            units[name] += read_units(item_size, get.is_consistent)
     _check_some_done(failures, len(gets))
     unprocessed = {}
-    for name, keys in missed.items():
+    for name, keys in unprocessed_keys.items():
         unprocessed[name] = msgspec.structs.replace(request.request_items[name], keys=keys)
     others = {"UnprocessedKeys": unprocessed} | _capacity(request.return_consumed_capacity, units)
     if size <= LARGE_WORK_BYTES:
-        return encode({"Responses": found} | others)
-    yield from call.write(_parts_of(found, others))
+        return encode({"Responses": items_by_table} | others)
+    yield from call.write(_parts_of(items_by_table, others))
     return b""
 
 
 def _check_some_done(failures: list[Failure], count: int) -> None:
     """Raise a throttling error if all ``count`` operations failed and any was throttled."""
-    early = [each for each in failures if each.name == "ThrottlingException"]
-    if early and len(failures) == count:
-        raise Failure("ProvisionedThroughputExceededException", early[0].message)
+    throttled = [failure for failure in failures if failure.name == "ThrottlingException"]
+    if throttled and len(failures) == count:
+        raise Failure("ProvisionedThroughputExceededException", throttled[0].message)
 
 
-def _parts_of(found: dict[str, list[msgspec.Raw]], others: dict[str, Any]) -> list[bytes]:
+def _parts_of(items_by_table: dict[str, list[msgspec.Raw]], others: dict[str, Any]) -> list[bytes]:
     """Return a large response as a list of fragments: the items and the JSON between them."""
     parts = [b'{"Responses":{']
-    for name, items in found.items():
+    for name, items in items_by_table.items():
         parts.append(encode(name) + b":[")
         for item in items:
             parts += [bytes(item), b","]
@@ -130,46 +132,53 @@ def _parts_of(found: dict[str, list[msgspec.Raw]], others: dict[str, Any]) -> li
     return parts
 
 
-def _checked_gets(body: bytes) -> tuple[BatchGetItem, dict[str, Wanted]]:
+def _checked_gets(body: bytes) -> tuple[BatchGetItem, dict[str, ReadProjection]]:
     request = decode(BatchGetItem, body)
     if not request.request_items:
-        raise complaint_of(
+        raise validation_error(
             [
                 "Value at 'RequestItems' failed to satisfy constraint: Member must have length"
                 " greater than or equal to 1"
             ]
         )
     _check_together(request.request_items.values())
-    if sum([len(each.keys) for each in request.request_items.values()]) > GETS_MAX:
+    if sum([len(table_read.keys) for table_read in request.request_items.values()]) > GETS_MAX:
         raise invalid("Too many items requested for the BatchGetItem call")
-    checked = {name: check_read(each, each.keys) for name, each in request.request_items.items()}
-    for wanted in request.request_items.values():
-        if any(key in wanted.keys[:place] for place, key in enumerate(wanted.keys)):
+    checked = {
+        name: check_read(table_read, table_read.keys)
+        for name, table_read in request.request_items.items()
+    }
+    for table_request in request.request_items.values():
+        if any(
+            key in table_request.keys[:position] for position, key in enumerate(table_request.keys)
+        ):
             raise invalid(DUPLICATES)
     return request, checked
 
 
 def _gets_of(
-    call: ApiCall, name: str, wanted: KeysAndAttributes, checked: Wanted
+    call: ApiCall, name: str, table_request: KeysAndAttributes, checked: ReadProjection
 ) -> Steps[list[_Get]]:
     """Return the reads that the batch requests from one table."""
     projection, nested = checked
     table = yield from call.api.catalog.find(call, name, AccessLevel.READ)
-    places = [table.schema.key_of(key) for key in wanted.keys]
+    places = [table.schema.key_of(key) for key in table_request.keys]
     table.check_scalars(nested)
-    is_consistent = bool(wanted.consistent_read)
+    is_consistent = bool(table_request.consistent_read)
     return [
         _Get(name, key, call.get_request(table.id, place), projection, is_consistent)
-        for key, place in zip(wanted.keys, places, strict=True)
+        for key, place in zip(table_request.keys, places, strict=True)
     ]
 
 
-def _check_together(wanted: Iterable[KeysAndAttributes]) -> None:
+def _check_together(table_requests: Iterable[KeysAndAttributes]) -> None:
     """Reject a batch that uses expressions for one table and legacy parameters for another."""
     merged = KeysAndAttributes(keys=[])
-    for each in wanted:
-        merged.projection_expression = merged.projection_expression or each.projection_expression
-        merged.attributes_to_get = merged.attributes_to_get or each.attributes_to_get
+    for table_request in table_requests:
+        merged.projection_expression = (
+            merged.projection_expression or table_request.projection_expression
+        )
+        merged.attributes_to_get = merged.attributes_to_get or table_request.attributes_to_get
     check_kinds(merged, ("ProjectionExpression",), ("AttributesToGet",))
 
 
@@ -182,27 +191,29 @@ def batch_write_item(call: ApiCall) -> Steps[bytes]:
         request.return_consumed_capacity,
         request.return_item_collection_metrics,
     )
-    asked = [(name, write) for name, writes in request.request_items.items() for write in writes]
+    requested = [
+        (name, write) for name, writes in request.request_items.items() for write in writes
+    ]
     tables = {}
     for name in request.request_items:
         tables[name] = yield from call.api.catalog.find(call, name, AccessLevel.WRITE)
 
     def orders() -> list[ItemWrite]:
-        return [_order(tables[name], write, totals.options) for name, write in asked]
+        return [_item_write(tables[name], write, totals.options) for name, write in requested]
 
-    ordered = yield from call.compute(body, orders)
-    if len({(each.table.id, each.place) for each in ordered}) < len(ordered):
+    item_writes = yield from call.compute(body, orders)
+    if len({(entry.table.id, entry.place) for entry in item_writes}) < len(item_writes):
         raise invalid(DUPLICATES)
     answers: list[bytes | Failure] = []
-    while len(answers) < len(ordered):
-        some = _next_writes(ordered[len(answers) :])
-        done = yield from write_all(call, some)
+    while len(answers) < len(item_writes):
+        chunk = _next_writes(item_writes[len(answers) :])
+        done = yield from write_all(call, chunk)
         answers += done
-        if any(isinstance(each, Failure) and each.status >= 500 for each in done):
-            answers += [Failure("ServiceUnavailable", "")] * (len(ordered) - len(answers))
-    _check_some_done([each for each in answers if isinstance(each, Failure)], len(answers))
+        if any(isinstance(entry, Failure) and entry.status >= 500 for entry in done):
+            answers += [Failure("ServiceUnavailable", "")] * (len(item_writes) - len(answers))
+    _check_some_done([entry for entry in answers if isinstance(entry, Failure)], len(answers))
     unprocessed: dict[str, list[WriteRequest]] = {}
-    for (name, write), answer in zip(asked, answers, strict=True):
+    for (name, write), answer in zip(requested, answers, strict=True):
         if isinstance(answer, Failure) and answer.name == "ValidationException":
             raise answer
         if isinstance(answer, Failure):
@@ -212,10 +223,10 @@ def batch_write_item(call: ApiCall) -> Steps[bytes]:
     answer = encode({"UnprocessedItems": unprocessed} | totals.response_members())
 
     def forget() -> None:  # Freeing a million values is also slow enough to block the event loop.
-        for held in (unprocessed, ordered, request.request_items):
-            held.clear()
-        while asked:
-            asked.pop()
+        for container in (unprocessed, item_writes, request.request_items):
+            container.clear()
+        while requested:
+            requested.pop()
 
     yield from call.compute(body, forget)
     return answer
@@ -230,7 +241,7 @@ def _next_writes(writes: list[ItemWrite]) -> list[ItemWrite]:
     size = 0
     for number, write in enumerate(writes):
         size += len(write.argument)
-        if number and size > WRITTEN_AT_ONCE:
+        if number and size > WRITE_CHUNK_BYTES:
             return writes[:number]
     return writes
 
@@ -239,7 +250,7 @@ def _checked_writes(body: bytes) -> BatchWriteItem:
     request = decode(BatchWriteItem, body)
     if not request.request_items:
         raise invalid("The requestItems parameter is required for BatchWriteItem")
-    if sum([len(each) for each in request.request_items.values()]) > WRITES_MAX:
+    if sum([len(table_writes) for table_writes in request.request_items.values()]) > WRITES_MAX:
         raise invalid("Too many items requested for the BatchWriteItem call")
     for writes in request.request_items.values():
         for write in writes:
@@ -258,7 +269,7 @@ def _check_write(write: WriteRequest, size: int) -> None:
         checked_item(write.delete_request.key)
 
 
-def _order(table: DynamoTable, write: WriteRequest, options: dict[str, Any]) -> ItemWrite:
+def _item_write(table: DynamoTable, write: WriteRequest, options: dict[str, Any]) -> ItemWrite:
     """Convert one write of a batch to the request for the item's Raft leader."""
     if write.delete_request is not None:
         delete = DeleteItem(table_name=table.name, key=write.delete_request.key, **options)
@@ -271,6 +282,8 @@ def _order(table: DynamoTable, write: WriteRequest, options: dict[str, Any]) -> 
     return write_of(table, PutItem(table_name=table.name, item=item, **options))
 
 
-def _capacity(wanted: str | None, units: dict[str, float]) -> dict[str, Any]:
-    found = [consumed_capacity_of(wanted, name, each) for name, each in units.items()]
-    return {} if wanted in (None, "NONE") else {"ConsumedCapacity": found}
+def _capacity(mode: str | None, units: dict[str, float]) -> dict[str, Any]:
+    capacities = [
+        consumed_capacity_of(mode, name, table_units) for name, table_units in units.items()
+    ]
+    return {} if mode in (None, "NONE") else {"ConsumedCapacity": capacities}

@@ -15,7 +15,11 @@ from kvorum.dynamodb.api_call import ApiCall, Steps
 from kvorum.dynamodb.errors import Failure, invalid, invalid_parameter, malformed, with_error_count
 from kvorum.dynamodb.expressions import legacy_parameters
 from kvorum.dynamodb.expressions.document_paths import Projection, parse_projection
-from kvorum.dynamodb.expressions.placeholders import Places, check_parameters, check_places
+from kvorum.dynamodb.expressions.placeholders import (
+    Placeholders,
+    check_parameters,
+    check_placeholders,
+)
 from kvorum.dynamodb.expressions.updates import Update
 from kvorum.dynamodb.leader_functions import (
     DELETE_ITEM,
@@ -45,7 +49,7 @@ OPTIONS: Final = (
 )  # fmt: skip
 # The projection of a read (None for all attributes), and the attributes into which it has nested
 # paths.
-Wanted: TypeAlias = tuple[Projection | None, Collection[str]]
+ReadProjection: TypeAlias = tuple[Projection | None, Collection[str]]
 _options_of: Final = attrgetter(*OPTIONS)
 PLACEHOLDERS: Final = ("ExpressionAttributeNames", "ExpressionAttributeValues")
 
@@ -56,8 +60,8 @@ def _members(
 ) -> tuple[list[str], Callable[[Shape], tuple[Any, ...]]]:
     """Return those of ``names`` that a request type has, and a getter for their values."""
     fields = dict(zip(kind.__struct_encode_fields__, kind.__struct_fields__, strict=True))
-    there = [name for name in names if name in fields]
-    return there, attrgetter(*[fields[name] for name in there])
+    present = [name for name in names if name in fields]
+    return present, attrgetter(*[fields[name] for name in present])
 
 
 def check_kinds(request: Shape, expressions: tuple[str, ...], others: tuple[str, ...]) -> None:
@@ -68,17 +72,17 @@ def check_kinds(request: Shape, expressions: tuple[str, ...], others: tuple[str,
         check_parameters(dict(zip(names, members, strict=True)), expressions, others)
 
 
-def places_of(names: dict[str, str] | None, values: Item | None) -> Places:
+def placeholders_of(names: dict[str, str] | None, values: Item | None) -> Placeholders:
     """Validate and return the placeholders of a request. Raises ``Failure``."""
     if names is not None or values is not None:
-        check_places(names, values)
-    return Places(names, values)
+        check_placeholders(names, values)
+    return Placeholders(names, values)
 
 
-def projection_of(request: Projected, places: Places) -> Projection | None:
+def projection_of(request: Projected, placeholders: Placeholders) -> Projection | None:
     """Return the projection of a read, or None for all attributes. Raises ``Failure``."""
     if request.projection_expression is not None:
-        return parse_projection(request.projection_expression, places)
+        return parse_projection(request.projection_expression, placeholders)
     if request.attributes_to_get is not None:
         return legacy_parameters.attributes_to_get(request.attributes_to_get)
     return None
@@ -91,13 +95,13 @@ def get_item(call: ApiCall) -> Steps[bytes]:
     table = yield from call.api.catalog.find(call, request.table_name, AccessLevel.READ)
     place = table.schema.key_of(request.key)
     table.check_scalars(nested)
-    (found,) = yield from call.send_all([call.get_request(table.id, place)])
-    if lock_of(found) is not None:
-        (found,) = yield from resolve_locks(call, [found])
-    if request.return_consumed_capacity is None and (projection is None or found is None):
-        return b"{}" if found is None else b'{"Item":%b}' % json_of(found)
+    (stored,) = yield from call.send_all([call.get_request(table.id, place)])
+    if lock_of(stored) is not None:
+        (stored,) = yield from resolve_locks(call, [stored])
+    if request.return_consumed_capacity is None and (projection is None or stored is None):
+        return b"{}" if stored is None else b'{"Item":%b}' % json_of(stored)
     is_counted = request.return_consumed_capacity is not None
-    item, size = yield from read_item(call, found, projection, is_counted)
+    item, size = yield from read_item(call, stored, projection, is_counted)
     answer: dict[str, Any] = {} if item is None else {"Item": item}
     units = read_units(size, request.consistent_read)
     capacity = consumed_capacity_of(request.return_consumed_capacity, request.table_name, units)
@@ -106,22 +110,22 @@ def get_item(call: ApiCall) -> Steps[bytes]:
     return encode(answer)
 
 
-def _checked_get(body: bytes) -> tuple[request_types.GetItem, Wanted]:
+def _checked_get(body: bytes) -> tuple[request_types.GetItem, ReadProjection]:
     request = decode(request_types.GetItem, body)
     return request, check_read(request, [request.key])
 
 
-def check_read(request: Projected, keys: list[Item]) -> Wanted:
+def check_read(request: Projected, keys: list[Item]) -> ReadProjection:
     """Validate a read as far as possible without its table, and return its projection."""
     check_kinds(request, ("ProjectionExpression",), ("AttributesToGet",))
     for key in keys:
         checked_item(key)
     if request.projection_expression is None and request.attributes_to_get is None:
         return None, ()
-    places = places_of(request.expression_attribute_names, None)
-    projection = projection_of(request, places)
-    places.check_all_used()
-    return projection, places.nested
+    placeholders = placeholders_of(request.expression_attribute_names, None)
+    projection = projection_of(request, placeholders)
+    placeholders.check_all_used()
+    return projection, placeholders.nested
 
 
 def read_item(
@@ -167,18 +171,20 @@ def _write_counted(call: ApiCall, kind: type[request_types.Write]) -> Steps[byte
 def write_item(call: ApiCall, kind: type[request_types.Write]) -> Steps[bytes]:
     """Decode the call's body as a write request of type ``kind``, and execute it."""
     body = call.body
-    request, meaning = yield from call.compute(body, partial(_checked, kind, body))
+    request, expressions = yield from call.compute(body, partial(_checked, kind, body))
     table = yield from call.api.catalog.find(call, request.table_name, AccessLevel.WRITE)
-    write = yield from call.compute(body, partial(write_of, table, request, meaning))
+    write = yield from call.compute(body, partial(write_of, table, request, expressions))
     return (yield from write_one(call, write))
 
 
-def _checked(kind: type[request_types.Write], body: bytes) -> tuple[request_types.Write, "Meaning"]:
+def _checked(
+    kind: type[request_types.Write], body: bytes
+) -> tuple[request_types.Write, "WriteExpressions"]:
     request = decode(kind, body)
     return request, check_write(request, len(body))
 
 
-class Meaning(NamedTuple):
+class WriteExpressions(NamedTuple):
     """The parts of a write's expressions that must still be checked against the table's keys."""
 
     update: Update | None = None
@@ -186,7 +192,7 @@ class Meaning(NamedTuple):
     nested: Collection[str] = ()
 
 
-def check_write(request: request_types.Write, size: int) -> Meaning:
+def check_write(request: request_types.Write, size: int) -> WriteExpressions:
     """Validate a write as far as possible without its table, and return what remains to check.
 
     ``size`` is the size of the request in bytes.
@@ -196,11 +202,13 @@ def check_write(request: request_types.Write, size: int) -> Meaning:
             request, ("UpdateExpression", "ConditionExpression"), ("AttributeUpdates", "Expected")
         )
         checked_item(request.key)
-        places = places_of(request.expression_attribute_names, request.expression_attribute_values)
-        update = update_of(request, places)
-        condition_of(request, places)
-        places.check_all_used()
-        return Meaning(update, places.nested)
+        placeholders = placeholders_of(
+            request.expression_attribute_names, request.expression_attribute_values
+        )
+        update = update_of(request, placeholders)
+        condition_of(request, placeholders)
+        placeholders.check_all_used()
+        return WriteExpressions(update, placeholders.nested)
     check_kinds(request, ("ConditionExpression",), ("Expected",))
     if isinstance(request, request_types.PutItem):
         checked_item(request.item)
@@ -214,18 +222,20 @@ def check_write(request: request_types.Write, size: int) -> Meaning:
         and request.expected is None
         and request.conditional_operator is None
     ):
-        return Meaning()
-    places = places_of(request.expression_attribute_names, request.expression_attribute_values)
-    condition_of(request, places)
-    places.check_all_used()
-    return Meaning(None, places.nested)
+        return WriteExpressions()
+    placeholders = placeholders_of(
+        request.expression_attribute_names, request.expression_attribute_values
+    )
+    condition_of(request, placeholders)
+    placeholders.check_all_used()
+    return WriteExpressions(None, placeholders.nested)
 
 
 def write_of(
-    table: DynamoTable, request: request_types.Write, meaning: Meaning | None = None
+    table: DynamoTable, request: request_types.Write, expressions: WriteExpressions | None = None
 ) -> ItemWrite:
     """Build the request for the item's Raft leader. Raises ``Failure`` for an invalid key."""
-    update, nested = meaning or Meaning()
+    update, nested = expressions or WriteExpressions()
     if isinstance(request, request_types.PutItem):
         item = request.item
         place = table.schema.key_in(item)
@@ -254,11 +264,11 @@ def _check_returned(request: request_types.Write) -> None:
         raise malformed("ReturnValues can only be ALL_OLD or NONE")
 
 
-def check_size(item: Item, most: int) -> None:
+def check_size(item: Item, json_size: int) -> None:
     """Reject an item that is too large.
 
     ``json_size`` is the size of JSON that contains the item. It is an upper bound, so small items
     need not be measured.
     """
-    if most > ITEM_BYTES_MAX and size_of(item, ITEM_BYTES_MAX) > ITEM_BYTES_MAX:
+    if json_size > ITEM_BYTES_MAX and size_of(item, ITEM_BYTES_MAX) > ITEM_BYTES_MAX:
         raise invalid("Item size has exceeded the maximum allowed size")

@@ -23,7 +23,7 @@ def checked_start(start: Item) -> Item:
         raise
 
 
-def place_of_start(
+def storage_key_of_start(
     table: DynamoTable, index: SecondaryIndex | None, start: Item, is_scan: bool = False
 ) -> StorageKey:
     """Return the storage key that a starting key refers to. Raises ``Failure``."""
@@ -37,17 +37,17 @@ def place_of_start(
         if not start[name].get(kind):
             raise invalid(MISMATCH)
     try:
-        place = table.schema.key_of(
+        item_key = table.schema.key_of(
             {name: start[name] for name in table.schema.names if name in start}
         )
     except Failure as failure:
         raise invalid(f"{START_INVALID}: {failure.message}") from None
     if index is None:
-        return place
-    own = index_entry_key(schema, start, digest_of(place))
-    if own is None:
+        return item_key
+    entry_key = index_entry_key(schema, start, digest_of(item_key))
+    if entry_key is None:
         raise invalid(START_INVALID)
-    return own
+    return entry_key
 
 
 def check_start(start: Item, schema: KeySchema, condition: KeyCondition) -> None:

@@ -16,13 +16,13 @@ from kvorum.dynamodb.expressions.key_conditions import (
     key_condition,
     parse_key_condition,
 )
-from kvorum.dynamodb.expressions.placeholders import Places
-from kvorum.dynamodb.items.operations import check_kinds, places_of, projection_of
+from kvorum.dynamodb.expressions.placeholders import Placeholders
+from kvorum.dynamodb.items.operations import check_kinds, placeholders_of, projection_of
 from kvorum.dynamodb.items.pagination import (
     START_INVALID,
     check_start,
     checked_start,
-    place_of_start,
+    storage_key_of_start,
 )
 from kvorum.dynamodb.leader_functions import (
     RELEASE_ENTRY,
@@ -59,12 +59,26 @@ CALLS_AT_ONCE: Final = 2
 ITEMS_AT_ONCE: Final = 16
 
 
-class _Reader:
+class _PageBuilder:
     """Builds one page of a Query or Scan from the items that are evaluated."""
 
     __slots__ = (
-        "count", "fetched", "fetches", "filter", "found", "index", "is_full", "keys", "last",
-        "limit", "looked_at", "projection", "read", "request", "size", "table",
+        "count",
+        "fetched",
+        "fetches",
+        "filter",
+        "index",
+        "is_full",
+        "items",
+        "keys",
+        "last",
+        "limit",
+        "projection",
+        "read",
+        "request",
+        "scanned_count",
+        "size",
+        "table",
     )  # fmt: skip
 
     def __init__(
@@ -85,9 +99,9 @@ class _Reader:
         # 0 means that only the page size limits the number of items.
         self.limit = request.limit or 0
         # The items to return. They are already encoded, so that a large response is quick to build.
-        self.found: list[msgspec.Raw] = []
+        self.items: list[msgspec.Raw] = []
         self.count = 0
-        self.looked_at = 0
+        self.scanned_count = 0
         # Total size of the evaluated items, counting only the attributes that the table or index
         # holds.
         self.size = 0
@@ -102,20 +116,20 @@ class _Reader:
     @property
     def room(self) -> int:
         """The number of items that may be fetched at once for the entries of an index."""
-        return min(ITEMS_AT_ONCE, self.limit - self.looked_at) if self.limit else ITEMS_AT_ONCE
+        return min(ITEMS_AT_ONCE, self.limit - self.scanned_count) if self.limit else ITEMS_AT_ONCE
 
     def read_items(self, values: Iterable[bytes]) -> bool:
         """Evaluate items until the page is full, and return whether it is full."""
-        own = None if self.index is None else self.index.attributes
+        projected = None if self.index is None else self.index.attributes
         for value in values:
             item = decode_item(value)
             if self.keys is not None and not self.keys.holds(item, self.keys.tests):
                 continue
             self.last = item
-            self.looked_at += 1
+            self.scanned_count += 1
             entry = item
-            if own is not None:
-                entry = {name: each for name, each in item.items() if name in own}
+            if projected is not None:
+                entry = {name: attribute for name, attribute in item.items() if name in projected}
             size = size_of(entry)
             self.size += size
             self.read += size
@@ -127,13 +141,13 @@ class _Reader:
             if self.filter is None or self.filter.holds(item):
                 self.count += 1
                 if self.request.select != "COUNT":
-                    self.found.append(self._shown(value, item, entry))
-            if self.looked_at == self.limit or self.read >= PAGE_BYTES_MAX:
+                    self.items.append(self._returned_json(value, item, entry))
+            if self.scanned_count == self.limit or self.read >= PAGE_BYTES_MAX:
                 self.is_full = True
                 break
         return self.is_full
 
-    def _shown(self, value: bytes, item: Item, entry: Item) -> msgspec.Raw:
+    def _returned_json(self, value: bytes, item: Item, entry: Item) -> msgspec.Raw:
         """Return the JSON to include for an item. ``entry`` holds its projected
         index attributes.
         """
@@ -146,19 +160,21 @@ class _Reader:
     def answer(self) -> bytes:
         """Return the response, with LastEvaluatedKey if more items may follow."""
         table, index = self.table, self.index
-        answer: dict[str, Any] = {"Count": self.count, "ScannedCount": self.looked_at}
+        answer: dict[str, Any] = {"Count": self.count, "ScannedCount": self.scanned_count}
         if self.request.select != "COUNT":
-            answer["Items"] = self.found
+            answer["Items"] = self.items
         if self.is_full and self.last is not None:
             key = table.schema.only(self.last)
             answer["LastEvaluatedKey"] = key | (index.schema.only(self.last) if index else {})
         units = read_units(self.size, self.request.consistent_read)
-        wanted = self.request.return_consumed_capacity
+        capacity_mode = self.request.return_consumed_capacity
         if index is None:
-            capacity = consumed_capacity_of(wanted, self.request.table_name, units)
+            capacity = consumed_capacity_of(capacity_mode, self.request.table_name, units)
         else:
-            own = {index.name: (index.is_global, units)}
-            capacity = consumed_capacity_of(wanted, self.request.table_name, self.fetched, own)
+            index_units = {index.name: (index.is_global, units)}
+            capacity = consumed_capacity_of(
+                capacity_mode, self.request.table_name, self.fetched, index_units
+            )
         if capacity is not None:
             answer["ConsumedCapacity"] = capacity
         return encode(answer)
@@ -174,7 +190,9 @@ def _fetches(
     if index is None or index.attributes is None or index.is_global:
         return False
     names = [name for part in (condition, projection) if part for name in part.attributes]
-    return request.select == "ALL_ATTRIBUTES" or any(each not in index.attributes for each in names)
+    return request.select == "ALL_ATTRIBUTES" or any(
+        attribute not in index.attributes for attribute in names
+    )
 
 
 def _check_select(request: Page, projection: Projection | None) -> None:
@@ -198,13 +216,13 @@ def _check_select(request: Page, projection: Projection | None) -> None:
 
 
 def _filter_of(
-    request: Page, places: Places, older: dict[str, request_types.Condition] | None
+    request: Page, places: Placeholders, legacy_filter: dict[str, request_types.Condition] | None
 ) -> Condition | None:
     if request.filter_expression is not None:
         return parse_condition(request.filter_expression, places, "FilterExpression")
-    if older is not None or request.conditional_operator is not None:
+    if legacy_filter is not None or request.conditional_operator is not None:
         return legacy_parameters.filter_condition(
-            msgspec.to_builtins(older or {}), request.conditional_operator
+            msgspec.to_builtins(legacy_filter or {}), request.conditional_operator
         )
     return None
 
@@ -222,7 +240,7 @@ def _index_of(call: ApiCall, request: Page, table: DynamoTable) -> Steps[Seconda
 def _check_projected(
     request: Page,
     index: SecondaryIndex | None,
-    wanted: Condition | None,
+    filter_condition: Condition | None,
     projection: Projection | None,
 ) -> None:
     """Reject a request for attributes that its global index does not project."""
@@ -235,7 +253,10 @@ def _check_projected(
         )
     for attributes, text in (
         (projection.attributes if projection is not None else [], ""),
-        (wanted.attributes if wanted is not None else [], "one or more filter attributes: "),
+        (
+            filter_condition.attributes if filter_condition is not None else [],
+            "one or more filter attributes: ",
+        ),
     ):
         missing = [str(name) for name in attributes if name not in index.attributes]
         if missing:
@@ -244,8 +265,8 @@ def _check_projected(
             )
 
 
-def _take(
-    call: ApiCall, page: _Reader, read: LeaderScanResult, partition_key: bytes = b""
+def _add_to_page(
+    call: ApiCall, page: _PageBuilder, read: LeaderScanResult, partition_key: bytes = b""
 ) -> Steps[bool]:
     """Add the items of a scan result to a page, and return whether the page is full.
 
@@ -255,32 +276,32 @@ def _take(
     table, index = page.table, page.index
     if index is None:
         values = yield from resolve_locks(call, [value for _, value in read.rows])
-        return (yield from _look_at(call, page, values))
+        return (yield from _evaluate_items(call, page, values))
     wall = call.connection.turns.env.wall
     locator = call.connection.turns.node.requests.locator
-    rows, left = read.rows, list[NodeRequest]()
+    rows, releases = read.rows, list[NodeRequest]()
     while rows and not page.is_full:
-        some, rows = rows[: page.room], rows[page.room :]
-        entries = [decode_entry(value) for _, value in some]
+        chunk, rows = rows[: page.room], rows[page.room :]
+        entries = [decode_entry(value) for _, value in chunk]
         places = [table.schema.key_of(entry.key) for entry in entries]
         values = yield from call.send_all([call.get_request(table.id, place) for place in places])
         values = yield from resolve_locks(call, values)
         keys = yield from _keys_of(call, index, values)
-        found: list[bytes | None] = []
+        current_items: list[bytes | None] = []
         for (key, _), entry, place, value, item in zip(
-            some, entries, places, values, keys, strict=True
+            chunk, entries, places, values, keys, strict=True
         ):
-            own = index_entry_key(index.schema, item, digest_of(place))
-            if own is not None and locator.engine_key(index.id, *own) == key:
-                found.append(value)
+            entry_key = index_entry_key(index.schema, item, digest_of(place))
+            if entry_key is not None and locator.engine_key(index.id, *entry_key) == key:
+                current_items.append(value)
             elif partition_key and all(
                 at < wall - CLAIM_ABANDONED_AFTER_US for at in entry.claims.values()
             ):
                 position = partition_key, key[SORT_KEY_OFFSET:]
                 tokens = encode(list(entry.claims))
-                left.append(call.change_request(index.id, position, RELEASE_ENTRY, tokens))
-        yield from _look_at(call, page, found)
-    yield from call.try_send_all(left)
+                releases.append(call.change_request(index.id, position, RELEASE_ENTRY, tokens))
+        yield from _evaluate_items(call, page, current_items)
+    yield from call.try_send_all(releases)
     return page.is_full
 
 
@@ -295,7 +316,7 @@ def _keys_of(call: ApiCall, index: SecondaryIndex, values: list[bytes | None]) -
     return (yield from call.compute(b"".join([value or b"" for value in values]), decoded))
 
 
-def _look_at(call: ApiCall, page: _Reader, values: list[bytes | None]) -> Steps[bool]:
+def _evaluate_items(call: ApiCall, page: _PageBuilder, values: list[bytes | None]) -> Steps[bool]:
     items = [value for value in values if value is not None]
     times = 1 if page.filter is None else 1 + len(page.filter.calls) // CALLS_AT_ONCE
     return (yield from call.compute(b"".join(items), partial(page.read_items, items), times))
@@ -308,7 +329,7 @@ class _Checked(NamedTuple):
     """The parts of a Query or Scan that can be validated without its table."""
 
     start: Item | None
-    places: Places
+    places: Placeholders
     keys: KeyCondition | None
     filter: Condition | None
     projection: Projection | None
@@ -317,19 +338,19 @@ class _Checked(NamedTuple):
 def query(call: ApiCall) -> Steps[bytes]:
     """Handle Query."""
     request, checked = yield from call.compute(call.body, lambda: _checked_query(call.body))
-    start, places, condition, wanted, projection = checked
+    start, places, condition, filter_condition, projection = checked
     assert condition is not None
     table = yield from call.api.catalog.find(
         call, request.table_name, AccessLevel.READ, request.index_name
     )
     index = yield from _index_of(call, request, table)
     schema = table.schema if index is None else index.schema
-    place = None if start is None else place_of_start(table, index, start)
+    place = None if start is None else storage_key_of_start(table, index, start)
     key_range = condition.range(schema)
     if start is not None:
         check_start(start, schema, condition)
-    _check_filter(request, wanted, schema)
-    _check_projected(request, index, wanted, projection)
+    _check_filter(request, filter_condition, schema)
+    _check_projected(request, index, filter_condition, projection)
     table.check_scalars(places.nested)
     partition_key = schema.partition_key(key_range.partition)
     if len(partition_key) > HASH_BYTES_MAX:
@@ -342,15 +363,15 @@ def query(call: ApiCall) -> Steps[bytes]:
     if place is not None:
         key = prefix + place[1]
         low, high = (low, key) if reverse else (key + b"\0", high)
-    page = _Reader(request, table, index, wanted, projection)
+    page = _PageBuilder(request, table, index, filter_condition, projection)
     if max(len(first), len(end or b"")) >= SORT_KEY_PREFIX_BYTES:
         page.keys = condition
     while low < high and not page.is_full:
-        (found,) = yield from call.send_all([call.scan_request(source, low, high, reverse)])
-        assert found is not None
-        read = decode_scan_result(found)
+        (payload,) = yield from call.send_all([call.scan_request(source, low, high, reverse)])
+        assert payload is not None
+        read = decode_scan_result(payload)
         low, high = (low, read.start) if reverse else (read.end, high)
-        yield from _take(call, page, read, partition_key)
+        yield from _add_to_page(call, page, read, partition_key)
         if low < high and not page.is_full:
             yield from call.pause(0)  # Let other requests run.
     return page.answer()
@@ -371,7 +392,7 @@ def _checked_query(body: bytes) -> tuple[Query, _Checked]:
             " request."
         )
     root = None if keys is None else parse_key_condition(keys, places)
-    wanted = _filter_of(request, places, request.query_filter)
+    filter_condition = _filter_of(request, places, request.query_filter)
     projection = projection_of(request, places)
     places.check_all_used()
     if root is not None:
@@ -382,15 +403,15 @@ def _checked_query(body: bytes) -> tuple[Query, _Checked]:
         _check_select(request, projection)
     except Failure as failure:
         raise with_error_count(failure) from None
-    return request, _Checked(start, places, condition, wanted, projection)
+    return request, _Checked(start, places, condition, filter_condition, projection)
 
 
-def _start_and_places(request: Page) -> tuple[Item | None, Places]:
+def _start_and_places(request: Page) -> tuple[Item | None, Placeholders]:
     start = None
     if request.exclusive_start_key is not None:
         start = checked_start(request.exclusive_start_key)
     names, values = request.expression_attribute_names, request.expression_attribute_values
-    return start, places_of(names, values)
+    return start, placeholders_of(names, values)
 
 
 def _check_filter(request: Query, condition: Condition | None, schema: KeySchema) -> None:
@@ -410,17 +431,17 @@ def _check_filter(request: Query, condition: Condition | None, schema: KeySchema
 def scan(call: ApiCall) -> Steps[bytes]:
     """Handle Scan."""
     request, checked = yield from call.compute(call.body, lambda: _checked_scan(call.body))
-    start, places, _, wanted, projection = checked
+    start, places, _, filter_condition, projection = checked
     low, high = _segment(request)
     table = yield from call.api.catalog.find(
         call, request.table_name, AccessLevel.READ, request.index_name
     )
     index = yield from _index_of(call, request, table)
-    _check_projected(request, index, wanted, projection)
+    _check_projected(request, index, filter_condition, projection)
     table.check_scalars(places.nested)
     if start is not None:
         low = _scan_after(call, table, index, request, start, low, high)
-    page = _Reader(request, table, index, wanted, projection)
+    page = _PageBuilder(request, table, index, filter_condition, projection)
     yield from _read_ring(call, page, low, high)
     return page.answer()
 
@@ -433,11 +454,11 @@ def _checked_scan(body: bytes) -> tuple[Scan, _Checked]:
         ("AttributesToGet", "ScanFilter", "ConditionalOperator"),
     )
     start, places = _start_and_places(request)
-    wanted = _filter_of(request, places, request.scan_filter)
+    filter_condition = _filter_of(request, places, request.scan_filter)
     projection = projection_of(request, places)
     places.check_all_used()
     _check_select(request, projection)
-    return request, _Checked(start, places, None, wanted, projection)
+    return request, _Checked(start, places, None, filter_condition, projection)
 
 
 def _segment(request: Scan) -> tuple[bytes, bytes]:
@@ -474,7 +495,7 @@ def _scan_after(
 ) -> bytes:
     """Return the engine key at which a Scan continues after its starting key."""
     source = table.id if index is None else index.id
-    place = place_of_start(table, index, start, is_scan=True)
+    place = storage_key_of_start(table, index, start, is_scan=True)
     key = call.connection.turns.node.requests.locator.engine_key(source, *place)
     if not low <= key < high:
         raise invalid(
@@ -484,11 +505,11 @@ def _scan_after(
     return key + b"\0"
 
 
-def _read_ring(call: ApiCall, page: _Reader, low: bytes, high: bytes) -> Steps[None]:
+def _read_ring(call: ApiCall, page: _PageBuilder, low: bytes, high: bytes) -> Steps[None]:
     """Fill a page with the items between two engine keys, in ring order."""
 
     def take(read: LeaderScanResult) -> Steps[bool]:
-        return (yield from _take(call, page, read))
+        return (yield from _add_to_page(call, page, read))
 
     source = page.table.id if page.index is None else page.index.id
     yield from walk_ring(call, source, low, high, take)

@@ -19,10 +19,10 @@ from kvorum.dynamodb.api_call import ApiCall, NodeRequest, Steps
 from kvorum.dynamodb.errors import Failure, invalid
 from kvorum.dynamodb.expressions.document_paths import Projection
 from kvorum.dynamodb.items.operations import (
-    Meaning,
+    WriteExpressions,
     check_kinds,
     check_write,
-    places_of,
+    placeholders_of,
     projection_of,
     read_item,
     write_of,
@@ -54,18 +54,22 @@ from kvorum.dynamodb.store.writes import ItemWrite, PendingWrite, release_claims
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.users import AccessLevel
 
-FACTOR: Final = 2  # Transactions consume this many times the capacity of ordinary reads and writes.
+CAPACITY_FACTOR: Final = (
+    2  # Transactions consume this many times the capacity of ordinary reads and writes.
+)
 BYTES_MAX: Final = 4 << 20
-TWICE: Final = "Transaction request cannot include multiple operations on one item"
+DUPLICATE_ITEM: Final = "Transaction request cannot include multiple operations on one item"
 DELAYED: Final = "The node was stalled for so long that the outcome of the transaction is unknown"
-KEPT: Final = 600_000_000  # How long a client token remains valid for idempotent retries.
+TOKEN_LIFETIME_US: Final = (
+    600_000_000  # How long a client token remains valid for idempotent retries.
+)
 ATTEMPTS_MAX: Final = 1000  # The maximum number of attempts with the same client token.
 # The maximum number of read rounds before TransactGetItems reports a conflict with concurrent
 # writes.
 ROUNDS_MAX: Final = 20
 
 # A validated write, its expressions, and whether it is only a ConditionCheck.
-Checked = tuple[request_types.Write, Meaning, bool]
+Checked = tuple[request_types.Write, WriteExpressions, bool]
 
 
 # Writes.
@@ -75,7 +79,7 @@ def transact_write_items(call: ApiCall) -> Steps[bytes]:
     """Handle TransactWriteItems."""
     request, checked, contents = yield from call.compute(call.body, lambda: _checked(call.body))
     totals = CapacityTotals(
-        [each.table_name for each, _, _ in checked],
+        [entry.table_name for entry, _, _ in checked],
         request.return_consumed_capacity,
         request.return_item_collection_metrics,
     )
@@ -90,34 +94,38 @@ def transact_write_items(call: ApiCall) -> Steps[bytes]:
         if state != ABORTED:
             break
     if state is not None:
-        if state != COMMITTED + contents and state != (yield from _earlier_form(call, request)):
+        if state != COMMITTED + contents and state != (
+            yield from _legacy_commit_record(call, request)
+        ):
             raise Failure(
                 "IdempotentParameterMismatchException",
                 "The request uses the same client token as a previous, but non-identical request",
             )
         return (yield from _repeated_answer(call, request, writes))
     lock = decision, call.connection.turns.env.wall
-    opened = [
+    pending = [
         PendingWrite(write, digest(decision, b"%d" % number), lock)
         for number, write in enumerate(writes)
     ]
     try:
-        yield from run_writes(call, opened)
+        yield from run_writes(call, pending)
     except Failure:
-        yield from _conclude(call, opened, table, decision, ABORTED)
+        yield from _conclude(call, pending, table, decision, ABORTED)
         raise
-    failures = [each.answer if isinstance(each.answer, Failure) else None for each in opened]
-    wanted = ABORTED if any(failures) else COMMITTED + contents
+    failures = [entry.answer if isinstance(entry.answer, Failure) else None for entry in pending]
+    proposal = ABORTED if any(failures) else COMMITTED + contents
     node = call.connection.turns.node
-    seats = node.feature(AtomicTables).groups
-    if not any(failures) and not seats.support_any_start_index(list(node.ring.member_ids)):
-        wanted = yield from _earlier_form(call, request)  # Some nodes run an earlier release.
-    if (yield from _conclude(call, opened, table, decision, wanted)):
-        for each in opened:
+    raft_groups = node.feature(AtomicTables).groups
+    if not any(failures) and not raft_groups.support_any_start_index(list(node.ring.member_ids)):
+        proposal = yield from _legacy_commit_record(
+            call, request
+        )  # Some nodes run an earlier release.
+    if (yield from _conclude(call, pending, table, decision, proposal)):
+        for entry in pending:
             # There is no response if a duplicate of this call committed first.
-            if isinstance(each.answer, bytes):
-                totals.add(each.write.table.name, each.answer)
-        return encode(totals.response_members("Write", FACTOR))
+            if isinstance(entry.answer, bytes):
+                totals.add(entry.write.table.name, entry.answer)
+        return encode(totals.response_members("Write", CAPACITY_FACTOR))
     for failure in failures:
         if failure is not None and failure.status >= 500:
             raise failure
@@ -125,7 +133,7 @@ def transact_write_items(call: ApiCall) -> Steps[bytes]:
 
 
 def _conclude(
-    call: ApiCall, opened: list[PendingWrite], table: bytes, decision: bytes, wanted: bytes
+    call: ApiCall, pending: list[PendingWrite], table: bytes, decision: bytes, proposal: bytes
 ) -> Steps[bool]:
     """Propose a decision, unlock the items, and return whether the transaction is committed.
 
@@ -133,8 +141,8 @@ def _conclude(
     """
     place = commit_record_key(decision)
     state: bytes | Failure | None = None
-    if wanted != ABORTED:
-        commit = call.change_request(table, place, DECIDE, wanted, age=call.age)
+    if proposal != ABORTED:
+        commit = call.change_request(table, place, DECIDE, proposal, age=call.age)
         (state,) = yield from call.try_send_all([commit])
     commit_failure = state if isinstance(state, Failure) else None
     if not isinstance(state, bytes):
@@ -143,13 +151,13 @@ def _conclude(
         (state,) = yield from call.send_all([call.change_request(table, place, DECIDE, ABORTED)])
     committed = is_committed(state)
     # After this time, a retry at another node may have committed and its decision expired.
-    may_have_expired = not committed and call.age >= KEPT
+    may_have_expired = not committed and call.age >= TOKEN_LIFETIME_US
     if committed or may_have_expired:
         # All duplicates of a call claim index entries with the same tokens. A duplicate that failed
         # must not release the claims that a successful one relies on.
-        for each in opened:
-            each.claimed = []
-    yield from _unlock(call, opened, table, decision, committed)
+        for pending_write in pending:
+            pending_write.claimed = []
+    yield from _unlock(call, pending, table, decision, committed)
     if may_have_expired:
         raise Failure("InternalServerError", DELAYED)
     if commit_failure is not None and not committed:
@@ -163,7 +171,7 @@ def _checked(body: bytes) -> tuple[TransactWriteItems, list[Checked], bytes]:
     The fingerprint distinguishes different requests that use the same client token.
     """
     request = decode(TransactWriteItems, body)
-    checked = [_check(each, len(body)) for each in request.transact_items]
+    checked = [_check(transact_item, len(body)) for transact_item in request.transact_items]
     if len(body) > BYTES_MAX:
         _check_payload(sum([_size_of(write) for write, _, _ in checked]))
     return request, checked, _contents(encode_in_order(request.transact_items))
@@ -173,26 +181,33 @@ def _contents(items: bytes) -> bytes:
     return b" " + digest(items).hex().encode()
 
 
-def _earlier_form(call: ApiCall, request: TransactWriteItems) -> Steps[bytes]:
+def _legacy_commit_record(call: ApiCall, request: TransactWriteItems) -> Steps[bytes]:
     """Return the commit record as earlier releases wrote it, without sorting members or sets."""
 
     def state() -> bytes:
-        given = msgspec.to_builtins(decode(TransactWriteItems, call.body).transact_items)
-        found = msgspec.to_builtins(request.transact_items)
-        return COMMITTED + _contents(encode(_with_given_sets(found, given)))
+        original = msgspec.to_builtins(decode(TransactWriteItems, call.body).transact_items)
+        normalized = msgspec.to_builtins(request.transact_items)
+        return COMMITTED + _contents(encode(_with_original_set_order(normalized, original)))
 
     return (yield from call.compute(call.body, state))
 
 
-def _with_given_sets(found: Any, given: Any) -> Any:
+def _with_original_set_order(normalized: Any, original: Any) -> Any:
     """Return a normalized part of a request, with its sets in their original order."""
-    if isinstance(found, dict):
-        return {name: _with_given_sets(each, given[name]) for name, each in found.items()}
-    if not isinstance(found, list):
-        return found
-    if found and isinstance(found[0], str):  # A list of strings is the content of a set.
-        return given if set(given) == set(found) else [normal(each) for each in given]
-    return [_with_given_sets(*both) for both in zip(found, given, strict=True)]
+    if isinstance(normalized, dict):
+        return {
+            name: _with_original_set_order(element, original[name])
+            for name, element in normalized.items()
+        }
+    if not isinstance(normalized, list):
+        return normalized
+    if normalized and isinstance(normalized[0], str):  # A list of strings is the content of a set.
+        return (
+            original
+            if set(original) == set(normalized)
+            else [normal(element) for element in original]
+        )
+    return [_with_original_set_order(*both) for both in zip(normalized, original, strict=True)]
 
 
 def _check_payload(size: int) -> None:
@@ -211,18 +226,18 @@ def _size_of(write: request_types.Write) -> int:
 
 
 def _check(item: TransactWriteItem, size: int) -> Checked:
-    given = [item.condition_check, item.put, item.delete, item.update]
-    wanted = [each for each in given if each is not None]
-    if not wanted:
+    alternatives = [item.condition_check, item.put, item.delete, item.update]
+    present = [alternative for alternative in alternatives if alternative is not None]
+    if not present:
         raise invalid(
             "Invalid Request: TransactWriteRequest should contain Delete or Put or Update request"
         )
-    if len(wanted) > 1:
+    if len(present) > 1:
         raise invalid("TransactItems can only contain one of Check, Put, Update or Delete")
-    write = wanted[0]
+    write = present[0]
     if item.update is None and write.condition_expression is None:
         # Without an expression, unused placeholders are allowed here, but they must be valid.
-        places_of(write.expression_attribute_names, write.expression_attribute_values)
+        placeholders_of(write.expression_attribute_names, write.expression_attribute_values)
         write = msgspec.structs.replace(
             write, expression_attribute_names=None, expression_attribute_values=None
         )
@@ -235,21 +250,21 @@ def _writes(
     """Build the requests for the leaders. Raises ``Failure`` if two writes target one item."""
     writes: list[ItemWrite] = []
     failures: list[Failure | None] = []
-    places: set[tuple[bytes, bytes, bytes]] = set()
-    for request, meaning, only_checks in checked:
+    item_keys: set[tuple[bytes, bytes, bytes]] = set()
+    for request, expressions, only_checks in checked:
         table = yield from call.api.catalog.find(call, request.table_name, AccessLevel.WRITE)
-        asked = msgspec.structs.replace(request, **options) if options else request
+        with_options = msgspec.structs.replace(request, **options) if options else request
         try:
-            write = write_of(table, asked, meaning)
+            write = write_of(table, with_options, expressions)
         except Failure as failure:
             failures.append(_reason(failure))
             continue
         failures.append(None)
         if only_checks:
             write = write._replace(function=CHECK_ITEM)
-        if (table.id, *write.place) in places:
-            raise invalid(TWICE)
-        places.add((table.id, *write.place))
+        if (table.id, *write.place) in item_keys:
+            raise invalid(DUPLICATE_ITEM)
+        item_keys.add((table.id, *write.place))
         writes.append(write)
     if any(failures):
         raise _cancelled(failures)
@@ -257,25 +272,25 @@ def _writes(
 
 
 def _unlock(
-    call: ApiCall, opened: list[PendingWrite], table: bytes, decision: bytes, committed: bool
+    call: ApiCall, pending: list[PendingWrite], table: bytes, decision: bytes, committed: bool
 ) -> Steps[None]:
     """Apply the decision to all items and unlock them.
 
     If an item is unreachable now, a later request that finds its lock applies the decision.
     """
     argument = msgspec.msgpack.encode([decision, committed])
-    questions = [
-        call.change_request(each.write.table.id, each.write.place, UNLOCK_ITEM, argument)
-        for each in opened
+    requests = [
+        call.change_request(entry.write.table.id, entry.write.place, UNLOCK_ITEM, argument)
+        for entry in pending
     ]
-    answers = yield from call.try_send_all(questions)
+    answers = yield from call.try_send_all(requests)
     if not committed:
-        for each in opened:
-            each.answer = Failure("TransactionCanceledException", "")
-    yield from release_claims(call, opened)
-    if any(isinstance(each, Failure) and each.status >= 500 for each in answers):
+        for entry in pending:
+            entry.answer = Failure("TransactionCanceledException", "")
+    yield from release_claims(call, pending)
+    if any(isinstance(entry, Failure) and entry.status >= 500 for entry in answers):
         return
-    until = encode(call.connection.turns.env.wall + KEPT)
+    until = encode(call.connection.turns.env.wall + TOKEN_LIFETIME_US)
     yield from call.try_send_all(
         [call.change_request(table, commit_record_key(decision), SET_EXPIRY, until)]
     )
@@ -313,23 +328,28 @@ def _repeated_answer(
     call: ApiCall, request: TransactWriteItems, writes: list[ItemWrite]
 ) -> Steps[bytes]:
     """Return the response to a retry of a committed transaction, which is charged as a read."""
-    wanted = request.return_consumed_capacity
-    if wanted in (None, "NONE"):
+    capacity_mode = request.return_consumed_capacity
+    if capacity_mode in (None, "NONE"):
         return b"{}"
     stored = yield from call.send_all(
-        [call.get_request(each.table.id, each.place) for each in writes]
+        [call.get_request(item_write.table.id, item_write.place) for item_write in writes]
     )
     values = yield from resolve_locks(call, stored)
     units: dict[str, float] = {}
     for write, value in zip(writes, values, strict=True):
         size = 0 if value is None else size_of(decode_item(value))
         name = write.table.name
-        units[name] = units.get(name, 0.0) + FACTOR * read_units(size, True)
-    return encode({"ConsumedCapacity": _read_capacity(wanted, units)})
+        units[name] = units.get(name, 0.0) + CAPACITY_FACTOR * read_units(size, True)
+    return encode({"ConsumedCapacity": _read_capacity(capacity_mode, units)})
 
 
-def _read_capacity(wanted: str | None, units: dict[str, float]) -> list[dict[str, Any] | None]:
-    return [consumed_capacity_of(wanted, name, each, kind="Read") for name, each in units.items()]
+def _read_capacity(
+    capacity_mode: str | None, units: dict[str, float]
+) -> list[dict[str, Any] | None]:
+    return [
+        consumed_capacity_of(capacity_mode, name, table_units, kind="Read")
+        for name, table_units in units.items()
+    ]
 
 
 # Reads.
@@ -339,19 +359,19 @@ def transact_get_items(call: ApiCall) -> Steps[bytes]:
     """Handle TransactGetItems."""
     request = decode(TransactGetItems, call.body)
     projections: list[Projection | None] = []
-    questions: list[NodeRequest] = []
+    requests: list[NodeRequest] = []
     names: list[str] = []
-    places_read: list[tuple[bytes, StorageKey]] = []
+    keys_read: list[tuple[bytes, StorageKey]] = []
     failures: list[Failure | None] = []
-    for each in request.transact_items:
-        get = each.get
+    for transact_item in request.transact_items:
+        get = transact_item.get
         if get.projection_expression is not None:
             check_kinds(get, ("ProjectionExpression",), ("AttributesToGet",))
         key = checked_item(get.key)
-        places = places_of(get.expression_attribute_names, None)
-        projections.append(projection_of(get, places))
+        placeholders = placeholders_of(get.expression_attribute_names, None)
+        projections.append(projection_of(get, placeholders))
         if get.projection_expression is not None:
-            places.check_all_used()
+            placeholders.check_all_used()
         table = yield from call.api.catalog.find(call, get.table_name, AccessLevel.READ)
         try:
             place = table.schema.key_of(key)
@@ -359,17 +379,17 @@ def transact_get_items(call: ApiCall) -> Steps[bytes]:
             failures.append(_reason(failure))
             continue
         failures.append(None)
-        table.check_scalars(places.nested)
-        if (table.id, place) in places_read:
-            raise invalid(TWICE)
-        places_read.append((table.id, place))
-        questions.append(call.get_request(table.id, place))
+        table.check_scalars(placeholders.nested)
+        if (table.id, place) in keys_read:
+            raise invalid(DUPLICATE_ITEM)
+        keys_read.append((table.id, place))
+        requests.append(call.get_request(table.id, place))
         names.append(table.name)
     if any(failures):
         raise _cancelled(failures)
-    values = yield from _snapshot(call, questions)
-    wanted = request.return_consumed_capacity
-    is_counted = wanted not in (None, "NONE")
+    values = yield from _snapshot(call, requests)
+    capacity_mode = request.return_consumed_capacity
+    is_counted = capacity_mode not in (None, "NONE")
     is_large = sum([len(value or b"") for value in values]) > BYTES_MAX
     payload = 0
     responses: list[dict[str, Any]] = []
@@ -378,22 +398,22 @@ def transact_get_items(call: ApiCall) -> Steps[bytes]:
         item, size = yield from read_item(call, value, projection, is_counted or is_large)
         payload += size
         responses.append({} if item is None else {"Item": item})
-        units[name] = units.get(name, 0.0) + FACTOR * read_units(size, True)
+        units[name] = units.get(name, 0.0) + CAPACITY_FACTOR * read_units(size, True)
     _check_payload(payload)
-    told: dict[str, Any] = {"Responses": responses}
+    response: dict[str, Any] = {"Responses": responses}
     if is_counted:
-        told["ConsumedCapacity"] = _read_capacity(wanted, units)
-    return encode(told)
+        response["ConsumedCapacity"] = _read_capacity(capacity_mode, units)
+    return encode(response)
 
 
-def _snapshot(call: ApiCall, questions: list[NodeRequest]) -> Steps[list[bytes | None]]:
+def _snapshot(call: ApiCall, requests: list[NodeRequest]) -> Steps[list[bytes | None]]:
     """Read a consistent snapshot of several items."""
     before: Any = None
     for _ in range(ROUNDS_MAX):
-        versions, stored = yield from call.send_all_with_contexts(questions)
+        versions, stored = yield from call.send_all_with_contexts(requests)
         values = yield from resolve_locks(call, stored)
         if (versions, values) == before:
             return values
         before = versions, values
     conflict = Failure("TransactionConflictException", "Transaction is ongoing for the item")
-    raise _cancelled([conflict for _ in questions])
+    raise _cancelled([conflict for _ in requests])

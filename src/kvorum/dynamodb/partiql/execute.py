@@ -43,11 +43,16 @@ WRITES: Final[dict[str, type[Write]]] = {
 }
 DUPLICATE: Final = "Duplicate primary key exists in table"
 # The member of TransactWriteItem that corresponds to each kind of statement.
-PARTS: Final = {"INSERT": "Put", "UPDATE": "Update", "DELETE": "Delete", "EXISTS": "ConditionCheck"}
+TRANSACT_MEMBERS: Final = {
+    "INSERT": "Put",
+    "UPDATE": "Update",
+    "DELETE": "Delete",
+    "EXISTS": "ConditionCheck",
+}
 # The error codes for which a batch response includes the table name.
-NAMING_TABLES: Final = ("ConditionalCheckFailed", "DuplicateItem")
+CODES_WITH_TABLE_NAME: Final = ("ConditionalCheckFailed", "DuplicateItem")
 # Statements with more characters are parsed in a thread, because they would block the event loop.
-READ_AT_ONCE: Final = 2000
+INLINE_STATEMENT_CHARS_MAX: Final = 2000
 WRONG_TOKEN: Final = "Invalid NextToken"
 NO_CONDITION: Final = "EXISTS can only be used in transactions"
 
@@ -64,10 +69,10 @@ def execute_statement(call: ApiCall) -> Steps[bytes]:
     if statement.kind == "SELECT":
         return encode((yield from _select(call, request, statement, table)))
     answer = yield from _write(call, request, statement, table, request.return_consumed_capacity)
-    told: dict[str, Any] = {"Items": [answer["Attributes"]] if answer.get("Attributes") else []}
+    response: dict[str, Any] = {"Items": [answer["Attributes"]] if answer.get("Attributes") else []}
     if "ConsumedCapacity" in answer:
-        told["ConsumedCapacity"] = answer["ConsumedCapacity"]
-    return encode(told)
+        response["ConsumedCapacity"] = answer["ConsumedCapacity"]
+    return encode(response)
 
 
 def _read_statement(call: ApiCall, request: BatchStatementRequest) -> Steps[Statement]:
@@ -76,15 +81,15 @@ def _read_statement(call: ApiCall, request: BatchStatementRequest) -> Steps[Stat
     def read() -> Statement:
         return parse_statement(request.statement, request.parameters)
 
-    is_long = len(request.statement) > READ_AT_ONCE
+    is_long = len(request.statement) > INLINE_STATEMENT_CHARS_MAX
     return (yield from call.in_thread(read) if is_long else call.compute(call.body, read))
 
 
-def _ask(call: ApiCall, operation: Operation, request: dict[str, Any]) -> Steps[bytes]:
+def _run_operation(call: ApiCall, operation: Operation, request: dict[str, Any]) -> Steps[bytes]:
     """Run another API operation and return its response. Members that are None or
     {} are omitted.
     """
-    call.body = encode({name: each for name, each in request.items() if each not in (None, {})})
+    call.body = encode({name: value for name, value in request.items() if value not in (None, {})})
     return (yield from operation(call))
 
 
@@ -99,11 +104,15 @@ def _write(
     capacity: str | None,
 ) -> Steps[dict[str, Any]]:
     """Run a statement as PutItem, UpdateItem or DeleteItem, and return the response."""
-    told = _asked(request, statement, table)
-    told["ReturnConsumedCapacity"] = capacity
+    item_request = _item_request(request, statement, table)
+    item_request["ReturnConsumedCapacity"] = capacity
     try:
         answer: dict[str, Any] = msgspec.json.decode(
-            (yield from _ask(call, partial(items.write_item, kind=WRITES[statement.kind]), told))
+            (
+                yield from _run_operation(
+                    call, partial(items.write_item, kind=WRITES[statement.kind]), item_request
+                )
+            )
         )
     except Failure as failure:
         if statement.kind != "INSERT" or failure.name != "ConditionalCheckFailedException":
@@ -112,36 +121,38 @@ def _write(
     return answer
 
 
-def _asked(
+def _item_request(
     request: BatchStatementRequest, statement: Statement, table: DynamoTable
 ) -> dict[str, Any]:
     """Translate a write statement to the request of the equivalent item operation."""
     keys = table.schema.names
     expressions = Expressions()
     condition = absent = Test("attribute_not_exists", ((keys[0],),))
-    told: dict[str, Any] = {"TableName": table.name}
+    item_request: dict[str, Any] = {"TableName": table.name}
     if statement.kind == "INSERT":
-        told["Item"] = statement.item
+        item_request["Item"] = statement.item
     else:
-        told["Key"] = statement.key(keys)
+        item_request["Key"] = statement.key(keys)
         assert statement.where is not None
         condition = statement.where.root
         if statement.kind == "DELETE":  # Deleting an item that does not exist is not an error.
             condition = Test("OR", (absent, condition))
         elif statement.kind == "UPDATE":
-            told["UpdateExpression"] = expressions.update(statement.changes)
-        told["ReturnValues"] = statement.returning
-    told["ConditionExpression"] = expressions.text(condition)
-    told["ExpressionAttributeNames"] = expressions.names
-    told["ExpressionAttributeValues"] = expressions.values
-    told["ReturnValuesOnConditionCheckFailure"] = request.return_values_on_condition_check_failure
-    return told
+            item_request["UpdateExpression"] = expressions.update(statement.changes)
+        item_request["ReturnValues"] = statement.returning
+    item_request["ConditionExpression"] = expressions.text(condition)
+    item_request["ExpressionAttributeNames"] = expressions.names
+    item_request["ExpressionAttributeValues"] = expressions.values
+    item_request["ReturnValuesOnConditionCheckFailure"] = (
+        request.return_values_on_condition_check_failure
+    )
+    return item_request
 
 
 # Reads.
 
 
-class _Place(msgspec.Struct, array_like=True):
+class _PagePosition(msgspec.Struct, array_like=True):
     """The position at which a page starts. It is encoded in NextToken."""
 
     # A digest of the statement, because a token is valid only for the statement that produced it.
@@ -150,26 +161,26 @@ class _Place(msgspec.Struct, array_like=True):
     start: Item | None = None
 
 
-def _place_of(request: ExecuteStatement) -> _Place:
+def _page_position(request: ExecuteStatement) -> _PagePosition:
     """Return the position at which a page starts. Raises ``Failure`` for an invalid token."""
-    said = encode_in_order([request.statement, request.parameters])
-    first = _Place(sha256(said).digest()[:8])
+    fingerprint = encode_in_order([request.statement, request.parameters])
+    first = _PagePosition(sha256(fingerprint).digest()[:8])
     if request.next_token is None:
         return first
     try:
-        place = msgspec.msgpack.decode(urlsafe_b64decode(request.next_token), type=_Place)
+        position = msgspec.msgpack.decode(urlsafe_b64decode(request.next_token), type=_PagePosition)
     except (ValueError, msgspec.DecodeError):
         raise invalid(WRONG_TOKEN) from None
-    if place.statement != first.statement:
+    if position.statement != first.statement:
         raise invalid("NextToken does not match request")
-    return place
+    return position
 
 
 def _select(
     call: ApiCall, request: ExecuteStatement, statement: Statement, table: DynamoTable
 ) -> Steps[dict[str, Any]]:
     """Return one page of a SELECT. Uses Query if WHERE names partition keys, and Scan otherwise."""
-    place = _place_of(request)
+    position = _page_position(request)
     index = None
     if statement.index_name:
         try:
@@ -180,48 +191,56 @@ def _select(
             raise invalid(failure.message.removesuffix(f": {statement.index_name}")) from None
     schema = table.schema if index is None else index.schema
     partitions = _partitions(statement, schema)
-    if not 0 <= place.partition < len(partitions or [None]):
+    if not 0 <= position.partition < len(partitions or [None]):
         raise invalid(WRONG_TOKEN)  # The table's key schema has changed since the token was issued.
     rows: list[msgspec.Raw] = []
-    told: dict[str, Any] = {"Items": rows}
-    left, size = request.limit, 0
+    response: dict[str, Any] = {"Items": rows}
+    remaining, size = request.limit, 0
     while True:
-        asked: dict[str, Any] = {
+        page_request: dict[str, Any] = {
             "TableName": table.name,
             "IndexName": statement.index_name or None,
-            "Limit": left,
+            "Limit": remaining,
             "ConsistentRead": request.consistent_read,
-            "ExclusiveStartKey": place.start,
+            "ExclusiveStartKey": position.start,
             "ReturnConsumedCapacity": request.return_consumed_capacity,
         }
         expressions = Expressions()
         if index is not None and index.attributes is not None:
-            wanted = statement.attributes(index.attributes)
-            asked["ProjectionExpression"] = ", ".join([expressions.text((n,)) for n in wanted])
+            attribute_names = statement.attributes(index.attributes)
+            page_request["ProjectionExpression"] = ", ".join(
+                [expressions.text((n,)) for n in attribute_names]
+            )
         if partitions is not None:
             descending = dict(statement.order).get(schema.names[-1], False)
-            asked["ScanIndexForward"] = not descending
-            asked["KeyConditionExpression"] = expressions.text(partitions[place.partition])
-        asked["ExpressionAttributeNames"] = expressions.names
-        asked["ExpressionAttributeValues"] = expressions.values
-        raw = yield from _ask(call, query.scan if partitions is None else query.query, asked)
+            page_request["ScanIndexForward"] = not descending
+            page_request["KeyConditionExpression"] = expressions.text(
+                partitions[position.partition]
+            )
+        page_request["ExpressionAttributeNames"] = expressions.names
+        page_request["ExpressionAttributeValues"] = expressions.values
+        raw = yield from _run_operation(
+            call, query.scan if partitions is None else query.query, page_request
+        )
         page = yield from call.compute(raw, partial(_read, raw, statement))
         rows += page.items
         size += len(raw)
-        place.start = page.last_evaluated_key
+        position.start = page.last_evaluated_key
         if page.consumed_capacity is not None:
-            told["ConsumedCapacity"] = _sum(page.consumed_capacity, told.get("ConsumedCapacity"))
-        if place.start is None:
-            place.partition += 1
-            if partitions is None or place.partition == len(partitions):
-                return told
-        if left is not None:
-            left -= page.scanned_count
-        if place.start is not None or left == 0 or size >= query.PAGE_BYTES_MAX:
-            told["NextToken"] = urlsafe_b64encode(msgspec.msgpack.encode(place)).decode()
-            if place.start is not None:
-                told["LastEvaluatedKey"] = place.start
-            return told
+            response["ConsumedCapacity"] = _sum(
+                page.consumed_capacity, response.get("ConsumedCapacity")
+            )
+        if position.start is None:
+            position.partition += 1
+            if partitions is None or position.partition == len(partitions):
+                return response
+        if remaining is not None:
+            remaining -= page.scanned_count
+        if position.start is not None or remaining == 0 or size >= query.PAGE_BYTES_MAX:
+            response["NextToken"] = urlsafe_b64encode(msgspec.msgpack.encode(position)).decode()
+            if position.start is not None:
+                response["LastEvaluatedKey"] = position.start
+            return response
 
 
 def _sum(one: dict[str, Any], other: dict[str, Any] | None) -> dict[str, Any]:
@@ -229,12 +248,12 @@ def _sum(one: dict[str, Any], other: dict[str, Any] | None) -> dict[str, Any]:
     if other is None:
         return one
     return {
-        name: _sum(each, other[name])
-        if isinstance(each, dict)
-        else each
-        if isinstance(each, str)
-        else each + other[name]
-        for name, each in one.items()
+        name: _sum(value, other[name])
+        if isinstance(value, dict)
+        else value
+        if isinstance(value, str)
+        else value + other[name]
+        for name, value in one.items()
     }
 
 
@@ -250,9 +269,9 @@ class _Page(msgspec.Struct, rename="pascal"):
 def _read(raw: bytes, statement: Statement) -> _Page:
     """Decode a Query or Scan response, and apply the statement's WHERE clause and columns."""
     page = msgspec.json.decode(raw, type=_Page)
-    found, page.items = page.items, []
-    for each in found:
-        item: Item = msgspec.json.decode(each)
+    raw_items, page.items = page.items, []
+    for raw_item in raw_items:
+        item: Item = msgspec.json.decode(raw_item)
         if statement.where is None or statement.where.holds(item):
             page.items.append(msgspec.Raw(encode(statement.row(item))))
     return page
@@ -294,32 +313,32 @@ def batch_execute_statement(call: ApiCall) -> Steps[bytes]:
     """Handle BatchExecuteStatement. Each statement reads or writes one item, and may fail alone."""
     request = yield from call.compute(call.body, lambda: decode(BatchExecuteStatement, call.body))
     statements: list[Statement | Failure] = []
-    for each in request.statements:
+    for entry in request.statements:
         try:
-            statements.append((yield from _read_statement(call, each)))
+            statements.append((yield from _read_statement(call, entry)))
         except Failure as failure:
             statements.append(failure)
-    kinds = {each.kind == "SELECT" for each in statements if isinstance(each, Statement)}
+    kinds = {entry.kind == "SELECT" for entry in statements if isinstance(entry, Statement)}
     if len(kinds) > 1:
         raise invalid("Read and write requests together in the same batch is not supported.")
     yield from _check_items_differ(call, statements)
-    tables = [each.table for each in statements if isinstance(each, Statement)]
+    tables = [entry.table for entry in statements if isinstance(entry, Statement)]
     totals = CapacityTotals(tables, request.return_consumed_capacity, None)
     responses = []
-    for each, statement in zip(request.statements, statements, strict=True):
-        told: dict[str, Any] = {}
+    for entry, statement in zip(request.statements, statements, strict=True):
+        response: dict[str, Any] = {}
         try:
             if isinstance(statement, Failure):
                 raise statement
-            told["TableName"] = statement.table
-            item = yield from _single(call, each, statement, totals)
+            response["TableName"] = statement.table
+            item = yield from _run_batch_statement(call, entry, statement, totals)
             if item:
-                told["Item"] = item
+                response["Item"] = item
         except Failure as failure:
-            if failure.code not in NAMING_TABLES:
-                told.clear()
-            told["Error"] = {"Code": failure.code, "Message": failure.message, **failure.fields}
-        responses.append(told)
+            if failure.code not in CODES_WITH_TABLE_NAME:
+                response.clear()
+            response["Error"] = {"Code": failure.code, "Message": failure.message, **failure.fields}
+        responses.append(response)
     return encode({"Responses": responses} | totals.response_members())
 
 
@@ -328,33 +347,33 @@ def _check_items_differ(call: ApiCall, statements: Sequence[Statement | Failure]
 
     Invalid statements are skipped here, because they fail individually later.
     """
-    places = []
+    item_keys = []
     for statement in statements:
         try:
             if isinstance(statement, Statement):
                 table = yield from call.api.catalog.find(call, statement.table, AccessLevel.READ)
                 schema = table.schema
                 if statement.item is not None:
-                    places.append((table.id, schema.key_in(statement.item)))
+                    item_keys.append((table.id, schema.key_in(statement.item)))
                 else:
-                    places.append((table.id, schema.key_of(statement.key(schema.names))))
+                    item_keys.append((table.id, schema.key_of(statement.key(schema.names))))
         except Failure as failure:
             if failure.status >= 500:
                 raise
-    if len(set(places)) < len(places):
+    if len(set(item_keys)) < len(item_keys):
         raise invalid(DUPLICATES)
 
 
-def _single(
+def _run_batch_statement(
     call: ApiCall, request: BatchStatementRequest, statement: Statement, totals: CapacityTotals
 ) -> Steps[Item | None]:
     """Run one statement of a batch, and return the item that it reads or returns."""
-    wanted = totals.options.get("return_consumed_capacity")
+    capacity_mode = totals.options.get("return_consumed_capacity")
     table = yield from call.api.catalog.find(call, statement.table, AccessLevel.READ)
     if statement.kind == "EXISTS":
         raise invalid(NO_CONDITION)
     if statement.kind != "SELECT":
-        answer = yield from _write(call, request, statement, table, wanted)
+        answer = yield from _write(call, request, statement, table, capacity_mode)
         totals.add(table.name, answer)
         return answer.get("Attributes")
     try:
@@ -364,15 +383,15 @@ def _single(
             "Select statements within BatchExecuteStatement must specify the primary key in the"
             " where clause."
         ) from None
-    asked = {
+    get_request = {
         "TableName": table.name,
         "Key": key,
         "ConsistentRead": request.consistent_read,
-        "ReturnConsumedCapacity": wanted,
+        "ReturnConsumedCapacity": capacity_mode,
     }
-    found = msgspec.json.decode((yield from _ask(call, items.get_item, asked)))
-    totals.add(table.name, found)
-    item: Item | None = found.get("Item")
+    response = msgspec.json.decode((yield from _run_operation(call, items.get_item, get_request)))
+    totals.add(table.name, response)
+    item: Item | None = response.get("Item")
     if item is None or statement.where is None or not statement.where.holds(item):
         return None
     return statement.row(item)
@@ -384,10 +403,10 @@ def _single(
 def execute_transaction(call: ApiCall) -> Steps[bytes]:
     """Handle ExecuteTransaction, which reads or writes up to 100 items atomically."""
     request = yield from call.compute(call.body, lambda: decode(ExecuteTransaction, call.body))
-    asked: list[dict[str, Any]] = []
+    transact_items: list[dict[str, Any]] = []
     statements: list[Statement] = []
-    for number, each in enumerate(request.transact_statements):
-        statement = yield from _read_statement(call, each)
+    for number, entry in enumerate(request.transact_statements):
+        statement = yield from _read_statement(call, entry)
         if statement.returning != "NONE":
             raise invalid(
                 f"Validation failed in TransactStatements[{number}]: RETURNING clause is not"
@@ -397,35 +416,37 @@ def execute_transaction(call: ApiCall) -> Steps[bytes]:
         statements.append(statement)
         if statement.kind == "SELECT":
             get = {"TableName": table.name, "Key": statement.key(table.schema.names)}
-            asked.append({"Get": get})
+            transact_items.append({"Get": get})
         else:
-            told = _asked(each, statement, table)
-            told.pop("ReturnValues", None)
-            part = {name: value for name, value in told.items() if value not in (None, {})}
-            asked.append({PARTS[statement.kind]: part})
+            members = _item_request(entry, statement, table)
+            members.pop("ReturnValues", None)
+            part = {name: value for name, value in members.items() if value not in (None, {})}
+            transact_items.append({TRANSACT_MEMBERS[statement.kind]: part})
     reads = [statement.kind == "SELECT" for statement in statements]
     if any(reads) and not all(reads):
         raise invalid(
             "ExecuteTransaction API does not support both read and write operations in the same"
             " request."
         )
-    told = {
-        "TransactItems": asked,
+    members = {
+        "TransactItems": transact_items,
         "ReturnConsumedCapacity": request.return_consumed_capacity,
         "ClientRequestToken": None if all(reads) else request.client_request_token,
     }
     operation = transactions.transact_get_items if all(reads) else transactions.transact_write_items
     try:
-        answer = msgspec.json.decode((yield from _ask(call, operation, told)))
+        answer = msgspec.json.decode((yield from _run_operation(call, operation, members)))
     except Failure as failure:
         reasons = failure.fields.get("CancellationReasons", [])
         for statement, reason in zip(statements, reasons, strict=False):
             if statement.kind == "INSERT" and reason["Code"] == "ConditionalCheckFailed":
                 reason |= {"Code": "DuplicateItem", "Message": DUPLICATE}
         raise transactions.cancelled(reasons) if reasons else failure from None
-    rows: list[dict[str, Any]] = [{} for each in reads if each]
-    for row, statement, found in zip(rows, statements, answer.get("Responses", []), strict=False):
-        item = found.get("Item")
+    rows: list[dict[str, Any]] = [{} for entry in reads if entry]
+    for row, statement, response in zip(
+        rows, statements, answer.get("Responses", []), strict=False
+    ):
+        item = response.get("Item")
         if item and statement.where is not None and statement.where.holds(item):
             row["Item"] = statement.row(item)
     return encode(answer | {"Responses": rows})

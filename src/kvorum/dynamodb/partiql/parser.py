@@ -7,7 +7,7 @@ from typing import Final, NoReturn, TypeVar
 from kvorum.dynamodb.errors import invalid
 from kvorum.dynamodb.expressions.conditions import OPERANDS_OF_IN_MAX, Condition, check_order
 from kvorum.dynamodb.expressions.parser import Call, ExpressionInvalid, Operand, Path
-from kvorum.dynamodb.expressions.updates import Change
+from kvorum.dynamodb.expressions.updates import UpdateAction
 from kvorum.dynamodb.partiql.translate import Statement
 from kvorum.dynamodb.schema import numbers
 from kvorum.dynamodb.schema.attribute_values import SETS, Value, checked, type_of
@@ -53,7 +53,7 @@ _DEPTH_MAX: Final = 100
 # DynamoDB's error messages for malformed statements.
 NO_ACTION: Final = "Expected data manipulation"
 NO_NAME: Final = "Expected identifier for simple path"
-TOO_MUCH: Final = "Unexpected token after expression"
+TRAILING_TOKEN: Final = "Unexpected token after expression"
 Part = TypeVar("Part")
 
 
@@ -61,7 +61,7 @@ def _malformed(why: str) -> NoReturn:
     raise invalid(f"Statement wasn't well formed, can't be processed: {why}")
 
 
-class _Reader:
+class _StatementParser:
     """Parses one statement. Each token is a pair of its kind and its text."""
 
     def __init__(self, text: str, parameters: list[Value]) -> None:
@@ -81,10 +81,10 @@ class _Reader:
         self.at = 0
         self.depth = 0
         self.parameters = parameters
-        self.taken = 0
+        self.parameters_used = 0
         self.calls: list[Call] = []
 
-    def took(self, word: str) -> bool:
+    def accept(self, word: str) -> bool:
         """Consume the next token if it is this keyword or symbol, and return whether it was."""
         if self.marks[self.at] != word:
             return False
@@ -102,7 +102,7 @@ class _Reader:
         kind = "keyword" if self.tokens[self.at][0] == "keyword" else "term"
         _malformed(fault or f"Unexpected {kind}")
 
-    def place(self, number: int) -> str:
+    def position_of(self, number: int) -> str:
         """Return the position of a token as "line:column:length"."""
         start = self.starts[number]
         line_start = self.text.rfind("\n", 0, start) + 1
@@ -119,9 +119,9 @@ class _Reader:
     def path(self, fault: str = "") -> Path:
         parts: list[str | int] = [self.name(fault)]
         while True:
-            if self.took("."):
+            if self.accept("."):
                 parts.append(self.name("Invalid path dot component"))
-            elif self.took("["):
+            elif self.accept("["):
                 kind, word = self.tokens[self.at]
                 if kind == "number" and word.isdecimal():
                     parts.append(int(word))
@@ -151,7 +151,7 @@ class _Reader:
     def separated(self, end: str, read: Callable[[], Part]) -> list[Part]:
         """Parse a comma-separated list, and consume the closing symbol ``end``."""
         parts: list[Part] = []
-        while not self.took(end):
+        while not self.accept(end):
             if parts:
                 self.expect_word(",")
             parts.append(self.deeper(read))
@@ -171,10 +171,10 @@ class _Reader:
             self.at += 1
             return {"N": numbers.normal(f"-{self.tokens[self.at - 1][1]}")}
         if kind == "sign" and word == "?":
-            self.taken += 1
-            if self.taken > len(self.parameters):
+            self.parameters_used += 1
+            if self.parameters_used > len(self.parameters):
                 raise invalid("Number of parameters in request and statement don't match.")
-            return self.parameters[self.taken - 1]
+            return self.parameters[self.parameters_used - 1]
         if kind == "sign" and word == "[":
             return {"L": self.separated("]", self.value)}
         if kind == "sign" and word == "{":
@@ -220,14 +220,14 @@ class _Reader:
     def condition(self, operator: str = "OR") -> Call:
         """Parse conditions joined by ``operator`` or by operators of higher precedence."""
         tests = [self._negated() if operator == "AND" else self.condition("AND")]
-        while self.took(operator):
+        while self.accept(operator):
             tests.append(self._negated() if operator == "AND" else self.condition("AND"))
         return tests[0] if len(tests) == 1 else self.call(operator, *tests)
 
     def _negated(self) -> Call:
-        if self.took("NOT"):
+        if self.accept("NOT"):
             return self.call("NOT", self.deeper(self._negated))
-        if self.took("("):
+        if self.accept("("):
             inner = self.deeper(self.condition)
             self.expect_word(")")
             return inner
@@ -253,16 +253,16 @@ class _Reader:
             if isinstance(left, dict) and not isinstance(right, dict):
                 left, right, word = right, left, _MIRRORED.get(word, word)
             return self.call(_COMPARISONS[word], left, right)
-        if self.took("IS"):
+        if self.accept("IS"):
             return self._kind_test(left)
-        negated = self.took("NOT")
-        if self.took("BETWEEN"):
+        negated = self.accept("NOT")
+        if self.accept("BETWEEN"):
             low = self.operand()
             self.expect_word("AND")
             test = self.call("BETWEEN", left, low, self.operand())
         else:
             self.expect_word("IN")
-            end = "]" if self.took("[") else ")"
+            end = "]" if self.accept("[") else ")"
             if end == ")":
                 self.expect_word("(")
             values = self.separated(end, self.operand)
@@ -284,8 +284,8 @@ class _Reader:
         return test if (word == "TRUE") == (operator == "=") else self.call("NOT", test)
 
     def _kind_test(self, left: Operand) -> Call:
-        negated = self.took("NOT")
-        if self.took("MISSING"):
+        negated = self.accept("NOT")
+        if self.accept("MISSING"):
             return self.call("attribute_exists" if negated else "attribute_not_exists", left)
         word = self.tokens[self.at][1].upper()
         if word not in _KINDS:
@@ -296,7 +296,7 @@ class _Reader:
 
     def where(self) -> Condition | None:
         """Parse an optional WHERE clause."""
-        if not self.took("WHERE"):
+        if not self.accept("WHERE"):
             return None
         self.calls = []
         root = self.condition()
@@ -325,51 +325,51 @@ class _Reader:
             kind, word = self.tokens[self.at]
         if kind != "keyword" or word not in (["SELECT"] if exists else readers):
             is_two_words = {kind, *[kind for kind, _ in self.tokens[1:2]]} <= {"word", "quoted"}
-            _malformed(TOO_MUCH if is_two_words else NO_ACTION)
+            _malformed(TRAILING_TOKEN if is_two_words else NO_ACTION)
         self.at += 1
-        found = readers[word]()
+        statement = readers[word]()
         if exists:
             self.expect_word(")")
-            found = found._replace(kind="EXISTS")
+            statement = statement._replace(kind="EXISTS")
         if self.tokens[self.at][0] != "end":
-            _malformed(TOO_MUCH)
-        if self.taken != len(self.parameters):
+            _malformed(TRAILING_TOKEN)
+        if self.parameters_used != len(self.parameters):
             raise invalid("Number of parameters in request and statement don't match.")
-        return found
+        return statement
 
     def _select(self) -> Statement:
         columns = []
-        if not self.took("*"):
+        if not self.accept("*"):
             columns.append(self._column())
-            while self.took(","):
+            while self.accept(","):
                 columns.append(self._column())
         self.expect_word("FROM", "Expected FROM after SELECT list")
         table = self.name()
-        index = self.name() if self.took(".") else ""
+        index = self.name() if self.accept(".") else ""
         where = self.where()
         order = []
-        if self.took("ORDER"):
+        if self.accept("ORDER"):
             self.expect_word("BY")
             if where is None:
                 raise invalid("Must have WHERE clause in the statement when using ORDER BY clause.")
             order.append(self._direction())
-            while self.took(","):
+            while self.accept(","):
                 order.append(self._direction())
         if self.tokens[self.at][1].upper() == "LIMIT":
-            raise invalid(f"Unsupported clause: LIMIT at {self.place(self.at + 1)}")
+            raise invalid(f"Unsupported clause: LIMIT at {self.position_of(self.at + 1)}")
         return Statement("SELECT", table, index, tuple(columns), where, tuple(order))
 
     def _column(self) -> Path:
         path = self.path()
         if self.marks[self.at] == "(":
-            raise invalid(f"Unexpected path component at {self.place(self.at - 1)}")
+            raise invalid(f"Unexpected path component at {self.position_of(self.at - 1)}")
         return path
 
     def _direction(self) -> tuple[str, bool]:
         name = self.name()
-        descending = self.took("DESC")
+        descending = self.accept("DESC")
         if not descending:
-            self.took("ASC")
+            self.accept("ASC")
         return name, descending
 
     def _insert(self) -> Statement:
@@ -393,7 +393,7 @@ class _Reader:
         return Statement("DELETE", table, where=where, returning=returning)
 
     def _returning(self) -> str:
-        if not self.took("RETURNING"):
+        if not self.accept("RETURNING"):
             return "NONE"
         words = [word.upper() for _, word in self.tokens[self.at : self.at + 2]]
         if words[0] not in ("ALL", "MODIFIED") or words[1] not in ("OLD", "NEW"):
@@ -404,20 +404,22 @@ class _Reader:
 
     def _update(self) -> Statement:
         table = self.name(NO_NAME)
-        changes: list[Change] = []
-        while clause := next((each for each in ("SET", "REMOVE") if self.took(each)), ""):
+        changes: list[UpdateAction] = []
+        while clause := next(
+            (keyword for keyword in ("SET", "REMOVE") if self.accept(keyword)), ""
+        ):
             changes.append(self._change(clause))
-            while self.took(","):
+            while self.accept(","):
                 changes.append(self._change(clause))
         if not changes:
             _malformed(NO_ACTION)
         where, returning = self.where(), self._returning()
         return Statement("UPDATE", table, where=where, changes=tuple(changes), returning=returning)
 
-    def _change(self, clause: str) -> Change:
+    def _change(self, clause: str) -> UpdateAction:
         path = self.path(NO_NAME)
         if clause == "REMOVE":
-            return Change(clause, path, None)
+            return UpdateAction(clause, path, None)
         self.expect_word("=", "Expected '='")
         kind, word = self.tokens[self.at]
         function = word.lower()
@@ -427,16 +429,16 @@ class _Reader:
             if len(operands) != 2:
                 _malformed(f"Wrong number of arguments for {word}")
             if _CHANGES[function] == clause:
-                return Change(clause, path, self.call(function, *operands))
+                return UpdateAction(clause, path, self.call(function, *operands))
             members = operands[1]
             if operands[0] != path or not isinstance(members, dict) or type_of(members) not in SETS:
                 _malformed(f"{word} takes the attribute that is set, and a set")
-            return Change(_CHANGES[function], path, members)
+            return UpdateAction(_CHANGES[function], path, members)
         left = self.operand()
         for operator in ("+", "-"):
-            if self.took(operator):
-                return Change(clause, path, self.call(operator, left, self.operand()))
-        return Change(clause, path, left)
+            if self.accept(operator):
+                return UpdateAction(clause, path, self.call(operator, left, self.operand()))
+        return UpdateAction(clause, path, left)
 
 
 def parse_statement(text: str, parameters: list[Value] | None = None) -> Statement:
@@ -444,4 +446,4 @@ def parse_statement(text: str, parameters: list[Value] | None = None) -> Stateme
 
     Raises ``Failure`` if the statement is invalid.
     """
-    return _Reader(text, [checked(value) for value in parameters or []]).statement()
+    return _StatementParser(text, [checked(value) for value in parameters or []]).statement()

@@ -9,10 +9,10 @@ from typing import Final, NamedTuple
 
 from kvorum.dynamodb.errors import invalid
 from kvorum.dynamodb.expressions.conditions import Condition
-from kvorum.dynamodb.expressions.document_paths import found
+from kvorum.dynamodb.expressions.document_paths import value_at
 from kvorum.dynamodb.expressions.key_conditions import joined_by
 from kvorum.dynamodb.expressions.parser import Call, Operand, Path
-from kvorum.dynamodb.expressions.updates import Change
+from kvorum.dynamodb.expressions.updates import UpdateAction
 from kvorum.dynamodb.schema.attribute_values import Item, Value
 
 PARTITIONS_MAX: Final = 50
@@ -29,7 +29,7 @@ class Statement(NamedTuple):
     # The ORDER BY clause, as pairs of a key attribute and whether the order is descending.
     order: tuple[tuple[str, bool], ...] = ()
     item: Item | None = None
-    changes: tuple[Change, ...] = ()
+    changes: tuple[UpdateAction, ...] = ()
     returning: str = "NONE"  # The RETURNING clause, as a ReturnValues value of UpdateItem.
 
     def row(self, item: Item) -> Item:
@@ -38,7 +38,7 @@ class Statement(NamedTuple):
             return item
         row = {}
         for path in self.columns:
-            value = found(item, path)
+            value = value_at(item, path)
             if value is not None:
                 row[_column(path)] = value
         return row
@@ -85,7 +85,7 @@ class Expressions:
         self.values: dict[str, Value] = {}
         self._known: dict[str, str] = {}
 
-    def update(self, changes: Iterable[Change]) -> str:
+    def update(self, changes: Iterable[UpdateAction]) -> str:
         """Format update actions as an UpdateExpression."""
         clauses: dict[str, list[str]] = {}
         for clause, path, operand in changes:
@@ -108,7 +108,7 @@ class Expressions:
         name, operands = operand.name, operand.operands
         if len(operands) == 1 and name in ("AND", "OR"):
             return self.text(operands[0])
-        texts = [self._inner(each, name) for each in operands]
+        texts = [self._inner(child, name) for child in operands]
         if name == "NOT":
             return f"NOT {texts[0]}"
         if name == "BETWEEN":
@@ -132,17 +132,17 @@ class Expressions:
 
 
 def _column(path: Path) -> str:
-    last = max(place for place, part in enumerate(path) if isinstance(part, str))
+    last = max(position for position, part in enumerate(path) if isinstance(part, str))
     return str(path[last]) + "".join(f"[{index}]" for index in path[last + 1 :])
 
 
 def _values_of(name: str, test: Call) -> list[Value]:
     """Return the values to which a condition restricts an attribute, or [] if it does not."""
     values: list[Value] = []
-    for each in joined_by("OR", test):
-        if each.name not in ("=", "IN") or each.operands[0] != (name,):
+    for alternative in joined_by("OR", test):
+        if alternative.name not in ("=", "IN") or alternative.operands[0] != (name,):
             return []
-        for value in each.operands[1:]:
+        for value in alternative.operands[1:]:
             if not isinstance(value, dict):
                 return []
             if value not in values:

@@ -48,27 +48,27 @@ def typed(value: Any, depth: int = 1, name: str | None = None) -> Value:
     if depth > DEPTH_MAX:
         raise too_deep()
     if value is None:
-        shown = "" if name is None else f": {name} is null"
-        raise invalid(f"The supplied Item contains a null AttributeValue{shown}")
-    found: Value = {}
+        detail = "" if name is None else f": {name} is null"
+        raise invalid(f"The supplied Item contains a null AttributeValue{detail}")
+    result: Value = {}
     for kind, content in expect(value, dict, "structure").items():
         if kind not in TYPES or content is None:
             continue
         if kind == "M":
             members = expect(content, dict, "map").items()
-            found[kind] = {name: typed(each, depth + 1, name) for name, each in members}
+            result[kind] = {name: typed(child, depth + 1, name) for name, child in members}
         elif kind == "L":
-            found[kind] = [typed(each, depth + 1) for each in expect(content, list, "list")]
+            result[kind] = [typed(child, depth + 1) for child in expect(content, list, "list")]
         elif kind in SETS:
             member = _binary if kind == "BS" else _text
             if None in expect(content, list, "list"):
                 raise invalid(f"{INVALID_PARAMETER}{_NULL_MEMBERS[kind]}")
-            found[kind] = [member(each) for each in content]
+            result[kind] = [member(child) for child in content]
         elif kind in ("NULL", "BOOL"):
-            found[kind] = expect(content, bool, "Boolean")
+            result[kind] = expect(content, bool, "Boolean")
         else:
-            found[kind] = _binary(content) if kind == "B" else _text(content)
-    return found
+            result[kind] = _binary(content) if kind == "B" else _text(content)
+    return result
 
 
 def _text(content: Any) -> str:
@@ -101,10 +101,10 @@ def expect(content: Any, expected: type, name: str) -> Any:
         raise unserializable("only base-64-encoded strings are convertible to bytes")
     if name == "Boolean" and isinstance(content, str):
         raise unserializable("Unexpected token received from parser")
-    found = _SCALARS[type(content)]
+    scalar_name = _SCALARS[type(content)]
     if isinstance(content, bool):
-        found = "TRUE_VALUE" if content else "FALSE_VALUE"
-    raise unserializable(f"{found} cannot be converted to {name}")
+        scalar_name = "TRUE_VALUE" if content else "FALSE_VALUE"
+    raise unserializable(f"{scalar_name} cannot be converted to {name}")
 
 
 def unserializable(message: str) -> Failure:
@@ -135,11 +135,11 @@ def _check_binary(binary: str) -> None:
 
 
 def _not_binary(binary: str) -> Failure:
-    odd = _NOT_BASE64.search(binary)
+    bad_character = _NOT_BASE64.search(binary)
     if len(binary) % 4:
         fault = f"Base64 encoded length is expected a multiple of 4 bytes but found: {len(binary)}"
-    elif odd:
-        fault = f"Invalid Base64 character: '{odd[0][0]}'"
+    elif bad_character:
+        fault = f"Invalid Base64 character: '{bad_character[0][0]}'"
     else:
         fault = "Invalid last non-pad Base64 character dectected"
     return unserializable(fault)
@@ -214,7 +214,7 @@ def _checked_set(kind: str, members: list[str]) -> list[str]:
             f"{INVALID_PARAMETER}{'Binary sets should not be empty' if kind == 'BS' else fault}"
         )
     if kind == "NS":
-        members = [numbers.normal(each) for each in members]
+        members = [numbers.normal(number) for number in members]
         if len(set(members)) < len(members):
             raise malformed("Input collection contains duplicates")
     elif kind == "BS":
@@ -245,20 +245,20 @@ def check_depth(value: Value, depth: int) -> None:
             check_depth(member, depth + 1)
 
 
-def size_of(item: Item, most: int = sys.maxsize) -> int:
+def size_of(item: Item, limit: int = sys.maxsize) -> int:
     """Return the size of an item in bytes, as DynamoDB counts it for limits and capacity.
 
     Counting stops as soon as the size exceeds ``limit``.
     """
     size = 0
     for name, value in item.items():
-        size += _text_size(name) + size_of_value(value, most - size)
-        if size > most:
+        size += _text_size(name) + size_of_value(value, limit - size)
+        if size > limit:
             break
     return size
 
 
-def size_of_value(value: Value, most: int = sys.maxsize) -> int:
+def size_of_value(value: Value, limit: int = sys.maxsize) -> int:
     """Return the size of a value without its name. ``limit`` works as in ``size_of``."""
     ((kind, content),) = value.items()
     if kind == "S":
@@ -267,12 +267,12 @@ def size_of_value(value: Value, most: int = sys.maxsize) -> int:
         return numbers.size(content)
     if kind == "M":
         size = 3 + len(content)
-        return size + size_of(content, most - size)
+        return size + size_of(content, limit - size)
     if kind == "L":
         size = 3 + len(content)
         for member in content:
-            size += size_of_value(member, most - size)
-            if size > most:
+            size += size_of_value(member, limit - size)
+            if size > limit:
                 break
         return size
     if kind in SETS:

@@ -8,22 +8,26 @@ from kvorum.dynamodb.schema.attribute_values import SETS, Value, decoded, type_o
 ORDERED: Final = ("S", "N", "B")
 
 
-def equal(one: Value | None, other: Value | None) -> bool:
+def equal(left: Value | None, right: Value | None) -> bool:
     """Return whether both values exist and are equal. The order within sets is ignored."""
-    if one is None or other is None:
+    if left is None or right is None:
         return False
-    if one == other:
+    if left == right:
         return True
-    kind = type_of(one)
-    if kind != type_of(other):
+    kind = type_of(left)
+    if kind != type_of(right):
         return False
-    mine, theirs = one[kind], other[kind]
+    left_content, right_content = left[kind], right[kind]
     if kind in SETS:
-        return len(mine) == len(theirs) and set(mine) == set(theirs)
+        return len(left_content) == len(right_content) and set(left_content) == set(right_content)
     if kind == "M":
-        return mine.keys() == theirs.keys() and all(equal(mine[k], theirs[k]) for k in mine)
+        return left_content.keys() == right_content.keys() and all(
+            equal(left_content[k], right_content[k]) for k in left_content
+        )
     if kind == "L":
-        return len(mine) == len(theirs) and all(map(equal, mine, theirs))
+        return len(left_content) == len(right_content) and all(
+            map(equal, left_content, right_content)
+        )
     return False
 
 
@@ -35,14 +39,14 @@ def sort_key(value: Value) -> Any:
     return decoded(content) if kind == "B" else content
 
 
-def less(one: Value | None, other: Value | None, or_equal: bool = False) -> bool:
+def less(left: Value | None, right: Value | None, or_equal: bool = False) -> bool:
     """Return whether the first value is less than the second. False if their types differ."""
-    if one is None or other is None:
+    if left is None or right is None:
         return False
-    kind = type_of(one)
-    if kind != type_of(other) or kind not in ORDERED:
+    kind = type_of(left)
+    if kind != type_of(right) or kind not in ORDERED:
         return False
-    first, second = sort_key(one), sort_key(other)
+    first, second = sort_key(left), sort_key(right)
     return bool(first < second or (or_equal and first == second))
 
 
@@ -59,12 +63,12 @@ def contains(value: Value | None, member: Value | None) -> bool:
     """Return whether ``member`` is a substring of ``value``, or an element of a set or list."""
     if value is None or member is None:
         return False
-    kind, wanted = type_of(value), type_of(member)
+    kind, member_kind = type_of(value), type_of(member)
     if kind == "L":
         return any(equal(element, member) for element in value["L"])
     if kind in SETS:
-        return wanted == SETS[kind] and member[wanted] in value[kind]
-    if kind != wanted:
+        return member_kind == SETS[kind] and member[member_kind] in value[kind]
+    if kind != member_kind:
         return False
     if kind == "S":
         return member["S"] in value["S"]

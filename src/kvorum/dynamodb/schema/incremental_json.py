@@ -21,7 +21,7 @@ from kvorum.dynamodb.schema.attribute_values import (
 )
 from kvorum.dynamodb.schema.request_types import AttributeValue
 
-LONG: Final = 1 << 20  # JSON above this size is parsed incrementally.
+INLINE_BYTES_MAX: Final = 1 << 20  # JSON above this size is parsed incrementally.
 # The longest valid string, if JSON escapes each of its bytes with six characters.
 TEXT_BYTES_MAX: Final = 6 * ITEM_BYTES_MAX
 VALUES_MAX: Final = 300_000  # The maximum number of JSON values in one request.
@@ -39,7 +39,7 @@ _decode_item: Callable[[bytes], Item] = msgspec.json.Decoder[Any](dict[str, Attr
 
 def is_long(json: bytes) -> bool:
     """Return whether a native decoder would block the event loop for too long on this JSON."""
-    return len(json) > LONG or has_many_values(json)
+    return len(json) > INLINE_BYTES_MAX or has_many_values(json)
 
 
 def decode_item(json: bytes) -> Item:
@@ -54,32 +54,32 @@ def read(json: bytes) -> Any:
     Raises ``Failure`` if it exceeds the limits of any request, and ``ValueError`` if it is
     malformed.
     """
-    reader = _Reader(json)
+    reader = _JsonParser(json)
     try:
-        found = reader.value(0)
+        document = reader.value(0)
     except IndexError:
         raise ValueError("the JSON is truncated") from None
     finally:
         # Free partial results one value at a time, because freeing them all at once would also
         # block the event loop.
-        for each in reader.begun:
-            while each:
-                each.popitem() if isinstance(each, dict) else each.pop()
+        for container in reader.open_containers:
+            while container:
+                container.popitem() if isinstance(container, dict) else container.pop()
     if json[reader.at :].strip():
         raise ValueError("unexpected data after the end of the JSON")
-    return found
+    return document
 
 
-class _Reader:
+class _JsonParser:
     """A recursive descent JSON parser. Raises ``IndexError`` if the input ends too early."""
 
-    __slots__ = ("at", "begun", "json", "values")
+    __slots__ = ("at", "json", "open_containers", "values")
 
     def __init__(self, json: bytes) -> None:
         self.json = json
         self.at = 0
         # The objects and arrays that have been opened but not yet closed.
-        self.begun: list[dict[str, Any] | list[Any]] = []
+        self.open_containers: list[dict[str, Any] | list[Any]] = []
         self.values = 0
 
     def next(self) -> int:
@@ -91,11 +91,11 @@ class _Reader:
             self.at = space.end()
         return byte
 
-    def expect_byte(self, wanted: bytes) -> int:
+    def expect_byte(self, allowed: bytes) -> int:
         """Consume the next byte, which must be one of ``allowed``, and return it."""
         byte = self.next()
-        if byte not in wanted:
-            raise ValueError(f"expected one of {wanted!r}, but found {chr(byte)!r}")
+        if byte not in allowed:
+            raise ValueError(f"expected one of {allowed!r}, but found {chr(byte)!r}")
         self.at += 1
         return byte
 
@@ -114,9 +114,9 @@ class _Reader:
             if level == LEVELS_MAX:
                 raise too_deep()
             self.at += 1
-            found = self._members(level + 1) if byte == ord("{") else self._elements(level + 1)
-            self.begun.pop()
-            return found
+            container = self._members(level + 1) if byte == ord("{") else self._elements(level + 1)
+            self.open_containers.pop()
+            return container
         scalar = _SCALAR.match(self.json, self.at)
         if scalar is None:
             raise ValueError(f"expected a value, but found {chr(byte)!r}")
@@ -140,30 +140,30 @@ class _Reader:
         return _decode_text(self.json[start : self.at])
 
     def _members(self, level: int) -> dict[str, Any]:
-        found: dict[str, Any] = {}
-        self.begun.append(found)
+        members: dict[str, Any] = {}
+        self.open_containers.append(members)
         if self.next() == ord("}"):
             self.at += 1
-            return found
+            return members
         while True:
             if self.next() != ord('"'):
                 raise ValueError("expected the name of an object member")
             name = self.text()
             self.expect_byte(b":")
-            found[name] = self.value(level)
+            members[name] = self.value(level)
             if self.expect_byte(b",}") == ord("}"):
-                return found
+                return members
 
     def _elements(self, level: int) -> list[Any]:
-        found: list[Any] = []
-        self.begun.append(found)
+        elements: list[Any] = []
+        self.open_containers.append(elements)
         if self.next() == ord("]"):
             self.at += 1
-            return found
+            return elements
         while True:
-            found.append(self.value(level))
+            elements.append(self.value(level))
             if self.expect_byte(b",]") == ord("]"):
-                return found
+                return elements
 
 
 def _too_large() -> Failure:

@@ -37,7 +37,7 @@ class KeySchema(NamedTuple):
 
     @property
     def names(self) -> list[str]:
-        return [each.name for each in self.attributes]
+        return [attribute.name for attribute in self.attributes]
 
     def key_of(self, key: Item) -> tuple[bytes, bytes]:
         """Encode a Key parameter as (partition key, sort key). Raises ``Failure``."""
@@ -82,7 +82,7 @@ class KeySchema(NamedTuple):
         """Encode values as a partition key. Raises ``Failure`` if a value is empty."""
         if len(values) == 1:
             return key_bytes(self.hashes[0].name, values[0])
-        return digest(*[key_bytes(*each) for each in zip(self.names, values, strict=False)])
+        return digest(*[key_bytes(*pair) for pair in zip(self.names, values, strict=False)])
 
     def only(self, item: Item) -> Item:
         """Return only the key attributes of an item."""

@@ -70,10 +70,10 @@ def _parts(text: str) -> tuple[str, int, str]:
     return sign.strip("+"), first, digits.rstrip("0")
 
 
-def total(one: str, other: str, minus: bool = False) -> str:
+def total(left: str, right: str, minus: bool = False) -> str:
     """Return the exact sum or difference of two numbers. Raises ``Failure`` like ``normal``."""
     combine = _exact.subtract if minus else _exact.add
-    return normal(f"{combine(Decimal(one), Decimal(other)):f}")
+    return normal(f"{combine(Decimal(left), Decimal(right)):f}")
 
 
 def size(number: str) -> int:

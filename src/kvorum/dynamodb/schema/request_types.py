@@ -332,7 +332,7 @@ class Tag(Shape):
     value: Annotated[str, Meta(max_length=256)]
 
 
-class TableWish(Shape, kw_only=True):
+class DynamoTableSpec(Shape, kw_only=True):
     """The settings that CreateTable and UpdateTable have in common."""
 
     table_name: str | None = (
@@ -350,7 +350,7 @@ class TableWish(Shape, kw_only=True):
     deletion_protection_enabled: bool | None = None
 
 
-class CreateTable(TableWish, kw_only=True):
+class CreateTable(DynamoTableSpec, kw_only=True):
     table_name: Name | None = None
     key_schema: KeySchema | None = None
     local_secondary_indexes: list[LocalSecondaryIndex] | None = None
@@ -379,7 +379,7 @@ class GlobalSecondaryIndexUpdate(Shape):
     delete: DeleteGlobalSecondaryIndexAction | None = None
 
 
-class UpdateTable(TableWish, kw_only=True):
+class UpdateTable(DynamoTableSpec, kw_only=True):
     global_secondary_index_updates: list[GlobalSecondaryIndexUpdate] | None = None
 
 

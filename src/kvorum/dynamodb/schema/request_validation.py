@@ -74,30 +74,36 @@ def decode(kind: type[T], body: bytes) -> T:
             pass
     complaints: list[str] = []
     try:
-        given = incremental_json.read(body) if is_long else msgspec.json.decode(body)
-        request = _Walk(complaints).read(kind, given, "")
+        document = incremental_json.read(body) if is_long else msgspec.json.decode(body)
+        request = _Validator(complaints).read(kind, document, "")
     except (msgspec.DecodeError, ValueError):
         raise Failure("SerializationException", "The body is not valid JSON") from None
     except RecursionError:
         raise too_deep() from None
     if complaints:
-        raise complaint_of(_told(kind, given, complaints))
+        raise validation_error(_reported_violations(kind, document, complaints))
     return request
 
 
-def _told(kind: type[Shape], given: dict[str, Any], complaints: list[str]) -> list[str]:
+def _reported_violations(
+    kind: type[Shape], document: dict[str, Any], complaints: list[str]
+) -> list[str]:
     """Return the violations that DynamoDB would report. Some of its checks stop at the first."""
     if kind is BatchWriteItem:
-        return [each for each in complaints if ENUM in each] or complaints
+        return [complaint for complaint in complaints if ENUM in complaint] or complaints
     if kind not in (PutItem, UpdateItem):
         return complaints
-    if given.get("TableName") == "":
+    if document.get("TableName") == "":
         fault = "failed to satisfy constraint: Member must have length greater than or equal to 1"
-        if kind is PutItem or given.get("Key") is not None:
+        if kind is PutItem or document.get("Key") is not None:
             return [f"Value at 'TableName' {fault}"]
-        others = [each for each in complaints if not each.startswith("Value '' at 'tableName'")]
+        others = [
+            complaint
+            for complaint in complaints
+            if not complaint.startswith("Value '' at 'tableName'")
+        ]
         return [f"Value '' at 'tableName' {fault}", *others]
-    if given.get("ReturnValues", "NONE") not in (None, *RETURNED):
+    if document.get("ReturnValues", "NONE") not in (None, *RETURNED):
         allowed = ", ".join(RETURNED)
         return [f"Failed to satisfy constraint: Member must satisfy {ENUM}: [{allowed}]"]
     return complaints
@@ -106,12 +112,12 @@ def _told(kind: type[Shape], given: dict[str, Any], complaints: list[str]) -> li
 def refuse(kind: Any, content: str, path: str) -> None:
     """Raise ``Failure`` if a string violates the constraints of the type ``kind``."""
     complaints: list[str] = []
-    _Walk(complaints).read(kind, content, path)
+    _Validator(complaints).read(kind, content, path)
     if complaints:
-        raise complaint_of(complaints)
+        raise validation_error(complaints)
 
 
-def complaint_of(complaints: list[str]) -> Failure:
+def validation_error(complaints: list[str]) -> Failure:
     """Return the ValidationException that lists these constraint violations."""
     count = len(complaints)
     return invalid(
@@ -120,7 +126,7 @@ def complaint_of(complaints: list[str]) -> Failure:
     )
 
 
-class _Walk:
+class _Validator:
     """Traverses a request together with its type, and collects constraint violations."""
 
     def __init__(self, complaints: list[str]) -> None:
@@ -144,63 +150,64 @@ class _Walk:
             if text not in get_args(kind):
                 self._complain(text, path, f"satisfy {ENUM}: [{', '.join(get_args(kind))}]")
             return text
-        found: Any
+        result: Any
         if get_origin(kind) is dict:
-            found = self._read_map(kind, expect(content, dict, "map"), path)
+            result = self._read_map(kind, expect(content, dict, "map"), path)
         elif get_origin(kind) is list:
             members = expect(content, list, "list")
-            found = [
-                self.read(get_args(kind)[0], each, f"{path}.{place}.member")
-                for place, each in enumerate(members, 1)
+            result = [
+                self.read(get_args(kind)[0], element, f"{path}.{position}.member")
+                for position, element in enumerate(members, 1)
             ]
         elif isinstance(kind, type) and issubclass(kind, Shape):
             name = "structure" if path.endswith(".member") else "map"
             return self._read_structure(kind, expect(content, dict, name), path)
         elif kind is int and isinstance(content, float):
-            found = int(content)  # DynamoDB truncates fractions.
+            result = int(content)  # DynamoDB truncates fractions.
         else:
             content = float(content) if kind is float and type(content) is int else content
-            found = expect(content, kind, _NAMES[kind])
+            result = expect(content, kind, _NAMES[kind])
         if limits is not None:
-            found = self._check(limits, found, path)
-        return found
+            result = self._check(limits, result, path)
+        return result
 
     def _read_map(self, kind: Any, content: dict[str, Any], path: str) -> dict[str, Any]:
         names, values = get_args(kind)
         if values is AttributeValue:
-            return {name: typed(each, name=name) for name, each in content.items()}
-        content = {name: each for name, each in content.items() if each is not None}
+            return {name: typed(value, name=name) for name, value in content.items()}
+        content = {name: value for name, value in content.items() if value is not None}
         keys = map(table_named, content) if names == Name else content
-        for part, limits, found in (("keys", names, keys), ("value", values, content.values())):
+        for part, limits, entries in (("keys", names, keys), ("value", values, content.values())):
             if not _is_limited(limits):
                 continue
             meta = get_args(limits)[1]
-            if any(_problems(meta, each) for each in found if isinstance(each, str | list)):
+            if any(_problems(meta, value) for value in entries if isinstance(value, str | list)):
                 every = ", ".join([f"Member must {text}" for text in _limits(meta)])
                 is_get = values is KeysAndAttributes
-                shown = msgspec.json.encode(content).decode() if is_get else _shown(content)
+                shown = msgspec.json.encode(content).decode() if is_get else _format_value(content)
                 self._complaints.append(
                     f"Value '{shown[:SHOWN_MAX]}' at '{path}' failed to satisfy constraint: "
                     f"Map {part} must satisfy constraint: [{every}]"
                 )
                 return content
         return {
-            name: self.read(values, each, f"{path}.{name}.member") for name, each in content.items()
+            name: self.read(values, value, f"{path}.{name}.member")
+            for name, value in content.items()
         }
 
     def _read_structure(self, kind: type[Shape], content: dict[str, Any], path: str) -> Any:
-        found: dict[str, Any] = {}
-        is_whole = True
+        members: dict[str, Any] = {}
+        is_complete = True
         for field, hint in _fields_of(kind):
             name = field.encode_name
             at = f"{path}.{_lower(name)}" if path else _lower(name)
             value = content.get(name)
             if value is not None:
-                found[field.name] = self.read(hint, value, at)
+                members[field.name] = self.read(hint, value, at)
             elif field.required:
-                is_whole = False
+                is_complete = False
                 self._miss(at)
-        return kind(**found) if is_whole else None
+        return kind(**members) if is_complete else None
 
     def _check(self, limits: Meta, content: Any, path: str) -> Any:
         for problem in _problems(limits, table_named(content) if limits.pattern else content):
@@ -218,7 +225,7 @@ class _Walk:
         )
 
     def _complain(self, content: Any, path: str, problem: str) -> None:
-        shown = "" if content is None else f" '{_shown(content)}'"
+        shown = "" if content is None else f" '{_format_value(content)}'"
         self._complaints.append(
             f"Value{shown} at '{path}' failed to satisfy constraint: Member must {problem}"
         )
@@ -240,14 +247,14 @@ def table_named(name: str) -> str:
 
 def _limits(limits: Meta) -> list[str]:
     """Return DynamoDB's description of each length and pattern constraint."""
-    found = []
+    descriptions = []
     if limits.max_length is not None:
-        found.append(f"have length less than or equal to {limits.max_length}")
+        descriptions.append(f"have length less than or equal to {limits.max_length}")
     if limits.min_length is not None:
-        found.append(f"have length greater than or equal to {limits.min_length}")
+        descriptions.append(f"have length greater than or equal to {limits.min_length}")
     if limits.pattern is not None:
-        found.append(f"satisfy regular expression pattern: {limits.pattern.strip('^$')}")
-    return found
+        descriptions.append(f"satisfy regular expression pattern: {limits.pattern.strip('^$')}")
+    return descriptions
 
 
 def _problems(limits: Meta, content: Any) -> list[str]:
@@ -258,30 +265,44 @@ def _problems(limits: Meta, content: Any) -> list[str]:
         if limits.ge is not None and content < limits.ge:
             return [f"have value greater than or equal to {limits.ge}"]
         return []
-    kept = []
+    satisfied = []
     if limits.max_length is not None:
-        kept.append(len(content) <= limits.max_length)
+        satisfied.append(len(content) <= limits.max_length)
     if limits.min_length is not None:
-        kept.append(len(content) >= limits.min_length)
+        satisfied.append(len(content) >= limits.min_length)
     if limits.pattern is not None:
-        kept.append(re.search(limits.pattern, content) is not None)
-    return [text for text, is_kept in zip(_limits(limits), kept, strict=True) if not is_kept]
+        satisfied.append(re.search(limits.pattern, content) is not None)
+    return [
+        text
+        for text, is_satisfied in zip(_limits(limits), satisfied, strict=True)
+        if not is_satisfied
+    ]
 
 
 def _lower(name: str) -> str:
     return name[:1].lower() + name[1:]
 
 
-def _shown(content: Any) -> str:
+def _format_value(content: Any) -> str:
     """Format a value as DynamoDB does in error messages."""
     if isinstance(content, Shape):
         members = zip(content.__struct_encode_fields__, content.__struct_fields__, strict=True)
-        shown = [f"{_lower(name)}={_shown(getattr(content, field))}" for name, field in members]
+        shown = [
+            f"{_lower(name)}={_format_value(getattr(content, field))}" for name, field in members
+        ]
         text = f"{type(content).__name__}({', '.join(shown)})"
     elif isinstance(content, dict):
-        text = "{" + ", ".join([f"{name}={_shown(each)}" for name, each in content.items()]) + "}"
+        text = (
+            "{"
+            + ", ".join([f"{name}={_format_value(element)}" for name, element in content.items()])
+            + "}"
+        )
     elif isinstance(content, list):
-        text = "[" + ", ".join([_shown(each) for each in content[:ELEMENTS_SHOWN_MAX]]) + "]"
+        text = (
+            "["
+            + ", ".join([_format_value(element) for element in content[:ELEMENTS_SHOWN_MAX]])
+            + "]"
+        )
     elif isinstance(content, bool):
         text = "true" if content else "false"
     elif content is None:

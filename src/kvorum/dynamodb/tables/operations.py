@@ -13,8 +13,13 @@ from kvorum.dynamodb.api_call import ApiCall, Steps
 from kvorum.dynamodb.errors import Failure, invalid, invalid_parameter
 from kvorum.dynamodb.leader_functions import TABLE_CHANGED, encode
 from kvorum.dynamodb.schema import request_types
-from kvorum.dynamodb.schema.request_types import CreateTable, NamedTable, TableWish, UpdateTable
-from kvorum.dynamodb.schema.request_validation import complaint_of, decode, refuse, table_named
+from kvorum.dynamodb.schema.request_types import (
+    CreateTable,
+    DynamoTableSpec,
+    NamedTable,
+    UpdateTable,
+)
+from kvorum.dynamodb.schema.request_validation import decode, refuse, table_named, validation_error
 from kvorum.dynamodb.store.catalog import UPDATE_ATTEMPTS, IndexRecord, TableRecord, not_found
 from kvorum.dynamodb.store.log_reader import log_ends
 from kvorum.dynamodb.streams.shard_order import expire_orders
@@ -94,7 +99,7 @@ def checked_name(name: str | None, is_new: bool = False) -> str:
 # Validating and describing table settings.
 
 
-def _check_billing(request: TableWish, billing: str) -> None:
+def _check_billing(request: DynamoTableSpec, billing: str) -> None:
     """Raise ``Failure`` if the requested throughput does not fit the table's new billing mode."""
     throughput = request.provisioned_throughput
     if billing == ON_DEMAND:
@@ -123,7 +128,7 @@ def _check_keys(request: CreateTable) -> list[str]:
         if value is None
     ]
     if missing:
-        raise complaint_of(missing)
+        raise validation_error(missing)
     assert request.key_schema is not None
     assert request.attribute_definitions is not None
     defined = [definition.attribute_name for definition in request.attribute_definitions]
@@ -154,7 +159,7 @@ def _types_of_keys(
 
 
 def _with_settings(
-    record: TableRecord, request: TableWish, now: float, is_new: bool = False
+    record: TableRecord, request: DynamoTableSpec, now: float, is_new: bool = False
 ) -> TableRecord:
     """Apply a request's settings to a table description. Raises ``Failure`` if they are invalid."""
     billing = request.billing_mode or record.billing

@@ -7,7 +7,11 @@ import pytest
 from kvorum.dynamodb.expressions.conditions import parse_condition
 from kvorum.dynamodb.expressions.document_paths import parse_projection
 from kvorum.dynamodb.expressions.key_conditions import KeyRange, key_condition, parse_key_condition
-from kvorum.dynamodb.expressions.placeholders import Places, check_parameters, check_places
+from kvorum.dynamodb.expressions.placeholders import (
+    Placeholders,
+    check_parameters,
+    check_placeholders,
+)
 from kvorum.dynamodb.schema.key_encoding import KeyAttribute, KeySchema
 from tests.support.fakes.dynamodb import refusal
 
@@ -42,8 +46,8 @@ FALSE = [
 ]  # fmt: skip
 
 
-def places() -> Places:
-    return Places(NAMES, VALUES)
+def places() -> Placeholders:
+    return Placeholders(NAMES, VALUES)
 
 
 @pytest.mark.parametrize(
@@ -54,7 +58,7 @@ def test_a_condition_holds_or_not(text: str, expected: bool) -> None:
 
 
 def test_the_length_of_a_string_is_counted_in_utf_16() -> None:
-    condition = parse_condition("size(s) = :n", Places(None, {":n": {"N": "6"}}))
+    condition = parse_condition("size(s) = :n", Placeholders(None, {":n": {"N": "6"}}))
     assert condition.holds(ITEM)
 
 
@@ -205,7 +209,7 @@ def test_a_key_condition_that_names_no_range_is_refused(text: str, expected: str
 
 
 def test_each_placeholder_must_be_used() -> None:
-    used = Places({"#n": "n", "#a": "a"}, {":1": ONE, ":2": TWO})
+    used = Placeholders({"#n": "n", "#a": "a"}, {":1": ONE, ":2": TWO})
     parse_condition("#n = :1", used)
     unused = "Value provided in ExpressionAttribute%s unused in expressions: keys: {%s}"
     assert refusal(used.check_all_used) == unused % ("Names", "#a")
@@ -239,7 +243,7 @@ PLACEHOLDERS: list[tuple[Any, Any, str]] = [
 
 @pytest.mark.parametrize(("names", "values", "expected"), PLACEHOLDERS)
 def test_wrong_placeholders_are_refused(names: Any, values: Any, expected: str) -> None:
-    assert refusal(check_places, names, values) == expected
+    assert refusal(check_placeholders, names, values) == expected
 
 
 def test_expressions_do_not_go_with_older_parameters() -> None:

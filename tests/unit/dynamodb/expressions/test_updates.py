@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from kvorum.dynamodb.expressions.placeholders import Places
+from kvorum.dynamodb.expressions.placeholders import Placeholders
 from kvorum.dynamodb.expressions.updates import Update, parse_update
 from tests.support.fakes.dynamodb import refusal
 
@@ -36,7 +36,7 @@ CHANGES: dict[str, dict[str, Any]] = {
 
 
 def parsed(text: str) -> Update:
-    return parse_update(text, Places({"#n": "n"}, VALUES))
+    return parse_update(text, Placeholders({"#n": "n"}, VALUES))
 
 
 @pytest.mark.parametrize(("text", "changes"), CHANGES.items())
@@ -114,13 +114,13 @@ def test_an_update_cannot_nest_values_too_deeply() -> None:
     value: dict[str, Any] = ONE
     for _ in range(31):
         value = {"L": [value]}
-    update = parse_update("SET m.n = :v", Places(None, {":v": value}))
+    update = parse_update("SET m.n = :v", Placeholders(None, {":v": value}))
     assert refusal(update.apply, ITEM).startswith("Nesting Levels have exceeded supported limits")
 
 
 def test_a_value_that_no_item_can_have_is_refused_even_if_it_is_not_needed() -> None:
     long = {"S": "x" * 409_601}
-    update = parse_update("SET n = if_not_exists(n, :long)", Places(None, {":long": long}))
+    update = parse_update("SET n = if_not_exists(n, :long)", Placeholders(None, {":long": long}))
     assert refusal(update.apply, ITEM, 500_000).startswith("Item size to update has exceeded")
 
 

@@ -129,7 +129,7 @@ def test_large_items_of_a_batch_come_and_go_in_portions(
     assert told["ConsumedCapacity"] == [{"TableName": "tab", "CapacityUnits": 4 * 381.0}]
     keys = {"tab": {"Keys": [key(number, "batch") for number in range(4)]}}
     assert client.batch_get_item(RequestItems=keys)["Responses"]["tab"] == items
-    monkeypatch.setattr(batch, "ANSWER_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr(batch, "RESPONSE_BYTES_MAX", 1 << 20)
     told = client.batch_get_item(RequestItems=keys)
     assert told["Responses"]["tab"] == items[:2]
     assert told["UnprocessedKeys"] == {"tab": {"Keys": keys["tab"]["Keys"][2:]}}
