@@ -35,7 +35,9 @@ class Nodes:
         node = SimpleNamespace(ring=ring)
         self.connection = SimpleNamespace(turns=SimpleNamespace(node=node))
 
-    def slice(self, table: bytes, start: bytes, end: bytes, reverse: bool) -> Callable[[], bytes]:
+    def scan_request(
+        self, table: bytes, start: bytes, end: bytes, reverse: bool
+    ) -> Callable[[], bytes]:
         def answer() -> bytes:
             first, last = bisect_left(self.keys, start), bisect_left(self.keys, end)
             found = self.keys[first : min(last, first + SLICE)]
@@ -46,7 +48,7 @@ class Nodes:
 
         return answer
 
-    def ask(self, questions: list[Callable[[], bytes]]) -> Steps[list[bytes]]:
+    def send_all(self, questions: list[Callable[[], bytes]]) -> Steps[list[bytes]]:
         yield
         return [question() for question in questions]
 

@@ -117,7 +117,7 @@ def test_an_environment_that_is_there_is_kept_and_a_half_made_one_is_not(machine
 def test_who_can_make_none_is_told_what_to_install(machine: Machine) -> None:
     code, said = machine.sets_up("")
     assert code == 1
-    assert said.endswith("On Debian and Ubuntu: apt-get install python3-venv\n")
+    assert said.endswith("On Debian and Ubuntu, run: apt-get install python3-venv\n")
     assert machine.calls == []
 
 

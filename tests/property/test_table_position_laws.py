@@ -133,7 +133,7 @@ KEY = SPACE_RECORDS + bytes(16) + TABLES[0] + bytes(8)
 def test_a_walk_finds_what_was_written_and_the_figures_are_right(
     kept: tuple[int, int], seek_rows: int, steps: list[tuple[str, Any]]
 ) -> None:
-    with thresholds(NOTED_MAX=kept[0], KEPT_MAX=kept[1], SEEK_ROWS=seek_rows):
+    with thresholds(UNSORTED_MAX=kept[0], DISTINCT_MAX=kept[1], SEEK_ROWS=seek_rows):
         held = Held()
         for step, argument in [*steps, ("scan", 1000)]:
             if step != "read":
