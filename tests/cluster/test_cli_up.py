@@ -226,7 +226,7 @@ def test_serve_says_what_is_wrong_and_ends_with_2(
     assert (code, "--allow-insecure-network" in said) == (2, True)
     far = ("serve", "--topology", "far.json", "--name", "far", "--data", "far")
     code, _, said = typed(*far, "--allow-insecure-network", "--cut-file", "cut")
-    assert (code, "--cut-file is for clusters on one machine" in said) == (2, True)
+    assert (code, "--cut-file can be used only for a local cluster" in said) == (2, True)
     for arguments, expected in (
         ([], "--data"),
         (["--data", "a", "--config", "none.toml"], "none.toml"),
@@ -242,7 +242,7 @@ def test_serve_says_what_is_wrong_and_ends_with_2(
         (["--data", "a", "--admin", "0.0.0.0:0"], "the port must be a number"),
         (
             ["--data", "a", "--admin", "0.0.0.0"],
-            "node a would listen on 0.0.0.0:7490, beyond this machine",
+            "node a would listen on 0.0.0.0:7490 without TLS",
         ),
     ):
         code, _, said = typed("serve", "--topology", "topology.json", "--name", "a", *arguments)

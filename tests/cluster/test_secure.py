@@ -119,7 +119,7 @@ def test_a_client_is_told_why_it_cannot_connect(
     url = format_connection_url(secure.addresses[0], b"".join(read_ca(str(other_file))))
     for address, told in [
         (url, "another cluster's CA"),
-        (secure.addresses[0], "takes only TLS: set KVORUM_SECURE"),
+        (secure.addresses[0], "accepts only TLS connections: set KVORUM_SECURE"),
         (format_connection_url(secure.addresses[0], ca_of(secure)), "requires credentials"),
         (re.sub(":.{27}@", f":{WRONG_KEY}@", shop), "the key is wrong or was revoked"),
     ]:

@@ -30,7 +30,7 @@ def make_backup(
     client: Client,
     folder: Path,
     software: str,
-    takes_short: bool = False,
+    allow_incomplete: bool = False,
     progress: Progress = lambda percent, records: None,
     now: Clock = now_in_utc,
 ) -> tuple[Path, Manifest]:
@@ -45,7 +45,7 @@ def make_backup(
     """
     started_at = _format_timestamp(now())
     statuses = answers_in(client.statuses()).values()
-    hints = sum(each.hints for each in statuses)
+    hints = sum(status.hints for status in statuses)
     min_w = min(table.w for table in client.tables())
     cluster = client.topology.cluster_id.hex()
     with closing(BackupRepository(folder, cluster, now)) as target, _new_data_file(target) as data:
@@ -54,16 +54,16 @@ def make_backup(
         names = [*previous.files] if previous is not None else []
         file = DataFile(data, len(names), writes=True)
         names.append(file.path.name)
-        copies = _copy_all(client, file, previous, known, takes_short, progress, min_w)
-        contents = [content for copy in copies for content in copy.contents]
-        used = sorted({content.file for content in contents})
+        copies = _copy_all(client, file, previous, known, allow_incomplete, progress, min_w)
+        snapshots = [snapshot for copy in copies for snapshot in copy.contents]
+        used = sorted({snapshot.file for snapshot in snapshots})
         if file.number not in used:
             file.path.unlink()  # Nothing has changed since the previous backup.
         topology = client.topology
         # Read the tables last, so that the backup includes tables that were created while it ran,
         # and omits those that were dropped.
         tables = client.tables()
-        users = read_users(client, [each.member for each in statuses])
+        users = read_users(client, [status.member for status in statuses])
         lacking = {region_name(region) for copy in copies for region in copy.lacking}
         has_regions = len({member.region for member in topology.members}) > 1
         manifest = Manifest(
@@ -75,20 +75,25 @@ def make_backup(
             software=software,
             n=topology.n,
             partitions=topology.ring_size,
-            records=sum(content.rows for content in contents),
-            bytes=sum(content.size for content in contents),
-            copied_bytes=sum(each.size for each in contents if each.file == file.number),
+            records=sum(snapshot.rows for snapshot in snapshots),
+            bytes=sum(snapshot.size for snapshot in snapshots),
+            copied_bytes=sum(
+                snapshot.size for snapshot in snapshots if snapshot.file == file.number
+            ),
             hints=hints,
             partitions_short=sum(bool(copy.lacking) for copy in copies),
             partitions_moving=sum(copy.is_moving for copy in copies),
-            tables=[{"name": one.name, "id": one.table_id.hex(), **one.options} for one in tables],
+            tables=[
+                {"name": table.name, "id": table.table_id.hex(), **table.options}
+                for table in tables
+            ],
             files=[names[number] for number in used],
             index="",  # Set by ``BackupRepository.finish``.
             missing_regions=sorted(lacking) if has_regions else [],
-            table_limits={one.table_id.hex(): one.limits for one in tables if one.limits},
+            table_limits={table.table_id.hex(): table.limits for table in tables if table.limits},
             users=users,
         )
-        renumbered = [content._replace(file=used.index(content.file)) for content in contents]
+        renumbered = [snapshot._replace(file=used.index(snapshot.file)) for snapshot in snapshots]
         return target.finish(file.path, manifest, renumbered), manifest
 
 
@@ -151,10 +156,10 @@ def _copy_all(
 ) -> list[PartitionBackup]:
     """Copy the leaves that the previous backup lacks into ``file``, and then close both."""
 
-    def read(content: LeafSnapshot) -> Iterator[BackupRow]:
-        if previous is None or content.file == file.number:
-            return file.rows(content)
-        return previous.rows(content)
+    def read(snapshot: LeafSnapshot) -> Iterator[BackupRow]:
+        if previous is None or snapshot.file == file.number:
+            return file.rows(snapshot)
+        return previous.rows(snapshot)
 
     try:
         copies = PartitionCopier(

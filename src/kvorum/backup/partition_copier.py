@@ -128,7 +128,7 @@ class PartitionCopier:
                     snapshots = self._snapshots(partition, owners, latest)
                     read = current[partition]
                     if not failed.isdisjoint(owners):
-                        read = {each for each in read if self._has_all(partition, owners[each])}
+                        read = {owner for owner in read if self._has_all(partition, owners[owner])}
                     lacking = self._incomplete_regions(partition, read) + self._leaving_regions(
                         partition
                     )
@@ -208,11 +208,12 @@ class PartitionCopier:
                     self._skipped_regions |= awaited
                     return hashes, current
             elif attempts > 1 and timeout.is_over():
+                first = below_majority[0]
                 raise CommandFailed(
-                    f"{unavailable[below_majority[0]]} of the {len(entries[below_majority[0]].owners)} owners of "
-                    f"partition {below_majority[0]} are unavailable ({self._last_error}), so the backup "
-                    "could miss acknowledged writes. Start them and run the same command again, "
-                    "or back up the available data with --incomplete"
+                    f"{unavailable[first]} of the {len(entries[first].owners)} owners of partition "
+                    f"{first} are unavailable ({self._last_error}), so the backup could miss "
+                    "acknowledged writes. Start them and run the same command again, or back up "
+                    "the available data with --incomplete"
                 )
             if attempts > 1:
                 sleep(PAUSE_SECONDS)

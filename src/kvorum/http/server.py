@@ -102,8 +102,9 @@ class HttpServer(ABC):
         if self.outlasts_requests:
             return False
         since = self.turns.env.now - IDLE_AFTER_US
-        return any(not each.done() for each in self._backlog_tasks) or any(
-            each.queue or each.unsent or each.is_in_use(since) for each in self._open
+        return any(not task.done() for task in self._backlog_tasks) or any(
+            connection.queue or connection.unsent or connection.is_in_use(since)
+            for connection in self._open
         )
 
     async def close(self) -> None:
@@ -151,9 +152,13 @@ class HttpServer(ABC):
         """
         self.turns.begin()
         since = self.turns.env.now - IDLE_AFTER_US
-        quiet = [each for each in self._open if not each.queue and each.active_at <= since]
-        idle = [each for each in quiet if each.idle]
-        unread = [each for each in self._open if each.paused]
+        quiet = [
+            connection
+            for connection in self._open
+            if not connection.queue and connection.active_at <= since
+        ]
+        idle = [connection for each in quiet if connection.idle]
+        unread = [connection for connection in self._open if connection.paused]
         candidates = idle or quiet or unread or list(self._open)
         oldest = min(candidates, key=lambda connection: connection.active_at)
         self.turns.env.counters.overloads += 1

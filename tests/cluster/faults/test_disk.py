@@ -70,7 +70,7 @@ def test_a_data_directory_that_is_removed_while_the_node_runs(
     else:
         shutil.rmtree(folder)
         folder.mkdir()
-    reason = "was moved, removed or replaced while the node ran"
+    reason = "was moved, removed or replaced while the node was running"
     wait_for("c says that its directory is gone", lambda: status_says(cluster, "c", reason))
     with Client(cluster.processes["c"].address, only_given=True) as to_c:
         with pytest.raises(kvorum.Overloaded, match=f"{reason}.*nothing was written"):
@@ -91,7 +91,7 @@ def test_a_data_directory_that_was_moved_is_whole_once_it_is_put_back() -> None:
         with cluster.connect() as client:
             client.table("default").put("key", b"v")
         folder.rename(folder.with_name("moved"))
-        advice = "If it was moved, stop the node, put it back and start it"
+        advice = "If it was moved, stop the node, move the directory back"
         wait_for("a says what to do", lambda: status_says(cluster, "a", advice))
         assert node.stop() == 0
         folder.with_name("moved").rename(folder)

@@ -34,7 +34,7 @@ def test_idle_connections_make_room(tmp_path: Path) -> None:
             up.wait()
     log = (tmp_path / "data" / "a.log").read_text()
     assert "few_open_files" in log
-    assert "no more files are left for them" in log
+    assert "no more file descriptors are available" in log
 
 
 def flood(port: int, node: dict[str, str]) -> None:

@@ -99,7 +99,7 @@ def test_a_directory_with_data_that_a_node_in_memory_would_ignore(
     before = content_of(data)
     code, said = serve(write_topology(tmp_path, in_memory), data, "a", "--engine", "memory")
     assert code == SETTINGS
-    assert "has the data of a node, which --engine memory would neither read nor keep" in said
+    assert "contains a node's data, which --engine memory would neither read nor update" in said
     assert content_of(data) == before
 
 

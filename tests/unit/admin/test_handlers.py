@@ -255,9 +255,12 @@ def test_what_is_not_there_is_a_problem_too() -> None:
         ("/api/key?key=%ff", "the query is not valid UTF-8"),
         ("/api/key?key=%zz", "%zz is not a percent-encoded byte"),
         ("/api/explain?key=a&key=b", "parameter 'key' is given twice"),
-        ("/api/key?key=a&tabel=b", "parameter 'tabel' is unknown here: key, table, "),
-        ("/api/status?nodes=a", "parameter 'nodes' is unknown here: none"),
-        ("/api/events?after=-1", "after=-1: a whole number from 0"),
+        (
+            "/api/key?key=a&tabel=b",
+            "parameter 'tabel' is unknown; supported parameters: key, table, ",
+        ),
+        ("/api/status?nodes=a", "parameter 'nodes' is unknown; supported parameters: none"),
+        ("/api/events?after=-1", "after=-1: expected a whole number from 0"),
     ],
 )
 def test_a_query_that_cannot_be_meant_is_not_read_as_another(target: str, text: str) -> None:

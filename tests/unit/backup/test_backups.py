@@ -127,7 +127,7 @@ def test_a_majority_of_the_owners_is_enough_and_less_only_if_wanted(
     monkeypatch.setattr(partition_copier, "MAJORITY_TIMEOUT_SECONDS", 0)
     with pytest.raises(CommandFailed, match=r"2 of the 3 .*--incomplete"):
         back_up(client, tmp_path)
-    assert back_up(client, tmp_path, takes_short=True).partitions_short == 16
+    assert back_up(client, tmp_path, allow_incomplete=True).partitions_short == 16
 
 
 def test_what_no_node_will_answer_is_said_at_once(client: kvorum.Client, tmp_path: Path) -> None:
@@ -175,7 +175,7 @@ def test_an_interrupted_backup_is_gone_on_with(
 
     with pytest.raises(KeyboardInterrupt):
         back_up(client, tmp_path, progress=interrupt)
-    with pytest.raises(SettingsInvalid, match="no backup has been finished"):
+    with pytest.raises(SettingsInvalid, match="contains no finished backup"):
         find_backup(tmp_path)
     [data] = tmp_path.glob("*.data")
     with data.open("r+b") as stream:
@@ -263,7 +263,7 @@ def a_strange_marker(path: Path) -> None:
     ("there", "text"),
     [
         (a_file, "not a folder"),
-        (a_folder_with_other_files, "name an empty or a new folder"),
+        (a_folder_with_other_files, "specify an empty or a new folder"),
         (backups_of_another_cluster, "another cluster"),
         (a_strange_marker, MARKER),
     ],

@@ -61,7 +61,7 @@ def test_an_empty_body_is_no_body_in_chunks_too(client: Client) -> None:
     assert [reply.status for reply in client.take()] == [404, 404]
     client.send(chunked + b"1\r\nx\r\n0\r\n\r\n")
     (reply,) = client.take()
-    assert (reply.status, reply.json()["detail"]) == (400, "this request takes no body")
+    assert (reply.status, reply.json()["detail"]) == (400, "this request must not have a body")
 
 
 def test_a_request_begins_when_the_one_before_it_is_answered(one: OneNode) -> None:
@@ -397,7 +397,7 @@ class Unasking(HttpExchange):
 @pytest.mark.parametrize(
     ("answer", "asked"),
     [
-        (refused_frame(1, 0, ""), "no get or put"),
+        (refused_frame(1, 0, ""), "unexpected response to a get or put"),
         (encode(TableAnswer(1, [], [])), "no TableAnswer"),
     ],
 )

@@ -69,10 +69,11 @@ def check_reachable(members: Sequence[Member]) -> None:
     ]
     for member in members if local_only else ():
         if member not in local_only and not _is_ours(member.host):
+            local = local_only[0]
             raise SettingsInvalid(
-                f"only its own machine can reach node {local_only[0].name} at {local_only[0].address}, but "
-                f"{member.name} is on another machine. Give {local_only[0].name} an address at which "
-                "other nodes and clients can reach it"
+                f"only its own machine can reach node {local.name} at {local.address}, but "
+                f"{member.name} is on another machine. Give {local.name} an address at which "
+                "other nodes and clients reach it"
             )
 
 

@@ -112,7 +112,7 @@ def test_leaving_region_that_has_not_handed_over_its_writes_is_missing(cluster, 
     cluster.client("d").table("default").set("order", b"paid")
     client.change_member("us", "leave", of_region=True)
     assert client.learn_topology().regions == ("eu",)
-    _, manifest = make_backup(client, tmp_path, "test", takes_short=True)
+    _, manifest = make_backup(client, tmp_path, "test", allow_incomplete=True)
     assert manifest.missing_regions[-1:] == ["us"]
 
 

@@ -74,7 +74,7 @@ def test_a_node_whose_engine_is_gone_does_not_start_with_nothing(
     if emptied:
         engine.mkdir()
     with pytest.raises(
-        SettingsInvalid, match=r"data.mdb is gone.* from entry 4 on.*mount its disk"
+        SettingsInvalid, match=r"data.mdb is missing.* back to entry 4\\..*mount its disk"
     ):
         open_node(tmp_path)
     assert engine.exists() == emptied, "what is put back must not end up beside something new"
@@ -220,7 +220,9 @@ def test_other_packages_can_publish_engines(
     }
     monkeypatch.setattr(engine_registry, "published", lambda: known)
     engine_registry.open_engine("paper", str(tmp_path), "").close()
-    with pytest.raises(SettingsInvalid, match="names no storage engine"):
+    with pytest.raises(SettingsInvalid, match="does not refer to a storage engine"):
         engine_registry.find_engine("wrong")
-    with pytest.raises(SettingsInvalid, match=r"'stone' is unknown; there are lmdb, .*paper"):
+    with pytest.raises(
+        SettingsInvalid, match=r"'stone' is unknown; the known engines are lmdb, .*paper"
+    ):
         engine_registry.find_engine("stone")

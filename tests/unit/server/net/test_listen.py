@@ -162,6 +162,8 @@ def test_loopback_is_for_members_that_are_all_on_this_machine(
     name_hosts(monkeypatch, "127.0.1.1")
     check_reachable([own, other])
     name_hosts(monkeypatch, ELSEWHERE)
-    with pytest.raises(SettingsInvalid, match="reach node a at localhost:7401, and b is elsewhere"):
+    with pytest.raises(
+        SettingsInvalid, match="reach node a at localhost:7401, but b is on another"
+    ):
         check_reachable([own, other])
     check_reachable([other])

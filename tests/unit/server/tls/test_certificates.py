@@ -91,7 +91,7 @@ def test_half_a_file_is_refused(tmp_path: Path, cut: int) -> None:
     file = tmp_path / "cluster.pem"
     file.write_bytes(new_cluster().encode()[:cut])
     with pytest.raises(
-        SettingsInvalid, match=r"is not a whole|check that it was copied completely"
+        SettingsInvalid, match=r"is not a complete|check that it was copied completely"
     ):
         read_cluster_file(file)
 
@@ -169,9 +169,11 @@ def test_a_node_can_do_without_the_cas_key_also_while_the_ca_is_changed(tmp_path
         read_connection_config("a:1", str(tmp_path / "a.pem")).key
         == read_connection_config("a:1", str(tmp_path / "c.pem")).key
     )
-    with pytest.raises(SettingsInvalid, match="is one node's"):
+    with pytest.raises(SettingsInvalid, match="belongs to a single node"):
         read_cluster_file(tmp_path / "a.pem")
-    with pytest.raises(SettingsInvalid, match="kvorum://node/b among its alternative names"):
+    with pytest.raises(
+        SettingsInvalid, match="kvorum://node/b among its subject alternative names"
+    ):
         Security(SecureOptions(tmp_path / "a.pem"), "b", [], plain_too=False)
 
 
@@ -191,12 +193,12 @@ def test_certificates_come_from_another_ca(tmp_path: Path) -> None:
 
     a, b = (Security(options(name), name, [], plain_too=False) for name in "ab")
     assert meet(a, b) == ("b", "a")
-    with pytest.raises(SettingsInvalid, match="have that CA make"):
+    with pytest.raises(SettingsInvalid, match="request them from that CA"):
         read_cluster_file(file)
     for wrong, told in [
         (SecureOptions(file), "has a CA without its key; give"),
-        (options("b")._replace(key=tmp_path / "a.key"), "is not that of the certificate"),
-        (options("b")._replace(key=file), "no whole certificate and key"),
+        (options("b")._replace(key=tmp_path / "a.key"), "does not match the certificate"),
+        (options("b")._replace(key=file), "certificate or its key is missing or damaged"),
         (options("b"), "is not for node a"),
     ]:
         with pytest.raises(SettingsInvalid, match=told):
