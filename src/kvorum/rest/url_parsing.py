@@ -102,7 +102,7 @@ def parse_target(target: bytes) -> RequestHead:
             return RequestHead(TABLE, table, query=query)
         case [_, b"" | b"tables" | b"openapi.json" as name]:
             return RequestHead(f"/{name.decode()}", query=query)
-    text = f"no route matches {shown(path)}; if a key contains a slash, write it as %2F"
+    text = f"no route matches {printable_path(path)}; if a key contains a slash, write it as %2F"
     raise HttpProblem("no_route", text)
 
 
