@@ -1,6 +1,7 @@
-"""Real nodes whose clients compete for the keys of an atomic table, while each leader is harmed.
+"""Clients compete for the keys of an atomic table on real nodes while Raft leaders fail.
 
-Two judges see the history: Porcupine, which others have written, and the one of the simulator.
+Two independent checkers verify that the history is linearizable: Porcupine, a third-party tool, and
+the simulator's own checker.
 """
 
 import json
@@ -31,7 +32,7 @@ JUDGE = Path(__file__).parent.parent / "support" / "porcupine"
 CLIENTS = 16
 FAULT_SECONDS = 5.0
 CALM_SECONDS = 3.0
-# After each of them writes go on within so many seconds.
+# Each fault, and the number of seconds within which writes must resume.
 FAULTS: list[tuple[Callable[[NetworkCluster, str], None], float]] = [
     (kill, 1.0),
     (pause, 3.0),
@@ -42,7 +43,7 @@ Line = dict[str, Any]
 
 
 class Told:
-    """What the rivals have written so far."""
+    """The operations that the competing clients have logged so far, one JSON object per line."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
@@ -56,7 +57,7 @@ class Told:
 
 
 def harm_each_leader(cluster: NetworkCluster, told: Told) -> list[tuple[str, float, float]]:
-    """Let each fault befall who leads then; return its name, and the moments of its time."""
+    """Inject each fault into the current leader. Return each fault's name, start and end."""
     times: list[tuple[str, float, float]] = []
     for fault, _ in FAULTS:
         leader = list(cluster.processes)[told.added()[-1]["leader"] - 1]
@@ -71,7 +72,7 @@ def harm_each_leader(cluster: NetworkCluster, told: Told) -> list[tuple[str, flo
 
 
 def longest_gap(lines: list[Line], start: float, end: float, clock: FairClock) -> float:
-    """For how long nobody could write between two moments, on a clock that stands for waits."""
+    """Return the longest time without a completed write, excluding waits for a busy CPU."""
     wall = time.time() - time.monotonic()
     ended = sorted(line["ended"] / 1e9 for line in lines if line["ended"])
     within = [start, *(moment for moment in ended if start < moment < end), end]
@@ -80,7 +81,7 @@ def longest_gap(lines: list[Line], start: float, end: float, clock: FairClock) -
 
 
 def own_verdicts(lines: list[Line]) -> list[str]:
-    """What the simulator's judge has to say against each key."""
+    """Return the errors that the simulator's linearizability checker reports, one per key."""
     found: list[str] = []
     changes: dict[str, dict[int, Held]] = {}
     for line in lines:
@@ -89,7 +90,7 @@ def own_verdicts(lines: list[Line]) -> list[str]:
             changes.setdefault(line["key"], {})[line["row"]] = held
     for key, rows in changes.items():
         writes = [(name_of(row), held) for row, held in sorted(rows.items())]
-        # Who deletes is not told the row.
+        # Deletes are left out, because their responses do not include the log index.
         told = [line for line in lines if line["key"] == key and line.get("ended")]
         known = [operation_of(line, rows) for line in told if line["kind"] != "delete"]
         if text := linearizability_error(writes, known):
@@ -98,7 +99,7 @@ def own_verdicts(lines: list[Line]) -> list[str]:
 
 
 def name_of(row: int) -> bytes:
-    """What stands for the id of the put that has written a row."""
+    """Return a substitute for the id of the put that wrote the Raft entry at this index."""
     return row.to_bytes(8, "big")
 
 

@@ -1,10 +1,11 @@
-"""Five real nodes in cuts of every shape, with clients on the host of each.
+"""Five real nodes in network partitions of every shape, with clients on each node's host.
 
-A client is *entitled* to be served while it reaches a node that reaches another one: every key has
-a copy to be written there, if only a hint. It must not be without a success for long, from the cut
-until after it has healed.
+A client is *entitled* to service while it can reach a node that can reach another node. Two nodes
+are enough to write any key, if only as hints. From the start of the network partition until after
+it has healed, an entitled client must never go long without a successful request.
 
-``KVORUM_DRILL_CUTS=30 python -m scripts.stages drill`` tries more cuts; ``pytest -s`` prints them.
+``KVORUM_DRILL_CUTS=30 python -m scripts.stages drill`` runs more network partitions, and ``pytest
+-s`` prints the results.
 """
 
 import os
@@ -26,19 +27,19 @@ CUTS = int(os.environ.get("KVORUM_DRILL_CUTS", "3"))
 CUT_SECONDS = 1.0
 HEALED_SECONDS = 1.0
 LONGEST_GAP = 1.0
-CLIENTS = 4  # on each host
+CLIENTS = 4  # Clients per host.
 
-Path = tuple[str, str]  # from one host to another
+Path = tuple[str, str]  # A directed network path: (source host, destination host).
 
 
 def apart(*sides: list[str]) -> set[Path]:
-    """Nothing passes from one side to another."""
+    """Return the paths to block so that no side can reach another side."""
     side_of = {name: index for index, side in enumerate(sides) for name in side}
     return {(a, b) for a, b in permutations(side_of, 2) if side_of[a] != side_of[b]}
 
 
 def ring(names: list[str]) -> set[Path]:
-    """Each host reaches its two neighbours only."""
+    """Return the paths to block so that each host reaches only its two neighbors."""
     last = len(names) - 1
     return {
         (names[a], names[b])
@@ -51,7 +52,7 @@ SHAPES: dict[str, Callable[[list[str]], set[Path]]] = {
     "2 + 3": lambda names: apart(names[:2], names[2:]),
     "1 + 4": lambda names: apart(names[:1], names[1:]),
     "1 + 2 + 2": lambda names: apart(names[:1], names[1:3], names[3:]),
-    "a bridge": lambda names: apart(names[:2], names[2:4]),  # The last one reaches both sides.
+    "a bridge": lambda names: apart(names[:2], names[2:4]),  # The last host reaches both sides.
     "a ring": ring,
     "a pair": lambda names: apart(names[:1], names[1:2]),
     "one deaf": lambda names: {(other, names[0]) for other in names[1:]},
@@ -60,7 +61,7 @@ SHAPES: dict[str, Callable[[list[str]], set[Path]]] = {
 
 
 def entitled(names: list[str], cut: set[Path]) -> list[str]:
-    """The hosts whose clients reach a node that reaches another one."""
+    """Return the hosts whose clients can reach a node that can reach another node."""
     reached = {
         name: [each for each in names if not {(name, each), (each, name)} & cut] for name in names
     }
@@ -70,9 +71,9 @@ def entitled(names: list[str], cut: set[Path]) -> list[str]:
 def longest_gap(
     cluster: NetworkCluster, cut: set[Path], probes: dict[str, Probes]
 ) -> tuple[float, float]:
-    """Cut and heal; for how long the clients of an entitled host had no success at most.
+    """Partition and heal the network. Return an entitled host's longest time without a success.
 
-    The second time is the wall clock's; the first one leaves out what a busy machine costs.
+    The first result excludes waits for a busy CPU. The second is wall-clock time.
     """
     served = entitled(list(probes), cut)
     start = time.time()

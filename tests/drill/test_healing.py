@@ -1,9 +1,10 @@
-"""Links between five real nodes come back in every order, with clients on the host of each.
+"""Links between five real nodes are restored in various orders, with clients on each host.
 
-A client is *entitled* to be served from the moment at which it reaches a node that reaches another
-one: every key has a copy to be written there, if only a hint.
+A client is *entitled* to service as soon as it can reach a node that can reach another node. Two
+nodes are enough to write any key, if only as hints.
 
-``KVORUM_DRILL_HEALINGS=20 python -m scripts.stages drill`` tries more; ``pytest -s`` prints them.
+``KVORUM_DRILL_HEALINGS=20 python -m scripts.stages drill`` runs more rounds, and ``pytest -s``
+prints the results.
 """
 
 import os
@@ -24,13 +25,15 @@ from tests.support.requirements import requires
 pytestmark = requires("root", "namespaces", "packet-filter")
 
 ROUNDS = int(os.environ.get("KVORUM_DRILL_HEALINGS", "1"))
-CUT_SECONDS = 3.0  # long enough for connections to fall silent, and for their pauses to grow
+CUT_SECONDS = 3.0  # Long enough for connections to time out and for the reconnect backoff to grow.
 HEALED_SECONDS = 2.0
 STEP_SECONDS = 0.5
 LONGEST_GAP = 0.5
-TIME_TO_SUCCEED = 0.5  # An operation that had less before the next cut may fail.
+# An operation may fail if it began fewer than this many seconds before the next link failure.
+TIME_TO_SUCCEED = 0.5
 
-Step = tuple[float, set[Path]]  # for how many seconds nothing passes on which paths
+# The duration of a step in seconds, and the paths that are blocked during it.
+Step = tuple[float, set[Path]]
 
 
 def between(pairs: list[Path]) -> set[Path]:
@@ -43,7 +46,7 @@ def all_at_once(names: list[str], random: Random) -> Iterator[Step]:
 
 
 def a_second_cut(names: list[str], random: Random) -> Iterator[Step]:
-    """Two seconds after the first one, when pauses may still be long."""
+    """Partition the network again two seconds after it healed, while backoffs may still be long."""
     yield from all_at_once(names, random)
     yield from all_at_once(names, random)
 
@@ -57,7 +60,7 @@ def one_by_one(names: list[str], random: Random) -> Iterator[Step]:
 
 
 def going_and_coming(names: list[str], random: Random) -> Iterator[Step]:
-    """At each step one link is taken away or comes back; most are away."""
+    """Block or restore one link in each step, while most links stay blocked."""
     away = list(combinations(names, 2))
     yield CUT_SECONDS, between(away)
     back: list[Path] = []
@@ -78,7 +81,7 @@ SHAPES = {
 
 
 def run(cluster: NetworkCluster, steps: Iterator[Step]) -> dict[str, list[tuple[float, float]]]:
-    """Go through the steps; for each host, from when to when its clients were entitled."""
+    """Run the steps. Return, for each host, the periods in which its clients were entitled."""
     names = list(cluster.processes)
     periods: dict[str, list[tuple[float, float]]] = {name: [] for name in names}
     since: dict[str, float] = {}
@@ -99,7 +102,7 @@ def run(cluster: NetworkCluster, steps: Iterator[Step]) -> dict[str, list[tuple[
 
 
 def judge(probes: Probes, periods: list[tuple[float, float]]) -> tuple[list[Request], float]:
-    """The operations that could succeed, and the longest time without a success."""
+    """Return the operations that should have succeeded, and the longest time without a success."""
     probes.look()
     able: list[Request] = []
     gap = 0.0

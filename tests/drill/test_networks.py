@@ -1,9 +1,9 @@
-"""Real nodes on hosts of their own: killed, paused, cut off, slowed down, with packets lost.
+"""Real nodes on separate hosts are killed, paused, partitioned, delayed and lose packets.
 
-Clients go on all the while. Every operation here is *entitled* to succeed: its client reaches a
-running node that reaches enough nodes, since only one of three is ever harmed at a time, and where
-five are cut in two, fallbacks stand in on both sides. Each time a fault is taken away the clock
-starts, and all owners must soon hold the same, as their own copies show.
+Clients keep sending requests throughout, and every request is expected to succeed. With three
+nodes, only one fails at a time. When five nodes are split in two, fallback nodes take the writes on
+both sides. After each fault is removed, the stored records of all owners must converge within a
+time limit.
 """
 
 import os
@@ -30,11 +30,13 @@ pytestmark = requires("root", "namespaces", "packet-filter")
 
 KEYS = int(os.environ.get("KVORUM_DRILL_KEYS", "3000"))
 FAULT_SECONDS = 4.0
-CUT_SECONDS = 6.0  # in two: nodes and clients have three others each to find out about
-CLIENTS = 8  # on each side
+# A split lasts longer, because nodes and clients must each detect up to three unreachable nodes.
+CUT_SECONDS = 6.0
+CLIENTS = 8  # Clients on each side of the network partition.
 CALM_SECONDS = 1.0
 HEAL_SECONDS = 10.0
-PATIENCE_SECONDS = 60.0  # How long to look on, so that a failure tells what it took.
+# Keep waiting beyond the limit, so that a failure reports how long convergence took.
+PATIENCE_SECONDS = 60.0
 
 SIDES = (["a", "b", CLIENT], ["c", "d", "e", OTHER_CLIENT])
 HALVES = (["a", "b", "c", CLIENT], ["d", "e", "f", OTHER_CLIENT])
@@ -59,13 +61,13 @@ def cut_off(cluster: NetworkCluster, name: str) -> None:
 
 
 def deafen(cluster: NetworkCluster, name: str) -> None:
-    """What the others send never reaches it; what it sends reaches them."""
+    """Drop the packets that other nodes send to this node. Its own packets still arrive."""
     for other in others(cluster, name):
         cluster.hosts.cut_one_way(other, name)
 
 
 def silence(cluster: NetworkCluster, name: str) -> None:
-    """What it sends never reaches the others; what they send reaches it."""
+    """Drop the packets that this node sends to other nodes. Their packets still arrive."""
     for other in others(cluster, name):
         cluster.hosts.cut_one_way(name, other)
 
@@ -79,7 +81,7 @@ def slow_down(cluster: NetworkCluster, name: str) -> None:
 
 
 def cut_in_two(cluster: NetworkCluster, _: str) -> None:
-    """Both sides have clients of their own, and too few owners of many keys."""
+    """Split the cluster so that each side has clients but lacks an owner quorum for many keys."""
     cluster.hosts.cut_apart(*SIDES)
 
 
@@ -98,20 +100,20 @@ def mend(cluster: NetworkCluster) -> None:
 
 
 class Phase(NamedTuple):
-    """One fault, and until everything was as before; moments of the wall clock."""
+    """One fault and the recovery from it, as wall-clock times."""
 
     name: str
     start: float
-    healed: float  # when it began to be taken away
-    alike: float  # when all owners held the same; at once, if the fault has kept nothing from any
+    healed: float  # When removal of the fault began.
+    alike: float  # When all owners had converged. Equals ``healed`` if no owner missed a write.
 
     @property
     def end(self) -> float:
-        """Until when clients are judged: for a while after the fault, even if all were alike."""
+        """The end of the period in which requests are checked, at least a while after the fault."""
         return max(self.alike, self.healed + CALM_SECONDS)
 
     def line(self, probes: Probes) -> str:
-        """What it did to the clients; for people."""
+        """Return a human-readable summary of how the fault affected the clients."""
         parts = []
         for part, start, end in (
             ("fault", self.start, self.healed),
@@ -132,11 +134,11 @@ class Phase(NamedTuple):
 def endure(
     cluster: NetworkCluster, fault: Fault, victim: str, wanted: Wanted, *probes: Probes
 ) -> Phase:
-    """Let a fault be for a while, take it away, and wait until all owners hold the same.
+    """Inject a fault for a while, remove it, and wait until all owners have converged.
 
-    What was ``wanted`` before has been seen alike, so an owner can only lack it if it has lost it.
-    The clock is for what was written since; else it would tell how long it takes to look at all.
-    All the rest must be alike soon after: what was tried twice may arrive once more.
+    Only keys that were written since the last call are timed, because otherwise the measurement
+    would mostly be the time to read all keys. The keys in ``wanted`` have converged before. They
+    are checked afterwards with a timeout, because a retried write may still arrive a second time.
     """
     start = time.time()
     fault(cluster, victim)
@@ -158,9 +160,9 @@ def endure(
 
 
 def judge(phases: list[Phase], probes: Probes) -> None:
-    """Fail if clients were let down from the first fault to the end, or owners filled up late."""
+    """Fail if too many requests failed or were slow, or if the owners converged too late."""
     lines = [phase.line(probes) for phase in phases]
-    sys.stdout.write("\n".join([*lines, ""]))  # Shown by pytest -s, and when something fails.
+    sys.stdout.write("\n".join([*lines, ""]))  # Shown by ``pytest -s``, and when the test fails.
     for phase, line in zip(phases, lines, strict=True):
         assert probes.clock.at(phase.alike) - probes.clock.at(phase.healed) <= HEAL_SECONDS, line
         for start, end in ((phase.start, phase.healed), (phase.healed, phase.end)):
@@ -183,7 +185,7 @@ def test_clients_go_on_whatever_happens_to_one_node_and_copies_become_equal() ->
 
 @pytest.mark.timeout(600)
 def test_both_sides_of_a_cut_serve_their_clients_and_copies_become_equal() -> None:
-    """Every key has a copy to be written on each side, if only a hint for an owner beyond."""
+    """Each side can write every key, if only as a hint for an owner on the other side."""
     with network_cluster(5) as cluster:
         wanted = cluster.fill(KEYS)
         cluster.wait_until_alike(wanted, PATIENCE_SECONDS)
@@ -202,10 +204,10 @@ def test_both_sides_of_a_cut_serve_their_clients_and_copies_become_equal() -> No
 def test_a_cut_in_which_the_dead_are_replaced_costs_no_write(
     sides: tuple[list[str], list[str]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The side with most voters takes over what the other one had. Both write and delete."""
+    """The side with most voters takes over the other side's partitions. Both write and delete."""
     monkeypatch.setenv("KVORUM_REPLACE_AFTER_S", "1")
     with network_cluster(sum(map(len, sides)) - 2) as cluster:
-        # Until its voters have decided something together, all of them are needed for a change.
+        # Until the voters have agreed on their first topology, a change needs all of them.
         wait_until(lambda: int(cluster.ask("epoch")) > 1, "the nodes have decided nothing")
         wanted = cluster.fill(200)
         seen = sorted(cluster.contexts(list(wanted)[:100]).items())

@@ -1,9 +1,9 @@
-"""Two regions of real nodes, with 80 ms from one to the other and back.
+"""Two regions of real nodes, with a round-trip time of 80 ms between them.
 
-While they are cut off from each other, both write and delete the same keys, and a node on each side
-is killed. Afterwards all owners of both must soon hold the same: every write that was acknowledged,
-and nothing of what was deleted. ``python -m benchmarks regions`` does the same for longer, and
-measures.
+During a network partition between the regions, both write and delete the same keys, and one node in
+each is killed. Afterwards the owners in both regions must converge quickly: they must have every
+acknowledged write and no deleted value. ``python -m benchmarks regions`` runs the same scenario for
+longer and measures it.
 """
 
 import time
@@ -21,9 +21,10 @@ US = ["b", "d", "f", OTHER_CLIENT]
 ONE_WAY = 0.04
 KILLED = ("c", "d")
 KEYS = 400
-WRITES = 60.0  # a second, in each region
+WRITES = 60.0  # Writes per second in each region.
 VALUE_BYTES = 100
-PART = 100  # requests on each side: before a node there is killed, without it, and with it
+# Requests per region in each phase: before the kill, while the node is down, and after its restart.
+PART = 100
 EQUAL_SECONDS = 60.0
 
 
@@ -33,7 +34,7 @@ def wait_for_more(*sides: Updates) -> None:
 
 
 def write_in_a_cut(cluster: NetworkCluster) -> tuple[list[Updates], float]:
-    """Cut the regions off from each other; return who has written, and when it was over."""
+    """Write during a network partition. Return the writers and the time at which it healed."""
     cluster.hosts.cut_apart(EU, US)
     with (
         Updates(cluster, CLIENT, KEYS, WRITES, VALUE_BYTES) as near,

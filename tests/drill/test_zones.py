@@ -1,6 +1,6 @@
-"""Real nodes in three zones, with 80 ms from one to another and back: gets stay near if told where.
+"""Gets stay in the client's zone if the client names it. Three zones of real nodes are used.
 
-A get that leaves the zone cannot be faster than light, so the medians say which way it went.
+The round-trip time between zones is 80 ms, so the median latency shows whether gets left the zone.
 """
 
 import json
@@ -20,7 +20,7 @@ KEYS = [f"key-{number}" for number in range(60)]
 
 
 def read(cluster: NetworkCluster, zone: str, r: int) -> tuple[float, float]:
-    """Median in seconds, and the share within the zone, of gets by a client in the north."""
+    """Read from the north zone. Return the median seconds and the share of gets served locally."""
     answer = cluster.ask("read", "north", zone, str(r), about=dict.fromkeys(KEYS))
     seconds, within = json.loads(answer)
     sys.stdout.write(
@@ -38,7 +38,8 @@ def test_gets_stay_in_the_clients_zone_while_its_owner_lives() -> None:
         near, near_share = read(cluster, "north", 1)
         assert far > ROUND_TRIP > near
         assert far_share < near_share == 1.0
-        # The client's way to the first owner, and its way to a second one; or only the latter.
+        # With r=2, a client without a zone pays for two cross-zone round trips (to the coordinator,
+        # and from there to a second owner). A client that names its zone pays only for the second.
         assert read(cluster, "", 2)[0] > 2 * ROUND_TRIP > read(cluster, "north", 2)[0] > ROUND_TRIP
         cluster.processes["a"].kill()
         assert read(cluster, "north", 1)[1] == 0.0

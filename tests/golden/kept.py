@@ -1,4 +1,4 @@
-"""The samples that are kept in ``frames/``: one file of hex each, and an index of what they say."""
+"""Access to the golden samples in ``frames/``: hex files, and an index of their decoded fields."""
 
 import json
 from pathlib import Path
@@ -11,7 +11,7 @@ LINE_BYTES = 32
 
 
 def path_of(name: str, version: str = VERSION) -> Path:
-    """Where ``kind/name`` is kept."""
+    """Return the path of the sample ``kind/name``."""
     return FRAMES / version / f"{name.replace('/', '-')}.hex"
 
 
@@ -27,7 +27,7 @@ def save(name: str, body: bytes) -> None:
 
 
 def load_index(version: str = VERSION) -> dict[str, dict[str, Any]]:
-    """What each kept sample says, by its name."""
+    """Return the expected decoded fields of each stored sample, by name."""
     path = FRAMES / version / INDEX
     index: dict[str, dict[str, Any]] = json.loads(path.read_text()) if path.exists() else {}
     return index

@@ -1,8 +1,9 @@
-"""Keep new samples: ``python -m tests.golden.make --add``.
+"""Store new golden samples: ``python -m tests.golden.make --add``.
 
-Samples that are kept are never changed by this; one that today's code encodes differently is
-named, and the command fails. Bytes of that form may lie on somebody's disk or come from a node
-that has not been upgraded: let the format grow, and give the new form a sample of its own.
+This command never changes a stored sample. If the current code encodes a sample differently, the
+command names it and fails, because data in the old format may still be on a disk or come from a
+node that has not been upgraded. Extend the format compatibly instead, and add a sample under a new
+name.
 """
 
 import argparse

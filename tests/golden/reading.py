@@ -1,4 +1,4 @@
-"""What a kept sample says, read by today's code: plain data that stands beside it in the index."""
+"""Decodes a golden sample with the current code into plain data, as stored in the index."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -25,13 +25,13 @@ Said = dict[str, Any]
 
 
 def read(name: str, body: bytes) -> Said:
-    """The fields of the sample ``kind/name``."""
+    """Return the decoded fields of the sample ``kind/name``."""
     said: Said = plain(READERS[name.partition("/")[0]](body))
     return said
 
 
 def plain(what: Any) -> Any:
-    """JSON's own types: bytes as hex, structs by field name."""
+    """Convert a value to JSON types. Bytes become hex, and structs become objects."""
     if isinstance(what, bytes):
         return what.hex()
     if isinstance(what, msgspec.Struct):
@@ -64,7 +64,7 @@ def read_identity_file(body: bytes) -> Any:
 
 
 def cut(body: bytes, *lengths: int) -> list[bytes]:
-    """``body`` in pieces of these lengths, and the rest."""
+    """Split ``body`` into pieces of the given lengths, followed by the remainder."""
     pieces = []
     for length in lengths:
         pieces.append(body[:length])
@@ -141,7 +141,7 @@ class _Asked(BatchHandler):
 
 
 def read_link(framed: bytes) -> Any:
-    """A batch as the answering end reads it; answers and marks as the asking end does."""
+    """Decode a batch as the server does, or responses and durability marks as the sender does."""
     payload = payload_of(framed)
     if payload[0] == framing.BATCH:
         asked = _Asked()

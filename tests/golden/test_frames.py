@@ -1,4 +1,4 @@
-"""The formats of version 1 are still read, and still written as they were."""
+"""The formats of version 1 are still decoded and encoded exactly as before."""
 
 import typing
 
@@ -20,7 +20,7 @@ def test_a_kept_sample_says_what_it_always_said(name: str) -> None:
 
 
 def known_then(said: typing.Any, then: typing.Any) -> typing.Any:
-    """``said`` without the fields that came later, of the whole and of what is nested in it."""
+    """Return ``decoded`` without the fields that ``expected`` lacks, at every level of nesting."""
     if isinstance(said, dict) and isinstance(then, dict):
         return {each: known_then(said.get(each), then[each]) for each in then}
     if isinstance(said, list) and isinstance(then, list) and len(said) == len(then):
@@ -33,7 +33,7 @@ def test_a_sample_is_still_written_as_it_was(name: str) -> None:
     assert name in INDEX, "keep it with: python -m tests.golden.make --add"
     today, then = SAMPLES[name], kept.load(name)
     if today != then and name.startswith("message/"):
-        # A message may have grown at its end; what was there before stays in its place.
+        # A message may gain fields at its end, but the existing fields must keep their positions.
         fields = msgspec.msgpack.decode(payload_of(then)[1:])
         assert msgspec.msgpack.decode(payload_of(today)[1:])[: len(fields)] == fields
         assert payload_of(today)[0] == payload_of(then)[0]
@@ -53,7 +53,7 @@ def test_every_file_is_in_the_index() -> None:
 
 
 def test_samples_leave_no_field_of_a_message_at_its_default() -> None:
-    """Else a field that moved would go unnoticed."""
+    """A field that has its default value could change position without being noticed."""
     for message in [*HANDSHAKE, *CONTROL_MESSAGES]:
         for field in msgspec.structs.fields(message):
             if field.default is not msgspec.NODEFAULT:

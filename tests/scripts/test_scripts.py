@@ -1,4 +1,4 @@
-"""The golden scripts: what nodes say to each other, told as short stories and compared as text."""
+"""Golden scripts: short scenarios whose message traces are compared with the stored text."""
 
 from pathlib import Path
 
@@ -22,7 +22,7 @@ def test_the_story_is_told_as_before(path: Path, update_scripts: bool) -> None:
     "path", [path for path in SCRIPTS if path.stem not in OF_PARTS], ids=lambda path: path.stem
 )
 def test_the_spine_alone_tells_the_same_story(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Dynamo as in the paper needs none of the parts."""
+    """The core protocol, which is Dynamo as in the paper, needs none of the optional features."""
     monkeypatch.setattr("kvorum.simulator.runtime.process.FEATURES", ())
     assert played(path) == path.read_text()
 

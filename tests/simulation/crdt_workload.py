@@ -1,7 +1,7 @@
-"""Clients that change sets and maps while everything fails, and the judge of what is left.
+"""A workload that changes sets, maps and counters under faults, and checks the final state.
 
-The judge knows what each writer had seen, as nodes tell it, and compares the end with the same in
-plain Python: an element is there if nobody who had seen it has replaced or removed it.
+The workload records which versions each change had seen on its coordinator. At the end, an element
+must be present unless a change that had seen it replaced or removed it.
 """
 
 from collections.abc import Iterator
@@ -40,7 +40,7 @@ TRIES = 8
 
 
 class Answered:
-    """One request and its end."""
+    """A request, with the times at which it began and ended."""
 
     def __init__(self, world: World, request: Request[Any]) -> None:
         self.world = world
@@ -61,24 +61,25 @@ class Answered:
         return self.is_ok or isinstance(self.request.error, OutcomeUnknown)
 
     def may_have_been_after(self, other: "Answered") -> bool:
-        """Return whether some node may have done this after it had done ``other``."""
+        """Return whether some node may have applied this request after ``other``."""
         return self.may_be_done and (not self.is_ok or self.ended_at > other.began_at)
 
 
 @dataclass
 class Mint:
-    """One version that a node has made of a change, and what it had seen."""
+    """The effect of one change, as one coordinator applied it."""
 
-    written: dict[bytes, bytes]  # dot -> name
-    removed: set[bytes]  # names
-    replaced: set[bytes]  # dots
+    written: dict[bytes, bytes]  # The name of each element that was written, by dot.
+    removed: set[bytes]  # The names of the removed elements.
+    replaced: set[bytes]  # The dots of the versions that the change superseded.
 
 
 def plan_of(seed: int) -> Plan:
-    """Draw a plan whose faults break no promise; in some runs one disk is lost as well."""
+    """Generate a plan within the fault model. Some plans also lose one disk."""
     random = Random(f"{seed}/elements")
     plan = next(plan for number in range(100) if (plan := draw_plan(seed * 100 + number)).inside)
-    unfit = ("clock_skew", "clock_step", "cut_client")  # which end promises, or other clients
+    # These faults void guarantees or target clients that this workload does not have.
+    unfit = ("clock_skew", "clock_step", "cut_client")
     faults = [each for each in plan.faults if each.kind not in unfit]
     durability = random.choice((Durability.ONE, Durability.ALL))
     if durability is Durability.ALL and plan.n > 2:
@@ -91,7 +92,7 @@ def plan_of(seed: int) -> Plan:
 
 
 class Run:
-    """One cluster with a set and a map under each key."""
+    """One simulated cluster with a set, a map and a counter under each key."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(f"{seed}/changes")
@@ -99,13 +100,14 @@ class Run:
         self.world = World(self.plan, Trace(False), is_judged=False)
         self.world.observer = self.outcomes = OutcomeObserver(self.world)
         self.shells: list[SimulatedIoAdapter] = []
-        self.changes: list[tuple[str, str, Answered]] = []  # table, key
-        self.mints: dict[bytes, list[Mint]] = {}  # by put id
-        self.blurred: set[bytes] = set()  # ids of puts whose reads may have missed something
+        self.changes: list[tuple[str, str, Answered]] = []  # (table, key, request)
+        self.mints: dict[bytes, list[Mint]] = {}  # The applied changes, by put id.
+        # The ids of puts whose preceding read may have missed a write.
+        self.blurred: set[bytes] = set()
         self.is_strict = self.random.random() < 0.5
 
     def result(self) -> list[str]:
-        """Run it, and return what is wrong."""
+        """Run the simulation and return the violations."""
         world = self.world
         with self.recording():
             world.start()
@@ -145,12 +147,14 @@ class Run:
 
     @contextmanager
     def recording(self) -> Iterator[None]:
-        """Have nodes tell what each change has seen."""
+        """Patch the nodes so that they record the versions that each change has seen."""
         made = version_writer.apply_element_change
         answer = GetCoordinator.on_quorum
 
         def _answer(read: GetCoordinator) -> None:
-            """Note reads for which an owner had to count that may lack writes: a disk was lost."""
+            """Record reads whose quorum included an owner that may lack writes
+            after a disk loss.
+            """
             if read.waiting_put is not None and read.counted.bit_count() < read.r:
                 self.blurred.add(read.waiting_put._reading.put_id)
             answer(read)
@@ -192,7 +196,7 @@ class Run:
             yield
 
     def change(self) -> None:
-        """Let a client change some elements."""
+        """Make a random client change some elements or a counter."""
         random = self.random
         if random.random() < 0.3:
             self.count()
@@ -211,7 +215,9 @@ class Run:
         self.changes.append((table, key, self.submit(request, random.choice(self.shells))))
 
     def count(self) -> None:
-        """Let a client add to a counter, or rarely delete the one that may be deleted."""
+        """Make a random client increment a counter. The second key's counter is
+        sometimes deleted.
+        """
         key = self.random.choice(KEYS)
         counter = Counter(None, "counter", key, b"", JSON)
         is_add = key == KEYS[0] or self.random.random() < 0.8
@@ -231,7 +237,7 @@ class Run:
         return request.outcome()
 
     def create(self, name: str, options: Any) -> None:
-        """Create a table; a slow network may need a second try."""
+        """Create a table, with retries because the network may be slow."""
         for _ in range(TRIES):
             with suppress(OutcomeUnknown, Refused):
                 self.ask(make_create_table(name, options))
@@ -239,7 +245,7 @@ class Run:
         pytest.fail(f"table {name} could not be created")
 
     def wrong(self) -> Iterator[str]:
-        """Yield what is wrong at the end."""
+        """Yield the violations in the final state."""
         replaced_ever = {
             dot for each in self.mints.values() for mint in each for dot in mint.replaced
         }
@@ -266,10 +272,10 @@ class Run:
                     yield from self.overtaken(table, key, alive, of_key)
 
     def miscounted(self) -> Iterator[str]:
-        """Yield counters that show less than what was added for certain, or more than may be.
+        """Yield a violation for each counter whose value is outside its possible range.
 
-        A delete takes what was acknowledged before it began, if it cannot have missed it, and
-        nothing that was added after its end.
+        A delete removes the increments that were acknowledged before it began, unless its read may
+        have missed them. It never removes an increment that began after it ended.
         """
         for key in KEYS:
             changes = [one for table, of, one in self.changes if (table, of) == ("counter", key)]
@@ -298,7 +304,9 @@ class Run:
     def overtaken(
         self, table: str, key: str, alive: dict[bytes, Any], changes: list[Answered]
     ) -> Iterator[str]:
-        """Yield elements of which an earlier change shows though a later one was acknowledged."""
+        """Yield a violation for each element that shows an older change than the
+        last acknowledged.
+        """
         written: dict[bytes, tuple[bytes, Answered]] = {}  # dot -> name, change
         gone: dict[bytes, list[Answered]] = {}  # name -> what has removed or replaced it
         for one in changes:

@@ -1,4 +1,4 @@
-"""The steps of an exchange are as large as the background budget allows, and hardly larger."""
+"""Anti-entropy works in steps that stay close to the background budget."""
 
 from itertools import product
 from typing import Final
@@ -24,7 +24,7 @@ EXCESS: Final = max(QUERY_COST + LEAVES_MAX // 4, QUERY_COST + READ_ALLOWANCE_MI
 
 
 def written_without(lacking: int, seed: int = 5) -> World:
-    """Two nodes; while one of them was down the other has taken all records."""
+    """Return a cluster of two nodes in which node ``lacking`` was down for all writes."""
     plan = Plan(
         seed=seed,
         members=2,
@@ -35,7 +35,8 @@ def written_without(lacking: int, seed: int = 5) -> World:
         tables=(TablePlan("default", 1, 1, Durability.ONE),),
     )
     world = World(plan, Trace())
-    world.fault_injected = True  # A node is down, and some writes ask for both.
+    # Tell the checkers to expect refusals, because one node is down and some writes need both.
+    world.fault_injected = True
     world.start()
     client = world.add_client()
     world.schedule.run_until(2 * SECOND)
@@ -56,13 +57,16 @@ def until_equal(world: World) -> None:
     assert world.failures == []
 
 
-@pytest.mark.parametrize(("seed", "answers"), [(2, True), (1, False)])  # Dice say who asks.
+# The seed determines which node starts the comparison.
+@pytest.mark.parametrize(("seed", "answers"), [(2, True), (1, False)])
 def test_steps_cost_what_they_may_whoever_sends(
     monkeypatch: pytest.MonkeyPatch, seed: int, answers: bool
 ) -> None:
     world = written_without(1, seed)
     excess: list[int] = []
-    sent = {True: 0, False: 0}  # records in answers to queries, and those that answers ask for
+    # The number of records sent in response to a query (True), or because the peer requested them
+    # (False).
+    sent = {True: 0, False: 0}
     real_step, real_ship = AntiEntropy.work_for, ReplicaReader.add_to_batch
 
     def work_for(self: AntiEntropy, allowance: int) -> int:
@@ -106,7 +110,7 @@ def test_the_node_that_takes_records_is_charged_for_them(
 
 
 def test_what_two_regions_have_written_alone_crosses_once() -> None:
-    """Both find that they differ while the other one's first question is on its way."""
+    """Both regions notice the difference while the other's first query is still in flight."""
     plan = Plan(
         seed=5,
         members=2,

@@ -1,4 +1,7 @@
-"""Mistakes that would let the wrong users in; ``tests/simulation/test_checkers.py`` convicts them."""
+"""Deliberate mistakes in access control, which the checkers must catch.
+
+``tests/simulation/test_checkers.py`` runs them.
+"""
 
 from typing import Any
 
@@ -13,7 +16,7 @@ from tests.support.plans import draw_users
 
 @convicted_of("let in", 26, draw_users)
 def one_record_for_each_user(patch: Patch) -> None:
-    """Rights have one version together, so that the newest change undoes those it has not seen."""
+    """A user's rights share one version, so the newest change undoes concurrent changes."""
     honest = UserRegistry.merge
 
     def merge(self: UserRegistry, register: AclRegister) -> bool:
@@ -27,9 +30,10 @@ def one_record_for_each_user(patch: Patch) -> None:
 
 @convicted_of("let in", 7, draw_users)
 def rights_are_kept_by_connection(patch: Patch) -> None:
-    """What was allowed once is not looked at again."""
+    """A right that was granted once on a connection is never checked again."""
     honest = Access.refusal
-    kept: dict[tuple[int, RequiredRight], Caller] = {}  # Each connection has a caller of its own.
+    # Each connection has its own ``Caller`` object.
+    kept: dict[tuple[int, RequiredRight], Caller] = {}
 
     def refusal(self: Access, caller: Caller, need: RequiredRight) -> str:
         if (id(caller), need) in kept:
@@ -44,7 +48,7 @@ def rights_are_kept_by_connection(patch: Patch) -> None:
 
 @convicted_of("let in", draw=draw_users)
 def serials_begin_anew(patch: Patch) -> None:
-    """Who is added again gets the first key again."""
+    """A user who is removed and added again gets the first key back."""
     honest = Accounts._changed
 
     def changed(self: Accounts, wish: Any) -> list[AclRegister]:
@@ -65,7 +69,7 @@ def clients_get_the_role_they_want(patch: Patch) -> None:
 
 @convicted_of("let in", draw=draw_users)
 def a_node_without_users_lets_everybody_in(patch: Patch) -> None:
-    """As before users were made, which a new disk looks like."""
+    """A node with a new disk has no users yet, and behaves as if access control were off."""
     honest = Access.refusal
 
     def holds(self: Access, caller: Caller) -> bool:

@@ -1,8 +1,9 @@
-"""Small, plausible mistakes, each put into the real code for the length of a test.
+"""Deliberate mistakes in the core protocol, which the simulator's checkers must catch.
 
-``tests/simulation/test_checkers.py`` shows that the simulator's judges convict them: most with a seed, by the
-checker that stands above the mistake, and some in a history. Those in the access of users and in
-atomic tables have modules of their own.
+Each mistake is a small, plausible bug that is patched into the real code for the duration of a
+test. ``tests/simulation/test_checkers.py`` runs the mistakes that are decorated with ``caught_by``
+on random plans. The others need a specific scenario, such as those in
+``tests/simulation/test_histories.py``.
 """
 
 from collections.abc import Callable
@@ -64,11 +65,14 @@ from tests.support.plans import draw_afters, draw_ranges
 Patch = pytest.MonkeyPatch
 Break = Callable[[Patch], None]
 Draw = Callable[[int], Plan]
-PROOFS: list[tuple[Break, str, int, Draw]] = []  # mistake, checker, the first seed to try, plans
+# The registered mistakes: (mistake, checker, first seed to try, plan generator).
+PROOFS: list[tuple[Break, str, int, Draw]] = []
 
 
 def convicted_of(checker: str, seed: int = 1, draw: Draw = draw_plan) -> Callable[[Break], Break]:
-    """Note which checker convicts a mistake, in which plans, and with which seed."""
+    """Register a mistake with the checker that catches it, the first seed and the
+    plan generator.
+    """
 
     def note(broken: Break) -> Break:
         PROOFS.append((broken, checker, seed, draw))
@@ -101,7 +105,9 @@ def says_logged_without_writing(patch: Patch) -> None:
 
 @convicted_of("hollow ack")
 def acks_before_it_logs(patch: Patch) -> None:
-    """Answers leave with the turn, and what they speak of is written at the end of the next."""
+    """Responses leave at the end of a loop iteration, but the WAL is written one
+    iteration later.
+    """
     honest = Buffer.end_turn
     ended: dict[Buffer, int] = {}
 
@@ -116,7 +122,7 @@ def acks_before_it_logs(patch: Patch) -> None:
 
 @convicted_of("hollow ack", seed=2)
 def acks_the_unchanged_as_if_on_disk(patch: Patch) -> None:
-    """A batch that has changed nothing has nothing to wait for."""
+    """A batch that changed nothing is reported as durable, although its records may be unsynced."""
     honest = ReplicaHandler.begin
     began: dict[ReplicaHandler, int] = {}
 
@@ -133,12 +139,12 @@ def acks_the_unchanged_as_if_on_disk(patch: Patch) -> None:
 
 @convicted_of("backwards")
 def stores_a_run_over_what_is_there(patch: Patch) -> None:
-    """A node with a new disk takes writes before others have brought it the older ones."""
+    """A run of records overwrites newer writes that a node with a new disk has already accepted."""
     patch.setattr(ReplicaHandler, "_holds_any", lambda replica, first, last: False)
 
 
 def pops_abandoned_entries_early(patch: Patch) -> None:
-    """What has timed out is out of the queue, so its answer is taken for the next one's."""
+    """A timed-out batch leaves the queue, so its late response is matched with the next batch."""
     honest_sweep, honest_answers = Link.sweep, Link.on_responses
 
     def sweep(self: Link, now: int) -> None:
@@ -225,7 +231,7 @@ def shows_what_has_expired(patch: Patch) -> None:
 
 @convicted_of("reaped early", seed=2)
 def reaps_as_soon_as_its_own_clock_says(patch: Patch) -> None:
-    """That the clocks of others may be behind is not thought of."""
+    """Ignores that the clocks of other nodes may be behind."""
     patch.setattr(PeerClocks, "expired_by", PeerClocks.wall)
 
 
@@ -241,7 +247,7 @@ def forgets_the_time_to_live(patch: Patch) -> None:
 
 @convicted_of("merge")
 def prefers_the_left_side(patch: Patch) -> None:
-    """What the right side has beside the left one's values is taken for seen."""
+    """The merge marks the right side's values as seen, but keeps only the left side's values."""
 
     def union(left: bytes, right: bytes) -> bytes:
         seen = siblings.dot_set_of(left)
@@ -253,7 +259,7 @@ def prefers_the_left_side(patch: Patch) -> None:
 
 
 def waits_for_a_sync_that_never_comes(patch: Patch) -> None:
-    """Also where the put was found, not written, and all that is written is on the disk."""
+    """A put waits for a sync even if it was a duplicate and everything is already on disk."""
 
     def wait(self: DurabilityQueue, waiting: AwaitsDisk) -> bool:
         self._waiting.append((self._buffer.position, waiting))
@@ -263,7 +269,7 @@ def waits_for_a_sync_that_never_comes(patch: Patch) -> None:
 
 
 def reaps_winners_like_any_delete(patch: Patch) -> None:
-    """Their times are not looked at."""
+    """Last-write-wins tombstones are reaped regardless of their timestamps."""
 
     def is_gone(self: RecordStore, key: bytes, record: bytes, expired_by: int) -> bool:
         return all(Value(each).tombstone for each in split_values(record))
@@ -381,7 +387,7 @@ def never_exchanges(patch: Patch) -> None:
 
 @convicted_of("reaped unproven")
 def exchange_deletes(patch: Patch) -> None:
-    """What the other one lacks must have been deleted there."""
+    """Anti-entropy assumes that a record that the peer lacks was deleted there."""
 
     def send(self: MerkleDiff, answer: RecordsResponse) -> Work[None]:
         for key in answer.wanted:
@@ -411,7 +417,7 @@ def believes_its_leaves_after_a_crash(patch: Patch) -> None:
 
 @convicted_of("unhealed")
 def forgets_where_a_record_is(patch: Patch) -> None:
-    """So a scan of its table passes over it."""
+    """Some records are missing from the position index, so a scan of their table skips them."""
     honest = TablePositions.add
 
     def add(self: TablePositions, key: bytes) -> None:
@@ -426,12 +432,12 @@ def never_owes_anything(patch: Patch) -> None:
 
 
 def takes_every_start_for_its_own(patch: Patch) -> None:
-    """It has the store id that the members remember, and has been started more often."""
+    """A rolled-back store accepts any start that its peers remember as one of its own."""
     patch.setattr(Store, "has_started_as", lambda store, nonce: True)
 
 
 def founds_its_cluster_at_every_start(patch: Patch) -> None:
-    """So does a node that has a new disk."""
+    """A node with a new disk also behaves as a founder, and assumes that it lacks no data."""
     always = property(lambda machine: True, lambda machine, value: None)
     patch.setattr(Machine, "founding", always, raising=False)
 
@@ -468,7 +474,7 @@ def refuses_every_get(patch: Patch) -> None:
 
 @convicted_of("unavailable", seed=4)
 def waits_for_every_owner(patch: Patch) -> None:
-    """A quorum is not enough for it, which only shows while some are away for long."""
+    """A put waits for all owners instead of a quorum, which shows only during a long outage."""
     honest = PutCoordinator.replicate
 
     def replicate(self: PutCoordinator) -> None:
@@ -571,23 +577,23 @@ def never_hands_off(patch: Patch) -> None:
 
 @convicted_of("unavailable", seed=5)
 def asks_no_fallback(patch: Patch) -> None:
-    """Neither for a hint, nor to coordinate."""
+    """Fallback nodes are used neither for hints nor as coordinators."""
     honest = ReplicaSet.route
     patch.setattr(ReplicaSet, "accepts_hints", lambda self, fallback, owner: False)
     patch.setattr(ReplicaSet, "route", lambda self, sloppy: honest(self, False))
 
 
 def decides_with_one_vote(patch: Patch) -> None:
-    """Whoever has promised or accepted first is taken for most voters."""
+    """Paxos treats the first promise or acceptance as a majority."""
     patch.setattr(TopologyPaxos, "is_quorum", lambda self, votes: True)
 
 
 def applies_changes_to_any_topology(patch: Patch) -> None:
-    """A change is applied without a look at whether the topology is the one that it changes."""
+    """A topology change is applied without checking that it is based on the current topology."""
     patch.setattr(sync, "apply_change", diff._changed)
 
 
 def moves_without_waiting_for_words(patch: Patch) -> None:
-    """Partitions change hands as if everybody had said that all is copied."""
+    """Partitions change owners without waiting for reports that their data has been transferred."""
     patch.setattr(MoveTransitions, "_has_entered", lambda self, entry, member: True)
     patch.setattr(MoveTransitions, "_is_ready", lambda self, number, entry, member: True)

@@ -1,4 +1,4 @@
-"""Mistakes in the merging of sets, maps and counters; ``tests/simulation/test_crdts.py`` convicts them."""
+"""Deliberate mistakes in sets, maps and counters, which ``test_crdts.py`` must catch."""
 
 from collections.abc import Callable
 from functools import partial
@@ -14,11 +14,11 @@ from kvorum.protocol.replicas.version_writer import VersionWriter
 from kvorum.protocol.requests import put, validation
 from tests.simulation.mistakes.core import Patch
 
-# Of changes to sets and maps (``tests/simulation/crdt_workload.py``).
+# Mistakes in changes to sets and maps.
 
 
 def _changes_by(patch: Patch, spoil: Callable[..., bytes]) -> None:
-    """Have the record that a change makes of this node's own spoilt before it is stored."""
+    """Pass the result of every change through ``corrupt`` before it is stored."""
     honest = version_writer.apply_element_change
 
     def changed(record: bytes, read: bytes, *given: Any) -> tuple[bytes, bytes]:
@@ -29,7 +29,7 @@ def _changes_by(patch: Patch, spoil: Callable[..., bytes]) -> None:
 
 
 def drops_the_other_elements(patch: Patch) -> None:
-    """A change replaces the whole record, as a put does."""
+    """A change replaces the entire record, as a put does."""
 
     def spoil(record: bytes, read: bytes, made: bytes) -> bytes:
         old = merge.values_by_dot(record) if record else {}
@@ -41,7 +41,7 @@ def drops_the_other_elements(patch: Patch) -> None:
 
 
 def claims_to_have_replaced_all_that_it_read(patch: Patch) -> None:
-    """A remove takes adds with it that only other replicas have."""
+    """A change also removes the elements that only other replicas have."""
 
     def spoil(record: bytes, read: bytes, made: bytes) -> bytes:
         seen = merge.dot_set_of(made)
@@ -52,11 +52,11 @@ def claims_to_have_replaced_all_that_it_read(patch: Patch) -> None:
     _changes_by(patch, spoil)
 
 
-# Of counters.
+# Mistakes in counters.
 
 
 def continues_every_slot(patch: Patch) -> None:
-    """A store goes on from slots that it merely finds, though their owners do so, too."""
+    """A store takes over the counter slots of other stores, which keep adding to them too."""
 
     def counted(record: bytes, amount: int, dot: bytes, clock: int) -> bytes:
         found = DotSet()
@@ -72,13 +72,13 @@ def continues_every_slot(patch: Patch) -> None:
 
 
 def repeats_changes_elsewhere(patch: Patch) -> None:
-    """A client in doubt sends a change to the next node, too, which makes it once more."""
+    """A client retries a change of unknown outcome on the next node, which applies it again."""
     patch.setattr(crdt_types, "PutOptions", partial(PutOptions, retry=True))
     patch.setattr(validation, "REPEATABLE", 0)
 
 
 def forgets_the_slots_that_it_deletes(patch: Patch) -> None:
-    """A delete covers the slots that it has read, and their stores go on from the old sums."""
+    """A delete supersedes the slots that it read, but their stores continue from the old sums."""
 
     def cleared(record: bytes, read: bytes, dot: bytes, clock: int) -> bytes:
         seen = DotSet()
@@ -92,7 +92,7 @@ def forgets_the_slots_that_it_deletes(patch: Patch) -> None:
 
 
 def writes_fields_without_reading_them(patch: Patch) -> None:
-    """A write of a field loses to one before it, of which its node had not heard."""
+    """A write to a field loses to an earlier write that its coordinator has not received."""
     honest = version_writer.apply_element_change
     patch.setattr(
         version_writer,
@@ -105,5 +105,5 @@ def writes_fields_without_reading_them(patch: Patch) -> None:
 
 
 def begins_what_nobody_waits_for(patch: Patch) -> None:
-    """A node that has hung makes the changes that it finds, though their clients have given up."""
+    """A node that was paused applies queued changes although their clients have timed out."""
     patch.setattr(put, "is_late", lambda put: False)

@@ -1,4 +1,7 @@
-"""Deliberate mistakes in measuring the replication lag; ``tests/simulation/regions/test_lag.py`` catches each of them."""
+"""Deliberate mistakes in measuring the replication lag.
+
+``tests/simulation/regions/test_lag.py`` shows that the checker catches each of them.
+"""
 
 from typing import Any
 
@@ -22,7 +25,7 @@ def ignores_writes_in_flight(patch: Patch) -> None:
 
 
 def ignores_restarts(patch: Patch) -> None:
-    """A new process has missed no write, so all seems well."""
+    """A restarted node reports no missed writes, and the monitor believes it."""
     honest = Watermark.on_report
 
     def on_report(self: Watermark, member: int, report: Any, progress: Any) -> None:
@@ -67,5 +70,5 @@ def does_not_compare(patch: Patch) -> None:
 
 
 def waits_for_equal_digests(patch: Patch) -> None:
-    """Only a moment without any difference counts as a comparison, and load leaves none."""
+    """A comparison counts only if the replicas are equal at some moment, which load prevents."""
     patch.setattr(MerkleDiff, "synced_partitions", lambda self, partitions, since=0: [])

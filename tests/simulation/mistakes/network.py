@@ -1,4 +1,7 @@
-"""Mistakes that show when networks are cut or engines away; ``tests/simulation/test_checkers.py`` convicts them."""
+"""Deliberate mistakes that show during network partitions or while an engine is unavailable.
+
+``tests/simulation/test_checkers.py`` runs them.
+"""
 
 from kvorum.model.latency_estimator import LatencyEstimator
 from kvorum.protocol.connections.peer_connector import Connector
@@ -16,26 +19,26 @@ def waits_a_second_for_a_silent_node(patch: Patch) -> None:
 
 @convicted_of("refused", 5, draw_cuts)
 def refuses_what_members_that_are_away_could_serve(patch: Patch) -> None:
-    """Their connections are about to be back."""
+    """A get is refused at once, although the unreachable members are about to reconnect."""
     patch.setattr(QuorumRead, "wait_for_unreachable", lambda get, missing: False)
 
 
 @convicted_of("not prompt", 6, draw_cuts)
 def keeps_connections_that_a_cut_has_left(patch: Patch) -> None:
-    """The kernel repeats what they have lost, some time."""
+    """A stalled connection is kept, so requests wait for the kernel's slow retransmission."""
     patch.setattr(Link, "is_stalled", lambda link, now: False)
 
 
 @convicted_of("exception", draw=draw_cuts)
 def looks_again_before_it_replaces_a_connection(patch: Patch) -> None:
-    """The one that a cut has left may have gone on in between, and then there are two."""
+    """The stalled connection may recover before the second check, which leaves two connections."""
     honest = Connector.drop
     patch.setattr(Connector, "drop", lambda connector, held_up=False: honest(connector, True))
 
 
 @convicted_of("backwards")
 def asks_later_why_a_record_cannot_be_read(patch: Patch) -> None:
-    """The engine is back by then, so the record counts as damaged, and is written over."""
+    """The engine has recovered by then, so the record is treated as damaged and overwritten."""
     honest = Buffer._read_engine
 
     def read(self: Buffer, key: bytes) -> bytes | None:

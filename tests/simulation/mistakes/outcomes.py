@@ -15,7 +15,7 @@ from tests.support.plans import draw_atomic, draw_busy_home
 
 @convicted_of("refused visible", draw=draw_busy_home)
 def former_leader_refuses_a_write_in_its_log(patch: Patch) -> None:
-    """Only a leader that has lost its partition makes the mistake, as when the primary moves."""
+    """Affects only a leader that has lost its partition, as when the primary region moves."""
     honest = requests.AtomicRequests._fail
 
     def fail(

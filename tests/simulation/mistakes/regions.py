@@ -1,4 +1,7 @@
-"""Mistakes about regions, one or more for each rule; ``tests/simulation/regions/test_histories.py`` convicts them."""
+"""Deliberate mistakes in multi-region replication, at least one for each rule.
+
+The tests in ``tests/simulation/regions`` show that each mistake is caught.
+"""
 
 from collections.abc import Collection
 from typing import Any
@@ -40,7 +43,7 @@ def counts_owners_of_all_regions(patch: Patch) -> None:
 
 
 def takes_a_complete_copy_for_all(patch: Patch) -> None:
-    """A next owner that has met one complete copy asks nobody else."""
+    """A future owner that has synced with one complete replica skips all other replicas."""
     honest = Partitions.on_synced
 
     def met(self: Partitions, partition: Partition, member: int, is_whole: bool = False) -> None:
@@ -62,7 +65,7 @@ def sends_writes_to_all_far_owners(patch: Patch) -> None:
 
 
 def awaits_the_owners_of_all_regions(patch: Patch) -> None:
-    """After an unclean stop, and before it takes over a partition."""
+    """A node waits for remote owners after an unclean stop and before it takes over a partition."""
     honest = Partitions._record_holders
 
     def copies(self: Partitions, number: int) -> tuple[int, ...]:
@@ -79,7 +82,7 @@ def awaits_the_owners_of_all_regions(patch: Patch) -> None:
 
 
 def believes_new_disks(patch: Patch) -> None:
-    """Whatever all near owners agree on is taken for all that there is."""
+    """New disks count as complete once the local owners agree, even if all of them are empty."""
 
     def await_new(self: Partitions, partition: Partition, members: tuple[int, ...]) -> None:
         self.await_members(partition, members)
@@ -88,12 +91,12 @@ def believes_new_disks(patch: Patch) -> None:
 
 
 def believes_fallbacks(patch: Patch) -> None:
-    """They count where no owner answers, though their disks are as new."""
+    """Fallback nodes count for a read when no owner responds, although their disks are new too."""
     patch.setattr(QuorumRead, "_has_complete_owner", True)
 
 
 def begins_at_the_first_generation(patch: Patch) -> None:
-    """Silence of another region is taken for an answer."""
+    """A node settles on a reap generation without a response from the other region."""
     patch.setattr(ReapGenerations, "_has_enough_reports", lambda self, partition, heard: True)
 
 
@@ -157,7 +160,7 @@ def compares_its_clock_with_far_ones(patch: Patch) -> None:
 
 
 def waits_for_the_next_home_until_it_is_dead(patch: Patch) -> None:
-    """While another region becomes home, no write is answered without it."""
+    """While the primary region moves, writes keep waiting for the unreachable new primary."""
     honest = primary_region_change.next_step
     patch.setattr(next_topology, "next_step", lambda *known: honest(*known[:4]))
 
@@ -171,7 +174,7 @@ def talks_to_whom_it_gave_up(patch: Patch) -> None:
 
 
 def follows_the_higher_epoch(patch: Patch) -> None:
-    """Of two sides that gave up each other, the one that is ahead wins."""
+    """When two regions have declared each other lost, the one with the higher epoch wins."""
 
     def is_newer(topology: Topology, other: Topology) -> bool:
         return topology.epoch > other.epoch
@@ -182,7 +185,7 @@ def follows_the_higher_epoch(patch: Patch) -> None:
 
 
 def waits_for_a_region_that_is_gone(patch: Patch) -> None:
-    """New copies wait for a complete one, though nobody is left who could have it."""
+    """New replicas wait for a complete replica, although no remaining region can have one."""
     honest = Partitions._stop_waiting_for
 
     def met(self: Partitions, partition: Partition, member: int) -> None:

@@ -1,7 +1,7 @@
-"""Histories of values that expire while their region is cut off from another one.
+"""Scenarios in which values expire during a network partition between two regions.
 
-The members are those of ``test_histories.py``. Here data is dropped as soon as a value has expired by
-every near clock, and not an hour later.
+The cluster is the same as in ``test_histories.py``. In these tests, the data of a value is dropped
+as soon as it has expired by every clock in the region, without the usual grace period of an hour.
 """
 
 from collections.abc import Callable
@@ -35,7 +35,7 @@ def _soon(monkeypatch: Patch) -> None:
 
 
 def dates_what_it_drops_anew(patch: Patch) -> None:
-    """As an ordinary delete would."""
+    """Dropping expired data gives the record a new timestamp, as an ordinary delete would."""
     honest = RecordStore.without_data
 
     def without_data(self: RecordStore, key: bytes, copy: bytes) -> bytes:
@@ -63,7 +63,7 @@ def drops_all_that_expires(patch: Patch) -> None:
 
 
 def held(stage: Stage, name: str) -> dict[str, int]:
-    """Node -> the bytes that it holds of a key's values; nodes that hold none are left out."""
+    """Return the bytes of value data that each node stores for a key, if it has the record."""
     found: dict[str, int] = {}
     for process in stage.world.running:
         copy = process.store.get(stage._engine_key(name))
@@ -74,7 +74,7 @@ def held(stage: Stage, name: str) -> dict[str, int]:
 
 
 def touched_elsewhere(stage: Stage) -> None:
-    """A value expires here, where its data goes, and gets more time in the other region."""
+    """A value expires and loses its data in one region, while the other region renews it."""
     stage.play(SIX, "table short lww ttl=10", "put a short:k=0 as last", "pass 1s", *CUT, "pass 6s")
     for number, seconds in enumerate((8, 4, 6), start=1):
         stage.play(f"put b short:k={number} with last as last", f"pass {seconds}s")
@@ -86,7 +86,7 @@ def touched_elsewhere(stage: Stage) -> None:
 
 
 def expired_everywhere(stage: Stage) -> None:
-    """Both regions drop the data, and nothing crosses before the records are reaped."""
+    """Both regions drop the data during the network partition, and reap the record afterwards."""
     stage.play(SIX, "table short ttl=5", f"put a short:k={LONG}", "pass 1s", *CUT, "pass 30s")
     assert held(stage, "short:k") == dict.fromkeys("abcdef", 0), "data is kept"
     stage.play("heal", "pass 30s")

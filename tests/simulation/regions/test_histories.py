@@ -1,7 +1,8 @@
-"""Histories of two regions, in which one rule alone saves a write, a delete, a get or a region.
+"""Scenarios with two regions, each of which depends on one rule of the protocol.
 
-Members a, c and e are in eu, which is home; b, d and f are in us. Each history is told twice, with
-the code as it is and with the rule broken, as in ``tests/simulation/test_histories.py``.
+Members a, c and e are in eu, the primary region; b, d and f are in us. As in
+``tests/simulation/test_histories.py``, each scenario runs with the real code, and again with a
+deliberate mistake that breaks its rule.
 """
 
 from collections.abc import Callable
@@ -46,12 +47,13 @@ from tests.support.scripts import Stage, ends_as
 from tests.support.seeds import assert_convicted
 
 SIX = "cluster a b c d e f n=3 r=2 w=2 regions=eu,us"
-CUT = ("cut a b d f", "cut c b d f", "cut e b d f")  # the sea
+# The commands that partition the network between the two regions.
+CUT = ("cut a b d f", "cut c b d f", "cut e b d f")
 US = ("b", "d", "f")
 
 
 def far_apart(stage: Stage) -> None:
-    """Let everything take a third of a second from one region to the other and back."""
+    """Set the round-trip time between the regions to 300 ms."""
     world = stage.world
     for one, other in permutations(world.all_machines.values(), 2):
         if one.region != other.region:
@@ -59,7 +61,7 @@ def far_apart(stage: Stage) -> None:
 
 
 def new_disks(stage: Stage, *nodes: str) -> None:
-    """Replace the disks of these, which are all of a region, and start them again."""
+    """Wipe and restart the given nodes, which must be all the nodes of one region."""
     stage.play(*[f"wipe {node}" for node in nodes])
     world = stage.world
     world.wiped_regions.begin(world.all_machines[stage._member(nodes[0])].region)
@@ -70,12 +72,12 @@ def new_disks(stage: Stage, *nodes: str) -> None:
 
 
 def only_far_nodes_answer(stage: Stage) -> None:
-    """Node a reaches nobody in its region, and takes a write."""
+    """Node a coordinates a write while it can reach no other node of its region."""
     stage.play(SIX, "cut a c e", "put a k=1", "pass 60ms", "heal")
 
 
 def many_writes_cross(stage: Stage) -> None:
-    """Each goes to one far owner, and comparing the regions costs no further crossings."""
+    """Each write is sent to one remote owner, and anti-entropy does not send it again."""
     stage.play(SIX)
     far = {
         link
@@ -98,12 +100,12 @@ def many_writes_cross(stage: Stage) -> None:
 
 
 def written_in_a_cut(stage: Stage) -> None:
-    """Both regions write, and nobody reads afterwards."""
+    """Both regions write, and no read repairs the keys afterwards."""
     stage.play(SIX, *CUT, "pass 5s", "put a k=1", "put b k=2", "pass 5s", "heal", "pass 1s")
 
 
 def an_hour_apart(stage: Stage) -> None:
-    """All clocks of us are an hour ahead. Each node sees two that agree, and three that do not."""
+    """The clocks of us are an hour ahead, so each node agrees with two peers and not with three."""
     stage.play(SIX, "table latest lww", *[f"skew {node} 60m" for node in US], "pass 9s")
     for node in "ab":
         stage.play(f"put {node} latest:{node}=1", "pass 60ms")
@@ -112,18 +114,18 @@ def an_hour_apart(stage: Stage) -> None:
     stage.play(*[f"skew {node} 0s" for node in US])
 
 
-# Copies.
+# Replicas.
 
 
 def restarted_in_a_cut(stage: Stage) -> None:
-    """A killed node counts again as soon as it has met the others of its region."""
+    """A killed node has caught up as soon as it has synced with the nodes of its own region."""
     stage.play(SIX, "put a k=1", "pass 60ms", *CUT, "kill a", "start a", "pass 9s")
     assert not stage.world.process(1).node.catch_up.count, "it waits for the other region"
     stage.play("heal")
 
 
 def moved_in_a_cut(stage: Stage) -> None:
-    """A partition moves within eu, though us does not answer."""
+    """A partition moves within eu while us is unreachable."""
     mover = Mover(stage, "a b c d e f g n=2 r=2 w=1 regions=eu,us", owners=(1, 3), fallbacks=())
     stage.play("put a k=1", "pass 60ms", *CUT, "cut g b d f")
     mover.decide(next_owners=(5, 7))
@@ -133,7 +135,7 @@ def moved_in_a_cut(stage: Stage) -> None:
 
 
 def one_owner_has_missed_it(stage: Stage) -> None:
-    """A next owner has met one of two owners, which has missed a write."""
+    """A future owner has synced with only one of two owners, and that owner missed a write."""
     mover = Mover(stage, "a b c d e f n=2 r=2 w=1 regions=eu,us", owners=(1, 3), fallbacks=())
     stage.play("pass 9s", *CUT, "cut c a e", "put c k=1", "pass 60ms")
     mover.decide(next_owners=(5,))
@@ -145,7 +147,7 @@ def one_owner_has_missed_it(stage: Stage) -> None:
 
 
 def nothing_agrees_with_nothing(stage: Stage) -> None:
-    """All disks of us are new, and its nodes have compared their copies with each other first."""
+    """All disks of us are new, and its empty replicas sync with each other before eu responds."""
     stage.play(SIX, "put a k=1", "pass 1s")
     far_apart(stage)
     new_disks(stage, *US)
@@ -154,7 +156,7 @@ def nothing_agrees_with_nothing(stage: Stage) -> None:
 
 
 def only_a_new_fallback_answers(stage: Stage) -> None:
-    """Both disks of us are new, and the only owner there is away. Home knows of the write."""
+    """Both disks of us are new and its only owner is down. The primary region has the write."""
     stage.play("cluster a b c d n=1 r=1 w=1 regions=eu,us")
     ring = stage.world.ring_of_member(2)
     key = next(
@@ -170,7 +172,7 @@ def only_a_new_fallback_answers(stage: Stage) -> None:
 
 
 def new_disks_in_a_cut(stage: Stage) -> None:
-    """The same, after a delete was reaped; us must not take writes under the first generation."""
+    """us gets new disks after a reap, and must not accept writes in the initial reap generation."""
     stage.play(SIX, "put a k=1 as first", "pass 1s", "delete a k with first", "pass 20s", *CUT)
     new_disks(stage, *US)
     stage.play("pass 20s", "put b k=2", "pass 1s", "heal")
@@ -180,7 +182,7 @@ def new_disks_in_a_cut(stage: Stage) -> None:
 
 
 def deleted_in_a_cut(stage: Stage) -> None:
-    """The other region still has the value."""
+    """A key is deleted in one region while the unreachable region still has its value."""
     stage.play(SIX, "put a k=1 as first", "pass 1s", *CUT)
     stage.play("delete a k with first", "pass 20s", "heal")
 
@@ -189,7 +191,7 @@ def deleted_in_a_cut(stage: Stage) -> None:
 
 
 def replaced_in_a_cut(stage: Stage) -> None:
-    """Home may replace the dead, and us is only out of reach."""
+    """Automatic replacement of dead nodes is on, and us is unreachable but alive."""
     stage.play(SIX)
     plannings = [each.node.feature(Rebalancing).controller for each in stage.world.running]
     for planning in plannings:
@@ -200,7 +202,7 @@ def replaced_in_a_cut(stage: Stage) -> None:
 
 
 def decided_in_a_cut(stage: Stage) -> None:
-    """Home decides, though one of its voters is down, too."""
+    """The primary region can change the topology alone, even with one of its voters down."""
     stage.play(SIX, "propose a", "pass 3s", *CUT, "stop c")
     epoch = stage.world.ring.epoch
     stage.play("propose a", "pass 9s")
@@ -209,7 +211,7 @@ def decided_in_a_cut(stage: Stage) -> None:
 
 
 def cut_off_while_it_becomes_home(stage: Stage) -> None:
-    """In the last step of the change atomic writes need a majority of us, too."""
+    """The network splits in the last step of a primary move, when Raft needs both regions."""
     stage.play(f"{SIX} atomic=seats", "propose a", "pass 2s", "put a seats:k=1", "pass 1s")
     world = stage.world
     move_home(world, PlannedFault(0, "move_home", node=2), Random(1))
@@ -240,7 +242,7 @@ def both_given_up(stage: Stage) -> None:
 
 
 def given_up_while_half_filled(stage: Stage) -> None:
-    """All disks of us are new, and home burns down before they are filled."""
+    """All disks of us are new, and the primary region is destroyed before they are filled."""
     stage.play(SIX, "put a k=1", "pass 1s", *CUT)
     new_disks(stage, *US)
     for node in "ace":
@@ -251,14 +253,14 @@ def given_up_while_half_filled(stage: Stage) -> None:
 
 
 def given_up_with_a_table(stage: Stage) -> None:
-    """Only home has heard of a table when us gives it up."""
+    """Only the primary region knows about a table when us declares that region lost."""
     stage.play(SIX, *CUT, "pass 5s", "table latest lww", "put a latest:k=1", "pass 1s")
     declare_lost(stage.world, "us", ["eu"])
     stage.play("pass 5s", "heal", "pass 5s")
 
 
 def asked_where_nobody_is(stage: Stage) -> None:
-    """Whoever lets a node in knows only the addresses of a region that burns down."""
+    """A joining node knows only the addresses of a region that has been destroyed."""
     stage.play(SIX)
     for node in "ace":
         stage.play(f"wipe {node}")
@@ -272,7 +274,7 @@ def asked_where_nobody_is(stage: Stage) -> None:
 
 
 def lost_while_the_other_one_leaves(stage: Stage) -> None:
-    """Us is about to leave, and home burns down, which should take everything."""
+    """us is being removed when eu, which was to keep all the data, is destroyed."""
     stage.play(SIX, "put a k=1", "put b l=1", "pass 1s")
     world = stage.world
     leave_region(world, PlannedFault(0, "leave_region", node=2), Random(1))
@@ -289,7 +291,7 @@ def lost_while_the_other_one_leaves(stage: Stage) -> None:
 
 
 def left_before_its_region_was_lost(stage: Stage) -> None:
-    """A node has given what it had to others of home, which burns down behind a cut."""
+    """A node hands its data to other nodes of eu, which is destroyed before us receives it."""
     stage.play("cluster a b c d e f g n=2 r=2 w=2 regions=eu,us", "pass 2s", *CUT, "cut g b d f")
     stage.play(*[f"put a k{number}=1" for number in range(8)], "pass 1s")
     world = stage.world
@@ -329,14 +331,16 @@ HISTORIES: list[tuple[Callable[[Stage], None], Break, str]] = [
     (given_up_while_half_filled, waits_for_a_region_that_is_gone, "unhealed"),
 ]
 
+# These scenarios have no deliberate mistake. They guard against false alarms and other bugs in the
+# simulator.
 JUDGED = (
     left_before_its_region_was_lost,
     lost_while_the_other_one_leaves,
     given_up_with_a_table,
     asked_where_nobody_is,
-)  # Here the simulator alone could err.
+)
 
-# In these the test alone decides the topology.
+# In these scenarios the test decides the topology, and the planner is disabled.
 MOVED = (moved_in_a_cut, one_owner_has_missed_it)
 
 
@@ -370,7 +374,7 @@ def test_a_region_that_gets_an_old_disk_back_may_answer_with_what_that_has() -> 
 
 
 def test_a_region_with_new_disks_begins_with_the_topology_of_today() -> None:
-    """With the first one its voters would decide on the same epochs anew."""
+    """With the initial topology, its voters would decide the same epochs a second time."""
     stage = Stage()
     stage.play(SIX, *CUT, "propose a", "pass 1s")
     world = stage.world
@@ -387,7 +391,7 @@ def test_checker_catches_a_range_that_ignores_other_regions(monkeypatch: Patch) 
 
 
 def draw_spare_nodes(seed: int) -> Plan:
-    """Draw a short plan without faults, whose regions have more nodes than a key has owners."""
+    """Generate a short plan without faults whose regions have more nodes than a key has owners."""
     plan = draw_regions(seed)
     plan.members, plan.n, plan.regions, plan.founds_region = 8, 2, REGIONS, False
     plan.tables = (TablePlan("default", 1, 1, Durability.ONE),)

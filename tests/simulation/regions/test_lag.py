@@ -65,7 +65,7 @@ def steady_load(stage: Stage) -> Callable[[], None]:
 
 
 def write_is_never_sent(stage: Stage) -> None:
-    """Node c reaches no remote owner, while the monitor a reaches everybody."""
+    """Node c cannot reach any remote owner, while node a, the lag monitor, reaches every node."""
     begin(stage, SIX)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(AntiEntropy, "_begin_diff", lambda self, session: None)
@@ -90,7 +90,7 @@ def node_restarts(stage: Stage) -> None:
 
 
 def remote_node_loses_power(stage: Stage) -> None:
-    """Node b has answered for some writes, but its slow disk does not have them."""
+    """Node b has acknowledged some writes, but its slow disk does not have them yet."""
     begin(stage, TWO)
     stage.world.machines[2].slowness = 1000
     stage.play(*[f"put a k{number}=1" for number in range(8)], "pass 1s", "cut a b", "power b")

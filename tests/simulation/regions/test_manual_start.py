@@ -25,7 +25,7 @@ def test_refusal_is_reported_if_the_request_began_after_initialization(monkeypat
     judge_error = InvariantChecker.check_error
 
     def judge_as_begun_later(checks, what, error, key, started_at):
-        # Judge the same refusal once all owners have initialized, as that of a new request.
+        # Check the same refusal after all owners have initialized, as if its request began then.
         schedule = checks._world.schedule
         schedule.after(300_000, lambda: judge_error(checks, what, error, key, schedule.now))
 

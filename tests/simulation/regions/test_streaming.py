@@ -24,9 +24,10 @@ def write_all(stage: Stage, value: str) -> None:
 
 
 def keys_not_streamed(stage: Stage) -> list[str]:
-    """Write all keys, and return those whose new value an owner lacks outside the primary.
+    """Write all keys, and return those whose new value is missing on an owner in a remote region.
 
-    Raft followers in the primary region apply an entry later, when they learn of its commit.
+    The primary region is not checked, because its Raft followers apply an entry only when they
+    learn that it is committed.
     """
     write_all(stage, "streamed")
     world = stage.world
