@@ -21,14 +21,14 @@ from kvorum.simulator.checks.linearizable import (
     HistoryOperation,
     linearizability_error,
 )
-from tests.drill.test_networks import cut_off, kill, mend, pause
+from tests.drill.test_networks import isolate, kill, pause, remove_faults
 from tests.support.network.cluster import CLIENT, NetworkCluster, network_cluster
 from tests.support.requirements import requires
 from tests.support.waiting import FairClock, wait_until
 
 pytestmark = requires("root", "namespaces", "packet-filter", "go")
 
-JUDGE = Path(__file__).parent.parent / "support" / "porcupine"
+PORCUPINE_SOURCE = Path(__file__).parent.parent / "support" / "porcupine"
 CLIENTS = 16
 FAULT_SECONDS = 5.0
 CALM_SECONDS = 3.0
@@ -36,13 +36,13 @@ CALM_SECONDS = 3.0
 FAULTS: list[tuple[Callable[[NetworkCluster, str], None], float]] = [
     (kill, 1.0),
     (pause, 3.0),
-    (cut_off, 3.0),
+    (isolate, 3.0),
 ]
 
 Line = dict[str, Any]
 
 
-class Told:
+class OperationLog:
     """The operations that the competing clients have logged so far, one JSON object per line."""
 
     def __init__(self, file: Path) -> None:
@@ -56,16 +56,16 @@ class Told:
         return [line for line in self.lines() if line["kind"] == "add"]
 
 
-def harm_each_leader(cluster: NetworkCluster, told: Told) -> list[tuple[str, float, float]]:
+def fail_each_leader(cluster: NetworkCluster, log: OperationLog) -> list[tuple[str, float, float]]:
     """Inject each fault into the current leader. Return each fault's name, start and end."""
     times: list[tuple[str, float, float]] = []
     for fault, _ in FAULTS:
-        leader = list(cluster.processes)[told.added()[-1]["leader"] - 1]
+        leader = list(cluster.processes)[log.added()[-1]["leader"] - 1]
         began = time.monotonic()
         fault(cluster, leader)
         time.sleep(FAULT_SECONDS)
         times.append((fault.__name__, began, time.monotonic()))
-        mend(cluster)
+        remove_faults(cluster)
         cluster.wait_until_whole()
         time.sleep(CALM_SECONDS)
     return times
@@ -80,49 +80,53 @@ def longest_gap(lines: list[Line], start: float, end: float, clock: FairClock) -
     return max(later - earlier for earlier, later in pairwise(moments))
 
 
-def own_verdicts(lines: list[Line]) -> list[str]:
+def simulator_checker_errors(lines: list[Line]) -> list[str]:
     """Return the errors that the simulator's linearizability checker reports, one per key."""
-    found: list[str] = []
+    errors: list[str] = []
     changes: dict[str, dict[int, Held]] = {}
     for line in lines:
         if line["kind"] == "change":
-            held = (name_of(line["row"]), line["given"].encode()) if line["given"] else None
+            held = (put_id_of(line["row"]), line["given"].encode()) if line["given"] else None
             changes.setdefault(line["key"], {})[line["row"]] = held
     for key, rows in changes.items():
-        writes = [(name_of(row), held) for row, held in sorted(rows.items())]
+        writes = [(put_id_of(row), held) for row, held in sorted(rows.items())]
         # Deletes are left out, because their responses do not include the log index.
-        told = [line for line in lines if line["key"] == key and line.get("ended")]
-        known = [operation_of(line, rows) for line in told if line["kind"] != "delete"]
+        completed = [line for line in lines if line["key"] == key and line.get("ended")]
+        known = [operation_of(line, rows) for line in completed if line["kind"] != "delete"]
         if text := linearizability_error(writes, known):
-            found.append(f"{key}: {text}")
-    return found
+            errors.append(f"{key}: {text}")
+    return errors
 
 
-def name_of(row: int) -> bytes:
+def put_id_of(row: int) -> bytes:
     """Return a substitute for the id of the put that wrote the Raft entry at this index."""
     return row.to_bytes(8, "big")
 
 
 def operation_of(line: Line, rows: dict[int, Held]) -> HistoryOperation:
     kind = {"get": READ, "add": ADD}.get(line["kind"], PUT)
-    one = HistoryOperation(kind, line["began"], b"" if line["refused"] else name_of(line["row"]))
-    one.ended = line["ended"]
-    one.value = line["given"].encode()
-    one.number = 1
-    one.refused = line["refused"]
-    one.seen = rows.get(line["row"])
+    operation = HistoryOperation(
+        kind, line["began"], b"" if line["refused"] else put_id_of(line["row"])
+    )
+    operation.ended = line["ended"]
+    operation.value = line["given"].encode()
+    operation.number = 1
+    operation.refused = line["refused"]
+    operation.seen = rows.get(line["row"])
     if line["kind"] in ("create", "swap"):
         known = line["known"].encode()
-        one.condition = (next((held for held in rows.values() if held and held[1] == known), None),)
-    return one
+        operation.condition = (
+            next((held for held in rows.values() if held and held[1] == known), None),
+        )
+    return operation
 
 
-def test_rivals_have_one_history_whatever_befalls_their_leader(tmp_path: Path) -> None:
-    judge = tmp_path / "judge"
-    subprocess.run(["go", "build", "-o", judge, "."], cwd=JUDGE, check=True)
+def test_atomic_table_stays_linearizable_while_leaders_fail(tmp_path: Path) -> None:
+    porcupine = tmp_path / "judge"
+    subprocess.run(["go", "build", "-o", porcupine, "."], cwd=PORCUPINE_SOURCE, check=True)
     file = tmp_path / "told"
-    with network_cluster() as cluster, file.open("w") as telling, FairClock() as clock:
-        rivals = subprocess.Popen(
+    with network_cluster() as cluster, file.open("w") as output, FairClock() as clock:
+        clients = subprocess.Popen(
             [
                 *cluster.hosts.enter(CLIENT),
                 sys.executable,
@@ -132,26 +136,24 @@ def test_rivals_have_one_history_whatever_befalls_their_leader(tmp_path: Path) -
                 str(CLIENTS),
             ],
             stdin=subprocess.PIPE,
-            stdout=telling,
+            stdout=output,
         )
-        told = Told(file)
+        log = OperationLog(file)
         try:
-            wait_until(lambda: len(told.added()) > CLIENTS, "nobody adds")
-            times = harm_each_leader(cluster, told)
+            wait_until(lambda: len(log.added()) > CLIENTS, "nobody adds")
+            times = fail_each_leader(cluster, log)
         finally:
-            rivals.communicate()
-        assert rivals.returncode == 0
-        lines = told.lines()
-        gaps = {
-            name: longest_gap(told.added(), began, ended, clock) for name, began, ended in times
-        }
+            clients.communicate()
+        assert clients.returncode == 0
+        lines = log.lines()
+        gaps = {name: longest_gap(log.added(), began, ended, clock) for name, began, ended in times}
     history = "\n".join(
         json.dumps(line) for line in lines if line["kind"] not in ("change", "failed")
     )
-    judged = subprocess.run([judge], input=history, capture_output=True, text=True, check=True)
-    assert judged.stdout == ""
-    assert own_verdicts(lines) == []
-    added = told.added()
+    result = subprocess.run([porcupine], input=history, capture_output=True, text=True, check=True)
+    assert result.stdout == ""
+    assert simulator_checker_errors(lines) == []
+    added = log.added()
     unknown = sum(not line["ended"] for line in added)
     total = max(int(line["seen"] or 0) for line in added)
     sure = len(added) - unknown

@@ -63,9 +63,9 @@ SHAPES: dict[str, Callable[[list[str]], set[Path]]] = {
 def entitled(names: list[str], cut: set[Path]) -> list[str]:
     """Return the hosts whose clients can reach a node that can reach another node."""
     reached = {
-        name: [each for each in names if not {(name, each), (each, name)} & cut] for name in names
+        name: [peer for peer in names if not {(name, peer), (peer, name)} & cut] for name in names
     }
-    return [name for name in names if any(len(reached[each]) > 1 for each in reached[name])]
+    return [name for name in names if any(len(reached[peer]) > 1 for peer in reached[name])]
 
 
 def longest_gap(
@@ -87,7 +87,8 @@ def longest_gap(
         probes[name].look()
         gaps.append(probes[name].longest_gap(start, end))
     ended = [
-        sorted(each.ended for each in probes[name].requests if not each.error) for name in served
+        sorted(request.ended for request in probes[name].requests if not request.error)
+        for name in served
     ]
     return max(gaps), max(
         later - earlier
@@ -97,7 +98,7 @@ def longest_gap(
 
 
 @pytest.mark.timeout(600)
-def test_entitled_clients_are_served_in_every_cut() -> None:
+def test_clients_that_reach_two_nodes_are_served_in_every_network_partition() -> None:
     random = Random(os.urandom(8))
     shapes = random.sample(list(SHAPES), len(SHAPES))
     gaps: list[float] = []

@@ -45,7 +45,7 @@ def all_at_once(names: list[str], random: Random) -> Iterator[Step]:
     yield HEALED_SECONDS, set()
 
 
-def a_second_cut(names: list[str], random: Random) -> Iterator[Step]:
+def partitioned_twice(names: list[str], random: Random) -> Iterator[Step]:
     """Partition the network again two seconds after it healed, while backoffs may still be long."""
     yield from all_at_once(names, random)
     yield from all_at_once(names, random)
@@ -59,7 +59,7 @@ def one_by_one(names: list[str], random: Random) -> Iterator[Step]:
         yield STEP_SECONDS, between(pairs)
 
 
-def going_and_coming(names: list[str], random: Random) -> Iterator[Step]:
+def flapping_links(names: list[str], random: Random) -> Iterator[Step]:
     """Block or restore one link in each step, while most links stay blocked."""
     away = list(combinations(names, 2))
     yield CUT_SECONDS, between(away)
@@ -74,9 +74,9 @@ def going_and_coming(names: list[str], random: Random) -> Iterator[Step]:
 
 SHAPES = {
     "all at once": all_at_once,
-    "a second cut": a_second_cut,
+    "a second cut": partitioned_twice,
     "one by one": one_by_one,
-    "going and coming": going_and_coming,
+    "going and coming": flapping_links,
 }
 
 
@@ -88,7 +88,7 @@ def run(cluster: NetworkCluster, steps: Iterator[Step]) -> dict[str, list[tuple[
     cut: set[Path] = set()
     for seconds, wanted in steps:
         served = entitled(names, wanted)
-        for name in [each for each in since if each not in served]:
+        for name in [host for host in since if host not in served]:
             periods[name].append((since.pop(name), time.time()))
         cluster.hosts.mend_paths(cut - wanted)
         cluster.hosts.cut_paths(wanted - cut)
@@ -101,7 +101,7 @@ def run(cluster: NetworkCluster, steps: Iterator[Step]) -> dict[str, list[tuple[
     return periods
 
 
-def judge(probes: Probes, periods: list[tuple[float, float]]) -> tuple[list[Request], float]:
+def evaluate(probes: Probes, periods: list[tuple[float, float]]) -> tuple[list[Request], float]:
     """Return the operations that should have succeeded, and the longest time without a success."""
     probes.look()
     able: list[Request] = []
@@ -113,7 +113,7 @@ def judge(probes: Probes, periods: list[tuple[float, float]]) -> tuple[list[Requ
 
 
 @pytest.mark.timeout(900)
-def test_whoever_can_be_served_again_is() -> None:
+def test_clients_are_served_again_as_soon_as_links_are_restored() -> None:
     random = Random(os.urandom(8))
     able: list[Request] = []
     gaps: list[float] = []
@@ -123,17 +123,17 @@ def test_whoever_can_be_served_again_is() -> None:
         for _ in range(ROUNDS):
             for shape, steps in SHAPES.items():
                 periods = run(cluster, steps(names, random))
-                judged = [judge(probes[name], periods[name]) for name in names]
-                some = [each for operations, _ in judged for each in operations]
-                errors = [each.error for each in some if each.error]
-                able += some
-                gaps.append(max(gap for _, gap in judged))
+                results = [evaluate(probes[name], periods[name]) for name in names]
+                requests = [request for operations, _ in results for request in operations]
+                errors = [request.error for request in requests if request.error]
+                able += requests
+                gaps.append(max(gap for _, gap in results))
                 why = f" ({errors[0]})" if errors else ""
                 sys.stdout.write(
-                    f"{shape}: {len(errors)} of {len(some)} operations failed{why}; {gaps[-1]:.2f} "
+                    f"{shape}: {len(errors)} of {len(requests)} operations failed{why}; {gaps[-1]:.2f} "
                     "s without a success\n"
                 )
                 time.sleep(HEALED_SECONDS)
-    good = sum(not each.error for each in able)
+    good = sum(not request.error for request in able)
     assert good >= 0.99 * len(able)
     assert max(gaps) < LONGEST_GAP

@@ -36,7 +36,7 @@ CLIENTS = 8  # Clients on each side of the network partition.
 CALM_SECONDS = 1.0
 HEAL_SECONDS = 10.0
 # Keep waiting beyond the limit, so that a failure reports how long convergence took.
-PATIENCE_SECONDS = 60.0
+CONVERGENCE_TIMEOUT_SECONDS = 60.0
 
 SIDES = (["a", "b", CLIENT], ["c", "d", "e", OTHER_CLIENT])
 HALVES = (["a", "b", "c", CLIENT], ["d", "e", "f", OTHER_CLIENT])
@@ -45,7 +45,7 @@ Fault = Callable[[NetworkCluster, str], None]
 
 
 def others(cluster: NetworkCluster, name: str) -> list[str]:
-    return [each for each in cluster.processes if each != name]
+    return [node for node in cluster.processes if node != name]
 
 
 def kill(cluster: NetworkCluster, name: str) -> None:
@@ -56,17 +56,17 @@ def pause(cluster: NetworkCluster, name: str) -> None:
     cluster.processes[name].pause()
 
 
-def cut_off(cluster: NetworkCluster, name: str) -> None:
+def isolate(cluster: NetworkCluster, name: str) -> None:
     cluster.hosts.isolate(name, *others(cluster, name))
 
 
-def deafen(cluster: NetworkCluster, name: str) -> None:
+def drop_incoming(cluster: NetworkCluster, name: str) -> None:
     """Drop the packets that other nodes send to this node. Its own packets still arrive."""
     for other in others(cluster, name):
         cluster.hosts.cut_one_way(other, name)
 
 
-def silence(cluster: NetworkCluster, name: str) -> None:
+def drop_outgoing(cluster: NetworkCluster, name: str) -> None:
     """Drop the packets that this node sends to other nodes. Their packets still arrive."""
     for other in others(cluster, name):
         cluster.hosts.cut_one_way(name, other)
@@ -80,18 +80,18 @@ def slow_down(cluster: NetworkCluster, name: str) -> None:
     cluster.hosts.delay(name, 0.03)
 
 
-def cut_in_two(cluster: NetworkCluster, _: str) -> None:
+def split_in_two(cluster: NetworkCluster, _: str) -> None:
     """Split the cluster so that each side has clients but lacks an owner quorum for many keys."""
     cluster.hosts.cut_apart(*SIDES)
 
 
 FAULTS: list[tuple[Fault, str]] = [
-    (kill, "c"), (pause, "a"), (cut_off, "b"), (deafen, "c"), (silence, "a"),
+    (kill, "c"), (pause, "a"), (isolate, "b"), (drop_incoming, "c"), (drop_outgoing, "a"),
     (lose_packets, "b"), (slow_down, "c"),
 ]  # fmt: skip
 
 
-def mend(cluster: NetworkCluster) -> None:
+def remove_faults(cluster: NetworkCluster) -> None:
     cluster.hosts.heal()
     for node in cluster.processes.values():
         node.resume()
@@ -112,26 +112,26 @@ class Phase(NamedTuple):
         """The end of the period in which requests are checked, at least a while after the fault."""
         return max(self.alike, self.healed + CALM_SECONDS)
 
-    def line(self, probes: Probes) -> str:
+    def summary(self, probes: Probes) -> str:
         """Return a human-readable summary of how the fault affected the clients."""
         parts = []
         for part, start, end in (
             ("fault", self.start, self.healed),
             ("healing", self.healed, self.end),
         ):
-            some = probes.during(start, end)
+            requests = probes.during(start, end)
             gap = probes.longest_gap(start, end)
-            errors = [each.error for each in some if each.error]
+            errors = [request.error for request in requests if request.error]
             why = f" ({errors[0]})" if errors else ""
             parts.append(
-                f"{part} {len(some)} operations, {share_within(some, 1.0):.2%} within 1 s, "
+                f"{part} {len(requests)} operations, {share_within(requests, 1.0):.2%} within 1 s, "
                 f"{len(errors)} failed{why}, {gap:.2f} s without a success"
             )
         took = self.alike - self.healed
         return f"{self.name}: {'; '.join(parts)}; alike {took:.2f} s after it was taken away"
 
 
-def endure(
+def run_fault(
     cluster: NetworkCluster, fault: Fault, victim: str, wanted: Wanted, *probes: Probes
 ) -> Phase:
     """Inject a fault for a while, remove it, and wait until all owners have converged.
@@ -142,15 +142,15 @@ def endure(
     """
     start = time.time()
     fault(cluster, victim)
-    time.sleep(CUT_SECONDS if fault is cut_in_two else FAULT_SECONDS)
-    if fault is cut_in_two:
+    time.sleep(CUT_SECONDS if fault is split_in_two else FAULT_SECONDS)
+    if fault is split_in_two:
         assert cluster.hints(), "nobody stands in for anybody"
     fresh: Wanted = {}
-    for each in probes:
-        fresh |= {key: held for key, held in each.wanted().items() if key not in wanted}
+    for side in probes:
+        fresh |= {key: held for key, held in side.wanted().items() if key not in wanted}
     healed = time.time()
-    mend(cluster)
-    alike = max(cluster.wait_until_alike(fresh, PATIENCE_SECONDS), healed)
+    remove_faults(cluster)
+    alike = max(cluster.wait_until_alike(fresh, CONVERGENCE_TIMEOUT_SECONDS), healed)
     wanted |= fresh
     cluster.wait_until_alike(wanted, HEAL_SECONDS)
     cluster.wait_until_whole()
@@ -159,9 +159,9 @@ def endure(
     return phase
 
 
-def judge(phases: list[Phase], probes: Probes) -> None:
+def check_phases(phases: list[Phase], probes: Probes) -> None:
     """Fail if too many requests failed or were slow, or if the owners converged too late."""
-    lines = [phase.line(probes) for phase in phases]
+    lines = [phase.summary(probes) for phase in phases]
     sys.stdout.write("\n".join([*lines, ""]))  # Shown by ``pytest -s``, and when the test fails.
     for phase, line in zip(phases, lines, strict=True):
         assert probes.clock.at(phase.alike) - probes.clock.at(phase.healed) <= HEAL_SECONDS, line
@@ -171,37 +171,37 @@ def judge(phases: list[Phase], probes: Probes) -> None:
 
 
 @pytest.mark.timeout(600)
-def test_clients_go_on_whatever_happens_to_one_node_and_copies_become_equal() -> None:
+def test_cluster_stays_available_and_converges_after_any_single_node_fault() -> None:
     with network_cluster(3) as cluster:
         wanted = cluster.fill(KEYS)
-        cluster.wait_until_alike(wanted, PATIENCE_SECONDS)
+        cluster.wait_until_alike(wanted, CONVERGENCE_TIMEOUT_SECONDS)
         with cluster.probing() as probes:
             time.sleep(CALM_SECONDS)
             phases = []
             for fault, victim in FAULTS:
-                phases.append(endure(cluster, fault, victim, wanted, probes))
-        judge(phases, probes)
+                phases.append(run_fault(cluster, fault, victim, wanted, probes))
+        check_phases(phases, probes)
 
 
 @pytest.mark.timeout(600)
-def test_both_sides_of_a_cut_serve_their_clients_and_copies_become_equal() -> None:
+def test_both_sides_of_a_network_partition_stay_available_and_converge() -> None:
     """Each side can write every key, if only as a hint for an owner on the other side."""
     with network_cluster(5) as cluster:
         wanted = cluster.fill(KEYS)
-        cluster.wait_until_alike(wanted, PATIENCE_SECONDS)
+        cluster.wait_until_alike(wanted, CONVERGENCE_TIMEOUT_SECONDS)
         with (
             cluster.probing(CLIENT, CLIENTS) as near,
             cluster.probing(OTHER_CLIENT, CLIENTS) as far,
         ):
             time.sleep(CALM_SECONDS)
-            phase = endure(cluster, cut_in_two, "", wanted, near, far)
-        judge([phase], near)
-        judge([phase], far)
+            phase = run_fault(cluster, split_in_two, "", wanted, near, far)
+        check_phases([phase], near)
+        check_phases([phase], far)
 
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("sides", [SIDES, HALVES], ids=["2+3", "3+3"])
-def test_a_cut_in_which_the_dead_are_replaced_costs_no_write(
+def test_replacing_unreachable_nodes_during_a_network_partition_loses_no_write(
     sides: tuple[list[str], list[str]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The side with most voters takes over the other side's partitions. Both write and delete."""
@@ -224,6 +224,6 @@ def test_a_cut_in_which_the_dead_are_replaced_costs_no_write(
             wanted |= near.wanted() | far.wanted() | {key: [] for key, _ in seen}
         for probes in (near, far):
             assert any(
-                each.kind == "put" and not each.error for each in probes.during(start, end)
+                request.kind == "put" and not request.error for request in probes.during(start, end)
             ), "no write has succeeded on one side"
-        cluster.wait_until_alike(wanted, PATIENCE_SECONDS)
+        cluster.wait_until_alike(wanted, CONVERGENCE_TIMEOUT_SECONDS)

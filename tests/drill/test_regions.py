@@ -18,22 +18,22 @@ pytestmark = requires("root", "namespaces", "packet-filter")
 
 EU = ["a", "c", "e", CLIENT]
 US = ["b", "d", "f", OTHER_CLIENT]
-ONE_WAY = 0.04
+ONE_WAY_SECONDS = 0.04
 KILLED = ("c", "d")
 KEYS = 400
 WRITES = 60.0  # Writes per second in each region.
 VALUE_BYTES = 100
 # Requests per region in each phase: before the kill, while the node is down, and after its restart.
-PART = 100
+REQUESTS_PER_PHASE = 100
 EQUAL_SECONDS = 60.0
 
 
 def wait_for_more(*sides: Updates) -> None:
-    for each in sides:
-        each.wait_for(PART)
+    for side in sides:
+        side.wait_for(REQUESTS_PER_PHASE)
 
 
-def write_in_a_cut(cluster: NetworkCluster) -> tuple[list[Updates], float]:
+def write_during_network_partition(cluster: NetworkCluster) -> tuple[list[Updates], float]:
     """Write during a network partition. Return the writers and the time at which it healed."""
     cluster.hosts.cut_apart(EU, US)
     with (
@@ -53,14 +53,14 @@ def write_in_a_cut(cluster: NetworkCluster) -> tuple[list[Updates], float]:
 
 
 @pytest.mark.timeout(300)
-def test_both_regions_write_in_a_cut_and_become_equal() -> None:
+def test_regions_accept_writes_during_a_network_partition_and_converge() -> None:
     with network_cluster(6, regions=("eu", "us")) as cluster:
-        cluster.hosts.set_apart(ONE_WAY, EU, US)
+        cluster.hosts.set_apart(ONE_WAY_SECONDS, EU, US)
         wanted = cluster.fill(KEYS)
         cluster.wait_until_alike(wanted, EQUAL_SECONDS)
-        writers, healed = write_in_a_cut(cluster)
-        for each in writers:
-            assert len(each.failed) * 20 <= len(each.requests), each.failed[0]
-        wanted = joined(wanted, *(each.left for each in writers))
+        writers, healed = write_during_network_partition(cluster)
+        for writer in writers:
+            assert len(writer.failed) * 20 <= len(writer.requests), writer.failed[0]
+        wanted = joined(wanted, *(writer.left for writer in writers))
         assert [] in wanted.values(), "nothing was deleted"
         assert cluster.wait_until_alike(wanted, EQUAL_SECONDS) - healed <= EQUAL_SECONDS

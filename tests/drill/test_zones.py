@@ -14,8 +14,8 @@ from tests.support.requirements import requires
 pytestmark = requires("root", "namespaces", "packet-filter")
 
 ZONES = ("north", "south", "west")
-ONE_WAY = 0.04
-ROUND_TRIP = 2 * ONE_WAY
+ONE_WAY_SECONDS = 0.04
+ROUND_TRIP_SECONDS = 2 * ONE_WAY_SECONDS
 KEYS = [f"key-{number}" for number in range(60)]
 
 
@@ -30,16 +30,21 @@ def read(cluster: NetworkCluster, zone: str, r: int) -> tuple[float, float]:
 
 
 @pytest.mark.timeout(300)
-def test_gets_stay_in_the_clients_zone_while_its_owner_lives() -> None:
+def test_gets_stay_in_the_client_zone_while_the_owner_there_is_up() -> None:
     with network_cluster(3, zones=ZONES) as cluster:
         cluster.wait_until_alike(cluster.fill(len(KEYS)), 60.0)
-        cluster.hosts.set_apart(ONE_WAY, ["a", CLIENT], ["b", OTHER_CLIENT], ["c"])
+        cluster.hosts.set_apart(ONE_WAY_SECONDS, ["a", CLIENT], ["b", OTHER_CLIENT], ["c"])
         far, far_share = read(cluster, "", 1)
         near, near_share = read(cluster, "north", 1)
-        assert far > ROUND_TRIP > near
+        assert far > ROUND_TRIP_SECONDS > near
         assert far_share < near_share == 1.0
         # With r=2, a client without a zone pays for two cross-zone round trips (to the coordinator,
         # and from there to a second owner). A client that names its zone pays only for the second.
-        assert read(cluster, "", 2)[0] > 2 * ROUND_TRIP > read(cluster, "north", 2)[0] > ROUND_TRIP
+        assert (
+            read(cluster, "", 2)[0]
+            > 2 * ROUND_TRIP_SECONDS
+            > read(cluster, "north", 2)[0]
+            > ROUND_TRIP_SECONDS
+        )
         cluster.processes["a"].kill()
         assert read(cluster, "north", 1)[1] == 0.0

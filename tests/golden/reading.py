@@ -21,27 +21,27 @@ from kvorum.wire.framing import FrameReader
 from kvorum.wire.messages.ranges import decode_chunk_query
 from tests.golden.samples import KEY
 
-Said = dict[str, Any]
+Fields = dict[str, Any]
 
 
-def read(name: str, body: bytes) -> Said:
+def read(name: str, body: bytes) -> Fields:
     """Return the decoded fields of the sample ``kind/name``."""
-    said: Said = plain(READERS[name.partition("/")[0]](body))
-    return said
+    fields: Fields = plain(READERS[name.partition("/")[0]](body))
+    return fields
 
 
-def plain(what: Any) -> Any:
+def plain(value: Any) -> Any:
     """Convert a value to JSON types. Bytes become hex, and structs become objects."""
-    if isinstance(what, bytes):
-        return what.hex()
-    if isinstance(what, msgspec.Struct):
-        fields = {each: plain(getattr(what, each)) for each in what.__struct_fields__}
-        return {"is": type(what).__name__, **fields}
-    if isinstance(what, list | tuple):
-        return [plain(each) for each in what]
-    if isinstance(what, dict):
-        return {key: plain(each) for key, each in what.items()}
-    return what
+    if isinstance(value, bytes):
+        return value.hex()
+    if isinstance(value, msgspec.Struct):
+        fields = {item: plain(getattr(value, item)) for item in value.__struct_fields__}
+        return {"is": type(value).__name__, **fields}
+    if isinstance(value, list | tuple):
+        return [plain(item) for item in value]
+    if isinstance(value, dict):
+        return {key: plain(item) for key, item in value.items()}
+    return value
 
 
 def payload_of(framed: bytes) -> bytes:
@@ -63,7 +63,7 @@ def read_identity_file(body: bytes) -> Any:
     return read_identity(folder)
 
 
-def cut(body: bytes, *lengths: int) -> list[bytes]:
+def split_by_lengths(body: bytes, *lengths: int) -> list[bytes]:
     """Split ``body`` into pieces of the given lengths, followed by the remainder."""
     pieces = []
     for length in lengths:
@@ -72,71 +72,75 @@ def cut(body: bytes, *lengths: int) -> list[bytes]:
     return [*pieces, body]
 
 
-def read_request(framed: bytes) -> Said:
+def read_request(framed: bytes) -> Fields:
     payload = payload_of(framed)
     if payload[0] == framing.PUT:
         head = client_frames.unpack_put(payload, 0)
-        rest = cut(payload[client_frames.PUT_HEAD_BYTES :], head[2], head[8], head[10], head[7])
+        rest = split_by_lengths(
+            payload[client_frames.PUT_HEAD_BYTES :], head[2], head[8], head[10], head[7]
+        )
     elif payload[0] == framing.GET:
         head = client_frames.unpack_get(payload, 0)
-        rest = cut(payload[client_frames.GET_HEAD_BYTES :], head[2])
+        rest = split_by_lengths(payload[client_frames.GET_HEAD_BYTES :], head[2])
     elif payload[0] == framing.PUT_OK:
         head = client_frames.unpack_put_ok(payload, 0)
-        rest = cut(payload[client_frames.PUT_OK_HEAD_BYTES :], client_frames.ACK_BYTES * head[2])
+        rest = split_by_lengths(
+            payload[client_frames.PUT_OK_HEAD_BYTES :], client_frames.ACK_BYTES * head[2]
+        )
     elif payload[0] == framing.GET_OK:
         head = client_frames.unpack_get_ok(payload, 0)
-        rest = cut(payload[client_frames.GET_OK_HEAD_BYTES :], 2 * head[5], head[6])
+        rest = split_by_lengths(payload[client_frames.GET_OK_HEAD_BYTES :], 2 * head[5], head[6])
     else:
         head = client_frames.unpack_failure(payload, 0)
         rest = [payload[client_frames.FAILURE_HEAD_BYTES :]]
     return {"head": head, "rest": rest}
 
 
-class _Answered(ReplyHandler):
-    def __init__(self, told: list[Any]) -> None:
+class _ResponseRecorder(ReplyHandler):
+    def __init__(self, responses: list[Any]) -> None:
         super().__init__()
         self.wants_disk = True
-        self.told = told
+        self.responses = responses
 
     def on_ok(self, peer: int) -> None:
-        self.told.append("ok")
+        self.responses.append("ok")
 
     def on_disk(self, peer: int) -> None:
-        self.told.append("on disk")
+        self.responses.append("on disk")
 
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
-        self.told.append([generation, record])
+        self.responses.append([generation, record])
 
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
-        self.told.append([status, payload])
+        self.responses.append([status, payload])
 
 
-class _Asked(BatchHandler):
+class _RequestRecorder(BatchHandler):
     def __init__(self) -> None:
         super().__init__()
-        self.asked: list[Any] = []
+        self.requests: list[Any] = []
 
     def position(self) -> int:
         return 0
 
     def on_put(self, key: bytes, copy: bytes, epoch: int, generation: int) -> int:
-        self.asked.append(["put", key, copy, epoch, generation])
+        self.requests.append(["put", key, copy, epoch, generation])
         return 0
 
     def on_cross_region_put(self, key: bytes, copy: bytes, epoch: int, generation: int) -> int:
-        self.asked.append(["crossing", key, copy, epoch, generation])
+        self.requests.append(["crossing", key, copy, epoch, generation])
         return 0
 
     def on_hint(self, key: bytes, body: bytes, epoch: int, generation: int) -> int:
-        self.asked.append(["hint", key, body, epoch, generation])
+        self.requests.append(["hint", key, body, epoch, generation])
         return 0
 
     def on_get(self, key: bytes, epoch: int, generation: int, large: bool) -> int:
-        self.asked.append(["get", key, epoch, generation])
+        self.requests.append(["get", key, epoch, generation])
         return 0
 
     def on_range(self, key: bytes, body: bytes, epoch: int, generation: int, large: bool) -> int:
-        self.asked.append(["range", key, decode_chunk_query(body), epoch, generation])
+        self.requests.append(["range", key, decode_chunk_query(body), epoch, generation])
         return 0
 
 
@@ -144,47 +148,47 @@ def read_link(framed: bytes) -> Any:
     """Decode a batch as the server does, or responses and durability marks as the sender does."""
     payload = payload_of(framed)
     if payload[0] == framing.BATCH:
-        asked = _Asked()
-        server = BatchServer(asked, False)
+        recorder = _RequestRecorder()
+        server = BatchServer(recorder, False)
         server.on_batch(payload)
-        return {"asked": asked.asked, "wants a mark": server.take_sync_ack(0) != b""}
-    told: list[Any] = []
+        return {"asked": recorder.requests, "wants a mark": server.take_sync_ack(0) != b""}
+    responses: list[Any] = []
     link = Link(2, [], {}, 1 << 20, 1 << 20)
     link.open(0)
-    link.put(KEY, b"holding", 4, 5, _Answered(told))
+    link.put(KEY, b"holding", 4, 5, _ResponseRecorder(responses))
     if payload[2] != 1:
-        link.get(KEY, 4, 0, _Answered(told))
-        link.get(KEY[:33], 4, 0, _Answered(told))
+        link.get(KEY, 4, 0, _ResponseRecorder(responses))
+        link.get(KEY[:33], 4, 0, _ResponseRecorder(responses))
     link.take_frames(0)
     if payload[0] == framing.BATCH_RESPONSE:
         link.on_responses(payload, 10)
     else:
         link.on_responses(bytes((framing.BATCH_RESPONSE, 0, 3, 0, 1, 0, 0, 0, 0, 0, 0)), 10)
-        told.clear()
+        responses.clear()
         link.on_sync_ack(payload)
-    return {"told": told}
+    return {"told": responses}
 
 
-def read_seen(seen: DotSet) -> Said:
+def read_seen(seen: DotSet) -> Fields:
     return {actor.hex(): runs for actor, runs in seen.runs.items()}
 
 
-def read_record(record: bytes) -> Said:
+def read_record(record: bytes) -> Fields:
     check_record(record)
-    values = [Value(each) for each in split_values(record)]
+    values = [Value(packed) for packed in split_values(record)]
     return {
         "flags": head_of(record)[1],
         "seen": read_seen(dot_set_of(record)),
-        "values": [{name: getattr(one, name) for name in Value.__slots__} for one in values],
+        "values": [{name: getattr(value, name) for name in Value.__slots__} for value in values],
     }
 
 
-def read_context(context: bytes) -> Said:
+def read_context(context: bytes) -> Fields:
     check_context(KEY, context)
     return {"clock": context_clock(context), "seen": read_seen(context_dots(context))}
 
 
-def read_copy(copy: bytes) -> Said:
+def read_stored_record(copy: bytes) -> Fields:
     offset = checked_record_offset(copy)
     return {
         "own": local_dot_of(copy),
@@ -193,14 +197,14 @@ def read_copy(copy: bytes) -> Said:
     }
 
 
-def read_hint(encoded: bytes) -> Said:
+def read_hint(encoded: bytes) -> Fields:
     hint = decode_hint(encoded)
     return {
         "w": hint.w,
         "disks": hint.disks,
         "created": hint.created,
         "owners": hint.owners,
-        "holding": read_copy(hint.copy),
+        "holding": read_stored_record(hint.copy),
     }
 
 
@@ -210,7 +214,7 @@ READERS = {
     "link": read_link,
     "record": read_record,
     "context": read_context,
-    "holding": read_copy,
+    "holding": read_stored_record,
     "hint": read_hint,
     "identity": read_identity_file,
     "topology": decode_topology,

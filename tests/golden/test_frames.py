@@ -15,35 +15,37 @@ SAMPLES = samples()
 
 
 @pytest.mark.parametrize("name", INDEX)
-def test_a_kept_sample_says_what_it_always_said(name: str) -> None:
-    assert known_then(read(name, kept.load(name)), INDEX[name]) == INDEX[name]
+def test_stored_sample_decodes_to_the_same_fields(name: str) -> None:
+    assert without_newer_fields(read(name, kept.load(name)), INDEX[name]) == INDEX[name]
 
 
-def known_then(said: typing.Any, then: typing.Any) -> typing.Any:
+def without_newer_fields(decoded: typing.Any, expected: typing.Any) -> typing.Any:
     """Return ``decoded`` without the fields that ``expected`` lacks, at every level of nesting."""
-    if isinstance(said, dict) and isinstance(then, dict):
-        return {each: known_then(said.get(each), then[each]) for each in then}
-    if isinstance(said, list) and isinstance(then, list) and len(said) == len(then):
-        return [known_then(*both) for both in zip(said, then, strict=True)]
-    return said
+    if isinstance(decoded, dict) and isinstance(expected, dict):
+        return {
+            field: without_newer_fields(decoded.get(field), expected[field]) for field in expected
+        }
+    if isinstance(decoded, list) and isinstance(expected, list) and len(decoded) == len(expected):
+        return [without_newer_fields(*both) for both in zip(decoded, expected, strict=True)]
+    return decoded
 
 
 @pytest.mark.parametrize("name", SAMPLES)
-def test_a_sample_is_still_written_as_it_was(name: str) -> None:
+def test_sample_encodes_to_the_stored_bytes(name: str) -> None:
     assert name in INDEX, "keep it with: python -m tests.golden.make --add"
-    today, then = SAMPLES[name], kept.load(name)
-    if today != then and name.startswith("message/"):
+    current, stored = SAMPLES[name], kept.load(name)
+    if current != stored and name.startswith("message/"):
         # A message may gain fields at its end, but the existing fields must keep their positions.
-        fields = msgspec.msgpack.decode(payload_of(then)[1:])
-        assert msgspec.msgpack.decode(payload_of(today)[1:])[: len(fields)] == fields
-        assert payload_of(today)[0] == payload_of(then)[0]
+        fields = msgspec.msgpack.decode(payload_of(stored)[1:])
+        assert msgspec.msgpack.decode(payload_of(current)[1:])[: len(fields)] == fields
+        assert payload_of(current)[0] == payload_of(stored)[0]
         return
-    assert today == then
+    assert current == stored
 
 
 def test_each_message_has_a_sample() -> None:
-    sampled = {type(each) for each in CONTROL_MESSAGES}
-    missing = [each.__name__ for each in typing.get_args(Control) if each not in sampled]
+    sampled = {type(message) for message in CONTROL_MESSAGES}
+    missing = [message.__name__ for message in typing.get_args(Control) if message not in sampled]
     assert not missing, f"add these to tests/golden/samples.py: {', '.join(missing)}"
 
 
@@ -60,7 +62,7 @@ def test_samples_leave_no_field_of_a_message_at_its_default() -> None:
                 assert getattr(message, field.name) != field.default, (message, field.name)
 
 
-def test_what_is_kept_is_never_changed(
+def test_make_refuses_to_change_a_stored_sample(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert make.main([]) == 0

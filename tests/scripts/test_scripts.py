@@ -7,11 +7,11 @@ import pytest
 from tests.support.scripts import played
 
 SCRIPTS = sorted(Path(__file__).parent.rglob("*.script"))
-OF_PARTS = ("after", "atomic", "range", "reaping", "reaping_waits")
+NEED_FEATURES = ("after", "atomic", "range", "reaping", "reaping_waits")
 
 
 @pytest.mark.parametrize("path", SCRIPTS, ids=lambda path: path.stem)
-def test_the_story_is_told_as_before(path: Path, update_scripts: bool) -> None:
+def test_script_produces_its_golden_trace(path: Path, update_scripts: bool) -> None:
     now = played(path)
     if update_scripts:
         path.write_text(now)
@@ -19,13 +19,15 @@ def test_the_story_is_told_as_before(path: Path, update_scripts: bool) -> None:
 
 
 @pytest.mark.parametrize(
-    "path", [path for path in SCRIPTS if path.stem not in OF_PARTS], ids=lambda path: path.stem
+    "path", [path for path in SCRIPTS if path.stem not in NEED_FEATURES], ids=lambda path: path.stem
 )
-def test_the_spine_alone_tells_the_same_story(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_core_protocol_produces_the_same_trace_without_features(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The core protocol, which is Dynamo as in the paper, needs none of the optional features."""
     monkeypatch.setattr("kvorum.simulator.runtime.process.FEATURES", ())
     assert played(path) == path.read_text()
 
 
-def test_there_are_stories() -> None:
+def test_scripts_are_discovered() -> None:
     assert len(SCRIPTS) >= 6

@@ -35,11 +35,11 @@ CLIENTS = 4
 CHANGES = 120
 KEYS = ("alice", "bob")
 NAMES = ("book", "pen", "lamp", "cup")
-PATIENCE = 60 * SECOND
+TIMEOUT_US = 60 * SECOND
 TRIES = 8
 
 
-class Answered:
+class TrackedRequest:
     """A request, with the times at which it began and ended."""
 
     def __init__(self, world: World, request: Request[Any]) -> None:
@@ -60,13 +60,13 @@ class Answered:
     def may_be_done(self) -> bool:
         return self.is_ok or isinstance(self.request.error, OutcomeUnknown)
 
-    def may_have_been_after(self, other: "Answered") -> bool:
+    def may_have_been_after(self, other: "TrackedRequest") -> bool:
         """Return whether some node may have applied this request after ``other``."""
         return self.may_be_done and (not self.is_ok or self.ended_at > other.began_at)
 
 
 @dataclass
-class Mint:
+class AppliedChange:
     """The effect of one change, as one coordinator applied it."""
 
     written: dict[bytes, bytes]  # The name of each element that was written, by dot.
@@ -79,15 +79,15 @@ def plan_of(seed: int) -> Plan:
     random = Random(f"{seed}/elements")
     plan = next(plan for number in range(100) if (plan := draw_plan(seed * 100 + number)).inside)
     # These faults void guarantees or target clients that this workload does not have.
-    unfit = ("clock_skew", "clock_step", "cut_client")
-    faults = [each for each in plan.faults if each.kind not in unfit]
+    excluded = ("clock_skew", "clock_step", "cut_client")
+    faults = [fault for fault in plan.faults if fault.kind not in excluded]
     durability = random.choice((Durability.ONE, Durability.ALL))
     if durability is Durability.ALL and plan.n > 2:
         at = random.randrange(plan.duration)
         faults.append(PlannedFault(at, "wiped_disk", random.randint(1, plan.members), dice=seed))
     majority = plan.n // 2 + 1
     tables = (TablePlan("default", majority, majority, durability),)
-    faults.sort(key=lambda each: each.at)
+    faults.sort(key=lambda fault: fault.at)
     return replace(plan, volatile=(), work=(), tables=tables, faults=tuple(faults))
 
 
@@ -99,11 +99,11 @@ class Run:
         self.plan = plan_of(seed)
         self.world = World(self.plan, Trace(False), is_judged=False)
         self.world.observer = self.outcomes = OutcomeObserver(self.world)
-        self.shells: list[SimulatedIoAdapter] = []
-        self.changes: list[tuple[str, str, Answered]] = []  # (table, key, request)
-        self.mints: dict[bytes, list[Mint]] = {}  # The applied changes, by put id.
+        self.clients: list[SimulatedIoAdapter] = []
+        self.changes: list[tuple[str, str, TrackedRequest]] = []  # (table, key, request)
+        self.applied: dict[bytes, list[AppliedChange]] = {}  # The applied changes, by put id.
         # The ids of puts whose preceding read may have missed a write.
-        self.blurred: set[bytes] = set()
+        self.incomplete_reads: set[bytes] = set()
         self.is_strict = self.random.random() < 0.5
 
     def result(self) -> list[str]:
@@ -122,7 +122,7 @@ class Run:
                     self.plan.client_timeout,
                 )
                 shell.session.routes.only_given = self.plan.only_given
-                self.shells.append(shell)
+                self.clients.append(shell)
                 shell.call_session(lambda session: session.start())
             for resolution in ("set", "map", "counter"):
                 options: Any = {"resolution": resolution, "sloppy": not self.is_strict}
@@ -136,19 +136,19 @@ class Run:
             world.schedule.run_until(begin + self.plan.duration)
             world.heal()
             world.schedule.run_until(
-                world.schedule.now + PATIENCE,
+                world.schedule.now + TIMEOUT_US,
                 lambda: all(each.ended_at >= 0 for _, _, each in self.changes),
             )
             world.schedule.run_until(world.network.all_arrived_at + 10 * SECOND)
             for _, _, change in self.changes:
                 self.outcomes.refused_writes.on_outcome(change.request)
             self.outcomes.request_counts.check()
-            return [*world.failures, *self.wrong()]
+            return [*world.failures, *self.violations()]
 
     @contextmanager
     def recording(self) -> Iterator[None]:
         """Patch the nodes so that they record the versions that each change has seen."""
-        made = version_writer.apply_element_change
+        original = version_writer.apply_element_change
         answer = GetCoordinator.on_quorum
 
         def _answer(read: GetCoordinator) -> None:
@@ -156,7 +156,7 @@ class Run:
             after a disk loss.
             """
             if read.waiting_put is not None and read.counted.bit_count() < read.r:
-                self.blurred.add(read.waiting_put._reading.put_id)
+                self.incomplete_reads.add(read.waiting_put._reading.put_id)
             answer(read)
 
         def changed(
@@ -173,7 +173,7 @@ class Run:
             seen = {
                 value[:16]: value for each in (record, read) if each for value in split_values(each)
             }
-            result, last = made(
+            result, last = original(
                 record, read, resolution, elements, dot, clock, expiry, put_id, wall
             )
             names = [name for name, content in elements.items() if content]
@@ -187,7 +187,7 @@ class Run:
                 if not Value(value).tombstone and name_of(value, resolution) in elements
             }
             removed = elements.keys() - names
-            self.mints.setdefault(put_id, []).append(Mint(written, removed, replaced))
+            self.applied.setdefault(put_id, []).append(AppliedChange(written, removed, replaced))
             return result, last
 
         with pytest.MonkeyPatch.context() as patch:
@@ -212,7 +212,7 @@ class Run:
             cart = Map(None, table, key, b"", JSON)
             fields = {name: len(self.changes) for name in added}
             request = cart._change(map_change(JSON, fields, removed))
-        self.changes.append((table, key, self.submit(request, random.choice(self.shells))))
+        self.changes.append((table, key, self.submit(request, random.choice(self.clients))))
 
     def count(self) -> None:
         """Make a random client increment a counter. The second key's counter is
@@ -222,42 +222,42 @@ class Run:
         counter = Counter(None, "counter", key, b"", JSON)
         is_add = key == KEYS[0] or self.random.random() < 0.8
         request = counter._change(counter_change(1)) if is_add else counter._delete()
-        shell = self.random.choice(self.shells)
+        shell = self.random.choice(self.clients)
         self.changes.append(("counter", key, self.submit(request, shell)))
 
-    def submit(self, request: Request[Any], shell: SimulatedIoAdapter) -> Answered:
-        answered = Answered(self.world, request)
-        shell.call_session(lambda session: session.submit(request))
-        return answered
+    def submit(self, request: Request[Any], client: SimulatedIoAdapter) -> TrackedRequest:
+        tracked = TrackedRequest(self.world, request)
+        client.call_session(lambda session: session.submit(request))
+        return tracked
 
-    def ask(self, request: Request[Any]) -> Any:
-        answered = self.submit(request, self.shells[0])
+    def execute(self, request: Request[Any]) -> Any:
+        tracked = self.submit(request, self.clients[0])
         schedule = self.world.schedule
-        schedule.run_until(schedule.now + PATIENCE, lambda: answered.ended_at >= 0)
+        schedule.run_until(schedule.now + TIMEOUT_US, lambda: tracked.ended_at >= 0)
         return request.outcome()
 
     def create(self, name: str, options: Any) -> None:
         """Create a table, with retries because the network may be slow."""
         for _ in range(TRIES):
             with suppress(OutcomeUnknown, Refused):
-                self.ask(make_create_table(name, options))
+                self.execute(make_create_table(name, options))
                 return
         pytest.fail(f"table {name} could not be created")
 
-    def wrong(self) -> Iterator[str]:
+    def violations(self) -> Iterator[str]:
         """Yield the violations in the final state."""
         replaced_ever = {
-            dot for each in self.mints.values() for mint in each for dot in mint.replaced
+            dot for each in self.applied.values() for mint in each for dot in mint.replaced
         }
-        yield from self.miscounted()
+        yield from self.counter_violations()
         for table in ("set", "map"):
             for key in KEYS:
-                found = self.ask(make_get(table, key, b"", self.plan.n, False))
-                alive = {each.dot: each for each in found.siblings if each.value is not None}
-                of_key = [one for at, of, one in self.changes if (at, of) == (table, key)]
-                acked = [one for one in of_key if one.is_ok]
-                for one in acked:
-                    mints = self.mints.get(one.request.put_id or b"", [])
+                result = self.execute(make_get(table, key, b"", self.plan.n, False))
+                alive = {each.dot: each for each in result.siblings if each.value is not None}
+                of_key = [change for at, of, change in self.changes if (at, of) == (table, key)]
+                acked = [change for change in of_key if change.is_ok]
+                for change in acked:
+                    mints = self.applied.get(change.request.put_id or b"", [])
                     gone = set.intersection(*(mint.replaced for mint in mints)) if mints else set()
                     if back := gone & alive.keys():
                         yield f"{table} {key}: {len(back)} removed elements are back"
@@ -269,59 +269,66 @@ class Run:
                         if not dots & (alive.keys() | replaced_ever):
                             yield f"{table} {key}: {name!r} is lost, and nobody had seen it"
                 if self.is_strict:
-                    yield from self.overtaken(table, key, alive, of_key)
+                    yield from self.ordering_violations(table, key, alive, of_key)
 
-    def miscounted(self) -> Iterator[str]:
+    def counter_violations(self) -> Iterator[str]:
         """Yield a violation for each counter whose value is outside its possible range.
 
         A delete removes the increments that were acknowledged before it began, unless its read may
         have missed them. It never removes an increment that began after it ended.
         """
         for key in KEYS:
-            changes = [one for table, of, one in self.changes if (table, of) == ("counter", key)]
-            deletes = [one for one in changes if one.request.flags == TOMBSTONE | READ_FIRST]
-            adds = [one for one in changes if one not in deletes]
+            changes = [
+                change for table, of, change in self.changes if (table, of) == ("counter", key)
+            ]
+            deletes = [
+                change for change in changes if change.request.flags == TOMBSTONE | READ_FIRST
+            ]
+            adds = [change for change in changes if change not in deletes]
             least = sum(
-                add.is_ok and not any(each.may_have_been_after(add) for each in deletes)
+                add.is_ok and not any(delete.may_have_been_after(add) for delete in deletes)
                 for add in adds
             )
             most = sum(
                 add.may_be_done
                 and not any(
                     self.is_strict
-                    and each.is_ok
+                    and delete.is_ok
                     and add.is_ok
-                    and add.ended_at < each.began_at
-                    and each.request.put_id not in self.blurred
-                    for each in deletes
+                    and add.ended_at < delete.began_at
+                    and delete.request.put_id not in self.incomplete_reads
+                    for delete in deletes
                 )
                 for add in adds
             )
-            found = self.ask(make_get("counter", key, b"", self.plan.n, False, JSON))
-            if not least <= (found.value or 0) <= most:
-                yield f"counter {key}: {found.value}, and not {least} to {most}"
+            result = self.execute(make_get("counter", key, b"", self.plan.n, False, JSON))
+            if not least <= (result.value or 0) <= most:
+                yield f"counter {key}: {result.value}, and not {least} to {most}"
 
-    def overtaken(
-        self, table: str, key: str, alive: dict[bytes, Any], changes: list[Answered]
+    def ordering_violations(
+        self, table: str, key: str, alive: dict[bytes, Any], changes: list[TrackedRequest]
     ) -> Iterator[str]:
         """Yield a violation for each element that shows an older change than the
         last acknowledged.
         """
-        written: dict[bytes, tuple[bytes, Answered]] = {}  # dot -> name, change
-        gone: dict[bytes, list[Answered]] = {}  # name -> what has removed or replaced it
-        for one in changes:
-            for mint in self.mints.get(one.request.put_id or b"", []):
-                written.update({dot: (name, one) for dot, name in mint.written.items()})
-                if one.request.put_id in self.blurred:
+        written: dict[bytes, tuple[bytes, TrackedRequest]] = {}  # dot -> name, change
+        superseded_by: dict[
+            bytes, list[TrackedRequest]
+        ] = {}  # name -> what has removed or replaced it
+        for change in changes:
+            for mint in self.applied.get(change.request.put_id or b"", []):
+                written.update({dot: (name, change) for dot, name in mint.written.items()})
+                if change.request.put_id in self.incomplete_reads:
                     continue
                 for name in (*mint.removed, *(mint.written.values() if table == "map" else ())):
-                    gone.setdefault(name, []).append(one)
-        shown: dict[bytes, Answered] = {}
-        for each in sorted(alive.values(), key=lambda each: (each.clock, each.dot)):
-            name, one = written[each.dot]
-            shown[name] = one
-        for name, one in shown.items():
-            if one.is_ok and any(
-                later.is_ok and one.ended_at < later.began_at for later in gone.get(name, ())
+                    superseded_by.setdefault(name, []).append(change)
+        shown: dict[bytes, TrackedRequest] = {}
+        for sibling in sorted(alive.values(), key=lambda sibling: (sibling.clock, sibling.dot)):
+            name, change = written[sibling.dot]
+            shown[name] = change
+        for name, change in shown.items():
+            if change.is_ok and any(
+                later.is_ok and change.ended_at < later.began_at
+                for later in superseded_by.get(name, ())
             ):
                 yield f"{table} {key}: {name!r} shows a change before the last one"

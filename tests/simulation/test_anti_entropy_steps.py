@@ -23,7 +23,7 @@ RECORDS: Final = 300
 EXCESS: Final = max(QUERY_COST + LEAVES_MAX // 4, QUERY_COST + READ_ALLOWANCE_MIN + 100)
 
 
-def written_without(lacking: int, seed: int = 5) -> World:
+def cluster_with_an_empty_replica(lacking: int, seed: int = 5) -> World:
     """Return a cluster of two nodes in which node ``lacking`` was down for all writes."""
     plan = Plan(
         seed=seed,
@@ -49,7 +49,7 @@ def written_without(lacking: int, seed: int = 5) -> World:
     return world
 
 
-def until_equal(world: World) -> None:
+def run_until_converged(world: World) -> None:
     end = world.schedule.now + 30 * SECOND
     while world.checks.unequal() and world.schedule.now < end:
         world.schedule.run_until(world.schedule.now + SECOND)
@@ -59,10 +59,10 @@ def until_equal(world: World) -> None:
 
 # The seed determines which node starts the comparison.
 @pytest.mark.parametrize(("seed", "answers"), [(2, True), (1, False)])
-def test_steps_cost_what_they_may_whoever_sends(
+def test_anti_entropy_steps_stay_within_budget_whichever_node_sends(
     monkeypatch: pytest.MonkeyPatch, seed: int, answers: bool
 ) -> None:
-    world = written_without(1, seed)
+    world = cluster_with_an_empty_replica(1, seed)
     excess: list[int] = []
     # The number of records sent in response to a query (True), or because the peer requested them
     # (False).
@@ -81,16 +81,16 @@ def test_steps_cost_what_they_may_whoever_sends(
     monkeypatch.setattr(AntiEntropy, "work_for", work_for)
     monkeypatch.setattr(ReplicaReader, "add_to_batch", ship)
     world.machines[1].start()
-    until_equal(world)
+    run_until_converged(world)
     assert sent[answers] > RECORDS // 2
     assert max(excess) < EXCESS
 
 
 @pytest.mark.parametrize("lacking", [1, 2])
-def test_the_node_that_takes_records_is_charged_for_them(
+def test_received_records_are_charged_to_the_receivers_budget(
     monkeypatch: pytest.MonkeyPatch, lacking: int
 ) -> None:
-    world = written_without(lacking)
+    world = cluster_with_an_empty_replica(lacking)
     charged: dict[BackgroundScheduler, int] = {}
     real = BackgroundScheduler.charge
 
@@ -101,7 +101,7 @@ def test_the_node_that_takes_records_is_charged_for_them(
 
     monkeypatch.setattr(BackgroundScheduler, "charge", charge)
     world.machines[lacking].start()
-    until_equal(world)
+    run_until_converged(world)
     sent = world.process(3 - lacking).env.counters.exchange_sent
     assert sent > RECORDS * 3 // 4
     assert list(charged) == [world.process(lacking).node.background]
@@ -109,7 +109,7 @@ def test_the_node_that_takes_records_is_charged_for_them(
     assert sent * RUN_RECEIVED <= units <= sent * RECORD_RECEIVED, "some came in runs"
 
 
-def test_what_two_regions_have_written_alone_crosses_once() -> None:
+def test_records_written_during_a_network_partition_cross_regions_once() -> None:
     """Both regions notice the difference while the other's first query is still in flight."""
     plan = Plan(
         seed=5,
@@ -127,7 +127,7 @@ def test_what_two_regions_have_written_alone_crosses_once() -> None:
     clients = {member: world.add_client() for member in (1, 2)}
     world.schedule.run_until(5 * SECOND)
     sides = [(1, clients[1].host), (2, clients[2].host)]
-    cut = [pair for one, other in (sides, sides[::-1]) for pair in product(one, other)]
+    cut = [pair for source, target in (sides, sides[::-1]) for pair in product(source, target)]
     world.network.cut(cut)
     world.schedule.run_until(10 * SECOND)
     for member, client in clients.items():
@@ -137,6 +137,6 @@ def test_what_two_regions_have_written_alone_crosses_once() -> None:
     world.schedule.run_until(20 * SECOND)
     assert not world.busy
     world.network.heal(cut)
-    until_equal(world)
+    run_until_converged(world)
     sent = [world.process(member).env.counters.exchange_sent for member in (1, 2)]
     assert sum(sent) == 2 * RECORDS

@@ -15,12 +15,12 @@ from kvorum.simulator.plans.plan import SECOND, PlannedFault
 from kvorum.simulator.run import run_plan
 from tests.simulation.mistakes import access, atomic, network, outcomes
 from tests.simulation.mistakes.core import (
-    PROOFS,
-    Break,
-    Draw,
+    REGISTERED_MISTAKES,
+    Mistake,
     Patch,
-    moves_without_waiting_for_words,
-    queues_without_end,
+    PlanGenerator,
+    ignores_the_link_queue_limit,
+    moves_without_progress_reports,
 )
 from tests.simulation.regions import test_expiry, test_histories
 from tests.simulation.test_histories import HISTORIES
@@ -36,11 +36,11 @@ CONVICTED_SOON = (draw_afters, draw_cuts, draw_ranges, draw_users)
     ("broken", "checker", "first", "draw"),
     [
         pytest.param(*proof, marks=() if proof[-1] in CONVICTED_SOON else pytest.mark.long)
-        for proof in PROOFS
+        for proof in REGISTERED_MISTAKES
     ],
 )
 def test_a_broken_node_is_convicted_by_name(
-    broken: Break, checker: str, first: int, draw: Draw, monkeypatch: Patch
+    broken: Mistake, checker: str, first: int, draw: PlanGenerator, monkeypatch: Patch
 ) -> None:
     broken(monkeypatch)
     assert_convicted(draw, checker, first)
@@ -48,7 +48,7 @@ def test_a_broken_node_is_convicted_by_name(
 
 def test_each_mistake_can_still_be_made() -> None:
     """A name that has changed shows at once, and not only where seeds are tried."""
-    for broken, *_ in PROOFS:
+    for broken, *_ in REGISTERED_MISTAKES:
         with pytest.MonkeyPatch.context() as patch:
             broken(patch)
 
@@ -57,7 +57,7 @@ def test_each_mistake_can_still_be_made() -> None:
 def test_a_link_without_a_bound_is_convicted(honest: bool, monkeypatch: Patch) -> None:
     """No seed comes near the bound, which must hold the largest records; here it is small."""
     if not honest:
-        queues_without_end(monkeypatch)
+        ignores_the_link_queue_limit(monkeypatch)
     plan = draw_plan(1)
     cut = PlannedFault(0, "isolate", 1, duration=SECOND)
     plan.config = structs.replace(plan.config, peer_queue_bytes_max=2_000)
@@ -69,7 +69,7 @@ def test_a_link_without_a_bound_is_convicted(honest: bool, monkeypatch: Patch) -
 
 def test_a_move_that_waits_for_nobody_is_convicted(monkeypatch: Patch) -> None:
     """It takes a new member that is cut off while it should get its partitions."""
-    moves_without_waiting_for_words(monkeypatch)
+    moves_without_progress_reports(monkeypatch)
     for tenths in range(3, 10):
         plan = draw_plan(113)
         newcomer = plan.members + 1
@@ -83,7 +83,7 @@ def test_a_move_that_waits_for_nobody_is_convicted(monkeypatch: Patch) -> None:
 
 def test_every_checker_has_its_proof() -> None:
     named = set(re.findall(r"``([a-z][a-z ]+)``", invariants.__doc__))
-    by_seeds = {checker for _, checker, *_ in PROOFS}
+    by_seeds = {checker for _, checker, *_ in REGISTERED_MISTAKES}
     assert by_seeds <= named
     histories = (*HISTORIES, *test_histories.HISTORIES, *test_expiry.HISTORIES)
     told = {checker for *_, checker in histories}

@@ -16,7 +16,7 @@ from kvorum.cli.main import run
 from kvorum.cli.tools import simulate
 from kvorum.fault_points import POINTS
 from kvorum.simulator import run as simulated
-from tests.simulation.mistakes.core import answers_at_the_first_ack
+from tests.simulation.mistakes.core import responds_at_the_first_ack
 from tests.support.waiting import wait_until
 
 
@@ -102,7 +102,7 @@ def test_a_run_that_is_interrupted_says_what_came_of_it() -> None:
 def test_a_failing_seed_is_printed_with_the_command_that_replays_it(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    answers_at_the_first_ack(monkeypatch)
+    responds_at_the_first_ack(monkeypatch)
     assert run(["simulate", "--seeds", "1", "--processes", "1"]) == REFUSED
     said = capsys.readouterr().err
     assert "hollow ack" in said

@@ -8,23 +8,23 @@ import pytest
 import kvorum
 from kvorum.testing import Cluster
 from tests.simulation.crdt_workload import Run
-from tests.simulation.mistakes.core import Break, Patch, refuses_what_it_has_begun
+from tests.simulation.mistakes.core import Mistake, Patch, refuses_a_put_whose_outcome_is_unknown
 from tests.simulation.mistakes.crdt import (
-    begins_what_nobody_waits_for,
-    claims_to_have_replaced_all_that_it_read,
+    applies_timed_out_changes,
     continues_every_slot,
     drops_the_other_elements,
     forgets_the_slots_that_it_deletes,
-    repeats_changes_elsewhere,
+    retries_changes_on_another_node,
+    supersedes_every_element_that_it_read,
     writes_fields_without_reading_them,
 )
 
 MISTAKES = (
     (drops_the_other_elements, "is lost"),
-    (claims_to_have_replaced_all_that_it_read, "is lost"),
+    (supersedes_every_element_that_it_read, "is lost"),
     (continues_every_slot, "counter"),
-    (repeats_changes_elsewhere, "counter"),
-    (refuses_what_it_has_begun, "refused visible"),
+    (retries_changes_on_another_node, "counter"),
+    (refuses_a_put_whose_outcome_is_unknown, "refused visible"),
 )
 
 
@@ -35,7 +35,7 @@ def test_nothing_is_lost_that_nobody_had_seen(seed: int) -> None:
 
 @pytest.mark.parametrize(("broken", "verdict"), MISTAKES)
 def test_a_node_that_merges_wrongly_is_convicted(
-    broken: Break, verdict: str, monkeypatch: Patch
+    broken: Mistake, verdict: str, monkeypatch: Patch
 ) -> None:
     broken(monkeypatch)
     for seed in range(8, 60):  # Most are convicted by the first of these, and all soon.
@@ -107,13 +107,13 @@ def write_again_after_a_node_has_hung() -> object:
     ("story", "end", "broken", "wrong_end"),
     [
         (write_a_field_behind_a_fast_clock, 2, writes_fields_without_reading_them, 1),
-        (write_twice_while_a_node_hangs, 2, repeats_changes_elsewhere, 1),
-        (write_again_after_a_node_has_hung, 2, begins_what_nobody_waits_for, 1),
+        (write_twice_while_a_node_hangs, 2, retries_changes_on_another_node, 1),
+        (write_again_after_a_node_has_hung, 2, applies_timed_out_changes, 1),
         (delete_a_counter_while_it_counts, 1, forgets_the_slots_that_it_deletes, 6),
     ],
 )
 def test_what_hardly_any_seed_comes_upon_is_told_step_by_step(
-    story: Callable[[], object], end: int, broken: Break, wrong_end: int, monkeypatch: Patch
+    story: Callable[[], object], end: int, broken: Mistake, wrong_end: int, monkeypatch: Patch
 ) -> None:
     assert story() == end
     broken(monkeypatch)

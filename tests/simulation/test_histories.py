@@ -20,19 +20,19 @@ from kvorum.protocol.requests.replica_handler import ReplicaHandler
 from kvorum.storage.write_buffer import Buffer
 from kvorum.wire.messages.reaping import GenerationQuery, ReapPrepare, ReapPrepareResponse
 from tests.simulation.mistakes.core import (
-    Break,
+    Mistake,
     Patch,
     applies_changes_to_any_topology,
     decides_with_one_vote,
-    draws_the_same_store_id_after_every_start,
     founds_its_cluster_at_every_start,
-    hands_out_one_stamp_for_ever,
-    never_exchanges,
+    misses_a_disk_rollback,
+    never_catches_up,
     never_hands_off,
-    never_owes_anything,
+    never_runs_anti_entropy,
     pops_abandoned_entries_early,
-    reaps_winners_like_any_delete,
-    takes_every_start_for_its_own,
+    reaps_lww_tombstones_too_early,
+    reuses_one_actor_stamp,
+    reuses_the_store_id,
     waits_for_a_sync_that_never_comes,
 )
 from tests.support.fakes.replicas import dot_after_a_seen_one
@@ -177,7 +177,7 @@ def keeps_one_of_two(patch: Patch) -> None:
 
 def never_fills_up(patch: Patch) -> None:
     """Neither exchange nor fallbacks bring a store what it has missed."""
-    never_exchanges(patch)
+    never_runs_anti_entropy(patch)
     never_hands_off(patch)
 
 
@@ -392,21 +392,21 @@ def second_change(stage: Stage) -> None:
     stage.play("pass 20ms", "propose b", "pass 20ms", "heal", "pass 1s")
 
 
-HISTORIES: list[tuple[History, Break, str]] = [
+HISTORIES: list[tuple[History, Mistake, str]] = [
     (zombie, reaps_without_whoever_is_away, "set aside"),
-    (doomstone, hands_out_one_stamp_for_ever, "dot twice"),
+    (doomstone, reuses_one_actor_stamp, "dot twice"),
     (doomstone, lets_old_deletes_in, "the old delete is back"),
-    (fast_clock, reaps_winners_like_any_delete, "overtaken"),
+    (fast_clock, reaps_lww_tombstones_too_early, "overtaken"),
     (late_repair, takes_what_was_read_before_a_reap, "undead"),
     (late_statement, states_what_it_holds_later, "undead"),
     (dropped_copy, continues_an_actor_after_a_drop, "dot twice"),
-    (counter_regression, draws_the_same_store_id_after_every_start, "dot twice"),
+    (counter_regression, reuses_the_store_id, "dot twice"),
     (both_sides, keeps_one_of_two, "backwards"),
     (rolling_kill, acknowledges_what_it_has_not_written, "hollow ack"),
     (turnover, never_fills_up, "unhealed"),
-    (lost_at_one_of_two, never_owes_anything, "missed"),
+    (lost_at_one_of_two, never_catches_up, "missed"),
     (new_disk_of_a_founder, founds_its_cluster_at_every_start, "missed"),
-    (old_image, takes_every_start_for_its_own, "dot twice"),
+    (old_image, misses_a_disk_rollback, "dot twice"),
     (late_answer, pops_abandoned_entries_early, "hollow ack"),
     (found_on_disk, waits_for_a_sync_that_never_comes, "stuck"),
     (two_proposals, decides_with_one_vote, "forked"),
@@ -422,7 +422,7 @@ def test_a_history_ends_well(told: History) -> None:
 
 @pytest.mark.parametrize(("told", "broken", "convicted"), HISTORIES)
 def test_the_rule_that_a_history_guards_is_missed_when_it_is_broken(
-    told: History, broken: Break, convicted: str, monkeypatch: Patch
+    told: History, broken: Mistake, convicted: str, monkeypatch: Patch
 ) -> None:
     """By the checker named, or by what the history itself says of it."""
     broken(monkeypatch)

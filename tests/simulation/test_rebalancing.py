@@ -29,7 +29,7 @@ from kvorum.simulator.runtime.process import Process
 from kvorum.simulator.workloads.key_value import WorkloadOperation
 from kvorum.wire.messages import ROLE_DATA
 from kvorum.wire.messages.gossip import TopologyPush
-from tests.simulation.mistakes.core import Break, Patch
+from tests.simulation.mistakes.core import Mistake, Patch
 from tests.support.members import with_entry
 from tests.support.scripts import Stage, ends_as
 
@@ -297,7 +297,7 @@ def keeps_what_it_has_handed_over(patch: Patch) -> None:
     )
 
 
-MOVES: list[tuple[Callable[[Stage], None], Break, str]] = [
+MOVES: list[tuple[Callable[[Stage], None], Mistake, str]] = [
     (only_the_leaver_has_it, lets_only_newcomers_exchange, "missed"),
     (exchanged_too_early, counts_exchanges_of_older_epochs, "missed"),
     (a_get_meets_a_turn, keeps_answers_over_an_epoch, "an answer of a former owner counted"),
@@ -310,7 +310,7 @@ MOVES: list[tuple[Callable[[Stage], None], Break, str]] = [
 
 @pytest.mark.parametrize(("told", "broken", "convicted"), MOVES)
 def test_a_rule_of_moves_is_missed_when_it_is_broken(
-    told: Callable[[Stage], None], broken: Break, convicted: str, monkeypatch: Patch
+    told: Callable[[Stage], None], broken: Mistake, convicted: str, monkeypatch: Patch
 ) -> None:
     for honest in (True, False):
         if not honest:

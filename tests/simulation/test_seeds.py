@@ -5,7 +5,7 @@ import pytest
 from kvorum.operating_system import usable_cores
 from kvorum.simulator.plans.generate_multi_region import draw_regions
 from kvorum.simulator.run import Result, Totals, run_seed, run_seeds
-from tests.simulation.mistakes.core import Draw
+from tests.simulation.mistakes.core import PlanGenerator
 from tests.support.plans import (
     draw_afters,
     draw_atomic,
@@ -74,5 +74,5 @@ def test_every_promise_holds_in_many_seeds() -> None:
         (draw_regions, 20),
     ],
 )
-def test_every_promise_holds_in_plans_of_a_special_kind(draw: Draw, seeds: int) -> None:
+def test_every_promise_holds_in_plans_of_a_special_kind(draw: PlanGenerator, seeds: int) -> None:
     assert_kept(draw, seeds)

@@ -10,14 +10,14 @@ from kvorum.cli.main import run
 from kvorum.simulator.plans.generate import draw_plan
 from kvorum.simulator.plans.plan_file import read_plan
 from kvorum.simulator.plans.shrink import kind_of
-from tests.simulation.mistakes.core import answers_at_the_first_ack
+from tests.simulation.mistakes.core import responds_at_the_first_ack
 
 
 def test_a_plan_shrinks_to_the_few_entries_that_matter(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "found.toml"
-    answers_at_the_first_ack(monkeypatch)
+    responds_at_the_first_ack(monkeypatch)
     assert run(["simulate", "--seed", "3", "--shrink", "--output", str(file)]) == REFUSED
     said = capsys.readouterr().err
     assert f"run it: kvorum simulate --plan {file}" in said

@@ -15,7 +15,7 @@ from kvorum.features.atomic.requests import AtomicRequest, AtomicRequests
 from kvorum.features.rebalancing import primary_region_change
 from kvorum.simulator.plans.plan import Plan
 from kvorum.wire.messages.changes import ChangesAnswer
-from tests.simulation.mistakes.core import Patch, convicted_of
+from tests.simulation.mistakes.core import Patch, caught_by
 from tests.support.plans import draw_atomic, draw_atomic_away, draw_home
 
 
@@ -24,7 +24,7 @@ def draw_atomic_in_a_new_cluster(seed: int) -> Plan:
     return replace(draw_atomic(seed), started_by_hand=False, only_given=False)
 
 
-@convicted_of("split log", 315, draw_atomic_in_a_new_cluster)
+@caught_by("split log", 315, draw_atomic_in_a_new_cluster)
 def commits_entries_before_they_are_on_disk(patch: Patch) -> None:
     original_init, original = leader_module._AppendResponseHandler.__init__, RaftLeader.append
 
@@ -45,7 +45,7 @@ def commits_entries_before_they_are_on_disk(patch: Patch) -> None:
     patch.setattr(RaftLeader, "append", append)
 
 
-@convicted_of("not atomic", draw=draw_atomic)
+@caught_by("not atomic", draw=draw_atomic)
 def responds_before_the_entry_is_committed(patch: Patch) -> None:
     original = RaftLeader.wait_for_commit
 
@@ -58,12 +58,12 @@ def responds_before_the_entry_is_committed(patch: Patch) -> None:
     patch.setattr(RaftLeader, "wait_for_commit", wait_for_commit)
 
 
-@convicted_of("not atomic", draw=draw_atomic)
+@caught_by("not atomic", draw=draw_atomic)
 def ignores_duplicate_put_ids(patch: Patch) -> None:
     patch.setattr(AtomicRequests, "_handle_duplicate", lambda self, request, put, leader: False)
 
 
-@convicted_of("not atomic", 9, draw_atomic)
+@caught_by("not atomic", 9, draw_atomic)
 def refuses_a_put_that_may_be_committed(patch: Patch) -> None:
     original = AtomicRequests._give_up
 
@@ -74,7 +74,7 @@ def refuses_a_put_that_may_be_committed(patch: Patch) -> None:
     patch.setattr(AtomicRequests, "_give_up", give_up)
 
 
-@convicted_of("feed", 86, draw_atomic)
+@caught_by("feed", 86, draw_atomic)
 def feeds_uncommitted_changes(patch: Patch) -> None:
     original = ChangeFeeds.read
 
@@ -92,12 +92,12 @@ def feeds_uncommitted_changes(patch: Patch) -> None:
     patch.setattr(ChangeFeeds, "read", read)
 
 
-@convicted_of("feed", draw=draw_atomic)
+@caught_by("feed", draw=draw_atomic)
 def treats_a_high_start_index_as_lost_entries(patch: Patch) -> None:
     patch.setattr(RaftLog, "has_full_history", False)
 
 
-@convicted_of("feed", 6, draw_atomic_away)
+@caught_by("feed", 6, draw_atomic_away)
 def treats_an_unreadable_log_as_empty(patch: Patch) -> None:
     original = RaftLog.load_entries
 
@@ -108,7 +108,7 @@ def treats_an_unreadable_log_as_empty(patch: Patch) -> None:
     patch.setattr(RaftLog, "load_entries", load_entries)
 
 
-@convicted_of("feed", draw=draw_atomic)
+@caught_by("feed", draw=draw_atomic)
 def treats_a_lagging_owner_as_another_history(patch: Patch) -> None:
     patch.setattr(
         ChangeFeeds,
@@ -117,7 +117,7 @@ def treats_a_lagging_owner_as_another_history(patch: Patch) -> None:
     )
 
 
-@convicted_of("feed", 2, draw_home)
+@caught_by("feed", 2, draw_home)
 def promotes_a_region_that_lacks_the_logs(patch: Patch) -> None:
     patch.setattr(primary_region_change, "has_logs", lambda topology, progress: True)
     patch.setattr(RaftGroups, "is_ready", lambda self, partition: True)

@@ -63,36 +63,38 @@ from kvorum.wire.messages.anti_entropy import RecordsResponse
 from tests.support.plans import draw_afters, draw_ranges
 
 Patch = pytest.MonkeyPatch
-Break = Callable[[Patch], None]
-Draw = Callable[[int], Plan]
+Mistake = Callable[[Patch], None]
+PlanGenerator = Callable[[int], Plan]
 # The registered mistakes: (mistake, checker, first seed to try, plan generator).
-PROOFS: list[tuple[Break, str, int, Draw]] = []
+REGISTERED_MISTAKES: list[tuple[Mistake, str, int, PlanGenerator]] = []
 
 
-def convicted_of(checker: str, seed: int = 1, draw: Draw = draw_plan) -> Callable[[Break], Break]:
+def caught_by(
+    checker: str, seed: int = 1, draw: PlanGenerator = draw_plan
+) -> Callable[[Mistake], Mistake]:
     """Register a mistake with the checker that catches it, the first seed and the
     plan generator.
     """
 
-    def note(broken: Break) -> Break:
-        PROOFS.append((broken, checker, seed, draw))
+    def register(broken: Mistake) -> Mistake:
+        REGISTERED_MISTAKES.append((broken, checker, seed, draw))
         return broken
 
-    return note
+    return register
 
 
-@convicted_of("hollow ack")
-def answers_at_the_first_ack(patch: Patch) -> None:
+@caught_by("hollow ack")
+def responds_at_the_first_ack(patch: Patch) -> None:
     patch.setattr(put_replication, "put_verdict", lambda *masks: ENOUGH)
 
 
-@convicted_of("lost", seed=16)
-def says_disk_before_the_sync(patch: Patch) -> None:
+@caught_by("lost", seed=16)
+def reports_durability_without_syncing(patch: Patch) -> None:
     patch.setattr(SyncTicket, "run", lambda ticket: None)
 
 
-@convicted_of("hollow ack")
-def says_logged_without_writing(patch: Patch) -> None:
+@caught_by("hollow ack")
+def skips_some_wal_writes(patch: Patch) -> None:
     honest = Buffer.end_turn
 
     def end_turn(buffer: Buffer) -> bool:
@@ -103,7 +105,7 @@ def says_logged_without_writing(patch: Patch) -> None:
     patch.setattr(Buffer, "end_turn", end_turn)
 
 
-@convicted_of("hollow ack")
+@caught_by("hollow ack")
 def acks_before_it_logs(patch: Patch) -> None:
     """Responses leave at the end of a loop iteration, but the WAL is written one
     iteration later.
@@ -120,8 +122,8 @@ def acks_before_it_logs(patch: Patch) -> None:
     patch.setattr(Buffer, "end_turn", end_turn)
 
 
-@convicted_of("hollow ack", seed=2)
-def acks_the_unchanged_as_if_on_disk(patch: Patch) -> None:
+@caught_by("hollow ack", seed=2)
+def acks_unchanged_records_as_durable(patch: Patch) -> None:
     """A batch that changed nothing is reported as durable, although its records may be unsynced."""
     honest = ReplicaHandler.begin
     began: dict[ReplicaHandler, int] = {}
@@ -137,8 +139,8 @@ def acks_the_unchanged_as_if_on_disk(patch: Patch) -> None:
     patch.setattr(ReplicaHandler, "position", position)
 
 
-@convicted_of("backwards")
-def stores_a_run_over_what_is_there(patch: Patch) -> None:
+@caught_by("backwards")
+def overwrites_records_with_a_run(patch: Patch) -> None:
     """A run of records overwrites newer writes that a node with a new disk has already accepted."""
     patch.setattr(ReplicaHandler, "_holds_any", lambda replica, first, last: False)
 
@@ -163,7 +165,7 @@ def pops_abandoned_entries_early(patch: Patch) -> None:
     patch.setattr(Link, "on_responses", on_answers)
 
 
-@convicted_of("backwards")
+@caught_by("backwards")
 def overwrites_instead_of_merging(patch: Patch) -> None:
     def keep(self: Merger, key: bytes, copy: bytes) -> bool:
         held = self._records.get(key)
@@ -175,26 +177,28 @@ def overwrites_instead_of_merging(patch: Patch) -> None:
     patch.setattr(Merger, "merge_received", keep)
 
 
-@convicted_of("dot twice")
-def hands_out_one_stamp_for_ever(patch: Patch) -> None:
+@caught_by("dot twice")
+def reuses_one_actor_stamp(patch: Patch) -> None:
     patch.setattr(Store, "next_stamp", lambda store: 1)
 
 
-@convicted_of("dot twice")
-def draws_the_same_store_id_after_every_start(patch: Patch) -> None:
+@caught_by("dot twice")
+def reuses_the_store_id(patch: Patch) -> None:
     def draw(machine: Machine, size: int) -> bytes:
         return bytes((machine.member,)) * size
 
     patch.setattr(Machine, "draw", draw)
 
 
-@convicted_of("reaped unproven")
+@caught_by("reaped unproven")
 def forgets_tombstones(patch: Patch) -> None:
     honest = ReplicaHandler.read
 
     def read(self: ReplicaHandler, key: bytes, partition_key: bytes) -> bytes | None:
         record = honest(self, key, partition_key)
-        if record and all(Value(one).tombstone for one in siblings.values_by_dot(record).values()):
+        if record and all(
+            Value(value).tombstone for value in siblings.values_by_dot(record).values()
+        ):
             self._records.forget(key, self._records.get(key))
             return None
         return record
@@ -202,13 +206,13 @@ def forgets_tombstones(patch: Patch) -> None:
     patch.setattr(ReplicaHandler, "read", read)
 
 
-@convicted_of("reaped alive")
-def reaps_what_is_alive(patch: Patch) -> None:
+@caught_by("reaped alive")
+def reaps_live_values(patch: Patch) -> None:
     patch.setattr(RecordStore, "is_reapable", lambda self, key, record, expired_by: True)
 
 
-@convicted_of("tombstones left", seed=38)
-def never_reaps_what_expires(patch: Patch) -> None:
+@caught_by("tombstones left", seed=38)
+def never_reaps_expired_values(patch: Patch) -> None:
     honest = RecordStore.is_reapable
 
     def is_gone(self: RecordStore, key: bytes, record: bytes, expired_by: int) -> bool:
@@ -217,25 +221,25 @@ def never_reaps_what_expires(patch: Patch) -> None:
     patch.setattr(RecordStore, "is_reapable", is_gone)
 
 
-@convicted_of("expired early", seed=2)
-def takes_values_for_expired_too_early(patch: Patch) -> None:
+@caught_by("expired early", seed=2)
+def expires_values_too_early(patch: Patch) -> None:
     honest = get.encode_visible
     patch.setattr(get, "encode_visible", lambda record, now: honest(record, now + SECOND))
 
 
-@convicted_of("outlived", seed=2)
-def shows_what_has_expired(patch: Patch) -> None:
+@caught_by("outlived", seed=2)
+def returns_expired_values(patch: Patch) -> None:
     honest = get.encode_visible
     patch.setattr(get, "encode_visible", lambda record, now: honest(record, 0))
 
 
-@convicted_of("reaped early", seed=2)
-def reaps_as_soon_as_its_own_clock_says(patch: Patch) -> None:
+@caught_by("reaped early", seed=2)
+def reaps_by_the_local_clock_only(patch: Patch) -> None:
     """Ignores that the clocks of other nodes may be behind."""
     patch.setattr(PeerClocks, "expired_by", PeerClocks.wall)
 
 
-@convicted_of("expiry", seed=2)
+@caught_by("expiry", seed=2)
 def forgets_the_time_to_live(patch: Patch) -> None:
     honest = version_writer.pack_value
 
@@ -245,7 +249,7 @@ def forgets_the_time_to_live(patch: Patch) -> None:
     patch.setattr(version_writer, "pack_value", pack_value)
 
 
-@convicted_of("merge")
+@caught_by("merge")
 def prefers_the_left_side(patch: Patch) -> None:
     """The merge marks the right side's values as seen, but keeps only the left side's values."""
 
@@ -268,25 +272,25 @@ def waits_for_a_sync_that_never_comes(patch: Patch) -> None:
     patch.setattr(DurabilityQueue, "wait", wait)
 
 
-def reaps_winners_like_any_delete(patch: Patch) -> None:
+def reaps_lww_tombstones_too_early(patch: Patch) -> None:
     """Last-write-wins tombstones are reaped regardless of their timestamps."""
 
     def is_gone(self: RecordStore, key: bytes, record: bytes, expired_by: int) -> bool:
-        return all(Value(each).tombstone for each in split_values(record))
+        return all(Value(value).tombstone for value in split_values(record))
 
     patch.setattr(RecordStore, "is_reapable", is_gone)
 
 
-@convicted_of("undead", seed=29)
-def reaps_on_its_own_word(patch: Patch) -> None:
-    def agreed(self: ReapRound, place: int) -> bytes:
-        return next(each[place].version for each in self.statements.values())
+@caught_by("undead", seed=29)
+def reaps_without_agreement(patch: Patch) -> None:
+    def agreed(self: ReapRound, index: int) -> bytes:
+        return next(statement[index].version for statement in self.statements.values())
 
     patch.setattr(ReapRound, "_agreed_version", agreed)
 
 
-@convicted_of("set aside", seed=5)
-def sets_aside_whoever_is_told(patch: Patch) -> None:
+@caught_by("set aside", seed=5)
+def sets_records_aside_at_every_new_generation(patch: Patch) -> None:
     honest = ReapGenerations.learn
 
     def learn(self: ReapGenerations, partition: int, generation: int, dropped: int) -> bool:
@@ -295,8 +299,8 @@ def sets_aside_whoever_is_told(patch: Patch) -> None:
     patch.setattr(ReapGenerations, "learn", learn)
 
 
-@convicted_of("undead")
-def merges_what_is_superseded(patch: Patch) -> None:
+@caught_by("undead")
+def keeps_superseded_versions(patch: Patch) -> None:
     def union(left: bytes, right: bytes) -> bytes:
         seen = siblings.dot_set_of(left)
         seen.merge(siblings.dot_set_of(right))
@@ -305,7 +309,7 @@ def merges_what_is_superseded(patch: Patch) -> None:
     patch.setattr(merge_remote, "merge", union)
 
 
-@convicted_of("siblings", seed=12)
+@caught_by("siblings", seed=12)
 def ignores_contexts(patch: Patch) -> None:
     honest = version_writer.update
 
@@ -315,15 +319,15 @@ def ignores_contexts(patch: Patch) -> None:
     patch.setattr(version_writer, "update", update)
 
 
-@convicted_of("vanished")
-def claims_siblings_the_writer_has_not_seen(patch: Patch) -> None:
+@caught_by("vanished")
+def returns_a_context_with_unseen_siblings(patch: Patch) -> None:
     patch.setattr(
         version_writer, "context_after_put", lambda record, dot: siblings.dot_set_of(record)
     )
 
 
-@convicted_of("unseen destroyed")
-def covers_more_than_the_context(patch: Patch) -> None:
+@caught_by("unseen destroyed")
+def supersedes_versions_outside_the_context(patch: Patch) -> None:
     honest = version_writer.update
 
     def update(record: bytes | None, context: Any, value: bytes) -> bytes:
@@ -333,8 +337,8 @@ def covers_more_than_the_context(patch: Patch) -> None:
     patch.setattr(version_writer, "update", update)
 
 
-@convicted_of("refused appears", seed=5)
-def refuses_what_it_has_begun(patch: Patch) -> None:
+@caught_by("refused appears", seed=5)
+def refuses_a_put_whose_outcome_is_unknown(patch: Patch) -> None:
     def answer(self: PutCoordinator, why: str) -> None:
         self.answered = True
         self.client.end_request()
@@ -344,7 +348,7 @@ def refuses_what_it_has_begun(patch: Patch) -> None:
     patch.setattr(PutCoordinator, "_respond_unknown", answer)
 
 
-@convicted_of("strange value")
+@caught_by("strange value")
 def alters_values(patch: Patch) -> None:
     honest = version_writer.pack_value
 
@@ -354,13 +358,13 @@ def alters_values(patch: Patch) -> None:
     patch.setattr(version_writer, "pack_value", pack_value)
 
 
-@convicted_of("stale")
-def answers_a_get_with_its_own_copy(patch: Patch) -> None:
+@caught_by("stale")
+def ignores_remote_replicas_in_a_get(patch: Patch) -> None:
     patch.setattr(GetCoordinator, "_merge", lambda get, peer, record: True)
 
 
-@convicted_of("missed", draw=draw_ranges)
-def reads_only_its_own_slice_of_a_range(patch: Patch) -> None:
+@caught_by("missed", draw=draw_ranges)
+def ignores_remote_replicas_in_a_range_read(patch: Patch) -> None:
     def start(read: RangeChunkCoordinator, local_state: LocalState) -> None:
         read.local_state = local_state
         read.counted = read.replicas.owner_mask
@@ -369,24 +373,24 @@ def reads_only_its_own_slice_of_a_range(patch: Patch) -> None:
     patch.setattr(RangeChunkCoordinator, "start", start)
 
 
-@convicted_of("unseen", draw=draw_afters)
-def takes_a_write_for_gone_while_its_owner_is_away(patch: Patch) -> None:
+@caught_by("unseen", draw=draw_afters)
+def stops_waiting_for_a_write_on_an_unavailable_owner(patch: Patch) -> None:
     patch.setattr(ReadYourWritesGet, "_is_complete", property(lambda read: True))
 
 
-@convicted_of("unequal", seed=4)
-def never_mends(patch: Patch) -> None:
+@caught_by("unequal", seed=4)
+def never_repairs(patch: Patch) -> None:
     patch.setattr(GetCoordinator, "repair_replicas", lambda get: None)
-    never_exchanges(patch)
+    never_runs_anti_entropy(patch)
 
 
-@convicted_of("unhealed")
-def never_exchanges(patch: Patch) -> None:
+@caught_by("unhealed")
+def never_runs_anti_entropy(patch: Patch) -> None:
     patch.setattr(AntiEntropy, "on_due", lambda exchange, session: None)
 
 
-@convicted_of("reaped unproven")
-def exchange_deletes(patch: Patch) -> None:
+@caught_by("reaped unproven")
+def deletes_records_that_a_peer_lacks(patch: Patch) -> None:
     """Anti-entropy assumes that a record that the peer lacks was deleted there."""
 
     def send(self: MerkleDiff, answer: RecordsResponse) -> Work[None]:
@@ -397,8 +401,8 @@ def exchange_deletes(patch: Patch) -> None:
     patch.setattr(MerkleDiff, "_send", send)
 
 
-@convicted_of("unhealed")
-def forgets_the_tree_in_a_merge(patch: Patch) -> None:
+@caught_by("unhealed")
+def skips_the_merkle_update_in_a_merge(patch: Patch) -> None:
     honest = Merger._merge
 
     def merge(self: Merger, key: bytes, held: bytes, copy: bytes, offset: int) -> None:
@@ -410,13 +414,13 @@ def forgets_the_tree_in_a_merge(patch: Patch) -> None:
     patch.setattr(Merger, "_merge", merge)
 
 
-@convicted_of("unhealed")
-def believes_its_leaves_after_a_crash(patch: Patch) -> None:
+@caught_by("unhealed")
+def trusts_merkle_leaves_after_a_crash(patch: Patch) -> None:
     patch.setattr(MerkleTrees, "mark_all_stale", lambda trees: None)
 
 
-@convicted_of("unhealed")
-def forgets_where_a_record_is(patch: Patch) -> None:
+@caught_by("unhealed")
+def omits_record_positions(patch: Patch) -> None:
     """Some records are missing from the position index, so a scan of their table skips them."""
     honest = TablePositions.add
 
@@ -427,11 +431,11 @@ def forgets_where_a_record_is(patch: Patch) -> None:
     patch.setattr(TablePositions, "add", add)
 
 
-def never_owes_anything(patch: Patch) -> None:
+def never_catches_up(patch: Patch) -> None:
     patch.setattr(CatchUp, "await_all", lambda catch_up: None)
 
 
-def takes_every_start_for_its_own(patch: Patch) -> None:
+def misses_a_disk_rollback(patch: Patch) -> None:
     """A rolled-back store accepts any start that its peers remember as one of its own."""
     patch.setattr(Store, "has_started_as", lambda store, nonce: True)
 
@@ -442,15 +446,15 @@ def founds_its_cluster_at_every_start(patch: Patch) -> None:
     patch.setattr(Machine, "founding", always, raising=False)
 
 
-@convicted_of("endless", seed=142)
-def waits_for_ever(patch: Patch) -> None:
+@caught_by("endless", seed=142)
+def never_times_out(patch: Patch) -> None:
     def wait_longer(self: ClientSession, request: Request[Any]) -> None:
         request.deadline += 3_600_000_000
 
     patch.setattr(ClientSession, "_on_deadline", wait_longer)
 
 
-@convicted_of("late", seed=2)
+@caught_by("late", seed=2)
 def postpones_its_deadlines(patch: Patch) -> None:
     honest = ClientSession._on_deadline
 
@@ -464,7 +468,7 @@ def postpones_its_deadlines(patch: Patch) -> None:
     patch.setattr(ClientSession, "_on_deadline", on_deadline)
 
 
-@convicted_of("unavailable")
+@caught_by("unavailable")
 def refuses_every_get(patch: Patch) -> None:
     def start(self: QuorumRead, local_state: LocalState) -> None:
         self.refuse("out of spite")
@@ -472,7 +476,7 @@ def refuses_every_get(patch: Patch) -> None:
     patch.setattr(QuorumRead, "start", start)
 
 
-@convicted_of("unavailable", seed=4)
+@caught_by("unavailable", seed=4)
 def waits_for_every_owner(patch: Patch) -> None:
     """A put waits for all owners instead of a quorum, which shows only during a long outage."""
     honest = PutCoordinator.replicate
@@ -484,17 +488,17 @@ def waits_for_every_owner(patch: Patch) -> None:
     patch.setattr(PutCoordinator, "replicate", replicate)
 
 
-@convicted_of("strange dot")
-def mints_under_nobodys_id(patch: Patch) -> None:
+@caught_by("strange dot")
+def issues_dots_under_an_unknown_store_id(patch: Patch) -> None:
     patch.setattr(version_writer, "make_actor", lambda store_id, stamp: make_actor(bytes(8), stamp))
 
 
-@convicted_of("unbelieved")
+@caught_by("unbelieved")
 def does_not_refute(patch: Patch) -> None:
     patch.setattr(FailureDetector, "on_belief_about_self", lambda detector, heard: None)
 
 
-@convicted_of("unbelieved")
+@caught_by("unbelieved")
 def ignores_refutations(patch: Patch) -> None:
     honest = member_status.is_newer_status
 
@@ -506,12 +510,12 @@ def ignores_refutations(patch: Patch) -> None:
     patch.setattr(member_status, "is_newer_status", is_news)
 
 
-@convicted_of("hint dropped", seed=2)
+@caught_by("hint dropped", seed=2)
 def drops_hints_at_the_ack(patch: Patch) -> None:
     patch.setattr(HintDelivery, "on_ok", lambda self, peer: self.end(OK))
 
 
-@convicted_of("strict", seed=2)
+@caught_by("strict", seed=2)
 def counts_fallbacks_of_strict_puts(patch: Patch) -> None:
     honest = PutCoordinator.replicate
 
@@ -522,23 +526,23 @@ def counts_fallbacks_of_strict_puts(patch: Patch) -> None:
     patch.setattr(PutCoordinator, "replicate", replicate)
 
 
-@convicted_of("hollow ack")
-def acks_hints_that_it_does_not_keep(patch: Patch) -> None:
+@caught_by("hollow ack")
+def acks_hints_without_storing_them(patch: Patch) -> None:
     patch.setattr(Hints, "_write", lambda self, key, owners, created, encoded: None)
 
 
-@convicted_of("hint bounds", seed=4)
-def keeps_more_hints_than_it_may(patch: Patch) -> None:
+@caught_by("hint bounds", seed=4)
+def ignores_the_hint_limit(patch: Patch) -> None:
     patch.setattr(Hints, "has_room", lambda self, key, owners, size: True)
 
 
-@convicted_of("request bounds", seed=5)
-def takes_any_number_of_requests(patch: Patch) -> None:
+@caught_by("request bounds", seed=5)
+def ignores_the_request_limit(patch: Patch) -> None:
     patch.setattr(Requests, "is_full", lambda self, client: False)
 
 
-@convicted_of("overlay bounds", seed=117)
-def fills_the_overlay_without_end(patch: Patch) -> None:
+@caught_by("overlay bounds", seed=117)
+def ignores_the_overlay_limit(patch: Patch) -> None:
     def refusal(self: Buffer) -> str:
         log = self.log
         return self.failed or (log.failed or log.refused if log is not None else "")
@@ -546,7 +550,7 @@ def fills_the_overlay_without_end(patch: Patch) -> None:
     patch.setattr(Buffer, "refusal", property(refusal))
 
 
-def queues_without_end(patch: Patch) -> None:
+def ignores_the_link_queue_limit(patch: Patch) -> None:
     honest = Link.send_put_op
 
     def put_entry(self: Link, entry: bytes, asker: ReplyHandler) -> bool:
@@ -560,23 +564,23 @@ def queues_without_end(patch: Patch) -> None:
     patch.setattr(Link, "send_put_op", put_entry)
 
 
-@convicted_of("tombstones left", seed=4)
+@caught_by("tombstones left", seed=4)
 def never_reaps(patch: Patch) -> None:
     patch.setattr(ReapRounds, "work_for", lambda self, allowance: 0)
 
 
-@convicted_of("hint shed", seed=171)
-def sheds_what_nobody_covers(patch: Patch) -> None:
+@caught_by("hint shed", seed=171)
+def evicts_hints_that_no_owner_has(patch: Patch) -> None:
     patch.setattr(Eviction, "_covers", lambda self, key, claim: True)
 
 
-@convicted_of("hints left")
+@caught_by("hints left")
 def never_hands_off(patch: Patch) -> None:
     patch.setattr(Handoff, "_step", lambda self, owner, keys, allowance: 0)
 
 
-@convicted_of("unavailable", seed=5)
-def asks_no_fallback(patch: Patch) -> None:
+@caught_by("unavailable", seed=5)
+def never_uses_fallback_nodes(patch: Patch) -> None:
     """Fallback nodes are used neither for hints nor as coordinators."""
     honest = ReplicaSet.route
     patch.setattr(ReplicaSet, "accepts_hints", lambda self, fallback, owner: False)
@@ -593,7 +597,7 @@ def applies_changes_to_any_topology(patch: Patch) -> None:
     patch.setattr(sync, "apply_change", diff._changed)
 
 
-def moves_without_waiting_for_words(patch: Patch) -> None:
+def moves_without_progress_reports(patch: Patch) -> None:
     """Partitions change owners without waiting for reports that their data has been transferred."""
     patch.setattr(MoveTransitions, "_has_entered", lambda self, entry, member: True)
     patch.setattr(MoveTransitions, "_is_ready", lambda self, number, entry, member: True)

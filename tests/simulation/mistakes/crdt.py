@@ -17,13 +17,13 @@ from tests.simulation.mistakes.core import Patch
 # Mistakes in changes to sets and maps.
 
 
-def _changes_by(patch: Patch, spoil: Callable[..., bytes]) -> None:
+def _corrupt_changes(patch: Patch, corrupt: Callable[..., bytes]) -> None:
     """Pass the result of every change through ``corrupt`` before it is stored."""
     honest = version_writer.apply_element_change
 
-    def changed(record: bytes, read: bytes, *given: Any) -> tuple[bytes, bytes]:
-        made, last = honest(record, b"", *given)
-        return spoil(record, read, made), last
+    def changed(record: bytes, read: bytes, *arguments: Any) -> tuple[bytes, bytes]:
+        result, last = honest(record, b"", *arguments)
+        return corrupt(record, read, result), last
 
     patch.setattr(version_writer, "apply_element_change", changed)
 
@@ -31,25 +31,25 @@ def _changes_by(patch: Patch, spoil: Callable[..., bytes]) -> None:
 def drops_the_other_elements(patch: Patch) -> None:
     """A change replaces the entire record, as a put does."""
 
-    def spoil(record: bytes, read: bytes, made: bytes) -> bytes:
+    def corrupt(record: bytes, read: bytes, result: bytes) -> bytes:
         old = merge.values_by_dot(record) if record else {}
-        alive = merge.values_by_dot(made)
+        alive = merge.values_by_dot(result)
         new = {dot: value for dot, value in alive.items() if dot not in old}
-        return merge.encode(merge.dot_set_of(made), new or alive)
+        return merge.encode(merge.dot_set_of(result), new or alive)
 
-    _changes_by(patch, spoil)
+    _corrupt_changes(patch, corrupt)
 
 
-def claims_to_have_replaced_all_that_it_read(patch: Patch) -> None:
+def supersedes_every_element_that_it_read(patch: Patch) -> None:
     """A change also removes the elements that only other replicas have."""
 
-    def spoil(record: bytes, read: bytes, made: bytes) -> bytes:
-        seen = merge.dot_set_of(made)
+    def corrupt(record: bytes, read: bytes, result: bytes) -> bytes:
+        seen = merge.dot_set_of(result)
         if read:
             seen.merge(merge.dot_set_of(read))
-        return merge.encode(seen, merge.values_by_dot(made))
+        return merge.encode(seen, merge.values_by_dot(result))
 
-    _changes_by(patch, spoil)
+    _corrupt_changes(patch, corrupt)
 
 
 # Mistakes in counters.
@@ -59,19 +59,19 @@ def continues_every_slot(patch: Patch) -> None:
     """A store takes over the counter slots of other stores, which keep adding to them too."""
 
     def counted(record: bytes, amount: int, dot: bytes, clock: int) -> bytes:
-        found = DotSet()
+        covered = DotSet()
         for value in map(Value, split_values(record) if record else []):
             if not value.tombstone:
                 amount += int.from_bytes(value.data, "little", signed=True)
-                found.add(value.dot)
+                covered.add(value.dot)
         data = amount.to_bytes(8, "little", signed=True)
         slot = pack_value(dot, clock, 0, NO_PUT_ID, False, b"", data)
-        return merge.update(record or None, found, slot)
+        return merge.update(record or None, covered, slot)
 
     patch.setattr(version_writer, "increment_counter", counted)
 
 
-def repeats_changes_elsewhere(patch: Patch) -> None:
+def retries_changes_on_another_node(patch: Patch) -> None:
     """A client retries a change of unknown outcome on the next node, which applies it again."""
     patch.setattr(crdt_types, "PutOptions", partial(PutOptions, retry=True))
     patch.setattr(validation, "REPEATABLE", 0)
@@ -82,11 +82,11 @@ def forgets_the_slots_that_it_deletes(patch: Patch) -> None:
 
     def cleared(record: bytes, read: bytes, dot: bytes, clock: int) -> bytes:
         seen = DotSet()
-        for each in (record, read):
-            if each:
-                seen.merge(merge.dot_set_of(each))
-        note = pack_value(dot, clock, 0, NO_PUT_ID, True, b"", b"")
-        return merge.update(record or None, seen, note)
+        for source in (record, read):
+            if source:
+                seen.merge(merge.dot_set_of(source))
+        tombstone = pack_value(dot, clock, 0, NO_PUT_ID, True, b"", b"")
+        return merge.update(record or None, seen, tombstone)
 
     patch.setattr(version_writer, "clear_counter", cleared)
 
@@ -97,13 +97,13 @@ def writes_fields_without_reading_them(patch: Patch) -> None:
     patch.setattr(
         version_writer,
         "apply_element_change",
-        lambda record, read, *given: honest(record, b"", *given),
+        lambda record, read, *arguments: honest(record, b"", *arguments),
     )
     patch.setattr(
         VersionWriter, "_tick_lww", lambda self, floor, read: self.clock.tick(self._env.wall)
     )
 
 
-def begins_what_nobody_waits_for(patch: Patch) -> None:
+def applies_timed_out_changes(patch: Patch) -> None:
     """A node that was paused applies queued changes although their clients have timed out."""
     patch.setattr(put, "is_late", lambda put: False)

@@ -9,11 +9,11 @@ from kvorum.features.atomic import requests
 from kvorum.protocol import outcomes
 from kvorum.protocol.requests import forward
 from kvorum.wire.client_frames import TOMBSTONE
-from tests.simulation.mistakes.core import Patch, convicted_of
+from tests.simulation.mistakes.core import Patch, caught_by
 from tests.support.plans import draw_atomic, draw_busy_home
 
 
-@convicted_of("refused visible", draw=draw_busy_home)
+@caught_by("refused visible", draw=draw_busy_home)
 def former_leader_refuses_a_write_in_its_log(patch: Patch) -> None:
     """Affects only a leader that has lost its partition, as when the primary region moves."""
     honest = requests.AtomicRequests._fail
@@ -27,12 +27,12 @@ def former_leader_refuses_a_write_in_its_log(patch: Patch) -> None:
     patch.setattr(requests.AtomicRequests, "_fail", fail)
 
 
-@convicted_of("refused visible", draw=draw_atomic)
+@caught_by("refused visible", draw=draw_atomic)
 def forwarder_refuses_a_write_that_an_owner_has_begun(patch: Patch) -> None:
     patch.setattr(forward, "allowing_for_write", lambda frame: frame)
 
 
-@convicted_of("refused visible")
+@caught_by("refused visible")
 def client_reports_only_the_last_attempt(patch: Patch) -> None:
     honest = Request.fail
 
@@ -43,12 +43,12 @@ def client_reports_only_the_last_attempt(patch: Patch) -> None:
     patch.setattr(Request, "fail", fail)
 
 
-@convicted_of("miscounted")
+@caught_by("miscounted")
 def does_not_count_forwarded_requests(patch: Patch) -> None:
     patch.setattr(forward, "count_response", lambda *arguments: None)
 
 
-@convicted_of("miscounted", draw=draw_atomic)
+@caught_by("miscounted", draw=draw_atomic)
 def counts_forwarded_requests_at_the_leader_too(patch: Patch) -> None:
     def count_response(core, client, payload, frame, received_at) -> None:
         forwards, client.forwards = client.forwards, False
@@ -58,11 +58,11 @@ def counts_forwarded_requests_at_the_leader_too(patch: Patch) -> None:
     patch.setattr(requests, "count_response", count_response)
 
 
-@convicted_of("miscounted", draw=draw_atomic)
+@caught_by("miscounted", draw=draw_atomic)
 def counts_adds_as_deletes(patch: Patch) -> None:
     patch.setattr(outcomes, "_is_delete", lambda payload: payload[1] & TOMBSTONE != 0)
 
 
-@convicted_of("miscounted", draw=draw_atomic)
+@caught_by("miscounted", draw=draw_atomic)
 def counts_conflicts_as_refusals(patch: Patch) -> None:
     patch.setattr(outcomes, "CONFLICT", -1)

@@ -35,26 +35,28 @@ def counts_owners_of_all_regions(patch: Patch) -> None:
     honest = ReplicaSets._make
 
     def make(self: ReplicaSets, partition: int) -> ReplicaSet:
-        with pytest.MonkeyPatch.context() as meanwhile:
-            meanwhile.setattr(Ring, "owners", Ring.all_owners)
+        with pytest.MonkeyPatch.context() as scoped:
+            scoped.setattr(Ring, "owners", Ring.all_owners)
             return honest(self, partition)
 
     patch.setattr(ReplicaSets, "_make", make)
 
 
-def takes_a_complete_copy_for_all(patch: Patch) -> None:
+def syncs_with_only_one_complete_replica(patch: Patch) -> None:
     """A future owner that has synced with one complete replica skips all other replicas."""
     honest = Partitions.on_synced
 
-    def met(self: Partitions, partition: Partition, member: int, is_whole: bool = False) -> None:
-        for each in (*partition.awaited, *partition.unsynced_owners) if is_whole else ():
-            honest(self, partition, each)
+    def on_synced(
+        self: Partitions, partition: Partition, member: int, is_whole: bool = False
+    ) -> None:
+        for peer in (*partition.awaited, *partition.unsynced_owners) if is_whole else ():
+            honest(self, partition, peer)
         honest(self, partition, member, is_whole)
 
-    patch.setattr(Partitions, "on_synced", met)
+    patch.setattr(Partitions, "on_synced", on_synced)
 
 
-def sends_writes_to_all_far_owners(patch: Patch) -> None:
+def sends_writes_to_all_remote_owners(patch: Patch) -> None:
     def send(
         core: Core, key: bytes, copy: bytes, generation: int, regions: list[list[RemoteReplica]]
     ) -> None:
@@ -81,7 +83,7 @@ def awaits_the_owners_of_all_regions(patch: Patch) -> None:
     patch.setattr(Partitions, "_require_move_syncs", begin_to_meet)
 
 
-def believes_new_disks(patch: Patch) -> None:
+def trusts_new_disks(patch: Patch) -> None:
     """New disks count as complete once the local owners agree, even if all of them are empty."""
 
     def await_new(self: Partitions, partition: Partition, members: tuple[int, ...]) -> None:
@@ -90,7 +92,7 @@ def believes_new_disks(patch: Patch) -> None:
     patch.setattr(Partitions, "_await_new", await_new)
 
 
-def believes_fallbacks(patch: Patch) -> None:
+def trusts_new_fallback_nodes(patch: Patch) -> None:
     """Fallback nodes count for a read when no owner responds, although their disks are new too."""
     patch.setattr(QuorumRead, "_has_complete_owner", True)
 
@@ -106,22 +108,26 @@ def reaps_in_one_region(patch: Patch) -> None:
     patch.setattr(Ring, "is_settled_everywhere", Ring.is_settled)
 
 
-def reaps_without_a_region_that_is_away(patch: Patch) -> None:
+def reaps_without_an_unreachable_region(patch: Patch) -> None:
     honest = ReapRounds._begin
 
     def begin(self: ReapRounds, partition: int) -> int:
         links = self._core.env.links
 
-        def near(ring: Ring, partition: int) -> tuple[int, ...]:
+        def reachable_holders(ring: Ring, partition: int) -> tuple[int, ...]:
             holders = all_holders(ring, partition)
             return tuple(
-                [each for each in holders if not ring.is_remote(each) or links[each].connected]
+                [
+                    member
+                    for member in holders
+                    if not ring.is_remote(member) or links[member].connected
+                ]
             )
 
         all_holders = Ring.all_holders
-        with pytest.MonkeyPatch.context() as meanwhile:
-            meanwhile.setattr(Ring, "all_holders", near)
-            meanwhile.setattr(Ring, "all_owners", Ring.owners)
+        with pytest.MonkeyPatch.context() as scoped:
+            scoped.setattr(Ring, "all_holders", reachable_holders)
+            scoped.setattr(Ring, "all_owners", Ring.owners)
             return honest(self, partition)
 
     patch.setattr(ReapRounds, "_begin", begin)
@@ -131,11 +137,11 @@ def never_compares_regions(patch: Patch) -> None:
     patch.setattr(AntiEntropy, "counterparts", lambda self, partition: ())
 
 
-def replaces_whom_a_cut_hides(patch: Patch) -> None:
+def replaces_the_nodes_of_an_unreachable_region(patch: Patch) -> None:
     def find_dead(self: RebalanceController) -> tuple[int, ...]:
         members = self._core.members
         limit = self._core.env.now - self._replace_after_us
-        return tuple(sorted(each for each in members.gone if members.since(each) <= limit))
+        return tuple(sorted(member for member in members.gone if members.since(member) <= limit))
 
     patch.setattr(RebalanceController, "find_dead", find_dead)
 
@@ -150,7 +156,7 @@ def spreads_votes_over_two_regions(patch: Patch) -> None:
     patch.setattr(paxos, "choose_voters", choose)
 
 
-def compares_its_clock_with_far_ones(patch: Patch) -> None:
+def compares_clocks_across_regions(patch: Patch) -> None:
     honest = PeerClocks.__init__
 
     def begin(self: PeerClocks, env: Any, most: int, ring: Ring) -> None:
@@ -159,17 +165,17 @@ def compares_its_clock_with_far_ones(patch: Patch) -> None:
     patch.setattr(PeerClocks, "__init__", begin)
 
 
-def waits_for_the_next_home_until_it_is_dead(patch: Patch) -> None:
+def waits_for_the_next_primary_until_it_is_dead(patch: Patch) -> None:
     """While the primary region moves, writes keep waiting for the unreachable new primary."""
     honest = primary_region_change.next_step
     patch.setattr(next_topology, "next_step", lambda *known: honest(*known[:4]))
 
 
-def serves_on_when_it_is_given_up(patch: Patch) -> None:
+def keeps_serving_after_being_declared_lost(patch: Patch) -> None:
     patch.setattr(Fencing, "begin", lambda self, by: None)
 
 
-def talks_to_whom_it_gave_up(patch: Patch) -> None:
+def connects_to_a_region_declared_lost(patch: Patch) -> None:
     patch.setattr(handshake, "lineage_id", lambda topology: topology.cluster_id)
 
 
@@ -184,18 +190,18 @@ def follows_the_higher_epoch(patch: Patch) -> None:
     patch.setattr(handshake, "lineage_id", lambda topology: topology.cluster_id)
 
 
-def waits_for_a_region_that_is_gone(patch: Patch) -> None:
+def waits_for_a_lost_region(patch: Patch) -> None:
     """New replicas wait for a complete replica, although no remaining region can have one."""
     honest = Partitions._stop_waiting_for
 
-    def met(self: Partitions, partition: Partition, member: int) -> None:
+    def stop_waiting_for(self: Partitions, partition: Partition, member: int) -> None:
         if member != ANY_COMPLETE_REPLICA or self.ring.remote_entries:
             honest(self, partition, member)
 
-    patch.setattr(Partitions, "_stop_waiting_for", met)
+    patch.setattr(Partitions, "_stop_waiting_for", stop_waiting_for)
 
 
-def streams_to_the_owners_at_its_election(patch: Patch) -> None:
+def streams_to_outdated_remote_owners(patch: Patch) -> None:
     """A Raft leader never notices that a region was added, or that its owners have changed."""
     patch.setattr(RaftLeader, "regions", property(lambda self: self.replicas.regions))
 

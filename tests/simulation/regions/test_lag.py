@@ -17,7 +17,7 @@ from kvorum.simulator.checks.lag import NORMAL_LAG_US
 from kvorum.simulator.faults.membership_changes import add_member
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.wire.messages import LAG_UNKNOWN, RegionStatus, Welcome
-from tests.simulation.mistakes.core import Break, Patch
+from tests.simulation.mistakes.core import Mistake, Patch
 from tests.simulation.mistakes.lag import (
     does_not_compare,
     does_not_wait_for_raft_logs,
@@ -29,7 +29,7 @@ from tests.simulation.mistakes.lag import (
     trusts_a_new_region,
     waits_for_equal_digests,
 )
-from tests.simulation.mistakes.regions import streams_to_the_owners_at_its_election
+from tests.simulation.mistakes.regions import streams_to_outdated_remote_owners
 from tests.support.scripts import Stage
 
 SIX = "cluster a b c d e f n=3 r=2 w=2 regions=eu,us atomic=seats"
@@ -141,7 +141,7 @@ def partition_heals_under_load(stage: Stage) -> None:
     stage.world.lag.check_recovery(load)
 
 
-MISTAKES: list[tuple[History, Break, str]] = [
+MISTAKES: list[tuple[History, Mistake, str]] = [
     (write_is_never_sent, ignores_missed_writes, "lag"),
     (remote_node_loses_power, ignores_writes_in_flight, "lag"),
     (node_is_down, ignores_nodes_that_are_down, "lag"),
@@ -150,7 +150,7 @@ MISTAKES: list[tuple[History, Break, str]] = [
     (remote_node_loses_power, does_not_wait_for_the_remote_disk, "lag"),
     (write_is_only_in_a_raft_log, does_not_wait_for_raft_logs, "lag"),
     (region_is_added_under_load, trusts_a_new_region, "lag"),
-    (region_is_added_under_load, streams_to_the_owners_at_its_election, "lag"),
+    (region_is_added_under_load, streams_to_outdated_remote_owners, "lag"),
     (partition_heals_under_load, waits_for_equal_digests, "lag stays"),
 ]
 
@@ -167,7 +167,7 @@ def test_lag_is_a_true_bound_and_returns_to_normal(history: History) -> None:
 
 @pytest.mark.parametrize(("history", "mistake", "checker"), MISTAKES)
 def test_checker_catches_mistake(
-    history: History, mistake: Break, checker: str, monkeypatch: Patch
+    history: History, mistake: Mistake, checker: str, monkeypatch: Patch
 ) -> None:
     mistake(monkeypatch)
     stage = Stage()
@@ -237,7 +237,7 @@ def test_lag_does_not_depend_on_wall_clocks(node: str) -> None:
     assert 0 < region_seen_by(stage, "b").incoming_lag < SECOND
 
 
-def test_every_second_descent_is_skipped_while_streaming_works(monkeypatch: Patch) -> None:
+def test_every_second_merkle_diff_is_skipped_while_streaming_works(monkeypatch: Patch) -> None:
     stage = Stage()
     begin(stage, TWO)
     for sender, receiver in ((1, 2), (2, 1)):  # Some write is always in flight.
@@ -263,9 +263,9 @@ def test_follower_applies_entries_that_it_could_not_apply_at_first(monkeypatch: 
     begin(stage, SIX)
     honest = StateMachine.apply
 
-    def apply(self: StateMachine, seat: RaftLog, upto: int, is_old: bool = False) -> None:
-        if seat.leadership is not None:
-            honest(self, seat, upto, is_old)
+    def apply(self: StateMachine, log: RaftLog, upto: int, is_old: bool = False) -> None:
+        if log.leadership is not None:
+            honest(self, log, upto, is_old)
 
     with monkeypatch.context() as patch:
         patch.setattr(StateMachine, "apply", apply)

@@ -22,13 +22,15 @@ def test_refusal_is_accepted_while_the_owners_are_initializing():
 
 
 def test_refusal_is_reported_if_the_request_began_after_initialization(monkeypatch):
-    judge_error = InvariantChecker.check_error
+    check_error = InvariantChecker.check_error
 
     def judge_as_begun_later(checks, what, error, key, started_at):
         # Check the same refusal after all owners have initialized, as if its request began then.
         schedule = checks._world.schedule
-        schedule.after(300_000, lambda: judge_error(checks, what, error, key, schedule.now))
+        schedule.after(300_000, lambda: check_error(checks, what, error, key, schedule.now))
 
     monkeypatch.setattr(InvariantChecker, "check_error", judge_as_begun_later)
     failures = run_plan(early_requests()).failures
-    assert any(each.startswith("unavailable") and NO_OWNER_REACHABLE in each for each in failures)
+    assert any(
+        failure.startswith("unavailable") and NO_OWNER_REACHABLE in failure for failure in failures
+    )

@@ -12,7 +12,7 @@ from kvorum.simulator.faults.region_faults import move_home
 from kvorum.simulator.plans.plan import SECOND, PlannedFault
 from kvorum.simulator.simulation import World
 from tests.simulation.mistakes.core import Patch
-from tests.simulation.mistakes.regions import streams_to_the_owners_at_its_election
+from tests.simulation.mistakes.regions import streams_to_outdated_remote_owners
 from tests.support.scripts import Stage
 
 KEYS = [f"{table}k{number}" for table in ("", "seats:") for number in range(24)]
@@ -102,7 +102,7 @@ def test_writes_are_streamed_to_the_current_remote_owners(history: Callable[[Sta
 def test_leader_with_outdated_remote_owners_is_caught(
     history: Callable[[Stage], None], monkeypatch: Patch
 ) -> None:
-    streams_to_the_owners_at_its_election(monkeypatch)
+    streams_to_outdated_remote_owners(monkeypatch)
     stage = Stage()
     history(stage)
     late = keys_not_streamed(stage)
