@@ -298,7 +298,8 @@ def test_columns_become_a_document_whose_cells_stay_text() -> None:
             b"book",
             [
                 RowValue(
-                    b'{"name":"Book","price":"12.50","phone":"+49 30 1234","id":"00123456789012345"}',
+                    b'{"name":"Book","price":"12.50","phone":"+49 30 1234",'
+                    b'"id":"00123456789012345"}',
                     "application/json",
                     0,
                 )
