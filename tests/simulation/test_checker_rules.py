@@ -1,7 +1,7 @@
-"""What the judges hold nodes to after faults, and what they must not miss.
+"""Edge cases of the simulator's checkers.
 
-Each story brings about one state in which a judge could be wrong: it would convict a node that has
-kept every promise, or let one go that has not.
+Each test builds a state in which a checker could go wrong, either by reporting a node that kept
+every guarantee or by missing a real violation.
 """
 
 import pytest
@@ -37,7 +37,9 @@ def test_who_is_to_stay_away_is_not_woken_by_the_end_of_an_earlier_pause() -> No
 
 
 def ended(value: str) -> World:
-    """Three equal copies of a key; then its first owner lets go of its own."""
+    """Replicate a key (a tombstone if ``value`` is empty), drop it on one owner, and run the
+    checks.
+    """
     stage = Stage()
     stage.play("cluster a b c n=3 r=2 w=3", f"put a k={value} as first", "pass 60ms")
     if not value:
@@ -51,12 +53,14 @@ def ended(value: str) -> World:
 
 
 def test_a_tombstone_that_one_owner_has_reaped_is_as_good_as_nothing() -> None:
-    """A round of reaping goes from owner to owner, and the end may come between two of them."""
+    """A reap round removes the tombstone one owner at a time, and the run may end in between."""
     assert ended("").failures == []
 
 
 def deleted_everywhere() -> tuple[Stage, bytes, bytes, bytes]:
-    """A key of n=3 among four nodes: its engine key, the old copy, the copy of its delete."""
+    """Write and delete a key. Return the stage, the engine key, the old record and
+    the tombstone.
+    """
     stage = Stage()
     stage.play("cluster a b c d n=3 r=2 w=3", "put a k=1 as first", "pass 60ms")
     (key,) = stage.world.history.keys
@@ -68,7 +72,10 @@ def deleted_everywhere() -> tuple[Stage, bytes, bytes, bytes]:
 
 
 def let_go_everywhere(reaped: bool) -> tuple[Stage, bytes, Process, Hint]:
-    """No owner has the delete any more, proven or not; a fallback, and its hint of the delete."""
+    """Remove a tombstone from all owners. Also return a fallback node and a hint of the delete.
+
+    If ``reaped`` is false, the checker does not regard the removal as a valid reap.
+    """
     stage, key, _, deleted = deleted_everywhere()
     ring = stage.world.ring
     owners = ring.owners_of_engine_key(key)
@@ -83,7 +90,7 @@ def let_go_everywhere(reaped: bool) -> tuple[Stage, bytes, Process, Hint]:
 
 @pytest.mark.parametrize("reaped", [True, False])
 def test_a_hint_of_what_all_owners_have_let_go_of_is_owed_to_nobody(reaped: bool) -> None:
-    """Where a reap has proved that the delete may go, nobody needs to hold it."""
+    """After a valid reap, no node needs to keep the tombstone."""
     stage, key, fallback, hint = let_go_everywhere(reaped)
     stage.world.history._check_evicted_hint(fallback, key, hint)
     shed = ["hint shed"] if not reaped else []
@@ -91,7 +98,7 @@ def test_a_hint_of_what_all_owners_have_let_go_of_is_owed_to_nobody(reaped: bool
 
 
 def test_a_hint_of_a_dropped_table_is_owed_to_nobody() -> None:
-    """Its owners may drop the table after they have said that they hold the record."""
+    """The owners may drop the table after they have confirmed that they have the record."""
     stage, key, fallback, hint = let_go_everywhere(reaped=False)
     stage.world.checks.drop_begun["default"] = None
     stage.world.history._check_evicted_hint(fallback, key, hint)
@@ -100,7 +107,7 @@ def test_a_hint_of_a_dropped_table_is_owed_to_nobody() -> None:
 
 @pytest.mark.parametrize("now", ["last_owners", "keepers", "fallbacks"])
 def test_who_was_asked_as_an_owner_counts_while_it_hands_over(now: str) -> None:
-    """The partition may move on between an owner's answer and the end of the hint."""
+    """The partition may move between an owner's confirmation and the eviction of the hint."""
     stage, key, _, deleted = deleted_everywhere()
     ring = stage.world.ring = stage.world.ring.copy(0)
     number = ring.partition_of_engine_key(key)
@@ -117,7 +124,7 @@ def test_who_was_asked_as_an_owner_counts_while_it_hands_over(now: str) -> None:
 
 @pytest.mark.parametrize("since", [True, False])
 def test_a_volatile_owner_may_forget_after_it_was_asked(since: bool) -> None:
-    """It loses all at a start, which may come before the hint is let go."""
+    """A volatile owner loses all data when it restarts, which may happen before the eviction."""
     stage, key, fallback, told = let_go_everywhere(reaped=False)
     hint = Hint(2, 0, 0, told.owners, told.copy)
     fallback.node.eviction.queried_at = fallback.steady()
@@ -135,7 +142,7 @@ def test_a_volatile_owner_may_forget_after_it_was_asked(since: bool) -> None:
 def test_who_began_anew_in_memory_may_set_aside_what_it_took_in(
     volatile: bool, ended: bool
 ) -> None:
-    """A drop may come between, while whoever knows of it is paused."""
+    """A reap may have happened in the meantime, while every node that knows of it is paused."""
     stage, key, _, _ = deleted_everywhere()
     process = stage.world.process(stage.world.ring.owners_of_engine_key(key)[0])
     process.machine.volatile = volatile
@@ -148,7 +155,7 @@ def test_who_began_anew_in_memory_may_set_aside_what_it_took_in(
 
 @pytest.mark.parametrize("rolled_back", [True, False])
 def test_who_was_rolled_back_past_a_reap_may_write_what_it_still_has(rolled_back: bool) -> None:
-    """It may be cut off, and not have heard of the reap."""
+    """The node may be isolated and not know of the reap."""
     stage, key, old, _ = deleted_everywhere()
     history = stage.world.history.keys[key]
     process = stage.world.process(stage.world.ring.owners_of_engine_key(key)[0])
@@ -164,7 +171,9 @@ def test_who_was_rolled_back_past_a_reap_may_write_what_it_still_has(rolled_back
 
 
 def test_a_copy_that_was_never_alive_is_as_durable_as_what_covers_it() -> None:
-    """It is no copy of an earlier run, which would be on the disk."""
+    """A version that arrived already superseded must not be assumed to be on disk from an earlier
+    run.
+    """
     stage = Stage()
     stage.play("cluster a b c n=3 r=2 w=3", "put a k=1 as first", "pass 60ms")
     (key,) = stage.world.history.keys
@@ -180,7 +189,9 @@ def test_a_copy_that_was_never_alive_is_as_durable_as_what_covers_it() -> None:
 
 
 def test_a_hint_that_is_written_anew_is_not_taken_for_one_that_was_shed() -> None:
-    """A damaged hint may have been shed, of which the judge sees nothing."""
+    """The eviction counter may have risen because of a damaged hint, which the
+    checker cannot see.
+    """
     stage, key, fallback, told = let_go_everywhere(reaped=False)
     hint = told.encode()
     fallback.store.put(SPACE_HINTS + key[1:], hint)
@@ -194,14 +205,15 @@ def test_a_hint_that_is_written_anew_is_not_taken_for_one_that_was_shed() -> Non
 
 @pytest.mark.parametrize("rolled_back", [True, False])
 def test_an_owner_whose_disk_was_put_back_may_know_less_than_it_stated(rolled_back: bool) -> None:
-    """The drop may come while another owner runs on what a backup held."""
+    """The tombstone may be reaped while another owner runs on data restored from a backup."""
     stage, key, old, _ = deleted_everywhere()
     first, second, _ = stage.world.ring.owners_of_engine_key(key)
     process, dropping = stage.world.process(first), stage.world.process(second)
     if rolled_back:
         process.machine._destroyed(since=0)
     process.store.put(key, old)
-    stage.world.failures.clear()  # Going back is noticed by itself.
+    # A different checker reports the older record, which is not the subject here.
+    stage.world.failures.clear()
     dropping.store.delete(key)
     unproven = [] if rolled_back else ["reaped unproven"]
     assert stage.convicted == unproven
@@ -237,7 +249,7 @@ def test_a_value_that_one_owner_has_lost_is_still_missed() -> None:
 
 
 def test_an_actor_that_one_owner_has_retired_is_not_missed() -> None:
-    """Another owner may be yet to retire it."""
+    """The other owners may not have retired the actor yet."""
     stage = Stage()
     stage.play(
         "cluster a b c n=3 r=2 w=3",
@@ -261,7 +273,7 @@ def test_an_actor_that_one_owner_has_retired_is_not_missed() -> None:
 
 
 def test_a_far_client_hears_that_nobody_knows_its_table_though_each_answer_is_late() -> None:
-    """All disks with the table's settings were lost, which is what the judge accepts."""
+    """All disks with the table's settings were lost, so the checker accepts the refusal."""
     stage = Stage()
     stage.play("cluster a b c n=3 r=2 w=2", "table latest lww", "put a latest:k=1", "pass 1s")
     for node in "abc":
@@ -279,7 +291,7 @@ def test_a_far_client_hears_that_nobody_knows_its_table_though_each_answer_is_la
 
 
 def test_a_region_of_new_disks_need_not_take_puts_until_a_lost_one_is_given_up() -> None:
-    """Only the lost one has known the reap generation, and nobody has said that it is lost."""
+    """Only the destroyed region knew the reap generation, and it has not been declared lost."""
     stage = Stage()
     stage.play("cluster a b c d n=2 r=2 w=2 regions=eu,us", "put a k=1", "pass 1s")
     judge = WritabilityChecker(stage.world)

@@ -1,7 +1,8 @@
-"""Each checker notices the node that breaks its rule: a judge that never convicts is no judge.
+"""Every checker catches a node that breaks its rule, which shows that the checker can fail.
 
-A break is one small, plausible mistake in the real code: ``tests/simulation/mistakes/core.py``, and the modules with
-``_mistakes`` in their names. What hardly any seed comes upon is told in ``test_histories.py``.
+The deliberate mistakes in ``tests/simulation/mistakes`` are small, plausible bugs that are patched
+into the real code. Mistakes that random plans rarely expose have scenarios in
+``test_histories.py``.
 """
 
 import re
@@ -27,7 +28,7 @@ from tests.simulation.test_histories import HISTORIES
 from tests.support.plans import draw_afters, draw_cuts, draw_ranges, draw_users
 from tests.support.seeds import assert_convicted
 
-# Each module adds its own to the proofs.
+# Importing these modules registers their mistakes.
 assert all((access, atomic, network, outcomes))
 CONVICTED_SOON = (draw_afters, draw_cuts, draw_ranges, draw_users)
 
@@ -47,7 +48,7 @@ def test_a_broken_node_is_convicted_by_name(
 
 
 def test_each_mistake_can_still_be_made() -> None:
-    """A name that has changed shows at once, and not only where seeds are tried."""
+    """Detects a patch of a renamed attribute quickly, without running any seeds."""
     for broken, *_ in REGISTERED_MISTAKES:
         with pytest.MonkeyPatch.context() as patch:
             broken(patch)
@@ -55,7 +56,9 @@ def test_each_mistake_can_still_be_made() -> None:
 
 @pytest.mark.parametrize("honest", [True, False])
 def test_a_link_without_a_bound_is_convicted(honest: bool, monkeypatch: Patch) -> None:
-    """No seed comes near the bound, which must hold the largest records; here it is small."""
+    """The real limit must fit the largest records and no seed comes near it, so it
+    is lowered here.
+    """
     if not honest:
         ignores_the_link_queue_limit(monkeypatch)
     plan = draw_plan(1)
@@ -68,7 +71,7 @@ def test_a_link_without_a_bound_is_convicted(honest: bool, monkeypatch: Patch) -
 
 
 def test_a_move_that_waits_for_nobody_is_convicted(monkeypatch: Patch) -> None:
-    """It takes a new member that is cut off while it should get its partitions."""
+    """The mistake shows only if a new member is isolated while it receives its partitions."""
     moves_without_progress_reports(monkeypatch)
     for tenths in range(3, 10):
         plan = draw_plan(113)

@@ -1,4 +1,4 @@
-"""``kvorum simulate``: one seed or many, for people and for programs."""
+"""Tests of ``kvorum simulate`` with one or many seeds, and with text or JSON output."""
 
 import json
 import multiprocessing
@@ -27,7 +27,7 @@ def two_results() -> list[simulated.Result]:
 
 @pytest.fixture
 def two_seeds(two_results: list[simulated.Result], monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """The command that runs two seeds, which have been run already."""
+    """Return the arguments for a run of two seeds, whose results come from a cache."""
     monkeypatch.setattr(simulate, "run_seeds", lambda *_: (each for each in two_results))
     return ["simulate", "--seeds", "2", "--from", "40"]
 
@@ -59,7 +59,7 @@ def test_many_seeds_are_added_up(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_workers_are_forked_before_the_caller_starts_threads() -> None:
-    """A progress bar is a thread; forked beside it, a worker may wait for its lock for ever."""
+    """The progress bar runs in a thread. A worker forked after that may deadlock on its lock."""
     before = multiprocessing.active_children()
     results = simulated.run_seeds(range(1, 3), 2)
     assert len(multiprocessing.active_children()) == len(before) + 2
@@ -72,7 +72,7 @@ def _seconds_of(processes: list[psutil.Process]) -> float:
 
 @pytest.mark.long
 def test_a_run_that_is_interrupted_says_what_came_of_it() -> None:
-    # Whoever runs the tests in the background has them ignore interrupts.
+    # A test run in the background inherits an ignored SIGINT, so restore the default handler.
     heedful = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler)"
     program = f"{heedful}; import sys; from kvorum.cli.main import run; sys.exit(run(sys.argv[1:]))"
     options = ["simulate", "--minutes", "30", "--processes", "2"]
@@ -90,7 +90,7 @@ def test_a_run_that_is_interrupted_says_what_came_of_it() -> None:
         said, complained = run_of_many.communicate()
     finally:
         if run_of_many.poll() is None:
-            os.killpg(run_of_many.pid, signal.SIGKILL)  # its workers too
+            os.killpg(run_of_many.pid, signal.SIGKILL)  # Kill the workers too.
         run_of_many.wait()
     assert run_of_many.returncode == INTERRUPTED
     assert "interrupted; the results so far:" in complained
@@ -131,7 +131,7 @@ def test_options_that_exclude_each_other_or_go_too_far_are_refused(
 def test_where_the_plan_cannot_go_is_found_out_before_the_run(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(simulate, "run_plan", None)  # calling it would fail
+    monkeypatch.setattr(simulate, "run_plan", None)  # The test fails if the simulation is started.
     for output in (tmp_path / "nowhere" / "x.toml", tmp_path):
         assert run(["simulate", "--seed", "1", "--output", str(output)]) == USAGE
         assert f"--output {output}: " in capsys.readouterr().err
@@ -166,7 +166,7 @@ def test_counters_that_no_seed_raises_are_named_and_fail_a_run_of_very_many(
 ) -> None:
     monkeypatch.setattr(
         simulated, "UNCOVERED_COUNTERS", ("bad_frames",)
-    )  # which no simulated node sends
+    )  # No simulated node sends malformed frames.
     monkeypatch.setattr(simulate, "COUNTERS_REQUIRED_FROM", 3)
     assert run(two_seeds) == OK
     monkeypatch.setattr(simulate, "COUNTERS_REQUIRED_FROM", 2)

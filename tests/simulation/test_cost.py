@@ -1,4 +1,4 @@
-"""What work costs in time, where a plan says so: turns that last, and whoever waits for them."""
+"""Simulated CPU cost: a plan can make event loop iterations take time, which delays requests."""
 
 from dataclasses import replace
 
@@ -24,7 +24,7 @@ UNITS = 300
 
 
 class Busy(Task):
-    """A piece of work that is done in one step."""
+    """A background task that does all its work in one step."""
 
     def __init__(self) -> None:
         self.done = False
@@ -36,7 +36,7 @@ class Busy(Task):
 
 
 class Lone:
-    """One node, and two clients that are connected to it."""
+    """One node with two connected clients."""
 
     def __init__(self, message_cost: int = 0, unit_cost: int = 0) -> None:
         plan = Plan(
@@ -54,7 +54,7 @@ class Lone:
         self.world = World(plan, Trace())
         self.world.start()
         self.clients = [self.world.add_client() for _ in range(2)]
-        # After a longer silence a client would first look whether the node is still there.
+        # After a longer idle time, a client would first check that the node is still reachable.
         self.world.schedule.run_until(IDLE_AFTER_US // 2)
 
     @property
@@ -65,7 +65,7 @@ class Lone:
         client.work(PlannedWork(0, 1, "put", "default"))
 
     def answered_after(self, client: SimulatedClient) -> int:
-        """Microseconds from the client's request until its answer."""
+        """Return the microseconds from the client's request to its response."""
         (operation,) = client.pending
         schedule = self.world.schedule
         schedule.run_until(schedule.now + SECOND, lambda: not client.pending)
@@ -79,7 +79,7 @@ class Lone:
 
 @pytest.fixture
 def usual() -> int:
-    """How long a put takes where work takes no time."""
+    """Return the latency of a put when processing takes no time."""
     lone = Lone()
     lone.put(lone.clients[0])
     return lone.answered_after(lone.clients[0])
@@ -107,7 +107,7 @@ def test_a_busy_turn_is_not_cut_short_by_whatever_else_was_to_wake_the_node(usua
     begins = lone.world.schedule.now + lone.world.plan.delay + lone.world.plan.gather
     lone.process.wake(begins)
     lone.process.wake(begins - 500)
-    lone.put(lone.clients[0])  # It wakes the node at ``begins`` once more.
+    lone.put(lone.clients[0])  # The put schedules a second wakeup at ``begins``.
     assert lone.answered_after(lone.clients[0]) == usual + COST
 
 

@@ -1,4 +1,4 @@
-"""Sets and maps while everything fails: what is left is what each writer had seen."""
+"""Sets, maps and counters under faults: a change removes only the versions that it has seen."""
 
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -38,14 +38,15 @@ def test_a_node_that_merges_wrongly_is_convicted(
     broken: Mistake, verdict: str, monkeypatch: Patch
 ) -> None:
     broken(monkeypatch)
-    for seed in range(8, 60):  # Most are convicted by the first of these, and all soon.
+    # The first of these seeds catches most mistakes, and the rest follow soon.
+    for seed in range(8, 60):
         if any(verdict in wrong for wrong in Run(seed).result()):
             return
     pytest.fail(f"{broken.__name__} was never convicted")
 
 
 def write_a_field_behind_a_fast_clock() -> object:
-    """Node a has missed a write by b, whose clock is ahead, and takes the next one."""
+    """Node a misses a write by b, whose clock is ahead, and then coordinates the next write."""
     with Cluster() as cluster:
         b, a = (kvorum.connect(cluster.address(node), only_given=True) for node in "ba")
         b.create_table("carts", resolution="map")
@@ -59,7 +60,9 @@ def write_a_field_behind_a_fast_clock() -> object:
 
 
 def delete_a_counter_while_it_counts() -> object:
-    """Both sides of a cut have seen five; one adds to them, and the other deletes them."""
+    """Both sides of a network partition have seen 5. One adds 1, and the other
+    clears the counter.
+    """
     with Cluster(4) as cluster:
         cluster.client().create_table("views", resolution="counter")
         left, right = (cluster.client(node).counters("views")["home"] for node in "ad")
@@ -72,7 +75,7 @@ def delete_a_counter_while_it_counts() -> object:
 
 
 def write_twice_while_a_node_hangs() -> object:
-    """The node that has the first of two writes goes on only after a while."""
+    """The node that received the first of two writes is paused, and resumes half a second later."""
     with Cluster() as cluster, ThreadPoolExecutor(1) as pool:
         client = cluster.client()
         client.create_table("carts", resolution="map")
@@ -88,7 +91,7 @@ def write_twice_while_a_node_hangs() -> object:
 
 
 def write_again_after_a_node_has_hung() -> object:
-    """A client has given up its first write when the node that has it goes on."""
+    """A paused node resumes after the client's first write to it has timed out."""
     with Cluster() as cluster:
         client = cluster.client()
         client.create_table("carts", resolution="map")

@@ -1,4 +1,4 @@
-"""One seed is one run: the same trace in every process, whatever order its hashes have."""
+"""A seed produces the same trace in every process, regardless of Python's hash seed."""
 
 import re
 from pathlib import Path
@@ -23,7 +23,7 @@ def test_a_seed_gives_the_same_trace_in_processes_that_hash_differently() -> Non
 
 
 def test_each_answer_of_a_replica_has_its_word_in_the_story() -> None:
-    """A status without one would end whoever keeps a trace."""
+    """A status without a name would crash any run that records a trace."""
     document = Path(batch_client.__file__).read_text()
     statuses = document[document.index("\nOK: Final") : document.index("\nCOUNT_MAX")]
     names = re.findall(r"^([A-Z_]+): Final = \d+", statuses, re.MULTILINE)

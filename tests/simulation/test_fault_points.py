@@ -1,4 +1,4 @@
-"""Fault points in a simulated world: some are live, and only while clients work."""
+"""Fault points in the simulator: a plan enables some, and they fire only during the workload."""
 
 from kvorum.fault_points import POINTS
 from kvorum.simulator.plans.generate import draw_plan

@@ -1,8 +1,9 @@
-"""Histories in which replicated stores are known to go wrong, step by step; each guards a rule.
+"""Scripted scenarios in which replicated stores are known to go wrong. Each tests one rule.
 
-At the end of each everything is healed, all replicas become equal without a read, every key is
-read with all its owners, and the end is judged. Most are told twice: with the code as it is, and
-with the rule broken, in the real code and for the length of a test; then it must be noticed.
+At the end of a scenario all faults are healed, the replicas must converge without a read, every key
+is read from all its owners, and the checkers verify the final state. Most scenarios run twice: with
+the real code, where they must pass, and with a deliberate mistake that breaks the rule, which must
+be caught.
 """
 
 import copy
@@ -42,7 +43,7 @@ History = Callable[[Stage], None]
 
 
 def values(stage: Stage, name: str = "k") -> dict[str, list[str]]:
-    """What each owner that runs holds of a key; a tombstone is called ``deleted``."""
+    """Return the values of a key on each running owner. A tombstone appears as ``deleted``."""
     held: dict[str, list[str]] = {}
     key = stage._engine_key(name)
     for member in stage.world.ring.owners_of_engine_key(key):
@@ -58,20 +59,20 @@ def values(stage: Stage, name: str = "k") -> dict[str, list[str]]:
 
 
 def everywhere(stage: Stage, expected: list[str], name: str = "k") -> bool:
-    """Whether every owner runs and holds just this."""
+    """Return whether every owner is running and stores exactly the expected values."""
     held = values(stage, name)
     return len(held) == stage.run.plan.n and all(each == expected for each in held.values())
 
 
 def exchange_from_now_on(stage: Stage) -> None:
-    """Let nodes exchange again; they all start anew, one after the other."""
+    """Turn anti-entropy back on, which takes a rolling restart."""
     stage._exchange = ""
     for machine in stage.world.machines.values():
         stage.play(f"stop {machine.name}", f"start {machine.name}")
 
 
 def acknowledged(stage: Stage) -> dict[str, list[str]]:
-    """Key -> the values of the puts that were answered ok."""
+    """Return the values of the acknowledged puts, by key."""
     found: dict[str, list[str]] = {}
     for write in stage.world.history.writes.values():
         if write.acked_at >= 0:
@@ -80,15 +81,15 @@ def acknowledged(stage: Stage) -> dict[str, list[str]]:
 
 
 def counted(stage: Stage, counter: str) -> int:
-    """What the nodes that run have counted, together."""
+    """Return the sum of a counter over all running nodes."""
     return sum(getattr(process.env.counters, counter) for process in stage.world.running)
 
 
-# Rules broken on purpose; those that ``tests/simulation/mistakes/core.py`` has come from there.
+# Deliberate mistakes. The others are imported from ``tests/simulation/mistakes/core.py``.
 
 
 def reaps_without_whoever_is_away(patch: Patch) -> None:
-    """A round asks, and awaits, only those that are connected."""
+    """A reap round includes only the owners that are connected."""
 
     def begin(self: ReapRounds, partition: int) -> int:
         core = self._core
@@ -114,7 +115,7 @@ def reaps_without_whoever_is_away(patch: Patch) -> None:
 
 
 def takes_what_was_read_before_a_reap(patch: Patch) -> None:
-    """Old generations are as good as the present one."""
+    """A replica accepts puts from old reap generations as if they were current."""
     honest = ReplicaHandler.on_put
 
     def on_put(self: ReplicaHandler, key: bytes, stored: bytes, epoch: int, generation: int) -> int:
@@ -126,7 +127,7 @@ def takes_what_was_read_before_a_reap(patch: Patch) -> None:
 
 
 def states_what_it_holds_later(patch: Patch) -> None:
-    """A generation is entered at once, and what is held under it is read a second later."""
+    """An owner enters a reap generation at once, but reads its versions only a second later."""
 
     def state(self: ReapRounds, raiser: int, asked: ReapPrepare) -> None:
         def answer() -> None:
@@ -143,7 +144,7 @@ def states_what_it_holds_later(patch: Patch) -> None:
 
 
 def continues_an_actor_after_a_drop(patch: Patch) -> None:
-    """An actor of this store that is found in a record is taken for the key's own."""
+    """A store reuses any of its actors that appears in a record, even after losing its own copy."""
     honest = VersionWriter._next_dot
 
     def live_dot(self: VersionWriter, own: bytes, record: bytes, context: bytes) -> bytes:
@@ -154,7 +155,7 @@ def continues_an_actor_after_a_drop(patch: Patch) -> None:
 
 
 def lets_old_deletes_in(patch: Patch) -> None:
-    """Whoever missed a drop goes on with what it has, and nobody remembers what was reaped."""
+    """A node that missed a reap keeps its old records, and no node remembers reaped versions."""
     honest = ReapGenerations.learn
 
     def learn(self: ReapGenerations, partition: int, generation: int, dropped: int) -> bool:
@@ -165,27 +166,27 @@ def lets_old_deletes_in(patch: Patch) -> None:
 
 
 def acknowledges_what_it_has_not_written(patch: Patch) -> None:
-    """What some turns brought is in no file when the process is gone."""
+    """Most event loop iterations do not write the WAL, so a killed process loses their writes."""
     honest = Buffer.end_turn
     patch.setattr(Buffer, "end_turn", lambda buffer: buffer.position % 7 != 0 or honest(buffer))
 
 
 def keeps_one_of_two(patch: Patch) -> None:
-    """Of two concurrent records the greater wins, as if they had an order."""
+    """The greater of two concurrent records wins, as if they were ordered."""
     patch.setattr(merge_remote, "merge", max)
 
 
 def never_fills_up(patch: Patch) -> None:
-    """Neither exchange nor fallbacks bring a store what it has missed."""
+    """Neither anti-entropy nor hinted handoff delivers missed writes."""
     never_runs_anti_entropy(patch)
     never_hands_off(patch)
 
 
-# The histories.
+# Scenarios.
 
 
 def zombie(stage: Stage) -> None:
-    """A key is deleted while an owner is away that has the old value, and comes back with it."""
+    """A key is deleted while an owner is down, and that owner returns with the old value."""
     stage.play("cluster a b c n=3 r=2 w=2", "put a k=1 as first", "pass 60ms", "kill c", "pass 3s")
     stage.play("delete a k with first", "pass 90s")
     assert values(stage) == {"a": ["deleted"], "b": ["deleted"]}, "the reap did not wait for c"
@@ -197,7 +198,7 @@ def zombie(stage: Stage) -> None:
 
 
 def doomstone(stage: Stage) -> None:
-    """A fallback brings an old delete to a key that has been reaped and written again."""
+    """A fallback node delivers an old tombstone for a key that was reaped and written again."""
     stage.play("cluster a b c d n=3 r=2 w=2", "put a L=1 as first w=3", "pass 60ms")
     stage.play("kill c", "pass 3s", "delete a L with first w=3", "pass 60ms", "kill d", "save d")
     stage.play("start c", "pass 20s")
@@ -210,9 +211,10 @@ def doomstone(stage: Stage) -> None:
 
 
 def fast_clock(stage: Stage) -> None:
-    """A winner is deleted by a node whose clock is ahead, and written again by one that is right.
+    """A last-write-wins key is deleted on a node with a fast clock, then rewritten on another node.
 
-    It has lost what tells it that it must be later; an owner that still has the delete would win.
+    If the tombstone were reaped too early, the new write could get a lower timestamp, and would
+    lose against an owner that still has the tombstone.
     """
     stage.play("cluster a b c n=3 r=2 w=2", "table latest lww", "skew b 8s")
     stage.play("put b latest:k=1 as first", "pass 60ms", "delete b latest:k with first w=3")
@@ -226,7 +228,7 @@ def fast_clock(stage: Stage) -> None:
 
 
 def late_repair(stage: Stage) -> None:
-    """A read repair stands in the network while its key is deleted and reaped."""
+    """A read repair is delayed in the network while its key is deleted and reaped."""
     stage.play("cluster a b c n=3 r=2 w=2", "cut a > c", "put a A=1 as first", "pass 10ms")
     stage.play("get b A r=3", "pass 1ms", "cut b > c", "pass 2ms", "heal a > c", "pass 20ms")
     assert "b → c ReplicaPut A = 1 (a,1)  (cut)" in stage.take_lines(), "no repair is on its way"
@@ -239,7 +241,9 @@ def late_repair(stage: Stage) -> None:
 
 
 def late_statement(stage: Stage) -> None:
-    """An owner enters a round with an old value, sends it on, and hears of the delete only then."""
+    """An owner joins a reap round with an old value, replicates it, and only then
+    gets the delete.
+    """
     stage.play("cluster a b c n=3 r=2 w=2 exchange=off", "put a A=1 as first", "pass 60ms")
     stage.play("kill b", "delete a A with first", "start b")
     assert values(stage, "A")["b"] == ["1"]
@@ -258,7 +262,7 @@ def late_statement(stage: Stage) -> None:
 
 
 def dropped_copy(stage: Stage) -> None:
-    """A node's own copy is damaged, an older one heals it, and the node writes on."""
+    """A node's record is damaged and repaired from an older replica. Then the node writes again."""
     stage.play("cluster a b c n=3 r=2 w=2 exchange=off", "put a k=1 as first", "pass 60ms")
     stage.play("kill b", "put a k=2 with first", "pass 60ms", "cut c", "start b", "rot a k")
     stage.play("get a k r=2", "pass 400ms")
@@ -270,7 +274,7 @@ def dropped_copy(stage: Stage) -> None:
 
 
 def counter_regression(stage: Stage) -> None:
-    """A node that has lost its disk, and with it its counters, writes the key again."""
+    """A node that has lost its disk, including its version counters, writes the key again."""
     stage.play("cluster a b c n=3 r=2 w=2", "put a k=1", "pass 60ms", "wipe a", "start a 60ms")
     assert values(stage)["a"] == [], "too late: the others have told it of the key"
     stage.play("cut a", "pass 300ms", "put a k=2", "pass 10ms")
@@ -280,7 +284,7 @@ def counter_regression(stage: Stage) -> None:
 
 
 def both_sides(stage: Stage) -> None:
-    """Two parts of a cluster write the same keys while no word passes between them."""
+    """Both sides of a network partition write the same keys."""
     stage.play("cluster a b c d e n=3 r=2 w=2", "cut a c d e", "cut b c d e", "pass 4s")
     for key in "ABCFkx":
         stage.play(f"put b {key}=left", f"put d {key}=right", "pass 200ms")
@@ -291,7 +295,7 @@ def both_sides(stage: Stage) -> None:
 
 
 def roll(stage: Stage, how: str) -> None:
-    """Each node in turn goes, in the midst of writes, and comes back."""
+    """Stop each node in turn with the command ``how`` and restart it, while clients write."""
     stage.play("cluster a b c d n=3 r=2 w=2 durability=quorum")
     written = 0
     for node in "abcd":
@@ -303,7 +307,7 @@ def roll(stage: Stage, how: str) -> None:
             stage.play(command)
     stage.play("pass 30s")
     puts = acknowledged(stage)
-    unknown = written - len(puts)  # Forwarded to a node that went at once.
+    unknown = written - len(puts)  # These puts were forwarded to a node just before it failed.
     assert unknown <= (0 if how == "stop" else 4), f"{unknown} puts have failed"
     assert all(puts[key] == [key.replace("k", "v")] for key in puts)
     for key, expected in puts.items():
@@ -323,7 +327,7 @@ def rolling_power(stage: Stage) -> None:
 
 
 def long_absence(stage: Stage) -> None:
-    """A node is away for six minutes: longer than anything waits for anything."""
+    """A node is down for six minutes, which is longer than any timeout."""
     stage.play("cluster a b c d n=3 r=2 w=2", "put a L=1 as first w=3", "put b M=1 as gone w=3")
     stage.play("pass 60ms", "kill c", "pass 10s", "put a L=2 with first", "delete b M with gone")
     stage.play("pass 15s", "put d B=1", "pass 6m", "put a F=1", "pass 60ms")
@@ -334,7 +338,7 @@ def long_absence(stage: Stage) -> None:
 
 
 def turnover(stage: Stage) -> None:
-    """Every disk is replaced by an empty one, node after node, and nobody reads anything."""
+    """Every disk is replaced by an empty one, one node at a time, and no client reads."""
     stage.play("cluster a b c d n=3 r=2 w=2")
     for number in range(24):
         stage.play(f"put {NAMES[number % 4]} k{number}=v{number}", "pass 10ms")
@@ -347,47 +351,47 @@ def turnover(stage: Stage) -> None:
 
 
 def lost_at_one_of_two(stage: Stage) -> None:
-    """A node loses a write that it has acknowledged; its only other holder is cut off meanwhile."""
+    """A node loses an acknowledged write while the only other node that has it is isolated."""
     stage.play("cluster a b c n=3 r=2 w=2 durability=none", "cut a b", "put a k=1", "pass 3ms")
     stage.play("power c", "cut a", "start c", "pass 1s", "get b k", "pass 9s", "heal")
 
 
 def new_disk_of_a_founder(stage: Stage) -> None:
-    """The disk of a is lost with a write that only c has beside it, and c is away."""
+    """Node a loses its disk. The only other node with one of its writes is c, which is down."""
     stage.play("cluster a b c n=3 r=2 w=2", "stop b", "put a k=1", "pass 60ms", "wipe a", "stop c")
     stage.play("start b", "start a", "pass 2s", "get b k", "pass 1s")
 
 
 def old_image(stage: Stage) -> None:
-    """The disk of a is rolled back, and a is started three times before it meets anybody."""
+    """The disk of a is rolled back, and a starts three times before it reaches any peer."""
     stage.play("cluster a b c n=3 r=2 w=2", "stop a", "save a image", "start a", "put a k=1")
     stage.play("pass 60ms", "restore a", "start a 0ms", "stop a", "start a 0ms", "stop a")
     stage.play("start a", "put a k=2", "pass 60ms")
 
 
 def late_answer(stage: Stage) -> None:
-    """An answer of b comes after every timeout, when the next request has not reached b."""
+    """A response from b arrives after its timeout, while the next request has not yet reached b."""
     stage.play("cluster a b c n=3 r=2 w=2 durability=none", "put a k=1 as first", "pass 60ms")
     stage.play("cut a c", "cut b > a", "put a k=2 with first", "pass 4ms", "cut a > b", "pass 1s")
     stage.play("put a x=1", "pass 4ms", "heal b > a", "pass 10ms", "heal")
 
 
 def found_on_disk(stage: Stage) -> None:
-    """The coordinator dies before it hears of an ack. The client asks another owner.
+    """The coordinator dies before it receives an ack, and the client retries at another owner.
 
-    That one finds the put on its own disk and has nothing else to write.
+    That owner already has the put on disk, so it has nothing to write or sync.
     """
     stage.play("cluster a b c n=3 r=2 w=2 durability=all", "cut b > a", "cut c > a")
     stage.play("put a k=1 retry", "pass 60ms", "kill a", "pass 1s", "heal", "start a")
 
 
 def two_proposals(stage: Stage) -> None:
-    """Two nodes out of each other's reach propose different topologies."""
+    """Two nodes that cannot reach each other propose different topologies."""
     stage.play("cluster a b c n=3 r=2 w=2", "cut a", "propose a", "propose b", "pass 1s", "heal")
 
 
 def second_change(stage: Stage) -> None:
-    """Node c hears of the second of two changes only."""
+    """Node c receives only the second of two topology changes."""
     stage.play("cluster a b c n=3 r=2 w=2", "propose a", "pass 3s", "cut a > c", "propose a")
     stage.play("pass 20ms", "propose b", "pass 20ms", "heal", "pass 1s")
 
@@ -412,7 +416,8 @@ HISTORIES: list[tuple[History, Mistake, str]] = [
     (two_proposals, decides_with_one_vote, "forked"),
     (second_change, applies_changes_to_any_topology, "forked"),
 ]
-ALSO_HEALED = (rolling_stop, rolling_power, long_absence)  # by the same rule as ``turnover``
+# These scenarios have no mistake of their own, because they rely on the same rule as ``turnover``.
+ALSO_HEALED = (rolling_stop, rolling_power, long_absence)
 
 
 @pytest.mark.parametrize("told", {told: 0 for told, _, _ in HISTORIES} | dict.fromkeys(ALSO_HEALED))
@@ -424,13 +429,13 @@ def test_a_history_ends_well(told: History) -> None:
 def test_the_rule_that_a_history_guards_is_missed_when_it_is_broken(
     told: History, broken: Mistake, convicted: str, monkeypatch: Patch
 ) -> None:
-    """By the checker named, or by what the history itself says of it."""
+    """The mistake is caught by the named checker, or by an assertion in the scenario."""
     broken(monkeypatch)
     assert convicted in ends_as(told)
 
 
 def test_a_machine_that_is_rolled_back_mints_under_a_new_id() -> None:
-    """A snapshot of a whole machine has the inodes of the original: only its peers can tell."""
+    """A machine snapshot keeps the original inodes, so only the peers can detect the rollback."""
     stage = Stage()
     stage.play(
         "cluster a b c n=3 r=2 w=2 durability=one", "put a k=1 as first", "pass 30ms", "stop a"

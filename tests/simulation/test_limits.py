@@ -1,4 +1,4 @@
-"""A table over its limit during faults: what is refused was never written."""
+"""A table exceeds its rate limit during faults. A throttled put must never be written."""
 
 import pytest
 
@@ -32,7 +32,7 @@ def test_every_promise_holds_for_a_table_over_its_limit() -> None:
     throttled = 0
     for seed in range(first, first + SEEDS):
         result = run_seed(seed)
-        # At the end everything is read, for which the limit may leave too little time.
+        # The final check reads every key, and the rate limit may make those reads time out.
         failures = [each for each in result.failures if not each.startswith("unavailable")]
         assert not failures, "\n".join(failures)
         throttled += result.counters["throttled"]

@@ -1,4 +1,4 @@
-"""The simulated network: what is on its way arrives, and it is known when."""
+"""The simulated network delivers data in flight, and knows when the last of it arrives."""
 
 from kvorum.simulator.plans.plan import Plan
 from kvorum.simulator.runtime.network import End, Network, Receiver
@@ -10,7 +10,7 @@ SLOWNESS = 100
 
 
 class Side(Receiver):
-    """Whoever connects, listens and keeps what it hears."""
+    """One end of a connection, which records the data that it receives."""
 
     def __init__(self) -> None:
         self.end: End | None = None

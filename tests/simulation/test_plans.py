@@ -1,4 +1,4 @@
-"""Plans as files: written, read, replayed, kept; and what leaving an entry out does not change."""
+"""Simulation plans: the file format, the stored regression plans, and the effect of each entry."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -24,7 +24,7 @@ MILLISECOND = 1_000
 
 
 def small_plan(**changes: Any) -> Plan:
-    """Three nodes, one client that reads and writes, and nothing else."""
+    """Return a plan with three nodes, one client that reads and writes, and no faults."""
     plan = Plan(
         seed=7,
         members=3,
@@ -136,7 +136,7 @@ def test_each_fault_does_its_harm_and_the_end_is_good(kind: str) -> None:
         1_500 * MILLISECOND, kind, 2, 3, 500 * MILLISECOND, amount.get(kind, 2), dice=9
     )
     members = 4 if kind in ("ring_of_paths", "leave") else 3
-    # A small overlay: damage in an engine needs records there.
+    # The overlay is small, because an engine can only be damaged if records were flushed to it.
     result = run_plan(small_plan(members=members, faults=(fault,), freeze_bytes=200))
     assert result.failures == []
     assert result.faults == {kind: 1}
@@ -159,18 +159,21 @@ def test_each_fault_can_strike_a_lone_volatile_node(kind: str) -> None:
 
 
 def writes_of(plan: Plan) -> dict[int, tuple[str, int, int]]:
-    """What each put of the plan came to ask for, by its moment."""
+    """Run the plan. Return the key, w and required disks of each put, by the time it was sent."""
     run = Run(plan)
     assert run.result().failures == []
     return {
         write.sent_at: (write.name, write.w, write.disks_of(write.w))
         for write in run.world.history.writes.values()
-        if write.sent_at < STARTUP_US + plan.duration  # The judge's own puts come later.
+        # Leave out the checker's own puts, which come later.
+        if write.sent_at < STARTUP_US + plan.duration
     }
 
 
 def test_what_an_entry_does_is_the_same_when_others_are_left_out() -> None:
-    """Each has dice of its own; else a smaller plan would be another one."""
+    """Each entry has its own random seed. Otherwise shrinking a plan would change
+    the rest of it.
+    """
     work = tuple(PlannedWork(at * 10_000, 1, "put", "default", at % 5, at) for at in range(200))
     plan = small_plan(keys=8, work=work)
     whole = writes_of(plan)

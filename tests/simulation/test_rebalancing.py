@@ -1,8 +1,8 @@
-"""Histories of partitions that change hands, in which one rule alone saves a write or a get.
+"""Scenarios in which a partition moves, each of which depends on one rule of rebalancing.
 
-The test decides the topology in place of the cluster, by what the members say of themselves. Each
-history is told twice, with the code as it is and with the rule broken, as in
-``test_histories.py``.
+The test decides the topology instead of the cluster, based on the members' progress reports. As in
+``test_histories.py``, each scenario runs with the real code, and again with a deliberate mistake
+that breaks its rule.
 """
 
 from collections.abc import Callable, Collection, Iterator
@@ -33,19 +33,19 @@ from tests.simulation.mistakes.core import Mistake, Patch
 from tests.support.members import with_entry
 from tests.support.scripts import Stage, ends_as
 
-STEPS = 20_000  # of a millisecond, for a member to get ready
+STEPS = 20_000  # The number of one-millisecond steps to wait for a member to become ready.
 
 
 @contextmanager
 def nobody_plans() -> Iterator[None]:
-    """Let the test alone decide the topology."""
+    """Disable the planner, so that only the test changes the topology."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Planner, "plan", lambda planner: None)
         yield
 
 
 class Mover:
-    """Moves the partition of a key, and lets nobody else decide."""
+    """Moves the partition of one key step by step, in place of the planner."""
 
     def __init__(
         self, stage: Stage, cluster: str, key: str = "k", **entry: tuple[int, ...]
@@ -60,9 +60,9 @@ class Mover:
         return found
 
     def decide(self, but_for: tuple[int, ...] = (), **entry: Any) -> None:
-        """Put another entry in force on all nodes that run, also on those that are cut off.
+        """Change the partition's assignment on all running nodes, even unreachable ones.
 
-        Some may not hear of it.
+        The members in ``but_for`` do not receive the change.
         """
         document = encode_topology(
             with_entry(self.stage.world.ring.topology, self.partition, **entry)
@@ -74,7 +74,9 @@ class Mover:
         self.stage.play("pass 1ms")
 
     def is_ready(self, *members: int, but_for: int = 0) -> bool:
-        """Whether these say that they have exchanged all, as owners to be or as keepers."""
+        """Return whether these future or draining owners have synced with all peers except
+        ``but_for``.
+        """
         reporters = [
             self.process(each).node.feature(Rebalancing).controller._reporter for each in members
         ]
@@ -101,7 +103,7 @@ class Mover:
         )
 
     def move(self, *owners: int) -> None:
-        """Take all steps until these own it, and nobody else has anything of it."""
+        """Run all steps of a move, until only ``owners`` store the partition."""
         before = self.stage.world.ring.topology.partitions[self.partition].owners
         self.decide(next_owners=owners, fallbacks=())
         self.await_ready(*owners)
@@ -112,11 +114,11 @@ class Mover:
         self.decide(keepers=())
 
 
-# The histories.
+# Scenarios.
 
 
 def only_the_leaver_has_it(stage: Stage) -> None:
-    """One of two owners leaves, and the other one has missed a write."""
+    """One of two owners leaves, and the other has missed a write."""
     mover = Mover(stage, "a b n=2 r=2 w=1", owners=(1, 2), fallbacks=())
     stage.play("cut a", "put b k=1", "pass 60ms")
     mover.decide(next_owners=(1,))
@@ -129,9 +131,11 @@ def only_the_leaver_has_it(stage: Stage) -> None:
 
 
 def exchanged_too_early(stage: Stage) -> None:
-    """The same, while an exchange is under way that has compared the partition before the write."""
+    """An owner leaves while a running anti-entropy session predates the write that
+    its peer missed.
+    """
     mover = Mover(stage, "a b n=2 r=2 w=1", owners=(1, 2), fallbacks=())
-    # The dice say who asks whom: from this moment on it is a.
+    # Which node starts the comparison is random. With this delay, it is node a.
     stage.play("pass 38ms", "stop a")
     stage.play(*(f"put b x{number}=1" for number in range(9)), "start a 1ms")
     for _ in range(STEPS):
@@ -141,7 +145,7 @@ def exchanged_too_early(stage: Stage) -> None:
         stage.play("pass 1ms")
     stage.play("cut b > a", "pass 3ms", "put b k=1", "pass 20ms")
     connection = mover.process(2).peers._connectors[1, ROLE_DATA].connection
-    connection.end()  # and with it what is on the way
+    connection.end()  # This also discards the data in flight.
     mover.decide(next_owners=(1,))
     stage.play("heal b > a")
     mover.await_ready(1)
@@ -150,14 +154,14 @@ def exchanged_too_early(stage: Stage) -> None:
 
 
 def a_get_meets_a_turn(stage: Stage) -> None:
-    """A get has one answer when other nodes become the owners, and one of them lacks a write."""
+    """The owners change while a get has one response, and one of the new owners lacks a write."""
     mover = Mover(stage, "a b c d n=2 r=2 w=1", owners=(1, 2), fallbacks=(3, 4))
     mover.decide(next_owners=(3, 4), fallbacks=())
     mover.await_ready(3, 4)
     stage.play("cut a b", "cut a c", "cut d b", "cut d c", "put b k=1", "pass 60ms")
     read = WorkloadOperation(
         stage.client, "final", stage._tables["default"], "k"
-    )  # from owners alone
+    )  # A final read uses only owners, never fallback nodes.
     stage.client.call_session(lambda session: stage.client.get(read, 2, 1))
     stage.play("pass 3ms")
     mover.turn()
@@ -168,7 +172,7 @@ def a_get_meets_a_turn(stage: Stage) -> None:
 
 
 def only_the_keeper_has_it(stage: Stage) -> None:
-    """A dead owner was passed over, and has the only copy of a write."""
+    """The move skipped a dead owner, which has the only replica of a write."""
     mover = Mover(stage, "a b c n=2 r=2 w=1", owners=(1, 2), fallbacks=(3,))
     stage.play("cut a", "put a k=1", "pass 60ms")
     mover.decide(owners=(2, 3), fallbacks=(), keepers=(1,), passed=1)
@@ -181,7 +185,9 @@ def only_the_keeper_has_it(stage: Stage) -> None:
 
 
 def only_the_dead_one_has_it(stage: Stage) -> None:
-    """The same, but it stays away, and the present owners are read."""
+    """A skipped owner has the only replica of a write and stays down while the new
+    owners are read.
+    """
     mover = Mover(stage, "a b c n=2 r=2 w=1", owners=(1, 2), fallbacks=(3,))
     stage.play("cut a", "put a k=1", "pass 60ms")
     mover.decide(next_owners=(2, 3), fallbacks=())
@@ -191,7 +197,9 @@ def only_the_dead_one_has_it(stage: Stage) -> None:
 
 
 def a_former_fallback_has_a_hint(stage: Stage) -> None:
-    """It is on the list no more, and the owner that missed the write is still away."""
+    """A node with a hint stops being a fallback while the owner that missed the write is
+    unreachable.
+    """
     mover = Mover(stage, "a b c n=2 r=2 w=2", owners=(1, 2), fallbacks=(3,))
     stage.play("cut b", "put a k=1", "pass 3s")
     entry = stage.world.ring.topology.partitions[mover.partition]
@@ -206,7 +214,7 @@ def a_former_fallback_has_a_hint(stage: Stage) -> None:
 
 
 def a_former_owner_owns_it_again(stage: Stage) -> None:
-    """What it had is deleted and reaped meanwhile."""
+    """A former owner gets its partition back after its record was deleted and reaped elsewhere."""
     mover = Mover(stage, "a b c n=2 r=2 w=2", owners=(1, 2), fallbacks=(3,))
     stage.play("put a k=1 as first", "pass 60ms")
     mover.move(2, 3)
@@ -214,7 +222,7 @@ def a_former_owner_owns_it_again(stage: Stage) -> None:
     mover.move(1, 2)
 
 
-# The rules, broken.
+# Deliberate mistakes.
 
 
 def lets_only_newcomers_exchange(patch: Patch) -> None:

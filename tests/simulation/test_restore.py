@@ -1,4 +1,4 @@
-"""Records of a backup are written like any others while nodes die and come back."""
+"""Records from a backup are restored correctly while nodes are killed and restarted."""
 
 from typing import Any
 
@@ -34,7 +34,7 @@ def put_of(key: bytes, record: bytes) -> Put[Any]:
 
 
 def calm_world() -> tuple[World, SimulatedClient]:
-    """Four nodes that know each other, and a client that knows them."""
+    """Return a running cluster of four nodes, and a client that knows all of them."""
     plan = Plan(
         seed=1,
         members=4,
@@ -55,7 +55,7 @@ def calm_world() -> tuple[World, SimulatedClient]:
 def test_a_restore_ends_with_the_same_record_on_every_owner(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    # It looks for the new version of each put, and these have none.
+    # This check expects every put to create a new version, but restoring a record creates none.
     monkeypatch.setattr(InvariantChecker, "on_answer_leaves", lambda *_: None)
     world, client = calm_world()
     schedule = world.schedule
@@ -71,7 +71,8 @@ def test_a_restore_ends_with_the_same_record_on_every_owner(
         schedule.run_until(schedule.now + 12 * SECOND)
         machine.start()
         assert all(put.done for put in puts.values())
-        # What was ok is not written again; each node dies amid a good part of the records.
+        # Send the failed puts again, and most of the others, so that the next kill also interrupts
+        # many writes.
         left = {key: left[key] for key, put in puts.items() if put.error or int(key) % 4}
     schedule.run_until(schedule.now + 20 * SECOND)
     for key, record in RECORDS.items():

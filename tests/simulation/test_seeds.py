@@ -1,4 +1,4 @@
-"""Every guarantee holds in a fixed set of seeds, whatever faults they draw."""
+"""Every guarantee holds for a fixed set of seeds, with all the faults that they generate."""
 
 import pytest
 
@@ -18,11 +18,11 @@ from tests.support.plans import (
 )
 from tests.support.seeds import assert_kept, first_seed
 
-PARTS = 6  # which the workers of a parallel run share
+PARTS = 6  # The seeds are split into batches, so that parallel test workers can share them.
 SEEDS_OF_A_PART = 5
 
 MANY_SEEDS = 400
-OPERATIONS_MIN = 150  # a seed, on average
+OPERATIONS_MIN = 150  # The minimum average per seed.
 FAULTS_MIN = 5
 PROCESSES = max(2, usable_cores())
 

@@ -1,4 +1,4 @@
-"""A plan that fails becomes small, and goes on failing for the same reason."""
+"""Shrinking reduces a failing plan to a small one that fails for the same reason."""
 
 import re
 from pathlib import Path

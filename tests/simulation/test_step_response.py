@@ -1,11 +1,12 @@
-"""The background budget as clients meet it, on nodes whose work takes time (paper, section 6.5).
+"""The effect of the background budget on client latency (Dynamo paper, section 6.5).
 
-A node comes back with an empty disk, and everything is brought to it. With the controller, the
-99th percentile that clients meet stays under the threshold; without it, it does not.
+A node restarts with an empty disk and is refilled by anti-entropy. With the admission controller,
+the 99th percentile of client latency stays under the threshold. Without it, the threshold is
+exceeded.
 
-The cluster is slow: a message takes 0.2 ms, and a unit of background work not the microsecond that
-it is taken for but ten. So the largest share that the settings allow is far more than there is, and
-what keeps clients' latency low is the controller, not the estimate.
+The simulated nodes are slow: a message takes 0.2 ms, and a unit of background work takes ten
+microseconds instead of the estimated one. The largest share that the settings allow is therefore
+far more than a node can do, so only the controller can keep the latency low.
 """
 
 from collections.abc import Callable
@@ -31,17 +32,18 @@ from kvorum.simulator.workloads.key_value import SimulatedClient, WorkloadOperat
 RECORDS: Final = 2_000
 RATE: Final = 900
 MEMBERS: Final = (1, 2, 3)
-LOST: Final = 3  # the member with the empty disk
-EXCHANGE_MAX: Final = 5 * SECOND  # in which an exchange has finished under load
+LOST: Final = 3  # The member that gets the empty disk.
+EXCHANGE_MAX: Final = 5 * SECOND  # The time within which anti-entropy must finish under load.
 MESSAGE_COST: Final = 200
 UNIT_COST: Final = 10
-FLOOR_PERCENT: Final = 2  # of the settings; here it is ten times as much
+# The configured minimum share. The actual share of CPU time is ten times as large here.
+FLOOR_PERCENT: Final = 2
 PRELOAD_PAUSE: Final = 400
 CLIENTS: Final = 3
 
 
 class TimedClient(SimulatedClient):
-    """A client that notes what each of its requests has taken."""
+    """A client that records the latency of each request."""
 
     tell: Callable[[int, int], None]
 
@@ -51,18 +53,19 @@ class TimedClient(SimulatedClient):
 
 
 class LoadedCluster:
-    """Three nodes that all own everything, and as many clients."""
+    """Three nodes that each own every partition, and three clients."""
 
     def __init__(
         self, records: int, rate: int, seed: int = 1, config: NodeConfig | None = None
     ) -> None:
-        """``rate`` is the requests in a second while there is load."""
+        """``rate`` is the number of requests per second while the load is on."""
         self._records = records
         self._rate = rate
         self._random = Random(seed)
         self._loaded = False
         self._sent = 0
-        self.latencies: list[tuple[int, int]] = []  # when a request was made, and what it took
+        # The start time and the latency of each request.
+        self.latencies: list[tuple[int, int]] = []
         self._plan = plan = Plan(
             seed=seed,
             members=3,
@@ -90,7 +93,7 @@ class LoadedCluster:
 
     @property
     def limit(self) -> int:
-        """The threshold that foreground latency is to stay under."""
+        """The threshold for foreground latency, in microseconds."""
         return self._plan.config.background_latency_limit_ms * 1_000
 
     @property
@@ -108,13 +111,13 @@ class LoadedCluster:
         return client
 
     def _preload(self) -> None:
-        """Write every key once, while work takes no time."""
+        """Write every key once, before the simulated CPU costs are turned on."""
         for number in range(self._records):
             self.world.schedule.after(number * PRELOAD_PAUSE, self._work, "blind", number)
         self.run(self._records * PRELOAD_PAUSE + SECOND)
         assert not self.world.busy
         for process in self.world.running:
-            process.env.latencies.clear()  # No client has asked anything for long.
+            process.env.latencies.clear()  # Start as if the cluster had been idle for a long time.
 
     def _work(self, kind: str, key: int) -> None:
         self._sent += 1
@@ -138,7 +141,7 @@ class LoadedCluster:
             self.world.schedule.after(pause, self._one_request)
 
     def p99(self, since: int, until: int) -> int:
-        """The 99th percentile of what clients met with the requests of this time."""
+        """Return the 99th percentile of the latency of the requests that began in this period."""
         took = sorted(took for at, took in self.latencies if since <= at < until)
         assert len(took) > 100
         return took[len(took) * 99 // 100]
@@ -154,20 +157,20 @@ class LoadedCluster:
         return [self.background(member).share for member in self.world.machines]
 
     def be_busy(self, wait: int) -> None:
-        """Let every process wait so long for a processor each time that it has something to do."""
-        self._plan.gather = self._plan.timer_slack = wait  # for those that start
+        """Make every process wait ``wait`` microseconds for a CPU whenever it has work to do."""
+        self._plan.gather = self._plan.timer_slack = wait  # Applies to processes that start later.
         for process in self.world.running:
             process._gather = process._timer_slack = wait
 
     def replace_disk(self, member: int) -> None:
-        """The node comes back at once, with nothing."""
+        """Restart the node immediately with an empty disk."""
         machine = self.world.machines[member]
         machine.kill()
         machine.wipe()
         machine.start()
 
     def let_join(self, patience: int) -> int:
-        """Let one more node join, and run until nothing moves any more; how long that took."""
+        """Add a node and run until rebalancing has finished. Return the elapsed microseconds."""
         begin = self.now
         join(self.world, PlannedFault(begin, "join", 1), self._random)
         ring = self.world.ring
@@ -181,7 +184,9 @@ class LoadedCluster:
         return self.now - begin
 
     def until_caught_up(self, member: int, patience: int) -> int:
-        """Run until the node knows that it lacks nothing; how long that took, at most so long."""
+        """Run until the node has caught up, and return the elapsed microseconds.
+        Fails on timeout.
+        """
         process = self.world.process(member)
         catch_up = process.node.catch_up
         assert catch_up.count
@@ -192,7 +197,7 @@ class LoadedCluster:
 
 
 class Endless(Task):
-    """Work of which there is always more."""
+    """A background task that never runs out of work."""
 
     def work_for(self, allowance: int) -> int:
         return min(allowance, 25)
@@ -228,7 +233,7 @@ def test_latency_stays_under_the_threshold_while_all_is_exchanged_which_finishes
 
 @pytest.mark.long
 def test_the_threshold_is_passed_where_the_share_is_held() -> None:
-    """The same as above without a controller: so that test can fail."""
+    """The control experiment: without the controller, the same load exceeds the threshold."""
     held = NodeConfig(background_share_min_percent=NodeConfig().background_share_max_percent)
     cluster = LoadedCluster(RECORDS, RATE, config=held)
     cluster.begin_load()
@@ -268,7 +273,8 @@ def test_the_share_falls_when_load_sets_in_and_rises_when_it_ends() -> None:
     spent = [cluster.background(member).spent for member in MEMBERS]
     begin = cluster.now
     cluster.run(3 * SECOND)
-    # It tries again and again how much it may take, so it is under the limit most of the time.
+    # The controller keeps probing for a larger share, so latency sometimes exceeds the limit a
+    # little.
     assert cluster.p99(begin, cluster.now) < min(step * 2 // 3, cluster.limit * 5 // 4)
     assert max(cluster.shares) < cluster.share_max // 4
     for member, before in zip(MEMBERS, spent, strict=True):
@@ -276,13 +282,13 @@ def test_the_share_falls_when_load_sets_in_and_rises_when_it_ends() -> None:
         assert done > 3 * SECOND * 20 // 1_000, "the work goes on, above the floor"
 
     cluster.end_load()
-    # The last requests may be too few to judge by before their window is over.
+    # The last requests may be too few to evaluate before their sample window ends.
     cluster.run(SAMPLE_WINDOW_US + IDLE_RESET_US)
     assert cluster.shares == [cluster.share_max] * 3
 
 
 def test_a_node_is_refilled_on_a_machine_that_is_busy_with_other_things() -> None:
-    """Each turn comes a tenth of a second late: that must not be taken for the work of repairs."""
+    """Every loop iteration starts 100 ms late, which must not be blamed on background work."""
     cluster = LoadedCluster(RECORDS, 20)
     cluster.be_busy(SECOND // 10)
     cluster.begin_load()

@@ -1,4 +1,4 @@
-"""The rules that guard the other tests: leaks are found, missing things are skipped or failed."""
+"""Tests of the test harness: leak detection, and skipping or failing on missing requirements."""
 
 import socket
 import subprocess

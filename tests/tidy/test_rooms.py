@@ -1,4 +1,7 @@
-"""No room of the protocol calls a higher one through ``Core``, where imports do not show it."""
+"""No subpackage of the protocol calls a higher layer through ``Core``.
+
+The import linter cannot see such calls, because they need no import.
+"""
 
 import ast
 import tomllib
@@ -9,7 +12,7 @@ PROTOCOL = ROOT / "src" / "kvorum" / "protocol"
 
 
 def heights() -> dict[str, int]:
-    """The place of each room in the import contract, 0 for the lowest."""
+    """Return the layer of each subpackage in the import contract. The lowest layer is 0."""
     contracts = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]
     [layers] = [
         each["layers"]
@@ -20,7 +23,7 @@ def heights() -> dict[str, int]:
 
 
 def rooms_of_components() -> dict[str, str]:
-    """The room of each component that ``Core`` names, by its field."""
+    """Return the subpackage of each component of ``Core``, by field name."""
     nodes = list(ast.walk(ast.parse((PROTOCOL / "core.py").read_text())))
     rooms = {
         name.name: node.module.split(".")[2]
@@ -40,7 +43,7 @@ COMPONENTS = rooms_of_components()
 
 
 def calls_upward(room: str, source: str) -> list[str]:
-    """The places in a module of ``room`` that use a component of a higher room."""
+    """Return the expressions in a module of ``package`` that use a component of a higher layer."""
     return [
         f"{node.lineno}: {ast.unparse(node)}"
         for node in ast.walk(ast.parse(source))

@@ -1,4 +1,4 @@
-"""The project keeps its own rules, and each rule is seen to bite."""
+"""The project follows its own source rules, and each rule detects a planted violation."""
 
 import ast
 import subprocess
@@ -14,7 +14,9 @@ SPECIAL = ("LICENSE",)
 
 
 def project_files() -> list[Path]:
-    """Every text file that git knows or would add; all files where there is no git."""
+    """Return the text files that git tracks or would add, or all text files outside
+    a git checkout.
+    """
     listing = subprocess.run(
         ["git", "ls-files", "--cached", "--others", "--exclude-standard"],
         cwd=ROOT,
@@ -32,7 +34,7 @@ def project_files() -> list[Path]:
 
 
 def text_of(path: Path) -> str:
-    """The text of a file; nothing where it is no text, as golden bytes are not."""
+    """Return the text of a file, or an empty string for a binary file such as golden data."""
     try:
         return (ROOT / path).read_text(encoding="utf-8")
     except UnicodeDecodeError:
