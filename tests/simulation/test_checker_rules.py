@@ -21,7 +21,7 @@ from kvorum.simulator.simulation import World
 from tests.support.scripts import Stage
 
 
-def test_who_is_to_stay_away_is_not_woken_by_the_end_of_an_earlier_pause() -> None:
+def test_partial_heal_does_not_resume_a_node_that_must_stay_down() -> None:
     stage = Stage()
     stage.do("cluster a b c n=3 r=2 w=2")
     world = stage.world
@@ -36,7 +36,7 @@ def test_who_is_to_stay_away_is_not_woken_by_the_end_of_an_earlier_pause() -> No
     assert not machine.paused
 
 
-def ended(value: str) -> World:
+def drop_on_one_owner(value: str) -> World:
     """Replicate a key (a tombstone if ``value`` is empty), drop it on one owner, and run the
     checks.
     """
@@ -52,9 +52,9 @@ def ended(value: str) -> World:
     return stage.world
 
 
-def test_a_tombstone_that_one_owner_has_reaped_is_as_good_as_nothing() -> None:
+def test_tombstone_reaped_on_only_one_owner_is_not_a_violation() -> None:
     """A reap round removes the tombstone one owner at a time, and the run may end in between."""
-    assert ended("").failures == []
+    assert drop_on_one_owner("").failures == []
 
 
 def deleted_everywhere() -> tuple[Stage, bytes, bytes, bytes]:
@@ -71,7 +71,7 @@ def deleted_everywhere() -> tuple[Stage, bytes, bytes, bytes]:
     return stage, key, old, owner.store.get(key) or b""
 
 
-def let_go_everywhere(reaped: bool) -> tuple[Stage, bytes, Process, Hint]:
+def remove_tombstone_everywhere(reaped: bool) -> tuple[Stage, bytes, Process, Hint]:
     """Remove a tombstone from all owners. Also return a fallback node and a hint of the delete.
 
     If ``reaped`` is false, the checker does not regard the removal as a valid reap.
@@ -89,24 +89,24 @@ def let_go_everywhere(reaped: bool) -> tuple[Stage, bytes, Process, Hint]:
 
 
 @pytest.mark.parametrize("reaped", [True, False])
-def test_a_hint_of_what_all_owners_have_let_go_of_is_owed_to_nobody(reaped: bool) -> None:
+def test_hint_of_a_tombstone_may_be_evicted_only_after_a_valid_reap(reaped: bool) -> None:
     """After a valid reap, no node needs to keep the tombstone."""
-    stage, key, fallback, hint = let_go_everywhere(reaped)
+    stage, key, fallback, hint = remove_tombstone_everywhere(reaped)
     stage.world.history._check_evicted_hint(fallback, key, hint)
     shed = ["hint shed"] if not reaped else []
     assert stage.convicted == shed
 
 
-def test_a_hint_of_a_dropped_table_is_owed_to_nobody() -> None:
+def test_hint_of_a_dropped_table_may_be_evicted() -> None:
     """The owners may drop the table after they have confirmed that they have the record."""
-    stage, key, fallback, hint = let_go_everywhere(reaped=False)
+    stage, key, fallback, hint = remove_tombstone_everywhere(reaped=False)
     stage.world.checks.drop_begun["default"] = None
     stage.world.history._check_evicted_hint(fallback, key, hint)
     assert stage.world.failures == []
 
 
 @pytest.mark.parametrize("now", ["last_owners", "keepers", "fallbacks"])
-def test_who_was_asked_as_an_owner_counts_while_it_hands_over(now: str) -> None:
+def test_previous_owner_still_justifies_hint_eviction_while_it_drains(now: str) -> None:
     """The partition may move between an owner's confirmation and the eviction of the hint."""
     stage, key, _, deleted = deleted_everywhere()
     ring = stage.world.ring = stage.world.ring.copy(0)
@@ -123,10 +123,10 @@ def test_who_was_asked_as_an_owner_counts_while_it_hands_over(now: str) -> None:
 
 
 @pytest.mark.parametrize("since", [True, False])
-def test_a_volatile_owner_may_forget_after_it_was_asked(since: bool) -> None:
+def test_volatile_owner_may_lose_a_record_after_confirming_it_for_eviction(since: bool) -> None:
     """A volatile owner loses all data when it restarts, which may happen before the eviction."""
-    stage, key, fallback, told = let_go_everywhere(reaped=False)
-    hint = Hint(2, 0, 0, told.owners, told.copy)
+    stage, key, fallback, original_hint = remove_tombstone_everywhere(reaped=False)
+    hint = Hint(2, 0, 0, original_hint.owners, original_hint.copy)
     fallback.node.eviction.queried_at = fallback.steady()
     for owner in stage.world.ring.owners_of_engine_key(key):
         process = stage.world.process(owner)
@@ -139,9 +139,7 @@ def test_a_volatile_owner_may_forget_after_it_was_asked(since: bool) -> None:
 
 @pytest.mark.parametrize("volatile", [True, False])
 @pytest.mark.parametrize("ended", [True, False])
-def test_who_began_anew_in_memory_may_set_aside_what_it_took_in(
-    volatile: bool, ended: bool
-) -> None:
+def test_only_a_restarted_volatile_node_may_set_records_aside(volatile: bool, ended: bool) -> None:
     """A reap may have happened in the meantime, while every node that knows of it is paused."""
     stage, key, _, _ = deleted_everywhere()
     process = stage.world.process(stage.world.ring.owners_of_engine_key(key)[0])
@@ -149,12 +147,12 @@ def test_who_began_anew_in_memory_may_set_aside_what_it_took_in(
     process.machine.stopped_at = 0 if ended else -1
     process.node.partitions.current[stage.world.ring.partition_of_engine_key(key)] = NOT_READY
     process.store.delete(key)
-    told = [] if volatile and ended else ["set aside"]
-    assert stage.convicted == told
+    expected = [] if volatile and ended else ["set aside"]
+    assert stage.convicted == expected
 
 
 @pytest.mark.parametrize("rolled_back", [True, False])
-def test_who_was_rolled_back_past_a_reap_may_write_what_it_still_has(rolled_back: bool) -> None:
+def test_only_a_rolled_back_node_may_store_a_reaped_value_again(rolled_back: bool) -> None:
     """The node may be isolated and not know of the reap."""
     stage, key, old, _ = deleted_everywhere()
     history = stage.world.history.keys[key]
@@ -170,7 +168,7 @@ def test_who_was_rolled_back_past_a_reap_may_write_what_it_still_has(rolled_back
     assert stage.convicted == undead
 
 
-def test_a_copy_that_was_never_alive_is_as_durable_as_what_covers_it() -> None:
+def test_version_that_was_never_stored_is_as_durable_as_its_successor() -> None:
     """A version that arrived already superseded must not be assumed to be on disk from an earlier
     run.
     """
@@ -188,12 +186,12 @@ def test_a_copy_that_was_never_alive_is_as_durable_as_what_covers_it() -> None:
     assert stage.world.history.position_of(process, first) == -1
 
 
-def test_a_hint_that_is_written_anew_is_not_taken_for_one_that_was_shed() -> None:
+def test_rewritten_hint_is_not_mistaken_for_an_evicted_hint() -> None:
     """The eviction counter may have risen because of a damaged hint, which the
     checker cannot see.
     """
-    stage, key, fallback, told = let_go_everywhere(reaped=False)
-    hint = told.encode()
+    stage, key, fallback, original_hint = remove_tombstone_everywhere(reaped=False)
+    hint = original_hint.encode()
     fallback.store.put(SPACE_HINTS + key[1:], hint)
     fallback.env.counters.hints_shed += 1
     fallback.store.put(SPACE_HINTS + key[1:], hint)
@@ -204,7 +202,9 @@ def test_a_hint_that_is_written_anew_is_not_taken_for_one_that_was_shed() -> Non
 
 
 @pytest.mark.parametrize("rolled_back", [True, False])
-def test_an_owner_whose_disk_was_put_back_may_know_less_than_it_stated(rolled_back: bool) -> None:
+def test_reap_is_valid_if_the_owner_without_the_tombstone_was_rolled_back(
+    rolled_back: bool,
+) -> None:
     """The tombstone may be reaped while another owner runs on data restored from a backup."""
     stage, key, old, _ = deleted_everywhere()
     first, second, _ = stage.world.ring.owners_of_engine_key(key)
@@ -219,7 +219,7 @@ def test_an_owner_whose_disk_was_put_back_may_know_less_than_it_stated(rolled_ba
     assert stage.convicted == unproven
 
 
-def test_a_get_may_lack_what_was_reaped_when_it_began_though_a_backup_brings_it_back() -> None:
+def test_get_may_omit_a_reaped_version_that_a_backup_restores_later() -> None:
     stage, key, _, _ = deleted_everywhere()
     history = stage.world.history.keys[key]
     machines = list(stage.world.machines.values())
@@ -232,7 +232,7 @@ def test_a_get_may_lack_what_was_reaped_when_it_began_though_a_backup_brings_it_
     assert [history.reaped_since(moment) & 3 for moment in (250, 400, 401)] == [3, 3, 1]
 
 
-def test_who_holds_a_moving_partition_beside_its_owners_still_knows_what_was_reaped() -> None:
+def test_reap_is_remembered_by_a_draining_replica_after_the_owner_is_rolled_back() -> None:
     stage, key, _, _ = deleted_everywhere()
     history = stage.world.history.keys[key]
     owner, keeper, *_ = stage.world.machines.values()
@@ -243,12 +243,12 @@ def test_who_holds_a_moving_partition_beside_its_owners_still_knows_what_was_rea
     assert history.brought_back & 1, "but the owner's backup may bring it back"
 
 
-def test_a_value_that_one_owner_has_lost_is_still_missed() -> None:
-    checkers = [failure.partition(":")[0] for failure in ended("1").failures]
+def test_live_value_lost_by_one_owner_is_a_violation() -> None:
+    checkers = [failure.partition(":")[0] for failure in drop_on_one_owner("1").failures]
     assert checkers[:2] == ["reaped alive", "unequal"]
 
 
-def test_an_actor_that_one_owner_has_retired_is_not_missed() -> None:
+def test_actor_retired_on_only_one_owner_is_not_a_violation() -> None:
     """The other owners may not have retired the actor yet."""
     stage = Stage()
     stage.play(
@@ -272,7 +272,7 @@ def test_an_actor_that_one_owner_has_retired_is_not_missed() -> None:
     assert stage.world.failures == []
 
 
-def test_a_far_client_hears_that_nobody_knows_its_table_though_each_answer_is_late() -> None:
+def test_writability_checker_accepts_a_lost_table_despite_slow_responses() -> None:
     """All disks with the table's settings were lost, so the checker accepts the refusal."""
     stage = Stage()
     stage.play("cluster a b c n=3 r=2 w=2", "table latest lww", "put a latest:k=1", "pass 1s")
@@ -281,34 +281,34 @@ def test_a_far_client_hears_that_nobody_knows_its_table_though_each_answer_is_la
     for node in "abc":
         stage.play(f"start {node}")
     world = stage.world
-    judge = WritabilityChecker(world)
-    client = judge._connect()
+    checker = WritabilityChecker(world)
+    client = checker._connect()
     for member in world.machines:
         world.network.path(member, client.host).distance = 2_000_000
-    judge.check_fully_healed()
+    checker.check_fully_healed()
     assert world.counts["puts after a heal"]
     assert world.failures == []
 
 
-def test_a_region_of_new_disks_need_not_take_puts_until_a_lost_one_is_given_up() -> None:
+def test_wiped_region_may_refuse_puts_until_the_other_region_is_declared_lost() -> None:
     """Only the destroyed region knew the reap generation, and it has not been declared lost."""
     stage = Stage()
     stage.play("cluster a b c d n=2 r=2 w=2 regions=eu,us", "put a k=1", "pass 1s")
-    judge = WritabilityChecker(stage.world)
+    checker = WritabilityChecker(stage.world)
     stage.play("wipe a", "wipe c")
-    assert judge._choose([]), "it learns the generation from the other one"
+    assert checker._choose([]), "it learns the generation from the other one"
     for node in (2, 4):
         stage.world.machines[node].kill()
         stage.world.machines[node].should_run = False
-    assert not judge._choose([])
+    assert not checker._choose([])
 
 
-def test_no_put_is_expected_of_a_region_whose_machines_are_destroyed() -> None:
+def test_writability_checker_expects_no_put_from_a_destroyed_region() -> None:
     stage = Stage()
     stage.play("cluster a b c d n=2 r=2 w=2 regions=eu,us", "put a k=1", "pass 1s")
-    judge = WritabilityChecker(stage.world)
-    assert judge._choose([])
+    checker = WritabilityChecker(stage.world)
+    assert checker._choose([])
     for node in (1, 3):
         stage.world.machines[node].kill()
         stage.world.machines[node].should_run = False
-    assert not judge._choose([])
+    assert not checker._choose([])

@@ -30,24 +30,24 @@ from tests.support.seeds import assert_convicted
 
 # Importing these modules registers their mistakes.
 assert all((access, atomic, network, outcomes))
-CONVICTED_SOON = (draw_afters, draw_cuts, draw_ranges, draw_users)
+QUICK_GENERATORS = (draw_afters, draw_cuts, draw_ranges, draw_users)
 
 
 @pytest.mark.parametrize(
     ("broken", "checker", "first", "draw"),
     [
-        pytest.param(*proof, marks=() if proof[-1] in CONVICTED_SOON else pytest.mark.long)
+        pytest.param(*proof, marks=() if proof[-1] in QUICK_GENERATORS else pytest.mark.long)
         for proof in REGISTERED_MISTAKES
     ],
 )
-def test_a_broken_node_is_convicted_by_name(
+def test_deliberate_mistake_is_caught_by_the_expected_checker(
     broken: Mistake, checker: str, first: int, draw: PlanGenerator, monkeypatch: Patch
 ) -> None:
     broken(monkeypatch)
     assert_convicted(draw, checker, first)
 
 
-def test_each_mistake_can_still_be_made() -> None:
+def test_every_registered_mistake_can_be_applied() -> None:
     """Detects a patch of a renamed attribute quickly, without running any seeds."""
     for broken, *_ in REGISTERED_MISTAKES:
         with pytest.MonkeyPatch.context() as patch:
@@ -55,7 +55,7 @@ def test_each_mistake_can_still_be_made() -> None:
 
 
 @pytest.mark.parametrize("honest", [True, False])
-def test_a_link_without_a_bound_is_convicted(honest: bool, monkeypatch: Patch) -> None:
+def test_checker_catches_an_unbounded_link_queue(honest: bool, monkeypatch: Patch) -> None:
     """The real limit must fit the largest records and no seed comes near it, so it
     is lowered here.
     """
@@ -66,11 +66,11 @@ def test_a_link_without_a_bound_is_convicted(honest: bool, monkeypatch: Patch) -
     plan.config = structs.replace(plan.config, peer_queue_bytes_max=2_000)
     plan.faults = (cut,)
     plan.points = ()
-    convicted = run_plan(plan, until="link bounds").failures
-    assert any(failure.startswith("link bounds: ") for failure in convicted) is not honest
+    failures = run_plan(plan, until="link bounds").failures
+    assert any(failure.startswith("link bounds: ") for failure in failures) is not honest
 
 
-def test_a_move_that_waits_for_nobody_is_convicted(monkeypatch: Patch) -> None:
+def test_checker_catches_a_move_that_ignores_progress_reports(monkeypatch: Patch) -> None:
     """The mistake shows only if a new member is isolated while it receives its partitions."""
     moves_without_progress_reports(monkeypatch)
     for tenths in range(3, 10):
@@ -84,10 +84,10 @@ def test_a_move_that_waits_for_nobody_is_convicted(monkeypatch: Patch) -> None:
     pytest.fail("no write was lost")
 
 
-def test_every_checker_has_its_proof() -> None:
+def test_every_checker_has_a_mistake_that_it_catches() -> None:
     named = set(re.findall(r"``([a-z][a-z ]+)``", invariants.__doc__))
     by_seeds = {checker for _, checker, *_ in REGISTERED_MISTAKES}
     assert by_seeds <= named
     histories = (*HISTORIES, *test_histories.HISTORIES, *test_expiry.HISTORIES)
-    told = {checker for *_, checker in histories}
-    assert named <= by_seeds | told | {"link bounds"}
+    by_scenarios = {checker for *_, checker in histories}
+    assert named <= by_seeds | by_scenarios | {"link bounds"}

@@ -28,19 +28,21 @@ def two_results() -> list[simulated.Result]:
 @pytest.fixture
 def two_seeds(two_results: list[simulated.Result], monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """Return the arguments for a run of two seeds, whose results come from a cache."""
-    monkeypatch.setattr(simulate, "run_seeds", lambda *_: (each for each in two_results))
+    monkeypatch.setattr(simulate, "run_seeds", lambda *_: (result for result in two_results))
     return ["simulate", "--seeds", "2", "--from", "40"]
 
 
-def test_one_seed_tells_its_story(capsys: pytest.CaptureFixture[str]) -> None:
+def test_trace_option_prints_the_trace_of_a_seed(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["simulate", "--seed", "5", "--trace"]) == OK
-    told = capsys.readouterr().out
-    assert "ReplicaPut" in told
-    assert "everything is healed" in told
-    assert "trace hash" in told
+    output = capsys.readouterr().out
+    assert "ReplicaPut" in output
+    assert "everything is healed" in output
+    assert "trace hash" in output
 
 
-def test_seeds_draw_clusters_of_two_regions_if_asked(capsys: pytest.CaptureFixture[str]) -> None:
+def test_regions_option_generates_clusters_with_two_regions(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     options = ["simulate", "--regions", "--seeds", "1", "--from", "6", "--processes", "1"]
     assert run([*options, "--json"]) == OK
     assert json.loads(capsys.readouterr().out)["faults"]["cut_regions"]
@@ -48,7 +50,7 @@ def test_seeds_draw_clusters_of_two_regions_if_asked(capsys: pytest.CaptureFixtu
     assert "regions eu us" in capsys.readouterr().out
 
 
-def test_many_seeds_are_added_up(capsys: pytest.CaptureFixture[str]) -> None:
+def test_json_output_has_the_totals_of_all_seeds(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["simulate", "--seeds", "3", "--from", "40", "--processes", "2", "--json"]) == OK
     totals = json.loads(capsys.readouterr().out)
     assert totals["seeds"] == 3
@@ -66,17 +68,17 @@ def test_workers_are_forked_before_the_caller_starts_threads() -> None:
     assert sorted(result.seed for result in results) == [1, 2]
 
 
-def _seconds_of(processes: list[psutil.Process]) -> float:
+def _cpu_seconds(processes: list[psutil.Process]) -> float:
     return sum(sum(process.cpu_times()[:2]) for process in processes)
 
 
 @pytest.mark.long
-def test_a_run_that_is_interrupted_says_what_came_of_it() -> None:
+def test_interrupted_run_prints_its_partial_results() -> None:
     # A test run in the background inherits an ignored SIGINT, so restore the default handler.
-    heedful = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler)"
-    program = f"{heedful}; import sys; from kvorum.cli.main import run; sys.exit(run(sys.argv[1:]))"
+    restore_sigint = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler)"
+    program = f"{restore_sigint}; import sys; from kvorum.cli.main import run; sys.exit(run(sys.argv[1:]))"
     options = ["simulate", "--minutes", "30", "--processes", "2"]
-    run_of_many = subprocess.Popen(
+    simulation = subprocess.Popen(
         [sys.executable, "-c", program, *options],
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
@@ -84,18 +86,18 @@ def test_a_run_that_is_interrupted_says_what_came_of_it() -> None:
         start_new_session=True,
     )
     try:
-        process = psutil.Process(run_of_many.pid)
-        wait_until(lambda: _seconds_of(process.children()) > 15, "the workers do nothing")
-        os.killpg(run_of_many.pid, signal.SIGINT)
-        said, complained = run_of_many.communicate()
+        process = psutil.Process(simulation.pid)
+        wait_until(lambda: _cpu_seconds(process.children()) > 15, "the workers do nothing")
+        os.killpg(simulation.pid, signal.SIGINT)
+        stdout, stderr = simulation.communicate()
     finally:
-        if run_of_many.poll() is None:
-            os.killpg(run_of_many.pid, signal.SIGKILL)  # Kill the workers too.
-        run_of_many.wait()
-    assert run_of_many.returncode == INTERRUPTED
-    assert "interrupted; the results so far:" in complained
-    assert "Traceback" not in complained
-    (totals,) = [line for line in said.splitlines() if "virtual hours in" in line]
+        if simulation.poll() is None:
+            os.killpg(simulation.pid, signal.SIGKILL)  # Kill the workers too.
+        simulation.wait()
+    assert simulation.returncode == INTERRUPTED
+    assert "interrupted; the results so far:" in stderr
+    assert "Traceback" not in stderr
+    (totals,) = [line for line in stdout.splitlines() if "virtual hours in" in line]
     assert int(totals.split()[0]) > 0
 
 
@@ -104,9 +106,9 @@ def test_a_failing_seed_is_printed_with_the_command_that_replays_it(
 ) -> None:
     responds_at_the_first_ack(monkeypatch)
     assert run(["simulate", "--seeds", "1", "--processes", "1"]) == REFUSED
-    said = capsys.readouterr().err
-    assert "hollow ack" in said
-    assert "replay it: kvorum simulate --seed" in said
+    stderr = capsys.readouterr().err
+    assert "hollow ack" in stderr
+    assert "replay it: kvorum simulate --seed" in stderr
 
 
 @pytest.mark.parametrize(
@@ -121,14 +123,14 @@ def test_a_failing_seed_is_printed_with_the_command_that_replays_it(
         (["--processes", "100000"], "--processes"),
     ],
 )
-def test_options_that_exclude_each_other_or_go_too_far_are_refused(
+def test_conflicting_or_out_of_range_options_are_usage_errors(
     options: list[str], reason: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(["simulate", *options, "--json"]) == USAGE
     assert reason in json.loads(capsys.readouterr().err)["message"]
 
 
-def test_where_the_plan_cannot_go_is_found_out_before_the_run(
+def test_unwritable_output_path_is_rejected_before_the_run(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     monkeypatch.setattr(simulate, "run_plan", None)  # The test fails if the simulation is started.
@@ -138,7 +140,7 @@ def test_where_the_plan_cannot_go_is_found_out_before_the_run(
     assert list(tmp_path.iterdir()) == []
 
 
-def test_points_that_no_seed_hits_are_named_and_may_be_required(
+def test_unhit_fault_points_are_listed_and_fail_with_require_points(
     two_seeds: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setitem(POINTS, "nowhere.at_all", "nothing asks for it")
@@ -148,7 +150,7 @@ def test_points_that_no_seed_hits_are_named_and_may_be_required(
     assert "never hit: " in capsys.readouterr().err
 
 
-def test_a_run_of_many_seeds_requires_the_points_unless_it_is_told_otherwise(
+def test_large_run_requires_all_fault_points_by_default(
     two_seeds: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setitem(POINTS, "nowhere.at_all", "nothing asks for it")
@@ -161,7 +163,7 @@ def test_a_run_of_many_seeds_requires_the_points_unless_it_is_told_otherwise(
     assert "nowhere.at_all" in capsys.readouterr().err
 
 
-def test_counters_that_no_seed_raises_are_named_and_fail_a_run_of_very_many(
+def test_counters_that_stay_zero_are_listed_and_fail_a_very_large_run(
     two_seeds: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(
@@ -171,7 +173,9 @@ def test_counters_that_no_seed_raises_are_named_and_fail_a_run_of_very_many(
     assert run(two_seeds) == OK
     monkeypatch.setattr(simulate, "COUNTERS_REQUIRED_FROM", 2)
     assert run([*two_seeds, "--no-require-points"]) == OK
-    (line,) = (one for one in capsys.readouterr().out.splitlines()[-1:] if "stayed at zero" in one)
+    (line,) = (
+        text for text in capsys.readouterr().out.splitlines()[-1:] if "stayed at zero" in text
+    )
     assert "leaves_mended" in line
     assert "bad_frames" not in line
     assert run(two_seeds) == REFUSED

@@ -19,11 +19,11 @@ from kvorum.wire.framing import BATCH, BATCH_RESPONSE, PUT, SYNC_ACK
 from tests.support.seeds import first_seed
 
 MILLISECOND = 1_000
-COST = 10 * MILLISECOND
+COST_US = 10 * MILLISECOND
 UNITS = 300
 
 
-class Busy(Task):
+class OneStepTask(Task):
     """A background task that does all its work in one step."""
 
     def __init__(self) -> None:
@@ -35,7 +35,7 @@ class Busy(Task):
         return cost
 
 
-class Lone:
+class SingleNode:
     """One node with two connected clients."""
 
     def __init__(self, message_cost: int = 0, unit_cost: int = 0) -> None:
@@ -64,7 +64,7 @@ class Lone:
     def put(self, client: SimulatedClient) -> None:
         client.work(PlannedWork(0, 1, "put", "default"))
 
-    def answered_after(self, client: SimulatedClient) -> int:
+    def latency_of(self, client: SimulatedClient) -> int:
         """Return the microseconds from the client's request to its response."""
         (operation,) = client.pending
         schedule = self.world.schedule
@@ -80,70 +80,70 @@ class Lone:
 @pytest.fixture
 def usual() -> int:
     """Return the latency of a put when processing takes no time."""
-    lone = Lone()
-    lone.put(lone.clients[0])
-    return lone.answered_after(lone.clients[0])
+    node = SingleNode()
+    node.put(node.clients[0])
+    return node.latency_of(node.clients[0])
 
 
-def test_requests_of_one_turn_wait_for_each_other(usual: int) -> None:
-    lone = Lone(message_cost=COST)
-    for client in lone.clients:
-        lone.put(client)
-    assert lone.answered_after(lone.clients[0]) == usual + 2 * COST
-    assert lone.answered_after(lone.clients[1]) == usual + 2 * COST
+def test_requests_in_one_loop_iteration_wait_for_each_other(usual: int) -> None:
+    node = SingleNode(message_cost=COST_US)
+    for client in node.clients:
+        node.put(client)
+    assert node.latency_of(node.clients[0]) == usual + 2 * COST_US
+    assert node.latency_of(node.clients[1]) == usual + 2 * COST_US
 
 
-def test_what_arrives_in_a_busy_turn_waits_for_the_next(usual: int) -> None:
-    lone = Lone(message_cost=COST)
-    lone.put(lone.clients[0])
+def test_request_that_arrives_during_a_busy_iteration_waits_for_the_next(usual: int) -> None:
+    node = SingleNode(message_cost=COST_US)
+    node.put(node.clients[0])
     later = 4 * MILLISECOND
-    lone.pass_time(later)
-    lone.put(lone.clients[1])
-    assert lone.answered_after(lone.clients[1]) == usual + 2 * COST - later + lone.world.plan.gather
+    node.pass_time(later)
+    node.put(node.clients[1])
+    assert node.latency_of(node.clients[1]) == usual + 2 * COST_US - later + node.world.plan.gather
 
 
-def test_a_busy_turn_is_not_cut_short_by_whatever_else_was_to_wake_the_node(usual: int) -> None:
-    lone = Lone(message_cost=COST)
-    begins = lone.world.schedule.now + lone.world.plan.delay + lone.world.plan.gather
-    lone.process.wake(begins)
-    lone.process.wake(begins - 500)
-    lone.put(lone.clients[0])  # The put schedules a second wakeup at ``begins``.
-    assert lone.answered_after(lone.clients[0]) == usual + COST
+def test_other_wakeups_do_not_shorten_a_busy_iteration(usual: int) -> None:
+    node = SingleNode(message_cost=COST_US)
+    begins = node.world.schedule.now + node.world.plan.delay + node.world.plan.gather
+    node.process.wake(begins)
+    node.process.wake(begins - 500)
+    node.put(node.clients[0])  # The put schedules a second wakeup at ``begins``.
+    assert node.latency_of(node.clients[0]) == usual + COST_US
 
 
 def test_requests_wait_for_background_work(usual: int) -> None:
-    lone = Lone(unit_cost=100)
-    lone.process.node.background.wake(Busy())
-    lone.process.wake(lone.world.schedule.now)
-    lone.put(lone.clients[0])
-    took = lone.answered_after(lone.clients[0])
+    node = SingleNode(unit_cost=100)
+    node.process.node.background.wake(OneStepTask())
+    node.process.wake(node.world.schedule.now)
+    node.put(node.clients[0])
+    took = node.latency_of(node.clients[0])
     assert usual < took < usual + UNITS * 100 + MILLISECOND
     assert took > UNITS * 100
 
 
-def test_a_node_that_dies_in_a_busy_turn_has_answered_nothing() -> None:
-    lone = Lone(message_cost=COST)
-    lone.put(lone.clients[0])
-    lone.pass_time(5 * MILLISECOND)
-    lone.world.machines[1].kill()
-    lone.pass_time(SECOND)
-    assert lone.world.counts.get("put ok", 0) == 0
+def test_node_killed_during_a_busy_iteration_sends_no_response() -> None:
+    node = SingleNode(message_cost=COST_US)
+    node.put(node.clients[0])
+    node.pass_time(5 * MILLISECOND)
+    node.world.machines[1].kill()
+    node.pass_time(SECOND)
+    assert node.world.counts.get("put ok", 0) == 0
 
 
-def test_a_busy_turn_stands_still_while_the_node_does(usual: int) -> None:
-    lone = Lone(message_cost=COST)
-    lone.put(lone.clients[0])
-    lone.pass_time(5 * MILLISECOND)
-    lone.world.machines[1].pause()
+def test_pausing_a_node_suspends_its_busy_iteration(usual: int) -> None:
+    node = SingleNode(message_cost=COST_US)
+    node.put(node.clients[0])
+    node.pass_time(5 * MILLISECOND)
+    node.world.machines[1].pause()
     pause = 50 * MILLISECOND
-    lone.pass_time(pause)
-    assert lone.clients[0].pending
-    lone.world.machines[1].resume()
-    assert lone.answered_after(lone.clients[0]) >= pause
+    node.pass_time(pause)
+    assert node.clients[0].pending
+    node.world.machines[1].resume()
+    assert node.latency_of(node.clients[0]) >= pause
 
 
 @pytest.mark.parametrize("offset", range(2))
-def test_promises_hold_on_slow_nodes_too(offset: int) -> None:
+def test_guarantees_hold_on_slow_nodes(offset: int) -> None:
     plan = draw_plan(first_seed() + offset)
     plan = replace(plan, message_cost=(20, 300)[offset % 2], unit_cost=(1, 7)[offset % 2])
     assert run_plan(plan).failures == []
@@ -152,5 +152,5 @@ def test_promises_hold_on_slow_nodes_too(offset: int) -> None:
 @pytest.mark.parametrize(
     ("kind", "count"), [(BATCH, 300), (BATCH_RESPONSE, 300), (SYNC_ACK, 1), (PUT, 1)]
 )
-def test_each_request_of_a_batch_and_each_answer_is_a_message(kind: int, count: int) -> None:
+def test_each_request_or_response_in_a_batch_counts_as_one_message(kind: int, count: int) -> None:
     assert messages_in(bytes((kind, 0)) + (300).to_bytes(2, "little") + bytes(4)) == count

@@ -29,18 +29,16 @@ MISTAKES = (
 
 
 @pytest.mark.parametrize("seed", range(1, 7))
-def test_nothing_is_lost_that_nobody_had_seen(seed: int) -> None:
+def test_crdts_lose_no_concurrent_change_under_faults(seed: int) -> None:
     assert Run(seed).result() == []
 
 
 @pytest.mark.parametrize(("broken", "verdict"), MISTAKES)
-def test_a_node_that_merges_wrongly_is_convicted(
-    broken: Mistake, verdict: str, monkeypatch: Patch
-) -> None:
+def test_checker_catches_crdt_mistake(broken: Mistake, verdict: str, monkeypatch: Patch) -> None:
     broken(monkeypatch)
     # The first of these seeds catches most mistakes, and the rest follow soon.
     for seed in range(8, 60):
-        if any(verdict in wrong for wrong in Run(seed).result()):
+        if any(verdict in violation for violation in Run(seed).result()):
             return
     pytest.fail(f"{broken.__name__} was never convicted")
 
@@ -115,7 +113,7 @@ def write_again_after_a_node_has_hung() -> object:
         (delete_a_counter_while_it_counts, 1, forgets_the_slots_that_it_deletes, 6),
     ],
 )
-def test_what_hardly_any_seed_comes_upon_is_told_step_by_step(
+def test_crdt_scenario_gives_a_wrong_value_only_with_its_deliberate_mistake(
     story: Callable[[], object], end: int, broken: Mistake, wrong_end: int, monkeypatch: Patch
 ) -> None:
     assert story() == end

@@ -13,16 +13,16 @@ COUNT = 2
 
 
 def test_a_seed_gives_the_same_trace_in_processes_that_hash_differently() -> None:
-    told = traces(COUNT, PYTHONHASHSEED="1")
-    assert told == traces(COUNT, PYTHONHASHSEED="2")
-    digests = [line.split()[1] for line in told]
+    lines = traces(COUNT, PYTHONHASHSEED="1")
+    assert lines == traces(COUNT, PYTHONHASHSEED="2")
+    digests = [line.split()[1] for line in lines]
     assert len({*digests}) == COUNT, "and each seed another one"
-    kept = run_plan(draw_plan(first_seed()), keep_trace=True)
-    assert kept.digest == digests[0], "whether it is kept or not"
-    assert len(kept.text.splitlines()) > 100
+    recorded = run_plan(draw_plan(first_seed()), keep_trace=True)
+    assert recorded.digest == digests[0], "whether it is kept or not"
+    assert len(recorded.text.splitlines()) > 100
 
 
-def test_each_answer_of_a_replica_has_its_word_in_the_story() -> None:
+def test_every_replica_response_status_has_a_name_in_traces() -> None:
     """A status without a name would crash any run that records a trace."""
     document = Path(batch_client.__file__).read_text()
     statuses = document[document.index("\nOK: Final") : document.index("\nCOUNT_MAX")]

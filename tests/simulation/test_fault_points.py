@@ -14,26 +14,26 @@ def plan_with(seed: int, *points: str) -> Plan:
     return plan
 
 
-def told(seed: int, *points: str) -> Result:
+def run_with_points(seed: int, *points: str) -> Result:
     result = Run(plan_with(seed, *points), keep_trace=True).result()
     assert result.failures == []
     return result
 
 
-def test_a_quarter_of_all_points_is_live_in_a_seed() -> None:
+def test_seed_enables_about_a_quarter_of_the_fault_points() -> None:
     live = sum(len(draw_plan(seed).points) for seed in range(400))
     assert 0.2 < live / (400 * len(POINTS)) < 0.3
 
 
-def test_a_point_that_is_not_live_is_never_hit() -> None:
-    result = told(5, "repair.drop", "replica.answer_later")
+def test_disabled_fault_point_is_never_hit() -> None:
+    result = run_with_points(5, "repair.drop", "replica.answer_later")
     assert set(result.points) <= {"repair.drop", "replica.answer_later"}
     assert result.points["replica.answer_later"] > 1
-    assert not told(5).points
+    assert not run_with_points(5).points
 
 
-def test_a_node_that_dies_at_a_point_comes_back_and_no_more_die_after_the_heal() -> None:
-    result = told(3, CRASH)
+def test_crash_point_kills_the_node_and_stops_firing_after_the_heal() -> None:
+    result = run_with_points(3, CRASH)
     lines = result.text.splitlines()
     hits = [index for index, line in enumerate(lines) if f"fault point {CRASH}" in line]
     assert len(hits) == result.points[CRASH] > 0

@@ -44,27 +44,29 @@ History = Callable[[Stage], None]
 
 def values(stage: Stage, name: str = "k") -> dict[str, list[str]]:
     """Return the values of a key on each running owner. A tombstone appears as ``deleted``."""
-    held: dict[str, list[str]] = {}
+    by_node: dict[str, list[str]] = {}
     key = stage._engine_key(name)
     for member in stage.world.ring.owners_of_engine_key(key):
         machine = stage.world.machines[member]
         if machine.process is not None:
             stored = machine.process.store.get(key)
-            found = split_values(record_of(stored)) if stored else ()
-            ends = [Value(each) for each in found]
-            held[machine.name] = sorted(
-                "deleted" if end.tombstone else end.data.decode() for end in ends
+            packed_values = split_values(record_of(stored)) if stored else ()
+            siblings = [Value(packed) for packed in packed_values]
+            by_node[machine.name] = sorted(
+                "deleted" if sibling.tombstone else sibling.data.decode() for sibling in siblings
             )
-    return held
+    return by_node
 
 
-def everywhere(stage: Stage, expected: list[str], name: str = "k") -> bool:
+def all_owners_have(stage: Stage, expected: list[str], name: str = "k") -> bool:
     """Return whether every owner is running and stores exactly the expected values."""
-    held = values(stage, name)
-    return len(held) == stage.run.plan.n and all(each == expected for each in held.values())
+    by_node = values(stage, name)
+    return len(by_node) == stage.run.plan.n and all(
+        stored == expected for stored in by_node.values()
+    )
 
 
-def exchange_from_now_on(stage: Stage) -> None:
+def enable_anti_entropy(stage: Stage) -> None:
     """Turn anti-entropy back on, which takes a rolling restart."""
     stage._exchange = ""
     for machine in stage.world.machines.values():
@@ -73,14 +75,14 @@ def exchange_from_now_on(stage: Stage) -> None:
 
 def acknowledged(stage: Stage) -> dict[str, list[str]]:
     """Return the values of the acknowledged puts, by key."""
-    found: dict[str, list[str]] = {}
+    values_by_key: dict[str, list[str]] = {}
     for write in stage.world.history.writes.values():
         if write.acked_at >= 0:
-            found.setdefault(write.name.partition("/")[2], []).append(write.value.decode())
-    return found
+            values_by_key.setdefault(write.name.partition("/")[2], []).append(write.value.decode())
+    return values_by_key
 
 
-def counted(stage: Stage, counter: str) -> int:
+def counter_total(stage: Stage, counter: str) -> int:
     """Return the sum of a counter over all running nodes."""
     return sum(getattr(process.env.counters, counter) for process in stage.world.running)
 
@@ -88,7 +90,7 @@ def counted(stage: Stage, counter: str) -> int:
 # Deliberate mistakes. The others are imported from ``tests/simulation/mistakes/core.py``.
 
 
-def reaps_without_whoever_is_away(patch: Patch) -> None:
+def reaps_without_unreachable_owners(patch: Patch) -> None:
     """A reap round includes only the owners that are connected."""
 
     def begin(self: ReapRounds, partition: int) -> int:
@@ -114,7 +116,7 @@ def reaps_without_whoever_is_away(patch: Patch) -> None:
     patch.setattr(ReapRounds, "_begin", begin)
 
 
-def takes_what_was_read_before_a_reap(patch: Patch) -> None:
+def accepts_puts_of_old_generations(patch: Patch) -> None:
     """A replica accepts puts from old reap generations as if they were current."""
     honest = ReplicaHandler.on_put
 
@@ -126,18 +128,20 @@ def takes_what_was_read_before_a_reap(patch: Patch) -> None:
     patch.setattr(ReplicaHandler, "on_put", on_put)
 
 
-def states_what_it_holds_later(patch: Patch) -> None:
+def reports_its_versions_late(patch: Patch) -> None:
     """An owner enters a reap generation at once, but reads its versions only a second later."""
 
-    def state(self: ReapRounds, raiser: int, asked: ReapPrepare) -> None:
+    def state(self: ReapRounds, raiser: int, request: ReapPrepare) -> None:
         def answer() -> None:
             expired_by = self._core.clocks.expired_by
-            keys = [self._statement_of(key, True, expired_by) for key in asked.keys]
-            statement = ReapPrepareResponse(asked.partition, asked.generation, asked.epoch, keys)
+            keys = [self._statement_of(key, True, expired_by) for key in request.keys]
+            statement = ReapPrepareResponse(
+                request.partition, request.generation, request.epoch, keys
+            )
             self._respond(raiser, statement)
 
         core = self._core
-        core.generations.enter(asked.partition, asked.generation, asked.dropped)
+        core.generations.enter(request.partition, request.generation, request.dropped)
         core.timers.at(core.env.now + 1_000_000, answer)
 
     patch.setattr(ReapRounds, "_prepare", state)
@@ -154,7 +158,7 @@ def continues_an_actor_after_a_drop(patch: Patch) -> None:
     patch.setattr(VersionWriter, "_next_dot", live_dot)
 
 
-def lets_old_deletes_in(patch: Patch) -> None:
+def accepts_reaped_tombstones(patch: Patch) -> None:
     """A node that missed a reap keeps its old records, and no node remembers reaped versions."""
     honest = ReapGenerations.learn
 
@@ -165,18 +169,18 @@ def lets_old_deletes_in(patch: Patch) -> None:
     patch.setattr(ReapGenerations, "was_reaped", lambda self, key, record: False)
 
 
-def acknowledges_what_it_has_not_written(patch: Patch) -> None:
+def acknowledges_unwritten_puts(patch: Patch) -> None:
     """Most event loop iterations do not write the WAL, so a killed process loses their writes."""
     honest = Buffer.end_turn
     patch.setattr(Buffer, "end_turn", lambda buffer: buffer.position % 7 != 0 or honest(buffer))
 
 
-def keeps_one_of_two(patch: Patch) -> None:
+def drops_a_concurrent_record(patch: Patch) -> None:
     """The greater of two concurrent records wins, as if they were ordered."""
     patch.setattr(merge_remote, "merge", max)
 
 
-def never_fills_up(patch: Patch) -> None:
+def never_delivers_missed_writes(patch: Patch) -> None:
     """Neither anti-entropy nor hinted handoff delivers missed writes."""
     never_runs_anti_entropy(patch)
     never_hands_off(patch)
@@ -192,7 +196,7 @@ def zombie(stage: Stage) -> None:
     assert values(stage) == {"a": ["deleted"], "b": ["deleted"]}, "the reap did not wait for c"
     stage.play("start c")
     stage.play("pass 90s")
-    assert everywhere(stage, []), "the delete has reached all, and goes"
+    assert all_owners_have(stage, []), "the delete has reached all, and goes"
     stage.play("get c k", "pass 60ms")
     assert stage.take_lines()[-1].startswith("c → client Found nothing")
 
@@ -202,12 +206,12 @@ def doomstone(stage: Stage) -> None:
     stage.play("cluster a b c d n=3 r=2 w=2", "put a L=1 as first w=3", "pass 60ms")
     stage.play("kill c", "pass 3s", "delete a L with first w=3", "pass 60ms", "kill d", "save d")
     stage.play("start c", "pass 20s")
-    assert everywhere(stage, ["deleted"], "L"), "the reap did not wait for the fallback"
+    assert all_owners_have(stage, ["deleted"], "L"), "the reap did not wait for the fallback"
     stage.play("start d", "pass 90s")
-    assert everywhere(stage, [], "L")
+    assert all_owners_have(stage, [], "L")
     stage.play("put a L=2", "pass 60ms", "restore d", "start d", "pass 90s")
-    assert everywhere(stage, ["2"], "L"), "the old delete is back"
-    assert counted(stage, "partitions_set_aside"), "d went on with what it had"
+    assert all_owners_have(stage, ["2"], "L"), "the old delete is back"
+    assert counter_total(stage, "partitions_set_aside"), "d went on with what it had"
 
 
 def fast_clock(stage: Stage) -> None:
@@ -221,10 +225,10 @@ def fast_clock(stage: Stage) -> None:
     stage.play("pass 3s")
     held = values(stage, "latest:k")
     stage.play("put a latest:k=2 as second", "pass 3s")
-    assert everywhere(stage, ["2"], "latest:k")
+    assert all_owners_have(stage, ["2"], "latest:k")
     assert set(map(tuple, held.values())) == {("deleted",)}, "the delete went too early"
     stage.play("delete b latest:k with second w=3", "pass 90s")
-    assert everywhere(stage, [], "latest:k"), "it goes in time"
+    assert all_owners_have(stage, [], "latest:k"), "it goes in time"
 
 
 def late_repair(stage: Stage) -> None:
@@ -233,7 +237,7 @@ def late_repair(stage: Stage) -> None:
     stage.play("get b A r=3", "pass 1ms", "cut b > c", "pass 2ms", "heal a > c", "pass 20ms")
     assert "b → c ReplicaPut A = 1 (a,1)  (cut)" in stage.take_lines(), "no repair is on its way"
     stage.play("delete a A with first w=3", "pass 3s")
-    assert everywhere(stage, [], "A"), "reaped while the repair is on its way"
+    assert all_owners_have(stage, [], "A"), "reaped while the repair is on its way"
     stage.play("heal b > c", "pass 10ms")
     assert values(stage, "A")["c"] == [], "the repair brought the value back"
     assert "c → b Response: stale generation" in stage.take_lines()
@@ -253,24 +257,24 @@ def late_statement(stage: Stage) -> None:
         stage.play("pass 1ms")
     stage.play("cut b > c", "put b A=2", "pass 9ms", "get a A as seen", "pass 9ms")
     stage.play("delete a A with seen", "pass 9ms")
-    assert everywhere(stage, ["deleted"], "A"), "too late: the round is over"
+    assert all_owners_have(stage, ["deleted"], "A"), "too late: the round is over"
     stage.play("pass 1s", "heal b > c", "pass 10ms")
     assert values(stage, "A")["c"] == ["deleted"], "what was on its way has come back"
-    exchange_from_now_on(stage)
+    enable_anti_entropy(stage)
     stage.play("pass 90s")
-    assert everywhere(stage, [], "A")
+    assert all_owners_have(stage, [], "A")
 
 
-def dropped_copy(stage: Stage) -> None:
+def damaged_local_record(stage: Stage) -> None:
     """A node's record is damaged and repaired from an older replica. Then the node writes again."""
     stage.play("cluster a b c n=3 r=2 w=2 exchange=off", "put a k=1 as first", "pass 60ms")
     stage.play("kill b", "put a k=2 with first", "pass 60ms", "cut c", "start b", "rot a k")
     stage.play("get a k r=2", "pass 400ms")
     assert values(stage) == {"a": ["1"], "b": ["1"], "c": ["2"]}
     stage.play("put a k=3", "pass 60ms", "heal", "pass 1s")
-    exchange_from_now_on(stage)
+    enable_anti_entropy(stage)
     stage.play("pass 30s")
-    assert everywhere(stage, ["2", "3"]), "one dot was given to two values"
+    assert all_owners_have(stage, ["2", "3"]), "one dot was given to two values"
 
 
 def counter_regression(stage: Stage) -> None:
@@ -280,10 +284,10 @@ def counter_regression(stage: Stage) -> None:
     stage.play("cut a", "pass 300ms", "put a k=2", "pass 10ms")
     assert values(stage)["a"] == ["2"]
     stage.play("heal", "pass 60s")
-    assert everywhere(stage, ["1", "2"]), "one dot was given to two values"
+    assert all_owners_have(stage, ["1", "2"]), "one dot was given to two values"
 
 
-def both_sides(stage: Stage) -> None:
+def writes_on_both_sides(stage: Stage) -> None:
     """Both sides of a network partition write the same keys."""
     stage.play("cluster a b c d e n=3 r=2 w=2", "cut a c d e", "cut b c d e", "pass 4s")
     for key in "ABCFkx":
@@ -291,15 +295,15 @@ def both_sides(stage: Stage) -> None:
     assert acknowledged(stage) == {key: ["left", "right"] for key in "ABCFkx"}
     stage.play("heal", "pass 60s")
     for key in "ABCFkx":
-        assert everywhere(stage, ["left", "right"], key), key
+        assert all_owners_have(stage, ["left", "right"], key), key
 
 
-def roll(stage: Stage, how: str) -> None:
+def rolling_restart(stage: Stage, how: str) -> None:
     """Stop each node in turn with the command ``how`` and restart it, while clients write."""
     stage.play("cluster a b c d n=3 r=2 w=2 durability=quorum")
     written = 0
     for node in "abcd":
-        others = [each for each in "abcd" if each != node]
+        others = [name for name in "abcd" if name != node]
         for command in (f"{how} {node}", "pass 400ms", f"start {node}", "pass 1s"):
             for _ in range(8):
                 stage.play(f"put {others[written % 3]} k{written}=v{written}", "pass 3ms")
@@ -311,19 +315,19 @@ def roll(stage: Stage, how: str) -> None:
     assert unknown <= (0 if how == "stop" else 4), f"{unknown} puts have failed"
     assert all(puts[key] == [key.replace("k", "v")] for key in puts)
     for key, expected in puts.items():
-        assert everywhere(stage, expected, key), key
+        assert all_owners_have(stage, expected, key), key
 
 
 def rolling_stop(stage: Stage) -> None:
-    roll(stage, "stop")
+    rolling_restart(stage, "stop")
 
 
 def rolling_kill(stage: Stage) -> None:
-    roll(stage, "kill")
+    rolling_restart(stage, "kill")
 
 
 def rolling_power(stage: Stage) -> None:
-    roll(stage, "power")
+    rolling_restart(stage, "power")
 
 
 def long_absence(stage: Stage) -> None:
@@ -334,7 +338,7 @@ def long_absence(stage: Stage) -> None:
     assert values(stage, "M") == {"b": ["deleted"], "a": ["deleted"]}, "reaped by the clock"
     stage.play("start c", "pass 90s")
     for key, expected in {"L": ["2"], "M": [], "B": ["1"], "F": ["1"]}.items():
-        assert everywhere(stage, expected, key), (key, values(stage, key))
+        assert all_owners_have(stage, expected, key), (key, values(stage, key))
 
 
 def turnover(stage: Stage) -> None:
@@ -346,11 +350,11 @@ def turnover(stage: Stage) -> None:
     for node in "abcd":
         stage.play(f"wipe {node}", "pass 2s", f"start {node}", "pass 30s")
     for number in range(24):
-        assert everywhere(stage, [f"v{number}"], f"k{number}"), number
-    assert not counted(stage, "read_repairs")
+        assert all_owners_have(stage, [f"v{number}"], f"k{number}"), number
+    assert not counter_total(stage, "read_repairs")
 
 
-def lost_at_one_of_two(stage: Stage) -> None:
+def write_lost_on_one_of_two_nodes(stage: Stage) -> None:
     """A node loses an acknowledged write while the only other node that has it is isolated."""
     stage.play("cluster a b c n=3 r=2 w=2 durability=none", "cut a b", "put a k=1", "pass 3ms")
     stage.play("power c", "cut a", "start c", "pass 1s", "get b k", "pass 9s", "heal")
@@ -362,21 +366,21 @@ def new_disk_of_a_founder(stage: Stage) -> None:
     stage.play("start b", "start a", "pass 2s", "get b k", "pass 1s")
 
 
-def old_image(stage: Stage) -> None:
+def rollback_to_an_old_image(stage: Stage) -> None:
     """The disk of a is rolled back, and a starts three times before it reaches any peer."""
     stage.play("cluster a b c n=3 r=2 w=2", "stop a", "save a image", "start a", "put a k=1")
     stage.play("pass 60ms", "restore a", "start a 0ms", "stop a", "start a 0ms", "stop a")
     stage.play("start a", "put a k=2", "pass 60ms")
 
 
-def late_answer(stage: Stage) -> None:
+def late_response(stage: Stage) -> None:
     """A response from b arrives after its timeout, while the next request has not yet reached b."""
     stage.play("cluster a b c n=3 r=2 w=2 durability=none", "put a k=1 as first", "pass 60ms")
     stage.play("cut a c", "cut b > a", "put a k=2 with first", "pass 4ms", "cut a > b", "pass 1s")
     stage.play("put a x=1", "pass 4ms", "heal b > a", "pass 10ms", "heal")
 
 
-def found_on_disk(stage: Stage) -> None:
+def retry_finds_the_put_on_disk(stage: Stage) -> None:
     """The coordinator dies before it receives an ack, and the client retries at another owner.
 
     That owner already has the put on disk, so it has nothing to write or sync.
@@ -397,36 +401,38 @@ def second_change(stage: Stage) -> None:
 
 
 HISTORIES: list[tuple[History, Mistake, str]] = [
-    (zombie, reaps_without_whoever_is_away, "set aside"),
+    (zombie, reaps_without_unreachable_owners, "set aside"),
     (doomstone, reuses_one_actor_stamp, "dot twice"),
-    (doomstone, lets_old_deletes_in, "the old delete is back"),
+    (doomstone, accepts_reaped_tombstones, "the old delete is back"),
     (fast_clock, reaps_lww_tombstones_too_early, "overtaken"),
-    (late_repair, takes_what_was_read_before_a_reap, "undead"),
-    (late_statement, states_what_it_holds_later, "undead"),
-    (dropped_copy, continues_an_actor_after_a_drop, "dot twice"),
+    (late_repair, accepts_puts_of_old_generations, "undead"),
+    (late_statement, reports_its_versions_late, "undead"),
+    (damaged_local_record, continues_an_actor_after_a_drop, "dot twice"),
     (counter_regression, reuses_the_store_id, "dot twice"),
-    (both_sides, keeps_one_of_two, "backwards"),
-    (rolling_kill, acknowledges_what_it_has_not_written, "hollow ack"),
-    (turnover, never_fills_up, "unhealed"),
-    (lost_at_one_of_two, never_catches_up, "missed"),
+    (writes_on_both_sides, drops_a_concurrent_record, "backwards"),
+    (rolling_kill, acknowledges_unwritten_puts, "hollow ack"),
+    (turnover, never_delivers_missed_writes, "unhealed"),
+    (write_lost_on_one_of_two_nodes, never_catches_up, "missed"),
     (new_disk_of_a_founder, founds_its_cluster_at_every_start, "missed"),
-    (old_image, misses_a_disk_rollback, "dot twice"),
-    (late_answer, pops_abandoned_entries_early, "hollow ack"),
-    (found_on_disk, waits_for_a_sync_that_never_comes, "stuck"),
+    (rollback_to_an_old_image, misses_a_disk_rollback, "dot twice"),
+    (late_response, pops_abandoned_entries_early, "hollow ack"),
+    (retry_finds_the_put_on_disk, waits_for_a_sync_that_never_comes, "stuck"),
     (two_proposals, decides_with_one_vote, "forked"),
     (second_change, applies_changes_to_any_topology, "forked"),
 ]
 # These scenarios have no mistake of their own, because they rely on the same rule as ``turnover``.
-ALSO_HEALED = (rolling_stop, rolling_power, long_absence)
+WITHOUT_MISTAKE = (rolling_stop, rolling_power, long_absence)
 
 
-@pytest.mark.parametrize("told", {told: 0 for told, _, _ in HISTORIES} | dict.fromkeys(ALSO_HEALED))
-def test_a_history_ends_well(told: History) -> None:
+@pytest.mark.parametrize(
+    "told", {told: 0 for told, _, _ in HISTORIES} | dict.fromkeys(WITHOUT_MISTAKE)
+)
+def test_scenario_violates_no_invariant(told: History) -> None:
     assert ends_as(told) == set()
 
 
 @pytest.mark.parametrize(("told", "broken", "convicted"), HISTORIES)
-def test_the_rule_that_a_history_guards_is_missed_when_it_is_broken(
+def test_scenario_catches_its_deliberate_mistake(
     told: History, broken: Mistake, convicted: str, monkeypatch: Patch
 ) -> None:
     """The mistake is caught by the named checker, or by an assertion in the scenario."""
@@ -434,7 +440,7 @@ def test_the_rule_that_a_history_guards_is_missed_when_it_is_broken(
     assert convicted in ends_as(told)
 
 
-def test_a_machine_that_is_rolled_back_mints_under_a_new_id() -> None:
+def test_rolled_back_machine_writes_under_a_new_store_id() -> None:
     """A machine snapshot keeps the original inodes, so only the peers can detect the rollback."""
     stage = Stage()
     stage.play(
@@ -451,5 +457,5 @@ def test_a_machine_that_is_rolled_back_mints_under_a_new_id() -> None:
     assert machine.process.store.clean_start, "the disk itself looks as it was left"
     assert machine.process.env.counters.incarnations_ended == 1
     assert stage.world.failures == []
-    found = [line for line in stage.take_lines() if "Found" in line]
-    assert found == ["b → client Found 2 (a,2) | 3 (a2,1)  (read at b, c, a)"]
+    responses = [line for line in stage.take_lines() if "Found" in line]
+    assert responses == ["b → client Found 2 (a,2) | 3 (a2,1)  (read at b, c, a)"]

@@ -27,19 +27,19 @@ def _every_node_has_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(UserRegistry, "__init__", start)
 
 
-def test_every_promise_holds_for_a_table_over_its_limit() -> None:
+def test_guarantees_hold_for_a_throttled_table() -> None:
     first = first_seed()
     throttled = 0
     for seed in range(first, first + SEEDS):
         result = run_seed(seed)
         # The final check reads every key, and the rate limit may make those reads time out.
-        failures = [each for each in result.failures if not each.startswith("unavailable")]
+        failures = [failure for failure in result.failures if not failure.startswith("unavailable")]
         assert not failures, "\n".join(failures)
         throttled += result.counters["throttled"]
     assert throttled
 
 
-def test_who_refuses_what_it_writes_is_convicted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_checker_catches_a_throttled_put_that_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
     honest = RateLimiter.admit
 
     def admit(self: RateLimiter, client: ClientChannel, payload: bytes) -> ClientChannel | None:

@@ -9,12 +9,12 @@ DELAY = 1_000
 SLOWNESS = 100
 
 
-class Side(Receiver):
+class Endpoint(Receiver):
     """One end of a connection, which records the data that it receives."""
 
     def __init__(self) -> None:
         self.end: End | None = None
-        self.heard: list[bytes] = []
+        self.received: list[bytes] = []
 
     def on_connected(self, end: End) -> None:
         self.end = end
@@ -24,7 +24,7 @@ class Side(Receiver):
         end.owner = self
 
     def on_data(self, data: bytes) -> None:
-        self.heard.append(data)
+        self.received.append(data)
 
     def on_refused(self, cause: str) -> None:
         raise AssertionError(cause)
@@ -32,10 +32,10 @@ class Side(Receiver):
     on_end = on_refused
 
 
-def test_what_a_cut_held_back_is_on_its_way_for_as_long_as_the_slow_path_takes() -> None:
+def test_data_held_back_by_a_network_partition_arrives_after_the_path_delay() -> None:
     schedule = Schedule(1, Trace())
     network = Network(schedule, Plan(1, 2, 2, 1, (), delay=DELAY, steady=True))
-    here, there = Side(), Side()
+    here, there = Endpoint(), Endpoint()
     network.listen(2, there.on_accepted)
     network.connect(1, 2, here)
     schedule.run_until(10 * DELAY)
@@ -49,7 +49,7 @@ def test_what_a_cut_held_back_is_on_its_way_for_as_long_as_the_slow_path_takes()
 
     assert network.all_arrived_at == 20 * DELAY + SLOWNESS * DELAY
     schedule.run_until(network.all_arrived_at - 1)
-    assert there.heard == []
+    assert there.received == []
     here.end.send(b"and what followed")
     schedule.run_until(network.all_arrived_at)
-    assert b"".join(there.heard) == b"held backand what followed"
+    assert b"".join(there.received) == b"held backand what followed"

@@ -15,11 +15,11 @@ from kvorum.simulator.plans.plan_file import PlanInvalid, read_plan, write_plan
 from kvorum.simulator.run import STARTUP_US, Run, run_plan
 from tests.support.plans import draw_cuts, draw_home
 
-OF_REGIONS = (
+REGION_FAULTS = (
     "cut_regions", "power_loss_of_region", "wiped_region", "leave_region", "lose_region",
     "give_up_region", "move_home",
 )  # fmt: skip
-KEPT = sorted((Path(__file__).parent / "plans").glob("*.toml"))
+STORED_PLANS = sorted((Path(__file__).parent / "plans").glob("*.toml"))
 MILLISECOND = 1_000
 
 
@@ -43,29 +43,29 @@ def small_plan(**changes: Any) -> Plan:
     return replace(plan, **changes)
 
 
-@pytest.mark.parametrize("file", KEPT, ids=lambda file: file.stem)
-def test_a_kept_plan_holds(file: Path) -> None:
+@pytest.mark.parametrize("file", STORED_PLANS, ids=lambda file: file.stem)
+def test_stored_plan_violates_no_invariant(file: Path) -> None:
     text = file.read_text(encoding="utf-8")
     assert text.startswith("# "), "the first line says what it is about"
     assert run_plan(read_plan(text)).failures == []
 
 
-def test_plans_are_kept() -> None:
-    assert KEPT
+def test_stored_plans_are_discovered() -> None:
+    assert STORED_PLANS
 
 
 @pytest.mark.parametrize("seed", range(0, 300, 7))
-def test_a_plan_is_read_as_it_was_written(seed: int) -> None:
+def test_plan_round_trips_through_toml(seed: int) -> None:
     plan = draw_plan(seed)
     assert read_plan(write_plan(plan, ["as drawn"])) == plan
 
 
-def test_a_plan_from_a_file_is_the_same_run() -> None:
+def test_plan_read_from_a_file_produces_the_same_trace() -> None:
     plan = small_plan(faults=(PlannedFault(SECOND, "kill", 2, duration=SECOND),))
     assert run_plan(read_plan(write_plan(plan, []))).digest == run_plan(plan).digest
 
 
-FAR = '{zone = "x", other = "y", delay = -1}'
+NEGATIVE_DISTANCE = '{zone = "x", other = "y", delay = -1}'
 TEXT = write_plan(small_plan(faults=(PlannedFault(1, "kill", 2),)), [])
 
 
@@ -96,21 +96,23 @@ TEXT = write_plan(small_plan(faults=(PlannedFault(1, "kill", 2),)), [])
         ("seed = 7", 'seed = 7\nzones = ["far away"]', "zone names is invalid: far away"),
         (
             "seed = 7",
-            f'seed = 7\nzones = ["x"]\ndistances = [{FAR}]',
+            f'seed = 7\nzones = ["x"]\ndistances = [{NEGATIVE_DISTANCE}]',
             "names x and y, but not both",
         ),
-        ("seed = 7", f'seed = 7\nzones = ["x", "y"]\ndistances = [{FAR}]', "not be below 0"),
+        (
+            "seed = 7",
+            f'seed = 7\nzones = ["x", "y"]\ndistances = [{NEGATIVE_DISTANCE}]',
+            "not be below 0",
+        ),
     ],
 )
-def test_a_file_that_makes_no_sense_is_refused_with_a_reason(
-    old: str, new: str, reason: str
-) -> None:
+def test_invalid_plan_file_is_rejected_with_a_reason(old: str, new: str, reason: str) -> None:
     assert old in TEXT
     with pytest.raises(PlanInvalid, match=reason):
         read_plan(TEXT.replace(old, new))
 
 
-def test_seeds_draw_every_fault_and_clusters_of_all_sizes() -> None:
+def test_generated_plans_cover_every_fault_and_cluster_size() -> None:
     plans = [draw_plan(seed) for seed in range(400)]
     assert {plan.members for plan in plans} == {*range(1, 10), *LARGE_CLUSTER_SIZES}
     cuts = {fault.kind for seed in range(20) for fault in draw_cuts(seed).faults}
@@ -121,7 +123,7 @@ def test_seeds_draw_every_fault_and_clusters_of_all_sizes() -> None:
     inside = {fault.kind for plan in plans if plan.inside for fault in plan.faults}
     assert inside == {*INSIDE, *moves}
     others = {*FAULTS} - {*INSIDE, *OUTSIDE, *moves}
-    assert others == {"apart", *OF_REGIONS}, "those are only in plans of their own"
+    assert others == {"apart", *REGION_FAULTS}, "those are only in plans of their own"
     assert {table.sloppy for plan in plans for table in plan.tables} == {True, False}
     assert {table.durability for plan in plans for table in plan.tables} == set(Durability)
     assert len({plan.config.max_clock_skew_ms for plan in plans}) == 3
@@ -129,8 +131,8 @@ def test_seeds_draw_every_fault_and_clusters_of_all_sizes() -> None:
     assert {len(plan.zones) for plan in plans} == {0, 2, 3}
 
 
-@pytest.mark.parametrize("kind", [kind for kind in FAULTS if kind not in OF_REGIONS])
-def test_each_fault_does_its_harm_and_the_end_is_good(kind: str) -> None:
+@pytest.mark.parametrize("kind", [kind for kind in FAULTS if kind not in REGION_FAULTS])
+def test_each_fault_is_injected_and_violates_no_invariant(kind: str) -> None:
     amount = {"clock_skew": 100_000, "clock_step": -100_000, "clock_far_off": SECOND * 3600}
     fault = PlannedFault(
         1_500 * MILLISECOND, kind, 2, 3, 500 * MILLISECOND, amount.get(kind, 2), dice=9
@@ -143,7 +145,7 @@ def test_each_fault_does_its_harm_and_the_end_is_good(kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", FAULTS)
-def test_each_fault_can_strike_a_lone_volatile_node(kind: str) -> None:
+def test_each_fault_can_be_injected_into_a_single_volatile_node(kind: str) -> None:
     fault = PlannedFault(SECOND, kind, 2, 2, SECOND, 1, dice=3)
     tables = (
         TablePlan("default", 1, 1, Durability.NONE),
@@ -170,17 +172,17 @@ def writes_of(plan: Plan) -> dict[int, tuple[str, int, int]]:
     }
 
 
-def test_what_an_entry_does_is_the_same_when_others_are_left_out() -> None:
+def test_removing_plan_entries_does_not_change_the_remaining_operations() -> None:
     """Each entry has its own random seed. Otherwise shrinking a plan would change
     the rest of it.
     """
     work = tuple(PlannedWork(at * 10_000, 1, "put", "default", at % 5, at) for at in range(200))
     plan = small_plan(keys=8, work=work)
-    whole = writes_of(plan)
-    part = writes_of(replace(plan, work=work[::3]))
-    assert len(part) == 67
-    assert all(whole[moment] == asked for moment, asked in part.items())
-    assert len({w for _, w, _ in whole.values()}) == 3, "some override w"
+    all_writes = writes_of(plan)
+    subset = writes_of(replace(plan, work=work[::3]))
+    assert len(subset) == 67
+    assert all(all_writes[moment] == write for moment, write in subset.items())
+    assert len({w for _, w, _ in all_writes.values()}) == 3, "some override w"
 
 
 def test_distances_between_zones_are_added_to_every_delay() -> None:
@@ -198,10 +200,10 @@ def test_distances_between_zones_are_added_to_every_delay() -> None:
     assert run_plan(far).failures == []
 
 
-def test_a_fault_more_changes_nothing_before_it() -> None:
+def test_adding_a_fault_does_not_change_the_trace_before_it() -> None:
     fault = PlannedFault(2 * SECOND, "power_loss", 2, duration=SECOND)
-    calm = run_plan(small_plan(), keep_trace=True).text.splitlines()
-    struck = run_plan(small_plan(faults=(fault,)), keep_trace=True).text.splitlines()
-    begin = next(index for index, line in enumerate(struck) if "loses power" in line)
+    without_fault = run_plan(small_plan(), keep_trace=True).text.splitlines()
+    with_fault = run_plan(small_plan(faults=(fault,)), keep_trace=True).text.splitlines()
+    begin = next(index for index, line in enumerate(with_fault) if "loses power" in line)
     assert begin > 100
-    assert struck[1:begin] == calm[1:begin]
+    assert with_fault[1:begin] == without_fault[1:begin]

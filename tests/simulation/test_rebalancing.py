@@ -37,7 +37,7 @@ STEPS = 20_000  # The number of one-millisecond steps to wait for a member to be
 
 
 @contextmanager
-def nobody_plans() -> Iterator[None]:
+def planner_disabled() -> Iterator[None]:
     """Disable the planner, so that only the test changes the topology."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Planner, "plan", lambda planner: None)
@@ -56,8 +56,8 @@ class Mover:
         self.decide(**entry)
 
     def process(self, member: int) -> Process:
-        found = self.stage.world.process(member)
-        return found
+        process = self.stage.world.process(member)
+        return process
 
     def decide(self, but_for: tuple[int, ...] = (), **entry: Any) -> None:
         """Change the partition's assignment on all running nodes, even unreachable ones.
@@ -78,12 +78,12 @@ class Mover:
         ``but_for``.
         """
         reporters = [
-            self.process(each).node.feature(Rebalancing).controller._reporter for each in members
+            self.process(item).node.feature(Rebalancing).controller._reporter for item in members
         ]
         for reporter in reporters:
             reporter.record_puts_in_flight()
         lacking = [reporter.unsynced_members(self.partition) for reporter in reporters]
-        return all(each == ([but_for] if but_for else []) for each in lacking)
+        return all(item == ([but_for] if but_for else []) for item in lacking)
 
     def await_ready(self, *members: int, but_for: int = 0) -> None:
         for _ in range(STEPS):
@@ -92,7 +92,7 @@ class Mover:
             self.stage.play("pass 1ms")
         pytest.fail("nobody gets ready")
 
-    def turn(self, passed: int = 0, but_for: tuple[int, ...] = ()) -> None:
+    def cut_over(self, passed: int = 0, but_for: tuple[int, ...] = ()) -> None:
         entry = self.stage.world.ring.topology.partitions[self.partition]
         self.decide(
             but_for,
@@ -107,8 +107,8 @@ class Mover:
         before = self.stage.world.ring.topology.partitions[self.partition].owners
         self.decide(next_owners=owners, fallbacks=())
         self.await_ready(*owners)
-        self.turn()
-        leavers = tuple(each for each in before if each not in owners)
+        self.cut_over()
+        leavers = tuple(member for member in before if member not in owners)
         self.decide(last_owners=(), keepers=leavers)
         self.await_ready(*leavers)
         self.decide(keepers=())
@@ -117,7 +117,7 @@ class Mover:
 # Scenarios.
 
 
-def only_the_leaver_has_it(stage: Stage) -> None:
+def only_the_leaving_owner_has_the_write(stage: Stage) -> None:
     """One of two owners leaves, and the other has missed a write."""
     mover = Mover(stage, "a b n=2 r=2 w=1", owners=(1, 2), fallbacks=())
     stage.play("cut a", "put b k=1", "pass 60ms")
@@ -126,11 +126,11 @@ def only_the_leaver_has_it(stage: Stage) -> None:
     if not mover.is_ready(1):
         stage.play("heal")
         mover.await_ready(1)
-    mover.turn()
+    mover.cut_over()
     stage.play("get a k", "pass 60ms", "heal")
 
 
-def exchanged_too_early(stage: Stage) -> None:
+def anti_entropy_predates_the_write(stage: Stage) -> None:
     """An owner leaves while a running anti-entropy session predates the write that
     its peer missed.
     """
@@ -139,8 +139,8 @@ def exchanged_too_early(stage: Stage) -> None:
     stage.play("pass 38ms", "stop a")
     stage.play(*(f"put b x{number}=1" for number in range(9)), "start a 1ms")
     for _ in range(STEPS):
-        descent = mover.process(1).node.anti_entropy.sessions[2].diff
-        if descent and descent.waiting and descent.reached == descent.position(mover.partition):
+        diff = mover.process(1).node.anti_entropy.sessions[2].diff
+        if diff and diff.waiting and diff.reached == diff.position(mover.partition):
             break
         stage.play("pass 1ms")
     stage.play("cut b > a", "pass 3ms", "put b k=1", "pass 20ms")
@@ -149,11 +149,11 @@ def exchanged_too_early(stage: Stage) -> None:
     mover.decide(next_owners=(1,))
     stage.play("heal b > a")
     mover.await_ready(1)
-    mover.turn()
+    mover.cut_over()
     stage.play("get a k", "pass 60ms")
 
 
-def a_get_meets_a_turn(stage: Stage) -> None:
+def get_during_a_cutover(stage: Stage) -> None:
     """The owners change while a get has one response, and one of the new owners lacks a write."""
     mover = Mover(stage, "a b c d n=2 r=2 w=1", owners=(1, 2), fallbacks=(3, 4))
     mover.decide(next_owners=(3, 4), fallbacks=())
@@ -164,14 +164,14 @@ def a_get_meets_a_turn(stage: Stage) -> None:
     )  # A final read uses only owners, never fallback nodes.
     stage.client.call_session(lambda session: stage.client.get(read, 2, 1))
     stage.play("pass 3ms")
-    mover.turn()
+    mover.cut_over()
     stage.play("pass 3s", "heal")
     get = read.request
     assert isinstance(get, Get)
     assert not get.done or get.error or get.outcome().values, "an answer of a former owner counted"
 
 
-def only_the_keeper_has_it(stage: Stage) -> None:
+def only_the_draining_owner_has_the_write(stage: Stage) -> None:
     """The move skipped a dead owner, which has the only replica of a write."""
     mover = Mover(stage, "a b c n=2 r=2 w=1", owners=(1, 2), fallbacks=(3,))
     stage.play("cut a", "put a k=1", "pass 60ms")
@@ -184,7 +184,7 @@ def only_the_keeper_has_it(stage: Stage) -> None:
     stage.play("heal")
 
 
-def only_the_dead_one_has_it(stage: Stage) -> None:
+def only_the_dead_owner_has_the_write(stage: Stage) -> None:
     """A skipped owner has the only replica of a write and stays down while the new
     owners are read.
     """
@@ -192,28 +192,28 @@ def only_the_dead_one_has_it(stage: Stage) -> None:
     stage.play("cut a", "put a k=1", "pass 60ms")
     mover.decide(next_owners=(2, 3), fallbacks=())
     mover.await_ready(2, 3, but_for=1)
-    mover.turn(passed=1)
+    mover.cut_over(passed=1)
     stage.play("get b k", "pass 60ms", "heal")
 
 
-def a_former_fallback_has_a_hint(stage: Stage) -> None:
+def former_fallback_has_a_hint(stage: Stage) -> None:
     """A node with a hint stops being a fallback while the owner that missed the write is
     unreachable.
     """
     mover = Mover(stage, "a b c n=2 r=2 w=2", owners=(1, 2), fallbacks=(3,))
     stage.play("cut b", "put a k=1", "pass 3s")
     entry = stage.world.ring.topology.partitions[mover.partition]
-    made = MoveTransitions({}, (), ()).next_entry(
+    next_entry = MoveTransitions({}, (), ()).next_entry(
         mover.partition, entry, PartitionPlacement((1, 2)), entry.epoch + 1
     )
-    mover.decide(fallbacks=made.fallbacks, keepers=made.keepers)
+    mover.decide(fallbacks=next_entry.fallbacks, keepers=next_entry.keepers)
     stage.play("pass 1s", "heal", "pass 3s")
-    if made.keepers:
-        mover.await_ready(*made.keepers)
+    if next_entry.keepers:
+        mover.await_ready(*next_entry.keepers)
         mover.decide(keepers=())
 
 
-def a_former_owner_owns_it_again(stage: Stage) -> None:
+def former_owner_gets_the_partition_back(stage: Stage) -> None:
     """A former owner gets its partition back after its record was deleted and reaped elsewhere."""
     mover = Mover(stage, "a b c n=2 r=2 w=2", owners=(1, 2), fallbacks=(3,))
     stage.play("put a k=1 as first", "pass 60ms")
@@ -225,7 +225,7 @@ def a_former_owner_owns_it_again(stage: Stage) -> None:
 # Deliberate mistakes.
 
 
-def lets_only_newcomers_exchange(patch: Patch) -> None:
+def syncs_only_new_owners(patch: Patch) -> None:
     honest = Partitions._require_move_syncs
 
     def begin_to_meet(self: Partitions, partition: Partition) -> None:
@@ -237,7 +237,7 @@ def lets_only_newcomers_exchange(patch: Patch) -> None:
     patch.setattr(Partitions, "_require_move_syncs", begin_to_meet)
 
 
-def counts_exchanges_of_older_epochs(patch: Patch) -> None:
+def counts_syncs_of_older_epochs(patch: Patch) -> None:
     honest = CatchUp.on_synced
 
     def settle(
@@ -253,7 +253,7 @@ def counts_exchanges_of_older_epochs(patch: Patch) -> None:
     patch.setattr(CatchUp, "on_synced", settle)
 
 
-def keeps_answers_over_an_epoch(patch: Patch) -> None:
+def counts_responses_of_an_older_epoch(patch: Patch) -> None:
     honest, start = GetCoordinator.replace, QuorumRead._start_as_non_owner
 
     def again(self: GetCoordinator, replicas: ReplicaSet) -> GetCoordinator:
@@ -270,7 +270,7 @@ def keeps_answers_over_an_epoch(patch: Patch) -> None:
     patch.setattr(QuorumRead, "_start_as_non_owner", start_without_copy)
 
 
-def says_clean_before_it_has_handed_over(patch: Patch) -> None:
+def reports_drained_too_early(patch: Patch) -> None:
     honest = ProgressReporter.unsynced_members
 
     def lacking(self: ProgressReporter, number: int) -> list[int] | None:
@@ -283,7 +283,7 @@ def says_clean_before_it_has_handed_over(patch: Patch) -> None:
     patch.setattr(ProgressReporter, "unsynced_members", lacking)
 
 
-def forgets_whom_it_has_passed_over(patch: Patch) -> None:
+def forgets_skipped_owners(patch: Patch) -> None:
     honest = ReplicaSets._complete
 
     def complete(self: ReplicaSets, replicas: ReplicaSet, partition: int) -> None:
@@ -297,7 +297,7 @@ def forgets_former_fallbacks(patch: Patch) -> None:
     patch.setattr(MoveTransitions, "_must_drain", lambda self, number, entry, member: False)
 
 
-def keeps_what_it_has_handed_over(patch: Patch) -> None:
+def keeps_unassigned_partitions(patch: Patch) -> None:
     patch.setattr(
         Reconfiguration,
         "drop_unassigned_partitions",
@@ -306,22 +306,26 @@ def keeps_what_it_has_handed_over(patch: Patch) -> None:
 
 
 MOVES: list[tuple[Callable[[Stage], None], Mistake, str]] = [
-    (only_the_leaver_has_it, lets_only_newcomers_exchange, "missed"),
-    (exchanged_too_early, counts_exchanges_of_older_epochs, "missed"),
-    (a_get_meets_a_turn, keeps_answers_over_an_epoch, "an answer of a former owner counted"),
-    (only_the_dead_one_has_it, forgets_whom_it_has_passed_over, "missed"),
-    (a_former_fallback_has_a_hint, forgets_former_fallbacks, "hint dropped"),
-    (a_former_owner_owns_it_again, keeps_what_it_has_handed_over, "set aside"),
-    (only_the_keeper_has_it, says_clean_before_it_has_handed_over, "lost"),
+    (only_the_leaving_owner_has_the_write, syncs_only_new_owners, "missed"),
+    (anti_entropy_predates_the_write, counts_syncs_of_older_epochs, "missed"),
+    (
+        get_during_a_cutover,
+        counts_responses_of_an_older_epoch,
+        "an answer of a former owner counted",
+    ),
+    (only_the_dead_owner_has_the_write, forgets_skipped_owners, "missed"),
+    (former_fallback_has_a_hint, forgets_former_fallbacks, "hint dropped"),
+    (former_owner_gets_the_partition_back, keeps_unassigned_partitions, "set aside"),
+    (only_the_draining_owner_has_the_write, reports_drained_too_early, "lost"),
 ]
 
 
 @pytest.mark.parametrize(("told", "broken", "convicted"), MOVES)
-def test_a_rule_of_moves_is_missed_when_it_is_broken(
+def test_move_scenario_fails_only_with_its_deliberate_mistake(
     told: Callable[[Stage], None], broken: Mistake, convicted: str, monkeypatch: Patch
 ) -> None:
     for honest in (True, False):
         if not honest:
             broken(monkeypatch)
-        found = ends_as(told, nobody_plans())
-        assert (convicted in found) if not honest else not found, found
+        violations = ends_as(told, planner_disabled())
+        assert (convicted in violations) if not honest else not violations, violations

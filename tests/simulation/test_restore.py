@@ -33,7 +33,7 @@ def put_of(key: bytes, record: bytes) -> Put[Any]:
     return Put("default", key, b"", record, b"", flags, PutOptions(retry=True))
 
 
-def calm_world() -> tuple[World, SimulatedClient]:
+def healthy_cluster() -> tuple[World, SimulatedClient]:
     """Return a running cluster of four nodes, and a client that knows all of them."""
     plan = Plan(
         seed=1,
@@ -57,7 +57,7 @@ def test_a_restore_ends_with_the_same_record_on_every_owner(
 ) -> None:
     # This check expects every put to create a new version, but restoring a record creates none.
     monkeypatch.setattr(InvariantChecker, "on_answer_leaves", lambda *_: None)
-    world, client = calm_world()
+    world, client = healthy_cluster()
     schedule = world.schedule
     left = dict(RECORDS)
     for machine in (world.machines[1], world.machines[3]):

@@ -18,8 +18,8 @@ from tests.support.plans import (
 )
 from tests.support.seeds import assert_kept, first_seed
 
-PARTS = 6  # The seeds are split into batches, so that parallel test workers can share them.
-SEEDS_OF_A_PART = 5
+BATCHES = 6  # The seeds are split into batches, so that parallel test workers can share them.
+SEEDS_PER_BATCH = 5
 
 MANY_SEEDS = 400
 OPERATIONS_MIN = 150  # The minimum average per seed.
@@ -32,22 +32,22 @@ def check(result: Result) -> None:
     assert not result.failures, "\n".join([*result.failures, f"replay: {replay}"])
 
 
-@pytest.mark.parametrize("part", range(PARTS))
-def test_every_promise_holds_in_some_seeds(part: int) -> None:
-    first = first_seed() + part * SEEDS_OF_A_PART
-    for seed in range(first, first + SEEDS_OF_A_PART):
+@pytest.mark.parametrize("part", range(BATCHES))
+def test_guarantees_hold_for_a_few_seeds(part: int) -> None:
+    first = first_seed() + part * SEEDS_PER_BATCH
+    for seed in range(first, first + SEEDS_PER_BATCH):
         check(run_seed(seed))
 
 
-def test_every_promise_holds_in_two_regions() -> None:
+def test_guarantees_hold_with_two_regions() -> None:
     assert_kept(draw_regions, 5)
 
 
 @pytest.mark.long
 @pytest.mark.timeout(1200)
-def test_every_promise_holds_in_many_seeds() -> None:
+def test_guarantees_hold_for_many_seeds() -> None:
     totals = Totals()
-    first = first_seed() + PARTS * SEEDS_OF_A_PART
+    first = first_seed() + BATCHES * SEEDS_PER_BATCH
     for result in run_seeds(range(first, first + MANY_SEEDS), PROCESSES):
         totals.add(result)
         check(result)
@@ -74,5 +74,7 @@ def test_every_promise_holds_in_many_seeds() -> None:
         (draw_regions, 20),
     ],
 )
-def test_every_promise_holds_in_plans_of_a_special_kind(draw: PlanGenerator, seeds: int) -> None:
+def test_guarantees_hold_for_each_specialized_plan_generator(
+    draw: PlanGenerator, seeds: int
+) -> None:
     assert_kept(draw, seeds)

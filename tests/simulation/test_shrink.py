@@ -13,15 +13,15 @@ from kvorum.simulator.plans.shrink import kind_of
 from tests.simulation.mistakes.core import responds_at_the_first_ack
 
 
-def test_a_plan_shrinks_to_the_few_entries_that_matter(
+def test_failing_plan_shrinks_to_a_few_entries_and_still_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "found.toml"
     responds_at_the_first_ack(monkeypatch)
     assert run(["simulate", "--seed", "3", "--shrink", "--output", str(file)]) == REFUSED
-    said = capsys.readouterr().err
-    assert f"run it: kvorum simulate --plan {file}" in said
-    assert 1 < max(map(int, re.findall(r"(\d+) trials", said))) < 400
+    stderr = capsys.readouterr().err
+    assert f"run it: kvorum simulate --plan {file}" in stderr
+    assert 1 < max(map(int, re.findall(r"(\d+) trials", stderr))) < 400
     assert file.read_text().startswith("# hollow ack: ")
     small = read_plan(file.read_text())
     assert (small.seed, small.keys) == (3, 1)
@@ -34,23 +34,21 @@ def test_a_plan_shrinks_to_the_few_entries_that_matter(
     assert run(["simulate", "--plan", str(file)]) == OK, "the plan shows the mistake, and no more"
 
 
-def test_exceptions_are_told_apart_by_their_class() -> None:
+def test_failure_kind_of_an_exception_includes_its_class() -> None:
     text = "exception: Traceback (most recent call last):\n  File x\n{}: why\n (at 1.000000 s)"
     assert kind_of(text.format("KeyError")) == "exception KeyError"
     assert kind_of(text.format("a.b.EngineFull")) == "exception a.b.EngineFull"
     assert kind_of("lost: client1 put 3 was acknowledged") == "lost"
 
 
-def test_a_plan_that_holds_is_left_as_it_is(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_passing_plan_is_not_shrunk(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = tmp_path / "good.toml"
     assert run(["simulate", "--seed", "3", "--shrink", "--output", str(file)]) == OK
     assert "nothing to shrink" in capsys.readouterr().err
     assert read_plan(file.read_text()) == draw_plan(3)
 
 
-def test_a_bad_plan_is_a_matter_of_usage(
+def test_invalid_or_missing_plan_is_a_usage_error(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "bad.toml"

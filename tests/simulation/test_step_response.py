@@ -33,7 +33,9 @@ RECORDS: Final = 2_000
 RATE: Final = 900
 MEMBERS: Final = (1, 2, 3)
 LOST: Final = 3  # The member that gets the empty disk.
-EXCHANGE_MAX: Final = 5 * SECOND  # The time within which anti-entropy must finish under load.
+CATCH_UP_TIMEOUT_US: Final = (
+    5 * SECOND
+)  # The time within which anti-entropy must finish under load.
 MESSAGE_COST: Final = 200
 UNIT_COST: Final = 10
 # The configured minimum share. The actual share of CPU time is ten times as large here.
@@ -45,10 +47,10 @@ CLIENTS: Final = 3
 class TimedClient(SimulatedClient):
     """A client that records the latency of each request."""
 
-    tell: Callable[[int, int], None]
+    record_latency: Callable[[int, int], None]
 
     def _conclude(self, operation: WorkloadOperation) -> None:
-        self.tell(operation.started_at, self.world.schedule.now - operation.started_at)
+        self.record_latency(operation.started_at, self.world.schedule.now - operation.started_at)
         super()._conclude(operation)
 
 
@@ -105,7 +107,7 @@ class LoadedCluster:
 
     def _client(self) -> TimedClient:
         client = TimedClient(self.world, 1001 + len(self.world.clients))
-        client.tell = lambda since, took: self.latencies.append((since, took))
+        client.record_latency = lambda since, took: self.latencies.append((since, took))
         self.world.clients.append(client)
         client.call_session(lambda session: session.start())
         return client
@@ -156,7 +158,7 @@ class LoadedCluster:
     def shares(self) -> list[int]:
         return [self.background(member).share for member in self.world.machines]
 
-    def be_busy(self, wait: int) -> None:
+    def add_scheduling_delay(self, wait: int) -> None:
         """Make every process wait ``wait`` microseconds for a CPU whenever it has work to do."""
         self._plan.gather = self._plan.timer_slack = wait  # Applies to processes that start later.
         for process in self.world.running:
@@ -169,7 +171,7 @@ class LoadedCluster:
         machine.wipe()
         machine.start()
 
-    def let_join(self, patience: int) -> int:
+    def add_node(self, timeout_us: int) -> int:
         """Add a node and run until rebalancing has finished. Return the elapsed microseconds."""
         begin = self.now
         join(self.world, PlannedFault(begin, "join", 1), self._random)
@@ -179,11 +181,11 @@ class LoadedCluster:
         def has_joined() -> bool:
             return ring.is_stable and bool(ring.partitions_of(new))
 
-        self.world.schedule.run_until(begin + patience, has_joined)
-        assert has_joined(), f"still {ring.unsettled()} after {patience} us"
+        self.world.schedule.run_until(begin + timeout_us, has_joined)
+        assert has_joined(), f"still {ring.unsettled()} after {timeout_us} us"
         return self.now - begin
 
-    def until_caught_up(self, member: int, patience: int) -> int:
+    def until_caught_up(self, member: int, timeout_us: int) -> int:
         """Run until the node has caught up, and return the elapsed microseconds.
         Fails on timeout.
         """
@@ -191,12 +193,12 @@ class LoadedCluster:
         catch_up = process.node.catch_up
         assert catch_up.count
         begin = self.now
-        self.world.schedule.run_until(begin + patience, lambda: not catch_up.count)
-        assert not catch_up.count, f"still behind after {patience} us"
+        self.world.schedule.run_until(begin + timeout_us, lambda: not catch_up.count)
+        assert not catch_up.count, f"still behind after {timeout_us} us"
         return self.now - begin
 
 
-class Endless(Task):
+class EndlessTask(Task):
     """A background task that never runs out of work."""
 
     def work_for(self, allowance: int) -> int:
@@ -204,10 +206,10 @@ class Endless(Task):
 
 
 @pytest.mark.long
-def test_latency_stays_under_the_threshold_while_all_is_exchanged_which_finishes() -> None:
+def test_latency_stays_under_the_threshold_while_an_empty_node_is_refilled() -> None:
     cluster = LoadedCluster(RECORDS, RATE)
     cluster.replace_disk(LOST)
-    unloaded = cluster.until_caught_up(LOST, EXCHANGE_MAX)
+    unloaded = cluster.until_caught_up(LOST, CATCH_UP_TIMEOUT_US)
     assert [cluster.background(member).share for member in (1, 2)] == [cluster.share_max] * 2
 
     cluster.begin_load()
@@ -217,7 +219,7 @@ def test_latency_stays_under_the_threshold_while_all_is_exchanged_which_finishes
 
     begin = cluster.now
     cluster.replace_disk(LOST)
-    loaded = cluster.until_caught_up(LOST, EXCHANGE_MAX)
+    loaded = cluster.until_caught_up(LOST, CATCH_UP_TIMEOUT_US)
     p99 = cluster.p99(begin, cluster.now)
     assert before < p99 < cluster.limit
     assert unloaded < loaded, "where nobody waits the exchange has more of the time"
@@ -232,35 +234,35 @@ def test_latency_stays_under_the_threshold_while_all_is_exchanged_which_finishes
 
 
 @pytest.mark.long
-def test_the_threshold_is_passed_where_the_share_is_held() -> None:
+def test_latency_exceeds_the_threshold_with_a_fixed_background_share() -> None:
     """The control experiment: without the controller, the same load exceeds the threshold."""
-    held = NodeConfig(background_share_min_percent=NodeConfig().background_share_max_percent)
-    cluster = LoadedCluster(RECORDS, RATE, config=held)
+    fixed_share = NodeConfig(background_share_min_percent=NodeConfig().background_share_max_percent)
+    cluster = LoadedCluster(RECORDS, RATE, config=fixed_share)
     cluster.begin_load()
     cluster.run(2 * SECOND)
     begin = cluster.now
     cluster.replace_disk(LOST)
-    cluster.until_caught_up(LOST, EXCHANGE_MAX)
+    cluster.until_caught_up(LOST, CATCH_UP_TIMEOUT_US)
     assert cluster.shares == [cluster.share_max] * 3
     assert cluster.p99(begin, cluster.now) > cluster.limit
 
 
 @pytest.mark.long
-def test_clients_hardly_notice_that_a_node_joins() -> None:
+def test_p99_latency_less_than_doubles_while_a_node_joins() -> None:
     cluster = LoadedCluster(RECORDS // 4, RATE)
     cluster.begin_load()
     cluster.run(2 * SECOND)
     before = cluster.p99(cluster.now - 2 * SECOND, cluster.now)
     begin = cluster.now
-    cluster.let_join(10 * SECOND)
+    cluster.add_node(10 * SECOND)
     assert cluster.p99(begin, cluster.now) < 2 * before
     assert cluster.world.failures == []
 
 
-def test_the_share_falls_when_load_sets_in_and_rises_when_it_ends() -> None:
+def test_background_share_falls_under_load_and_recovers_afterwards() -> None:
     cluster = LoadedCluster(100, 500)
     for member in MEMBERS:
-        cluster.background(member).wake(Endless())
+        cluster.background(member).wake(EndlessTask())
     cluster.run(2 * SECOND)
     assert cluster.shares == [cluster.share_max] * 3
 
@@ -290,7 +292,7 @@ def test_the_share_falls_when_load_sets_in_and_rises_when_it_ends() -> None:
 def test_a_node_is_refilled_on_a_machine_that_is_busy_with_other_things() -> None:
     """Every loop iteration starts 100 ms late, which must not be blamed on background work."""
     cluster = LoadedCluster(RECORDS, 20)
-    cluster.be_busy(SECOND // 10)
+    cluster.add_scheduling_delay(SECOND // 10)
     cluster.begin_load()
     cluster.run(2 * SECOND)
     cluster.replace_disk(LOST)

@@ -10,7 +10,7 @@ from _pytest.outcomes import Failed, Skipped
 from tests.support import leaks, requirements
 
 
-def test_what_a_test_leaves_behind_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_leaked_threads_processes_and_sockets_are_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leaks, "PATIENCE_SECONDS", 0.0)
     before = leaks.snapshot()
     stop = threading.Event()
@@ -18,16 +18,16 @@ def test_what_a_test_leaves_behind_is_named(monkeypatch: pytest.MonkeyPatch) -> 
     thread.start()
     child = subprocess.Popen(["cat"], stdin=subprocess.PIPE)
     with socket.socket():
-        found = " ".join(leaks.leaks_since(before))
+        report = " ".join(leaks.leaks_since(before))
     child.communicate()
     stop.set()
     thread.join()
     for leak in ("thread left-behind", f"child process {child.pid}", "open file socket:"):
-        assert leak in found
+        assert leak in report
     assert leaks.leaks_since(before) == []
 
 
-def test_what_is_missing_skips_a_test_and_fails_it_where_all_is_required(
+def test_missing_requirement_skips_the_test_or_fails_it_with_require_all(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(requirements, "missing", lambda name: "there is none")

@@ -41,13 +41,13 @@ def text_of(path: Path) -> str:
         return ""
 
 
-def test_the_project_is_tidy() -> None:
-    found = [
+def test_no_file_violates_the_source_rules() -> None:
+    reported = [
         str(violation)
         for path in project_files()
         for violation in violations(path.as_posix(), text_of(path))
     ]
-    assert not found, "\n" + "\n".join(found)
+    assert not reported, "\n" + "\n".join(reported)
 
 
 def test_every_module_is_used() -> None:
@@ -77,7 +77,7 @@ def test_constraints_pin_every_requirement_without_addresses() -> None:
     assert not [line for line in lines if "/" in line or "@" in line or "--" in line]
 
 
-SEEDED = [
+PLANTED_VIOLATIONS = [
     ("src/kvorum/model/seeded.py", '"""Seeded."""\ndef f():\n' + "    x = 1\n" * 60, "f has 60"),
     ("src/kvorum/model/seeded.py", "x = 1\n", "no module docstring"),
     ("src/kvorum/server/seeded.py", '"""Seeded."""\nprint(1)\n', "print"),
@@ -95,14 +95,14 @@ SEEDED = [
 ]
 
 
-@pytest.mark.parametrize(("path", "text", "expected"), SEEDED)
-def test_a_seeded_violation_is_found(path: str, text: str, expected: str) -> None:
-    found = violations(path, text)
-    assert len(found) == 1
-    assert expected in str(found[0])
+@pytest.mark.parametrize(("path", "text", "expected"), PLANTED_VIOLATIONS)
+def test_planted_violation_is_detected(path: str, text: str, expected: str) -> None:
+    reported = violations(path, text)
+    assert len(reported) == 1
+    assert expected in str(reported[0])
 
 
-def test_an_unused_module_is_found() -> None:
+def test_unused_module_is_detected() -> None:
     sources = {
         "kvorum": ast.parse("from kvorum.model import used"),
         "kvorum.model": ast.parse(""),

@@ -42,7 +42,7 @@ from tests.simulation.mistakes.regions import (
     waits_for_a_lost_region,
     waits_for_the_next_primary_until_it_is_dead,
 )
-from tests.simulation.test_rebalancing import Mover, nobody_plans
+from tests.simulation.test_rebalancing import Mover, planner_disabled
 from tests.support.scripts import Stage, ends_as
 from tests.support.seeds import assert_convicted
 
@@ -145,7 +145,7 @@ def one_owner_missed_a_write(stage: Stage) -> None:
     mover.decide(next_owners=(5,))
     stage.play("pass 9s")
     if mover.is_ready(5):
-        mover.turn()
+        mover.cut_over()
         stage.play("get e k", "pass 60ms")
     stage.play("heal")
 
@@ -363,7 +363,7 @@ MANUAL_TOPOLOGY = (move_during_a_split, one_owner_missed_a_write)
 
 
 def violations_of(told: Callable[[Stage], None]) -> set[str]:
-    return ends_as(told, nobody_plans() if told in MANUAL_TOPOLOGY else None)
+    return ends_as(told, planner_disabled() if told in MANUAL_TOPOLOGY else None)
 
 
 @pytest.mark.parametrize(
