@@ -91,7 +91,7 @@ class GossipNode(Environment):
             handshakes=self,
             clocks=self,
             config=world.config,
-            ring=SimpleNamespace(is_far=lambda member: False),
+            ring=SimpleNamespace(is_remote=lambda member: False),
         )
         self.membership = core.membership = Membership(core)
         self.arm()

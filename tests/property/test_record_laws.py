@@ -351,7 +351,7 @@ def test_records_within_larger_bytes_are_judged_as_by_themselves(
 def test_the_shortcut_of_the_last_writer_is_the_slow_path(
     record: bytes, known: list[bytes], place: int, partition_key: bytes
 ) -> None:
-    """``rewritten``: only for a writer that has seen just what is here, under the own dot."""
+    """``fast_overwrite``: only for a writer that has seen just what is here, under the own dot."""
     everything = dot_set_of(record)
     for seen in (everything, seen_of_dots(known)):
         for actor, runs in sorted(everything.runs.items())[place:]:
@@ -390,7 +390,7 @@ new_dots = st.builds(dot, st.integers(0, 4), st.just(1), st.sampled_from((0, 1, 
 def test_the_shortcut_of_a_new_writer_is_the_slow_path(
     record: bytes, known: list[bytes], under: bytes, partition_key: bytes
 ) -> None:
-    """``extended``: only for a writer that has seen just what is here, and is new to it."""
+    """``fast_overwrite_with_new_actor``: for a new writer that has seen exactly this record."""
     everything = dot_set_of(record)
     new = value(under, b"new")
     held = encode_stored_record(NO_LOCAL_DOT, partition_key, record)
