@@ -405,13 +405,13 @@ def _gossip(message: GossipMessage, target: MemberStatusTable | None, host: Host
         case PushPull():
             return _news("PushPull", message.gossip, host)
         case PushPullResponse():
-            return _news("PushPulled", message.gossip, host)
+            return _news("PushPullResponse", message.gossip, host)
         case TopologyPush():
-            return "TopologyTold"
+            return "TopologyPush"
         case TopologyDelta():
-            return f"TopologyChanged since {message.since}"
+            return f"TopologyDelta since {message.since}"
         case TopologyPull():
-            return f"TopologyWanted since {message.epoch}"
+            return f"TopologyPull since {message.epoch}"
     return ""
 
 
@@ -434,7 +434,8 @@ def _new_belief(event: str, detail: dict[str, Any], host: Host) -> str:
 def _news(what: str, news: GossipPayload, host: Host) -> str:
     updates = [_belief(belief, host) for belief in news.statuses]
     updates += [f"table {settings.name}" for settings in news.tables]
-    own = f"I am {news.sender_status.state.name.lower()} (incarnation {news.sender_status.incarnation})"
+    status = news.sender_status
+    own = f"I am {status.state.name.lower()} (incarnation {status.incarnation})"
     return f"{what}: {'; '.join([own, *updates])}"
 
 

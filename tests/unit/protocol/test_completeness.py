@@ -18,16 +18,19 @@ FROM_CLIENTS = {
 }  # fmt: skip
 FROM_MEMBERS = {
     "TablesUpdate", "TablesUpdated", "LocalRead", "LocalRecord",
-    "LocalKeys", "LocalKeysAnswer",
-    "GenerationStates", "GenerationQuery", "GenerationState", "ReapRaise", "ReapStatement",
+    "LocalKeysQuery", "LocalKeysResponse",
+    "GenerationStates", "GenerationQuery", "GenerationState", "ReapPrepare", "ReapPrepareResponse",
     "ReapCommit", "ReapCommitted", "ReapDrop",
-    "Probe", "ProbeAck", "ProbeRequest", "ProbeRelayed", "ProbeNack", "PushPull", "PushPulled",
-    "TopologyTold", "TopologyChanged", "HomeChanged", "TopologyWanted",
-    "HandoffOffer", "HandoffCredit", "CoverQuery", "CoverAnswer",
-    "ExchangeDigest", "WholeCopies", "BlocksQuery", "BlocksAnswer", "LeavesQuery", "LeavesAnswer",
-    "EntriesQuery", "EntriesAnswer", "StretchesQuery", "StretchesAnswer",
-    "WordTold", "WordQuery", "Prepare", "Promise", "Accept", "Accepted",
-    "LogClaim", "LogVote", "LogWake", "LogTerms", "ChangesQuery", "ChangesAnswer",
+    "Probe", "ProbeAck", "ProbeRequest", "ProbeRelayed", "ProbeNack", "PushPull",
+    "PushPullResponse",
+    "TopologyPush", "TopologyDelta", "PromotionDelta", "TopologyPull",
+    "HandoffOffer", "HandoffCredit", "CoverageQuery", "CoverageResponse",
+    "AntiEntropyDigest", "CompleteReplicas", "BlocksQuery", "BlocksResponse", "LeavesQuery",
+    "LeavesResponse",
+    "RecordsQuery", "RecordsResponse", "SubrangesQuery", "SubrangesResponse",
+    "MoveProgressReport", "MoveProgressQuery", "Prepare", "Promise", "Accept", "Accepted",
+    "RequestVote", "RequestVoteResponse", "RaftWakeUp", "RaftTerms", "ChangesQuery",
+    "ChangesAnswer",
     "LagProbe", "LagReport",
     "ControlRefused",  # to a node that asks for one of its programs
 }  # fmt: skip

@@ -241,7 +241,7 @@ def test_answers_that_are_cut_short_are_lost_from_there_on(
     for handler in handlers:
         asking.put(handler)
     asking.take()
-    with pytest.raises(FrameInvalid, match="cut short"):
+    with pytest.raises(FrameInvalid, match="truncated"):
         asking.link.on_responses(payload, 10)
     asking.link.close()
     acked = [("ok", PEER)]
@@ -329,7 +329,7 @@ def test_a_batch_out_of_its_order_ends_the_connection(numbers: tuple[int, ...]) 
     server = BatchServer(answers, large=False)
     for number in numbers[:-1]:
         server.on_batch(batch_payload(entry(), number=number))
-    text = f"batch {numbers[-1]} came where batch {len(numbers)} was due"
+    text = f"batch {numbers[-1]} but expected batch {len(numbers)} was due"
     with pytest.raises(FrameInvalid, match=text):
         server.on_batch(batch_payload(entry(), number=numbers[-1]))
     assert len(answers.asked) == len(numbers) - 1, "nothing of it was done"

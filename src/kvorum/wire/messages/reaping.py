@@ -81,7 +81,8 @@ class ReapPrepare(Message, tag=73):
     partition: NonNegative
     generation: NonNegative  # The new generation.
     dropped: NonNegative  # The last generation whose round removed data.
-    epoch: NonNegative  # The partition's topology epoch. Nodes with a different epoch do not participate.
+    # The partition's topology epoch. Nodes with a different epoch do not participate.
+    epoch: NonNegative
     keys: list[bytes]  # The engine keys of the records to remove.
 
 

@@ -99,7 +99,7 @@ def put_payload(**lengths: int) -> bytes:
     ids=["put head", "put body", "get head", "get body", "more than a get"],
 )
 def test_a_frame_whose_lengths_do_not_add_up_ends_the_connection(payload: bytes) -> None:
-    with pytest.raises(FrameInvalid, match="cut short|truncated"):
+    with pytest.raises(FrameInvalid, match="truncated"):
         OneNode().node.on_client(OneNode().client, payload)
 
 
