@@ -1,1 +1,1 @@
-"""Where records live: one write path of overlay and log, in front of any engine."""
+"""Local storage: a memtable and a write-ahead log in front of a pluggable storage engine."""

@@ -1,14 +1,16 @@
-"""The few file operations that the log and the identity need, as an interface.
+"""An interface for the file operations that the write-ahead log and the identity file need.
 
-The server brings real files, the simulator and the tests bring files whose unsynced bytes die
-in a crash. One `FileSystem` is one folder; names are plain file names within it. Everything is
-synchronous and raises `OSError`. `LogFile.sync` and `FileSystem.sync_folder` are the only slow
-calls, and with `remove` the only ones that may come from another thread than the loop's.
+The server implements it with real files. The simulator and the tests implement it with files that
+lose their unsynced bytes in a crash. A `FileSystem` represents one directory, and names are plain
+file names within it. All calls are synchronous and raise `OSError` on failure. `LogFile.sync` and
+`FileSystem.sync_folder` are the only slow calls. Only they and `remove` may be called from a thread
+other than the event loop's.
 
-What a power loss may do, and what log and identity are written against: bytes appended since the
-last `sync` may be missing from some point on or be garbage, and in a file that was synced before
-also be missing in the middle; creations, renames and removals since the last `sync_folder` may be
-undone, the latest first.
+The storage code is written to tolerate the following effects of a power loss:
+
+- Bytes that were appended since the last `sync` may be garbage, or missing from some point on. If
+  the file was synced before, they may also be missing in the middle.
+- File creations, renames and removals since the last `sync_folder` may be undone, newest first.
 """
 
 from abc import ABC, abstractmethod
@@ -17,22 +19,22 @@ from mypy_extensions import mypyc_attr
 
 
 class LogFile(ABC):
-    """An open file that only grows at its end, or is cut back there."""
+    """An open file that can only be appended to or truncated."""
 
     @abstractmethod
     def append(self, data: bytes) -> None:
-        """Write all of it at the end. After an `OSError` a part of it may be in the file."""
+        """Append all of ``data``. After an `OSError`, part of it may have been written."""
 
     @abstractmethod
     def truncate(self, size: int) -> None:
-        """Cut the file back to ``size`` bytes; later appends go on from there."""
+        """Truncate the file to ``size`` bytes. Later appends continue from there."""
 
     @abstractmethod
     def size(self) -> int: ...
 
     @abstractmethod
     def sync(self) -> None:
-        """Return when everything appended before the call is on disk. Any thread."""
+        """Block until all earlier appends are on disk. This may be called from any thread."""
 
     @abstractmethod
     def close(self) -> None: ...
@@ -40,42 +42,45 @@ class LogFile(ABC):
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class FileSystem(ABC):
-    """One folder of files."""
+    """The files in one directory."""
 
     @abstractmethod
     def create(self, name: str) -> LogFile:
-        """Make a new, empty file; `FileExistsError` if the name is taken."""
+        """Create an empty file. Raises `FileExistsError` if the name is already in use."""
 
     @abstractmethod
     def open(self, name: str) -> LogFile:
-        """Open an existing file for appending; `FileNotFoundError` if there is none."""
+        """Open a file for appending. Raises `FileNotFoundError` if it does not exist."""
 
     @abstractmethod
     def read(self, name: str) -> bytes:
-        """Return the whole content; `FileNotFoundError` if there is none."""
+        """Return a file's contents. Raises `FileNotFoundError` if it does not exist."""
 
     @abstractmethod
     def names(self) -> list[str]:
-        """Return the names of all files in the folder, sorted."""
+        """Return the sorted names of all files in the directory."""
 
     @abstractmethod
     def rename(self, name: str, target: str) -> None:
-        """Give a file another name, atomically replacing whatever bears it."""
+        """Rename a file, atomically replacing any existing file called ``target``."""
 
     @abstractmethod
     def remove(self, name: str) -> None:
-        """Unlink a file. Any thread."""
+        """Delete a file. This may be called from any thread."""
 
     @abstractmethod
     def sync_folder(self) -> None:
-        """Return when creations, renames and removals are on disk. Any thread."""
+        """Block until creations, renames and removals are on disk. Any thread may call this."""
 
     @abstractmethod
     def inode(self, name: str) -> int:
-        """Return the number that a copy of this file would not share; ``""`` is the folder."""
+        """Return the inode number of a file, or of the directory itself if ``name`` is empty.
+
+        A copy of the file has a different inode number.
+        """
 
     def replace(self, name: str, data: bytes) -> None:
-        """Put a small file in place, durably: afterwards it holds the old content or the new."""
+        """Replace the contents of a small file atomically and durably."""
         draft = name + ".new"
         if draft in self.names():
             self.remove(draft)

@@ -1,9 +1,9 @@
-"""Moves a frozen overlay into the engine, slice by slice.
+"""Flushes a frozen memtable to the engine, in a series of small commits called chunks.
 
-Slices are small, since a commit can delay reads for its whole duration and becomes no cheaper per
-record beyond about a thousand. A partly committed overlay does no harm: reads look in the overlay
-first, and after a crash the log is replayed. The server runs the steps in a thread; simulator and
-tests call `drain`.
+Chunks are small because a commit can delay reads for its whole duration, and because the cost per
+record stops falling at about a thousand records. A partially flushed memtable is harmless: reads
+check the memtable first, and the write-ahead log (WAL) is replayed after a crash. The server runs
+the flush in a thread, while the simulator and the tests call `drain`.
 """
 
 from collections.abc import Iterator
@@ -17,11 +17,11 @@ from kvorum.storage.write_buffer import Buffer, Overlay, sealed, unsealed
 SLICE_RECORDS: Final = 1024
 SLICE_BYTES: Final = 1 << 20
 
-_moved = Struct("<QQ")  # start count, log position
+_moved = Struct("<QQ")  # The flush marker: start count and WAL position.
 
 
 class Commit:
-    """The commit of one frozen overlay. A step that has failed can be repeated."""
+    """The flush of one frozen memtable. A step that has failed can be retried."""
 
     __slots__ = (
         "_drops", "_engine", "_entries", "_keys", "_left", "_note", "_slice", "_trusted",
@@ -31,22 +31,23 @@ class Commit:
         self._engine = engine
         self._entries = frozen.entries
         self._drops = list(frozen.drops)
-        self._keys: Iterator[bytes] = iter(frozen.order)  # faster for engines that write pages
-        self._slice: list[bytes] = []  # what is being committed
+        # Page-based engines write sorted keys faster.
+        self._keys: Iterator[bytes] = iter(frozen.order)
+        self._slice: list[bytes] = []  # The keys of the chunk that is being committed.
         self._left = len(frozen.entries)
         self._trusted = engine.capabilities.trusted
-        # Committed with the last slice.
+        # The flush marker is committed with the last chunk.
         self._note = moved_note(frozen.start_count, frozen.position) if frozen.start_count else b""
 
     @property
     def done(self) -> bool:
-        """Whether everything is committed."""
+        """Whether the entire memtable has been flushed."""
         return not self._drops and not self._left and not self._note
 
     def commit_slice(self) -> None:
-        """Commit one slice.
+        """Commit the next chunk to the engine.
 
-        If it raises `EngineFull` or `EngineFailed`, nothing was committed.
+        If this raises `EngineFull` or `EngineFailed`, nothing was committed.
         """
         if self._drops:
             self._step_drop()
@@ -80,7 +81,7 @@ class Commit:
                 break
 
     def _step_drop(self) -> None:
-        """Remove the next thousand keys of the first dropped range."""
+        """Remove one chunk of keys from the first dropped range."""
         lo, hi = self._drops[0]
         rows = self._engine.scan(lo, hi, SLICE_RECORDS)
         if rows:
@@ -92,12 +93,12 @@ class Commit:
 
 
 def moved_note(start_count: int, position: int) -> bytes:
-    """Return what the engine stores once it has every entry of the log up to a position."""
+    """Return the marker which records that the engine has all WAL entries up to ``position``."""
     return sealed(KEY_FLUSHED, _moved.pack(start_count, position))
 
 
 def moved_up_to(engine: Engine) -> tuple[int, int]:
-    """Return start count and log position of the last note, zeros if there is none."""
+    """Return the start count and WAL position of the engine's flush marker, or zeros if absent."""
     note = unsealed(KEY_FLUSHED, engine.get(KEY_FLUSHED) or b"")
     if len(note) != _moved.size:
         return (0, 0)
@@ -106,7 +107,7 @@ def moved_up_to(engine: Engine) -> tuple[int, int]:
 
 
 def sync_now(buffer: Buffer) -> bool:
-    """Sync the log and wait for it; return False if that failed (see `Buffer.refusal`)."""
+    """Sync the WAL in this thread. Return False if that failed (see `WriteBuffer.refusal`)."""
     ticket = buffer.begin_sync()
     if ticket is None:
         return buffer.log is None or not buffer.log.failed
@@ -120,10 +121,10 @@ def sync_now(buffer: Buffer) -> bool:
 
 
 def drain(buffer: Buffer) -> bool:
-    """Move everything into the engine, and wait for it; return False if that is impossible now.
+    """Flush everything to the engine in this thread. Return False if that is not possible now.
 
-    For tests, the simulator, and a store that opens. If it raises `EngineFull` or `EngineFailed`,
-    the overlay is still frozen and nothing is lost.
+    This is used by the tests, by the simulator, and when a store is opened. If it raises
+    `EngineFull` or `EngineFailed`, the memtable stays frozen and nothing is lost.
     """
     while True:
         frozen = buffer.frozen

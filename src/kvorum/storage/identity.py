@@ -1,19 +1,20 @@
-"""The identity of a data directory, and what a clean stop leaves in it.
+"""The identity of a data directory, and the files that a clean shutdown leaves in it.
 
-Three small files. ``identity`` names cluster, member and store. Every start replaces it, with a
-higher start count and a new nonce, before anything else is written. ``clean-stop`` says that
-everything was on disk when the node stopped. The next start removes it, durably, before its first
-write. The marker names the inodes of the folder and of the identity file, so it is not valid in a
-copied or restored directory.
+There are three small files:
 
-The *checkpoint*, ``parting``, has what could only be recomputed by reading all records, such as the
-leaves of the hash trees. It is on disk before the marker, and names the same store, start and log
-position. Without a matching marker it is ignored.
+- ``identity`` names the cluster, the member and the store. Every start rewrites it, with a higher
+  start count and a new nonce, before anything else is written.
+- ``clean-stop`` is a marker which says that everything was on disk when the node stopped. The next
+  start durably removes it before the first write. The marker contains the inode numbers of the
+  directory and of the identity file, so it is not valid in a copied or restored directory.
+- ``parting`` is the *checkpoint*. It contains state that could otherwise be recomputed only by
+  reading all records, such as the leaves of the Merkle trees. It is written before the marker, and
+  names the same store, start and WAL position. Without a matching marker, it is ignored.
 
-A store keeps its store id only if it cannot have forgotten a write: after a clean stop, with the
-same disk, log and engine. Otherwise the start draws a new one, because two writes must never get
-the same dot (``protocol/replicas/version_writer.py``, rule 4). That costs no more than a few bytes in
-version vectors.
+A store keeps its store id only if it cannot have lost a write, which means after a clean shutdown
+and with the same disk, write-ahead log and engine. Otherwise it generates a new id when it starts,
+because two writes must never get the same dot (see ``protocol/replicas/version_writer.py``). A new
+id costs only a few bytes in version vectors.
 """
 
 from collections.abc import Callable
@@ -32,33 +33,35 @@ CLEAN_STOP_FILE: Final = "clean-stop"
 CHECKPOINT_FILE: Final = "parting"
 MAGIC: Final = b"kvorum p"
 FORMAT: Final = 1
-FORMAT_WITH_ENGINE: Final = 2  # of an identity that names an engine, as any but this one needs
+# The format of an identity that names its engine, which is needed for any engine but the default.
+FORMAT_WITH_ENGINE: Final = 2
 DEFAULT_ENGINE: Final = "lmdb"
 
-EARLIER_MAX: Final = 200  # nonces of earlier starts that are kept
+EARLIER_MAX: Final = 200  # The number of earlier starts whose nonces are kept.
 
-_binding = Struct("<8s8sQQ")  # of a checkpoint: magic, store id, start count, position
+_binding = Struct("<8s8sQQ")  # Checkpoint header: magic, store id, start count, WAL position.
 
-Draw = Callable[[int], bytes]  # so many random bytes
+Draw = Callable[[int], bytes]  # A function that returns the given number of random bytes.
 
 
 class DirectoryRefused(StorageError):
-    """This data directory cannot be used by this node as it is; the text says why."""
+    """This node cannot use the data directory in its current state. The message says why."""
 
 
 class Identity(msgspec.Struct, frozen=True, omit_defaults=True):
     """The content of the identity file."""
 
     format: int
-    cluster: str  # hexadecimal, as are all ids here
+    cluster: str  # All ids in this file are hexadecimal.
     member: int
     name: str
-    data: str  # drawn once for the directory; log and engine have it, too
-    store: str  # the store id, which is renewed when the store may have forgotten a write
+    # The data id, which is generated once per directory and also stored in the WAL and the engine.
+    data: str
+    store: str  # The store id, which is replaced whenever the store may have lost a write.
     start_count: int
     nonce: str
-    engine: str = DEFAULT_ENGINE  # which has the records of this directory
-    earlier: tuple[str, ...] = ()  # nonces of the last starts before this one
+    engine: str = DEFAULT_ENGINE  # The engine that stores this directory's records.
+    earlier: tuple[str, ...] = ()  # The nonces of the most recent earlier starts.
 
     @property
     def data_id(self) -> bytes:
@@ -88,7 +91,7 @@ class CleanStop(msgspec.Struct, frozen=True):
     start_count: int
     folder_inode: int
     identity_inode: int
-    position: int  # where the log ended
+    position: int  # The last position in the write-ahead log.
     next_stamp: int
     last_clock: int
 
@@ -98,13 +101,13 @@ class _FormatOnly(msgspec.Struct):
 
 
 def _seal(content: Identity | CleanStop) -> bytes:
-    """Return the content of a file: one line of JSON and one with its checksum."""
+    """Encode a file as one line of JSON followed by one line with its checksum."""
     body = msgspec.json.encode(content)
     return body + b"\n" + b"%08x\n" % crc32(body)
 
 
 def _unseal(data: bytes, name: str) -> bytes:
-    """Return the JSON in a file. Raises `DirectoryRefused` if it is damaged or too new."""
+    """Return a file's JSON. Raises `DirectoryRefused` if the file is damaged or too new."""
     body, _, check = data.partition(b"\n")
     if check != b"%08x\n" % crc32(body):
         raise DirectoryRefused(
@@ -121,7 +124,7 @@ def _unseal(data: bytes, name: str) -> bytes:
 
 
 def read_identity(files: FileSystem) -> Identity | None:
-    """Return who the directory belongs to, or None if it is new."""
+    """Return the identity of the data directory, or None if the directory is new."""
     names = files.names()
     if IDENTITY_FILE in names:
         body = _unseal(files.read(IDENTITY_FILE), IDENTITY_FILE)
@@ -152,7 +155,7 @@ def check_owner(found: Identity, cluster_id: bytes, member_id: int, name: str) -
 
 
 def with_engine(identity: Identity, engine: str) -> Identity:
-    """Return the identity of the same directory with its records in another engine."""
+    """Return the identity updated to name a different storage engine."""
     number = FORMAT if engine == DEFAULT_ENGINE else FORMAT_WITH_ENGINE
     return msgspec.structs.replace(identity, format=number, engine=engine)
 
@@ -165,7 +168,7 @@ def read_clean_stop(files: FileSystem, found: Identity) -> CleanStop | None:
         body = _unseal(files.read(CLEAN_STOP_FILE), CLEAN_STOP_FILE)
         marker = msgspec.json.decode(body, type=CleanStop)
     except (DirectoryRefused, msgspec.DecodeError):
-        return None  # A marker that cannot be read proves nothing.
+        return None  # An unreadable marker does not prove a clean shutdown.
     if (
         marker.store != found.store
         or marker.start_count != found.start_count
@@ -177,21 +180,21 @@ def read_clean_stop(files: FileSystem, found: Identity) -> CleanStop | None:
 
 
 def consume_clean_stop(files: FileSystem) -> None:
-    """Remove the marker, durably, before the first write of this start."""
+    """Durably remove the clean-stop marker. This must precede the first write after a start."""
     if CLEAN_STOP_FILE in files.names():
         files.remove(CLEAN_STOP_FILE)
         files.sync_folder()
 
 
 def write_identity(files: FileSystem, identity: Identity) -> None:
-    """Write the identity file; it is on disk when this returns."""
+    """Write the identity file and sync it to disk."""
     files.replace(IDENTITY_FILE, _seal(identity))
 
 
 def write_clean_stop(
     files: FileSystem, identity: Identity, position: int, next_stamp: int, last_clock: int
 ) -> None:
-    """Write the marker that everything is on disk. Must not be called after a failed sync."""
+    """Write the clean-stop marker. This must not be called after a failed sync."""
     marker = CleanStop(
         FORMAT,
         identity.store,
@@ -206,14 +209,14 @@ def write_clean_stop(
 
 
 def write_checkpoint(files: FileSystem, identity: Identity, position: int, content: bytes) -> None:
-    """Write ``content`` for the next start."""
+    """Write ``content`` to the checkpoint file, for use by the next start."""
     head = _binding.pack(MAGIC, identity.store_id, identity.start_count, position)
     body = head + content
     files.replace(CHECKPOINT_FILE, body + crc32(body).to_bytes(4, "little"))
 
 
 def take_checkpoint(files: FileSystem, marker: CleanStop | None) -> bytes:
-    """Remove the checkpoint file; return its content if it belongs to ``marker``, else ``b""``."""
+    """Remove the checkpoint file. Return its content if it matches ``marker``, or else ``b""``."""
     if CHECKPOINT_FILE not in files.names():
         return b""
     data = files.read(CHECKPOINT_FILE)

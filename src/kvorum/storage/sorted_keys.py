@@ -1,12 +1,12 @@
-"""Keeps the keys of a dict in order.
+"""Maintains a sorted index of the keys of a dict.
 
-Overlays and the memory engine are plain dicts, because a put must cost no more than a dict store.
-Only scans and commits need sorted keys. The keys added since the last scan are at the end of the
-dict: the next scan first puts them into place, and so does ``keep_up``, which the owner of the dict
-calls after each turn, so that no scan has many to place.
+Memtables and the memory engine are plain dicts, so that a put costs no more than a dict assignment.
+Only scans and flushes need sorted keys. The keys that were added since the last scan are at the end
+of the dict, and the next scan first inserts them into the index. The dict's owner also calls
+``sort_new_keys`` after each event loop iteration, so that no scan has many keys to insert.
 
-Sorted keys stand in parts of a bounded length. So a new key moves few others, and a scan of a few
-records costs the same beside a million others.
+The sorted keys are stored in sublists ("parts") of bounded length. Inserting a key therefore moves
+only a few others, and a short scan stays cheap even if there are a million keys.
 """
 
 from bisect import bisect_left, insort
@@ -14,20 +14,21 @@ from collections.abc import Iterator
 from itertools import chain, islice
 from typing import Final
 
-PART_KEYS: Final = 512  # in one part, at first; one twice as long is cut in two
-FRESH_MAX: Final = 64  # new keys that may wait for the next scan
+# The initial length of a part. A part is split when it reaches twice this length.
+PART_KEYS: Final = 512
+FRESH_MAX: Final = 64  # The number of new keys that may remain unsorted until the next scan.
 
 
 class KeyOrder:
-    """The keys of a dict in order. Anyone may add keys to the dict; removals go through here."""
+    """The sorted keys of a dict. Keys may be added directly, but must be removed via this class."""
 
     __slots__ = ("_count", "_ends", "_parts", "_records")
 
     def __init__(self, records: dict[bytes, bytes]) -> None:
         self._records = records
-        self._count = 0  # keys in parts
-        self._parts: list[list[bytes]] = []  # none is empty
-        self._ends: list[bytes] = []  # the last key of each part
+        self._count = 0  # The total number of keys in all parts.
+        self._parts: list[list[bytes]] = []  # No part is ever empty.
+        self._ends: list[bytes] = []  # The last key of each part.
 
     def __iter__(self) -> Iterator[bytes]:
         """Iterate over all keys in order."""
@@ -35,18 +36,18 @@ class KeyOrder:
         return chain.from_iterable(self._parts)
 
     def keep_up(self, most: int = FRESH_MAX) -> None:
-        """Put the new keys into place if there are more than ``most``."""
+        """Insert the new keys into the index if there are more than ``unsorted_max`` of them."""
         if len(self._records) - self._count > most:
             self._take_in()
 
     def _take_in(self) -> None:
-        """Put the new keys into place."""
+        """Insert all new keys into the index."""
         fresh = len(self._records) - self._count
         if not fresh:
             return
         keys = list(islice(reversed(self._records), fresh))
         self._count += fresh
-        if fresh > self._count >> 1:  # Then it costs less to sort all.
+        if fresh > self._count >> 1:  # With this many new keys, it is cheaper to sort everything.
             keys += chain.from_iterable(self._parts)
             keys.sort()
             self._parts = [keys[at : at + PART_KEYS] for at in range(0, len(keys), PART_KEYS)]
@@ -68,7 +69,7 @@ class KeyOrder:
     def between(self, lo: bytes, hi: bytes, limit: int, reverse: bool = False) -> list[bytes]:
         """Return up to ``limit`` keys with ``lo <= key < hi``, in order.
 
-        With ``reverse`` they are the last ones, in descending order.
+        With ``reverse``, return the last keys of the range in descending order.
         """
         self._take_in()
         if reverse:
@@ -95,7 +96,7 @@ class KeyOrder:
         return found
 
     def remove(self, keys: list[bytes]) -> None:
-        """Remove these keys from the dict; keys that are not in it are ignored."""
+        """Remove these keys from the dict, ignoring any that it does not contain."""
         self._take_in()
         for key in keys:
             if self._records.pop(key, None) is not None:
@@ -104,7 +105,7 @@ class KeyOrder:
                 self._cut(place, first, first + 1)
 
     def remove_between(self, lo: bytes, hi: bytes) -> int:
-        """Remove every key with ``lo <= key < hi`` from the dict; return how many there were."""
+        """Remove every key with ``lo <= key < hi`` from the dict, and return their number."""
         self._take_in()
         before = self._count
         place = bisect_left(self._ends, lo)
@@ -119,7 +120,7 @@ class KeyOrder:
         return before - self._count
 
     def _cut(self, place: int, first: int, last: int) -> bool:
-        """Remove keys from a part; return whether nothing is left of it."""
+        """Remove a slice of keys from a part. Return True if the now empty part was removed."""
         part = self._parts[place]
         del part[first:last]
         self._count -= last - first

@@ -1,20 +1,22 @@
-"""The checksummed log in front of every engine, and its group commit.
+"""The write-ahead log (WAL) in front of every engine, with checksums and group commit.
 
-Entries collect in `pending` during a turn and are written as one frame when it ends; then they
-have *level os*: they survive the process. A sync, run in any thread, makes everything written
-by then durable at once, so all writes that arrived during one sync share the next (group
-commit, no linger timer).
+Entries are collected during an event loop iteration and written as one frame at its end. They then
+have the durability level *os*, which means that they survive a crash of the process. A sync, which
+may run in any thread, makes everything written so far durable. All writes that arrive during one
+sync therefore share the next one (group commit, without a linger timer).
 
-*Positions* count entries over all segments and runs; they are what acknowledgements are
-compared with. Invariant: ``durable_position <= written_position``.
+*Positions* number the entries consecutively across all segments and restarts. A write is
+acknowledged by comparing its position with ``written_position`` or ``durable_position``. Invariant:
+``durable_position <= written_position``.
 
-Segments and overlays go together: the log turns to a new segment when the overlay is frozen,
-and the segments behind an overlay are removed, oldest first, once the engine holds it.
+Segments correspond to memtables. The WAL starts a new segment when the memtable is frozen. Once a
+memtable has been flushed to the engine, its segments are removed, oldest first.
 
-**Failures.** After a failed write, for lack of space, the file is cut back to its last whole frame.
-The entries stay pending and are written again at the end of the next turn. A failed *sync* is
-final: the kernel may have dropped the unwritten pages, so a second sync that succeeds would prove
-nothing. `failed` then says why, and no position advances again.
+**Failures.** If a write fails, for example because the disk is full, the file is truncated to its
+last complete frame. The entries stay pending and are written again at the end of the next
+iteration. A failed *sync* is permanent, because the kernel may have dropped the unwritten pages, so
+that a later successful sync would prove nothing. `failed` then holds the reason, and the positions
+never advance again.
 """
 
 from collections.abc import Callable
@@ -39,10 +41,10 @@ _pack_fields: Final = frame_fields.pack
 
 
 class SyncTicket:
-    """One sync: begun on the event loop, run in any thread, finished on the event loop.
+    """One sync of the WAL. It is begun and finished on the event loop, but can run in any thread.
 
-    It syncs the files, oldest first, then the folder if names in it have changed. Then it removes
-    segments that are not needed any more, also oldest first, so that no gap can arise.
+    It syncs the files, oldest first, and then the directory if files were created or removed.
+    Finally it removes obsolete segments, also oldest first, so that no gap can arise.
     """
 
     __slots__ = ("_files", "_folder", "_system", "position", "removable", "removed", "rotated")
@@ -58,13 +60,14 @@ class SyncTicket:
         self._system = system
         self._files = files
         self._folder = folder
-        self.rotated = len(files) > 1  # It completes a segment that the log has left.
+        # This sync also completes a segment that is no longer being written.
+        self.rotated = len(files) > 1
         self.position = position
         self.removable = removable
         self.removed = 0
 
     def run(self) -> None:
-        """Run the sync, in any thread. After an `OSError` nothing of it counts as durable."""
+        """Run the sync. If this raises `OSError`, none of the synced entries count as durable."""
         for file in self._files:
             file.sync()
         if self._folder:
@@ -73,14 +76,14 @@ class SyncTicket:
             try:
                 self._system.remove(name)
             except FileNotFoundError:
-                pass  # It is gone already; go on with the next one.
+                pass  # The segment has already been removed.
             except OSError:
-                return  # It only takes space. The next sync tries again.
+                return  # An obsolete segment only wastes space, and the next sync tries again.
             self.removed += 1
 
 
 class Log:
-    """The log, open for writing. The store makes it after `replay` has read the old segments."""
+    """The WAL, open for writing. The store creates it after `replay` has read the old segments."""
 
     def __init__(
         self,
@@ -90,20 +93,23 @@ class Log:
         found: Replayed,
         faults: Faults = NO_FAULTS,
     ) -> None:
-        """Begin a new segment after those that the replay has found. Raises `OSError`."""
+        """Start a new segment after those that the replay found. Raises `OSError`."""
         self._system = system
         self._data_id = data_id
         self._draw = draw
         self._faults = faults
-        self._pending = BytesWriter()  # entries that are not in the file yet
+        self._pending = BytesWriter()  # Entries that have not been written to the file yet.
         self.written_position = found.position
-        self.durable_position = found.position  # Replay has synced what it kept.
-        self.failed = ""  # why the log has failed for good
-        self.refused = ""  # why the last write has failed; cleared by the next one that succeeds
-        self._closing: list[LogFile] = []  # complete segments that are not synced yet
+        self.durable_position = found.position  # The replay synced all segments that it kept.
+        self.failed = ""  # The reason for a permanent failure, if there was one.
+        # The reason why the last write failed. The next successful write clears it.
+        self.refused = ""
+        self._closing: list[LogFile] = []  # Completed segments that have not been synced yet.
         self._names = list(found.names)
-        self._obsolete: list[str] = []  # segments to be removed, oldest first
-        self._stuck = False  # the oldest of them could not be removed: no reason for a sync
+        self._obsolete: list[str] = []  # Segments to remove, oldest first.
+        # The oldest obsolete segment could not be removed, so obsolete segments alone do not
+        # trigger another sync.
+        self._stuck = False
         self._in_flight = False
         self._folder_changed = False
         self.number = found.last_number
@@ -131,7 +137,7 @@ class Log:
         return file
 
     def add(self, operation: int, key: bytes, value: bytes) -> None:
-        """Add an entry to the next frame, with ``entry_header`` before it."""
+        """Add an entry to the next frame, with a header in the format of ``entry_header``."""
         pending = self._pending
         write_i64_le(pending, operation | len(key) << 8 | len(value) << 24)
         pending.truncate(len(pending) - 1)
@@ -139,16 +145,16 @@ class Log:
         pending.write(value)
 
     def write_pending(self, position: int) -> bool:
-        """Write what is pending as one frame, its last entry being ``position``.
+        """Write the pending entries as one frame. ``position`` is that of the last entry.
 
-        Returns whether everything up to ``position`` is in the file; if not, `refused` or
-        `failed` says why and the entries stay pending.
+        Returns whether all entries up to ``position`` are now in the file. If they are not,
+        `refused` or `failed` gives the reason, and the entries stay pending.
         """
         if self.failed:
             return False
         count = position - self.written_position
         if not count:
-            self.refused = ""  # No entry waits to be written.
+            self.refused = ""  # There are no pending entries.
             return True
         if not self._write_frame(self._pending.getvalue(), count):
             return False
@@ -173,7 +179,7 @@ class Log:
         return True
 
     def _take_back(self, error: OSError) -> None:
-        """Cut the file back to its last whole frame after a failed write."""
+        """Truncate the file to its last complete frame after a failed write."""
         self.refused = f"the log cannot be written: {error}"
         try:
             self._file.truncate(self._size)
@@ -181,7 +187,7 @@ class Log:
             self.failed = f"{self.refused}; nor cut back to its last whole frame: {second}"
 
     def begin_sync(self) -> SyncTicket | None:
-        """Return the sync to run now; None if there is nothing to do or one is running."""
+        """Return the next sync to run, or None if none is needed or one is already running."""
         if self._in_flight or self.failed:
             return None
         behind = self.written_position > self.durable_position
@@ -194,7 +200,7 @@ class Log:
         return SyncTicket(self._system, files, self.written_position, folder, list(self._obsolete))
 
     def finish_sync(self, ticket: SyncTicket, error: str) -> None:
-        """Take the result of a sync; ``error`` is empty if it succeeded."""
+        """Record the result of a sync. ``error`` is empty if the sync succeeded."""
         self._in_flight = False
         if not error and self._faults.hit("log.sync_fails"):
             error = "a fault point"
@@ -212,12 +218,13 @@ class Log:
             for file in self._closing:
                 file.close()
             self._closing.clear()
-            # This frame records that the older segment is durable. Without it, damage at the end of
-            # that segment would look like an end torn by a power loss (see replay).
+            # This empty frame records that the previous segment is durable. Without it, damage at
+            # the end of that segment would look like a tail torn by a power loss (see
+            # ``wal_replay.py``).
             self._write_frame(b"", 0)
 
     def rotate(self) -> bool:
-        """Begin a new segment; return False, and keep the old one, if that is impossible now."""
+        """Start a new segment. If that is not possible now, keep the old one and return False."""
         if self.failed or self._closing:
             return False
         try:
@@ -230,7 +237,9 @@ class Log:
         return True
 
     def retire_before(self, number: int) -> None:
-        """Have all segments below ``number`` removed: the engine has their entries."""
+        """Schedule the removal of all segments below ``number``, whose entries have
+        been flushed.
+        """
         last = segment_name(number)
         while self._names and self._names[0] < last:
             self._obsolete.append(self._names.pop(0))

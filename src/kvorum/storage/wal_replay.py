@@ -1,26 +1,26 @@
-"""Replays the log when a store opens, and tells a torn end from damage.
+"""Replays the write-ahead log (WAL) at startup, and distinguishes a torn tail from corruption.
 
-After a power loss, what was never synced may be missing or garbled. It was not reported as durable,
-so it is cut off. Anything else is damage, which raises `LogDamaged` and is never skipped, because a
-skipped entry could be an acknowledged write.
+After a power loss, data that was never synced may be missing or garbled. Such a *torn tail* was
+never reported as durable, so it is truncated. Any other defect is corruption, which raises
+`WalCorrupt`. Corrupt entries are never skipped, because they could be acknowledged writes.
 
-The disk writes pages in any order, and a new segment is begun before the older one is synced. So
-good frames, and whole segments, may stand behind a torn place. Therefore every frame names the
-position up to which the log was durable when the frame was written. If one behind the tear names
-the missing entries as durable, that is damage. If none does, nobody was told that they were, and
-what stands behind the tear goes with it.
+The disk writes pages in any order, and a new segment is started before the previous one is synced.
+Valid frames, and even entire segments, may therefore follow a torn frame. To handle this, every
+frame records the position up to which the WAL was durable when the frame was written. If a frame
+after the tear says that the missing entries were durable, the WAL is corrupt. Otherwise the missing
+entries count as never synced, and everything after the tear is discarded with them.
 
-A segment has a header, then a frame for each turn that wrote something. Integers are little-endian:
+A segment consists of a header and one frame for each event loop iteration that wrote something.
+Integers are little-endian:
 
-    segment  "kvolog", u16 format, u32 segment number, u32 salt, u64 position of the first entry,
-             data id 8, u32 CRC-32 of all before
-    frame    "KVFR", u32 length of the entries, u32 CRC-32, begun with the salt, of all behind it,
-             u64 position of the first entry, u64 position known to be durable, u32 entries, entries
-    entry    u8 operation, u16 key length, u32 value length, key, value
+    segment  "kvolog" | u16 format | u32 segment number | u32 salt |
+             u64 position of the first entry | 8-byte data id | u32 CRC-32 of the preceding fields
+    frame    "KVFR" | u32 length of the entries | u32 CRC-32 of the rest, seeded with the salt |
+             u64 position of the first entry | u64 durable position | u32 entry count | entries
+    entry    u8 operation | u16 key length | u32 value length | key | value
 
-Zeros may follow the last frame, over which later ones would have been written.
-
-Positions count entries over all segments.
+The last frame may be followed by zeros, which later frames would have overwritten. Positions number
+the entries consecutively across all segments.
 """
 
 from collections.abc import Callable
@@ -38,23 +38,25 @@ FRAME_MAGIC: Final = b"KVFR"
 
 PUT: Final = 1
 DELETE: Final = 2
-DROP: Final = 3  # key and value are the bounds of the range
+DROP: Final = 3  # Drops a key range. The entry's key and value are the bounds of the range.
 
-segment_header = Struct("<6sHIIQ8sI")  # magic, format, number, salt, first position, data id, crc
-frame_header = Struct("<4sIIQQI")  # magic, body length, crc, first position, durable, entries
-entry_header = Struct("<BHI")  # operation, key length, value length
-frame_fields = Struct("<QQI")  # what of the header stands under the frame's crc
+# Magic, format, segment number, salt, first position, data id, CRC.
+segment_header = Struct("<6sHIIQ8sI")
+# Magic, body length, CRC, first position, durable position, entry count.
+frame_header = Struct("<4sIIQQI")
+entry_header = Struct("<BHI")  # Operation, key length, value length.
+frame_fields = Struct("<QQI")  # The fields of the frame header that the frame's CRC covers.
 
 SEGMENT_HEADER_BYTES: Final = segment_header.size
 FRAME_HEADER_BYTES: Final = frame_header.size
 ENTRY_HEADER_BYTES: Final = entry_header.size
 
-# (operation, key, value) of one replayed entry.
+# A callback that receives the operation, key and value of each replayed entry.
 Apply = Callable[[int, bytes, bytes], None]
 
 
 class LogDamaged(StorageError):
-    """The log is damaged, and the missing part may contain acknowledged writes."""
+    """The WAL is damaged, and the lost part may contain acknowledged writes."""
 
 
 class Segment(NamedTuple):
@@ -63,11 +65,11 @@ class Segment(NamedTuple):
     name: str
     number: int
     salt: int
-    first: int  # position of its first entry
-    end: int  # position of the last entry of its good part
+    first: int  # The position of the segment's first entry.
+    end: int  # The position of the segment's last valid entry.
     good_bytes: int
-    frames: list[tuple[int, int]]  # (offset of the body, its length) of every good frame
-    durable: int  # the highest position that one of its frames knows as durable
+    frames: list[tuple[int, int]]  # The offset and length of the body of each valid frame.
+    durable: int  # The highest durable position that any of the frames records.
 
 
 def segment_name(number: int) -> str:
@@ -85,7 +87,7 @@ def segment_number(name: str) -> int:
 
 
 def frame_crc(salt: int, first: int, durable: int, count: int, body: bytes) -> int:
-    """Return the checksum of a frame. The salt keeps frames within values from looking valid."""
+    """Return a frame's checksum. The salt prevents a frame inside a value from looking valid."""
     return crc32(body, crc32(frame_fields.pack(first, durable, count), salt))
 
 
@@ -95,7 +97,7 @@ def pack_segment_header(number: int, salt: int, first: int, data_id: bytes) -> b
 
 
 def _frame_at(data: bytes, offset: int, salt: int) -> tuple[int, int, int, int] | None:
-    """Return (body length, first position, durable, entries) of a whole frame, or None."""
+    """Return (body length, first position, durable position, entry count), or None if invalid."""
     if offset + FRAME_HEADER_BYTES > len(data):
         return None
     magic, length, crc, first, durable, count = frame_header.unpack_from(data, offset)
@@ -108,7 +110,7 @@ def _frame_at(data: bytes, offset: int, salt: int) -> tuple[int, int, int, int] 
 
 
 def _find_frame_behind(data: bytes, offset: int, salt: int, position: int) -> int:
-    """Return the offset of a frame after ``offset`` that knows ``position`` as durable, or -1."""
+    """Return the offset of a later frame that records ``position`` as durable, or -1."""
     found = data.find(FRAME_MAGIC, offset + 1)
     while found >= 0:
         frame = _frame_at(data, found, salt)
@@ -133,7 +135,7 @@ def _damaged(name: str, offset: int, what: str) -> LogDamaged:
 
 
 def read_segment(name: str, data: bytes, data_id: bytes) -> Segment | None:
-    """Return the valid frames of one segment; None if its header never reached the disk."""
+    """Return the valid frames of a segment, or None if its header never reached the disk."""
     number = segment_number(name)
     if len(data) < SEGMENT_HEADER_BYTES:
         return None
@@ -145,7 +147,8 @@ def read_segment(name: str, data: bytes, data_id: bytes) -> Segment | None:
         )
     if crc32(data[: SEGMENT_HEADER_BYTES - 4]) != crc or magic != SEGMENT_MAGIC:
         if FRAME_MAGIC not in data:
-            return None  # Torn while it was being created: no frame ever reached the disk.
+            # The segment was torn while being created, before any frame reached the disk.
+            return None
         raise _damaged(name, 0, "the header's checksum is wrong")
     if owner != data_id:
         raise _damaged(name, 0, "it belongs to another data directory")
@@ -170,7 +173,7 @@ def read_segment(name: str, data: bytes, data_id: bytes) -> Segment | None:
 
 
 def apply_segment(segment: Segment, data: bytes, apply: Apply) -> None:
-    """Hand every entry of a segment to ``apply``, in order."""
+    """Call ``apply`` for every entry of a segment, in order."""
     for start, length in segment.frames:
         offset, end = start, start + length
         while offset < end:
@@ -181,31 +184,34 @@ def apply_segment(segment: Segment, data: bytes, apply: Apply) -> None:
                 operation, data[offset:value_start], data[value_start : value_start + value_length]
             )
             offset = value_start + value_length
-        if offset != end:  # The checksum was right, so this is a bug of the writer, not the disk.
+        # The checksum was correct, so this is a bug in the writer rather than a disk fault.
+        if offset != end:
             raise _damaged(segment.name, start, "its entries are longer than their frame")
 
 
 class Replayed(NamedTuple):
-    """The result of a replay: where the log ends and which segments still hold it."""
+    """The result of a replay: the last position in the WAL, and the remaining segments."""
 
     position: int
-    last_number: int  # the next segment gets a higher one
-    names: list[str]  # oldest first
-    cut_bytes: int  # of torn tails
+    last_number: int  # The highest segment number in use.
+    names: list[str]  # The names of the segments, oldest first.
+    cut_bytes: int  # The number of bytes of torn tails that were removed.
 
 
 def replay(files: FileSystem, data_id: bytes, apply: Apply, known: int = 0) -> Replayed:
-    """Apply the whole log, cut off its torn end, and sync what remains.
+    """Apply the entire WAL, truncate its torn tail, and sync the rest.
 
-    ``known`` is a position that was certainly durable, according to a clean stop. A log that ends
-    before it is damaged, even if it looks like a torn end.
+    ``known_durable`` is a position that a clean shutdown recorded as durable. A WAL that ends
+    before this position is corrupt, even if its end looks like a torn tail.
     """
     names = sorted(name for name in files.names() if segment_number(name) >= 0)
     for earlier, later in pairwise(names):
         if segment_number(later) != segment_number(earlier) + 1:
             raise _damaged(later, 0, f"the segment before it is missing; {earlier} is there")
     kept: list[str] = []
-    good: list[int] = []  # of each kept segment; nothing is changed before all has been judged
+    # The valid length of each kept segment. No file is modified until all segments have been
+    # validated.
+    good: list[int] = []
     position = cut = 0
     lost: list[str] = []
     for index, name in enumerate(names):
@@ -230,7 +236,8 @@ def replay(files: FileSystem, data_id: bytes, apply: Apply, known: int = 0) -> R
         _settle(files, name, good_bytes)
     cut += _discard(files, lost)
     files.sync_folder()
-    # The next segment takes the place of the first one lost: numbers must have no gap.
+    # The next segment reuses the number of the first discarded one, because segment numbers must
+    # have no gaps.
     if lost:
         last_number = segment_number(lost[0]) - 1
     else:
@@ -241,21 +248,21 @@ def replay(files: FileSystem, data_id: bytes, apply: Apply, known: int = 0) -> R
 def _refuse_if_durable(
     files: FileSystem, names: list[str], data_id: bytes, position: int, place: tuple[str, int]
 ) -> None:
-    """Raise `LogDamaged` if a later frame says that entries after ``position`` were durable.
+    """Raise `WalCorrupt` if a later frame says that entries after ``position`` were durable.
 
-    ``place`` is the segment and offset where they are missing.
+    ``location`` is the segment name and the offset at which the entries are missing.
     """
     for name in names:
         segment = read_segment(name, files.read(name), data_id)
-        # One without a header was begun and never synced, nor then was any that followed it.
+        # A segment without a header was never synced, and so neither was any later segment.
         if segment is not None and segment.durable > position:
             raise _damaged(*place, f"entries {position + 1} to {segment.durable} are missing")
 
 
 def _discard(files: FileSystem, names: list[str]) -> int:
-    """Remove segments that were never durable, newest first; return their size."""
+    """Remove segments that were never durable, newest first, and return their total size."""
     size = 0
-    for name in reversed(names):  # In this order a crash in between leaves no gap.
+    for name in reversed(names):  # With this order, a crash between two removals leaves no gap.
         size += len(files.read(name).rstrip(b"\0"))
         files.remove(name)
     return size

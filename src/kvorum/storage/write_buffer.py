@@ -1,25 +1,29 @@
-"""The write buffer: overlay, log and engine as one ordered map with one write path.
+"""The write buffer, which presents the memtables, the WAL and the engine as one ordered map.
 
-A put goes into a dict, the *active overlay*, and adds an entry to the log. It can be read at once,
-survives the process after the turn's log write, and survives a power loss after the next sync. When
-the overlay is large enough it is *frozen*, and the log begins a new segment. A committer moves the
-frozen overlay into the engine, and then the log segments behind it are removed. Reads look in the
-active overlay, the frozen one, and the engine. (Dynamo paper, section 5: the buffered write; safe
-here because of the log.) So a client does not wait for the engine, where a commit of few writes
-takes several times as long, and all engines have the same durability and recovery.
+A put goes into a dict, the *active memtable*, and appends an entry to the write-ahead log (WAL).
+The put is readable immediately. It survives a process crash after the WAL write at the end of the
+event loop iteration, and a power loss after the next sync. When the memtable is large enough, it is
+*frozen* and the WAL starts a new segment. The frozen memtable is flushed to the engine, and its WAL
+segments are then removed. Reads check the active memtable, the frozen memtable and the engine, in
+that order.
 
-**Dropped ranges.** A drop empties the range in the active overlay and masks everything below. So
-within a layer all drops come before all records, and replay and commit apply them in that order.
+This is the buffered write of section 5 of the Dynamo paper, made safe by the WAL. Clients do not
+wait for the engine, in which a small commit takes several times as long, and all engines have the
+same durability and recovery behavior.
 
-**Order of disks.** A frozen overlay may only be committed once ``durable_position`` has passed it,
-so the engine is never ahead of the synced log. Replay overwrites and never merges, so it does no
-harm if the engine has the entries already.
+**Dropped ranges.** A drop clears the range in the active memtable and masks it in the layers below.
+Within one layer, all drops therefore precede all records, and replay and flush apply them in that
+order.
 
-**Reads** run on the event loop without a break, so no overlay can be retired in the middle of one.
+**Write order.** A frozen memtable may be flushed only when ``durable_position`` has reached its
+last entry, so the engine is never ahead of the synced WAL. Replay overwrites and never merges, so
+it is harmless if the engine already has the entries.
 
-**Quarantine.** Every record in the engine has a CRC over key and stored entry. A record that fails
-it, or that the engine cannot read, is quarantined: ``get`` returns ``b""`` for it ("failed here",
-not "not found"), scans skip it, and the next put of its key replaces it.
+**Reads** run on the event loop without yielding, so a memtable cannot be retired during a read.
+
+**Quarantine.** Every record in the engine has a CRC over its key and value. A record that fails
+this check, or that the engine cannot read, is quarantined: ``get`` returns ``b""`` for it (which
+means "damaged" rather than "not found"), scans skip it, and the next put of its key replaces it.
 """
 
 from bisect import bisect_left
@@ -36,18 +40,22 @@ from kvorum.storage.sorted_keys import KeyOrder
 from kvorum.storage.wal import Log, SyncTicket
 from kvorum.storage.wal_replay import DELETE, DROP, PUT
 
-DELETED: Final = b""  # in an overlay: the key was deleted, and layers below are masked
-QUARANTINED: Final = b""  # from `get`: there is a record, but it is damaged
-QUARANTINE_MAX: Final = 4096  # keys remembered; beyond that they are only counted
-# Most keys are read twice within a moment: before a put, and by it.
-REMEMBERED_READS: Final = 4096  # of the engine, and as many before them
-REMEMBERED_BYTES_MAX: Final = 1024  # of an entry; larger ones are read again
-ABSENT: Final = b""  # among these: the engine has no such key
+# A memtable value which means that the key was deleted. It masks the layers below.
+DELETED: Final = b""
+QUARANTINED: Final = b""  # The result of `get` for a record that exists but is damaged.
+# The number of quarantined keys that are remembered. Additional ones are only counted.
+QUARANTINE_MAX: Final = 4096
+# Recent engine reads are cached, because most keys are read twice in quick succession: by a
+# client's get, and again by the following put.
+REMEMBERED_READS: Final = 4096  # The capacity of each of the cache's two generations.
+REMEMBERED_BYTES_MAX: Final = 1024  # Larger records are not cached.
+ABSENT: Final = b""  # A cache value which means that the engine has no such key.
 
 DEFAULT_FREEZE_BYTES: Final = 8 << 20
 DEFAULT_LIMIT_BYTES: Final = 64 << 20
-STRIDE_MAX: Final = 1024  # keys that one step of a scan examines, unless more are wanted
-ENTRY_OVERHEAD_BYTES: Final = 160  # memory of a dict slot and two bytes objects, without contents
+# The maximum number of keys that one step of a scan examines, unless the scan's limit is higher.
+STRIDE_MAX: Final = 1024
+ENTRY_OVERHEAD_BYTES: Final = 160  # The memory overhead of a dict slot and two bytes objects.
 
 _crc_field: Final = Struct("<I")
 _unpack_crc: Final = _crc_field.unpack_from
@@ -55,32 +63,33 @@ _pack_crc: Final = _crc_field.pack
 
 
 def sealed(key: bytes, entry: bytes) -> bytes:
-    """Return an entry as an engine stores it, with its checksum."""
+    """Prepend the checksum to a record, which gives the form in which an engine stores it."""
     return _pack_crc(crc32(entry, crc32(key))) + entry
 
 
 def unsealed(key: bytes, stored: bytes) -> bytes:
-    """Return the entry in what an engine has stored; empty if it is damaged."""
+    """Verify and remove the checksum of a value from an engine. Return ``b""`` if it is damaged."""
     entry = stored[4:]
     return entry if entry and crc32(entry, crc32(key)) == _unpack_crc(stored)[0] else b""
 
 
 def _covered(drops: list[tuple[bytes, bytes]], key: bytes) -> bool:
     """Return whether the key is in a dropped range."""
-    at = bisect_left(drops, (key + b"\0", b""))  # The one before is the last to begin by ``key``.
+    # The range before this index is the last one that starts at or before ``key``.
+    at = bisect_left(drops, (key + b"\0", b""))
     return at > 0 and key < drops[at - 1][1]
 
 
 def _all_covered(drops: list[tuple[bytes, bytes]], lo: bytes, hi: bytes) -> bool:
-    """Return whether one dropped range has all keys with ``lo <= key < hi``."""
+    """Return whether a single dropped range contains all keys with ``lo <= key < hi``."""
     at = bisect_left(drops, (lo + b"\0", b""))
     return at > 0 and hi <= drops[at - 1][1]
 
 
 def _cover(drops: list[tuple[bytes, bytes]], lo: bytes, hi: bytes) -> None:
-    """Add a dropped range. Ranges are kept sorted and disjoint, because many reads search them.
+    """Add a dropped range, keeping the list sorted and disjoint so that reads can bisect it.
 
-    There can be many: a restored store drops its stale partitions one after the other.
+    The list can be long, because a restored store drops its stale partitions one by one.
     """
     if lo >= hi:
         return
@@ -96,9 +105,9 @@ def _cover(drops: list[tuple[bytes, bytes]], lo: bytes, hi: bytes) -> None:
 
 
 class Overlay:
-    """Writes that the engine does not have yet.
+    """An in-memory table of writes that have not been flushed to the engine yet.
 
-    A frozen overlay takes no more of them, and is being moved into the engine.
+    A frozen memtable accepts no more writes, and is waiting to be flushed or being flushed.
     """
 
     __slots__ = (
@@ -106,25 +115,26 @@ class Overlay:
     )  # fmt: skip
 
     def __init__(self) -> None:
-        self.entries: dict[bytes, bytes] = {}  # The buffer and `order` change it.
+        self.entries: dict[bytes, bytes] = {}  # Only the write buffer and `order` modify this dict.
         self.order = KeyOrder(self.entries)
-        self.drops: list[tuple[bytes, bytes]] = []  # by `_cover`
-        self.removes = False  # whether it deletes anything
-        self.bytes = 0  # of memory
-        # Set when it is frozen.
-        self.position = 0  # of its last entry, which must be durable before the commit
-        self.next_segment = 0  # log segments below this number contain it
-        self.start_count = 0  # of the buffer
+        # The dropped key ranges, maintained by `_add_drop`.
+        self.drops: list[tuple[bytes, bytes]] = []
+        self.removes = False  # Whether the memtable contains any delete or drop.
+        self.bytes = 0  # The estimated memory use.
+        # The remaining attributes are set when the memtable is frozen.
+        self.position = 0  # The position of the last entry, which must be durable before the flush.
+        self.next_segment = 0  # The memtable's entries are in the WAL segments below this number.
+        self.start_count = 0  # The store's start count, for the flush marker.
 
     def hides(self, key: bytes) -> bool:
-        """Return whether the overlay hides what the layers below have under a key."""
+        """Return whether this memtable masks the key in the layers below it."""
         return key in self.entries or _covered(self.drops, key)
 
 
 class Buffer:
-    """An ordered map from engine keys to stored entries. Only the event loop may use it.
+    """An ordered map from engine keys to stored records. Only the event loop may use it.
 
-    On a volatile node no log is attached: positions are still counted, but none is ever durable.
+    A volatile node has no WAL attached. Positions are still counted, but never become durable.
     """
 
     __slots__ = (
@@ -145,28 +155,35 @@ class Buffer:
         self.limit_bytes = limit_bytes
         self._engine_get = engine.get
         self._trusted = engine.capabilities.trusted
-        self._remembers = not self._trusted  # Such an engine is a dict itself.
-        self._recent: dict[bytes, bytes] = {}  # what reads of the engine have found ...
-        self._earlier: dict[bytes, bytes] = {}  # ... and those before them
+        # A trusted engine is already an in-memory dict, so a cache would not help.
+        self._remembers = not self._trusted
+        self._recent: dict[bytes, bytes] = {}  # The current generation of the read cache.
+        self._earlier: dict[bytes, bytes] = {}  # The previous generation of the read cache.
         self._active = Overlay()
         self.frozen: Overlay | None = None
         self.position = 0
-        self.start_count = 0  # of the store, where its engine notes how far it has got
-        # Why the last read of the engine failed though the record may be whole. To ask the engine
-        # would not do, as it may have come back in the meantime.
+        # The store's start count, which is written to the engine in flush markers.
+        self.start_count = 0
+        # If the last engine read failed for a transient reason, so that the record may be intact,
+        # this is the reason. Callers cannot ask the engine instead, because it may have recovered
+        # since.
         self.away = ""
-        self.complaint = ""  # why the last commit has failed; it is tried again
-        self.failed = ""  # why the engine has failed for good (the log has a reason of its own)
+        # The reason why the last flush failed, while the flush is being retried.
+        self.complaint = ""
+        # The reason for a permanent failure of the engine. WAL failures are recorded in
+        # ``log.failed``.
+        self.failed = ""
         self._quarantine: dict[bytes, None] = {}
-        self._found: deque[bytes] = deque(maxlen=QUARANTINE_MAX)  # damaged keys, as they were found
+        # Damaged keys, in the order of their discovery.
+        self._found: deque[bytes] = deque(maxlen=QUARANTINE_MAX)
         self.quarantine_count = 0
 
     # Writing.
 
     def put(self, key: bytes, entry: bytes) -> None:
-        """Store an entry, which must not be empty.
+        """Store a record, which must not be empty.
 
-        It is readable at once, and logged at the turn's end.
+        The record is readable immediately, and is written to the WAL at the end of the iteration.
         """
         active = self._active
         active.entries[key] = entry
@@ -182,7 +199,7 @@ class Buffer:
         self._log_entry(DELETE, key, b"")
 
     def drop_range(self, lo: bytes, hi: bytes) -> None:
-        """Remove every key with ``lo <= key < hi``, by one log entry."""
+        """Remove every key with ``lo <= key < hi``, using a single WAL entry."""
         self._active.order.remove_between(lo, hi)
         _cover(self._active.drops, lo, hi)
         self._log_entry(DROP, lo, hi)
@@ -195,7 +212,7 @@ class Buffer:
             self.log.add(operation, key, value)
 
     def replayed(self, operation: int, key: bytes, value: bytes) -> None:
-        """Apply an entry of the log, when the store opens and none is attached yet."""
+        """Apply a WAL entry during replay, before the WAL is attached."""
         if operation == PUT:
             self.put(key, value)
         elif operation == DELETE:
@@ -204,14 +221,14 @@ class Buffer:
             self.drop_range(key, value)
 
     def attach(self, log: Log) -> None:
-        """Start to write to a log, after all its entries have been replayed."""
+        """Start writing to a WAL, after all of its entries have been replayed."""
         self.log = log
         self.position = log.written_position
 
     # Reading.
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the stored entry, None if there is none, or ``b""`` if it is quarantined."""
+        """Return the stored record, None if there is none, or ``b""`` if it is quarantined."""
         active = self._active
         entry = active.entries.get(key)
         if entry is not None:
@@ -239,12 +256,13 @@ class Buffer:
         return entry
 
     def _read_engine(self, key: bytes) -> bytes | None:
-        """Return what the engine has for a key, below the overlays."""
+        """Read a key from the engine, bypassing the memtables."""
         try:
             stored = self._engine_get(key)
         except EngineFailed as error:
-            # If that passes, nothing is known of the record. So it counts as damaged here, but not
-            # for longer than this; and as `away` says why, nobody writes over what cannot be read.
+            # After a transient error, nothing is known about the record. It is reported as damaged
+            # for this read only, and is not quarantined. `unavailable_reason` tells callers not to
+            # overwrite it.
             passes = isinstance(error, EngineFull)
             self.away = self.engine.away or (str(error) or "the engine is away" if passes else "")
             return QUARANTINED if self.away else self._add_to_quarantine(key)
@@ -256,17 +274,19 @@ class Buffer:
     def scan(
         self, lo: bytes, hi: bytes, limit: int, reverse: bool = False, most_bytes: int = SCAN_BYTES
     ) -> Rows:
-        """Return up to ``limit`` (key, entry) rows with ``lo <= key < hi``, in order.
+        """Return up to ``limit`` (key, record) rows with ``lo <= key < hi``, in order.
 
-        With ``reverse`` the rows are the last ones of the range, in descending order.
+        With ``reverse``, return the last rows of the range in descending order.
 
-        As with an engine, the list ends early once its values exceed ``most_bytes``. To read a
-        whole range, continue from the last key plus a zero byte until a list is empty; backwards,
-        the last key is the next ``hi``. Quarantined records are left out. Raises `EngineFailed`.
+        As with an engine, the scan stops early once the values exceed ``most_bytes``. To read an
+        entire range, continue from the last key plus a zero byte until the result is empty. In
+        reverse, use the last key as the next ``hi``. Quarantined records are skipped. Raises
+        `EngineFailed`.
         """
         rows: list[tuple[bytes, bytes]] = []
         size = 0
-        stride = 1  # It doubles with each step, to pass long runs of deleted keys.
+        # The stride doubles at each step, so that long runs of deleted keys are skipped quickly.
+        stride = 1
         while lo < hi and len(rows) < limit:
             some, low, high = self._scan_once(
                 lo, hi, max(limit - len(rows), stride), reverse, most_bytes - size
@@ -286,9 +306,9 @@ class Buffer:
     def _scan_once(
         self, lo: bytes, hi: bytes, limit: int, reverse: bool, most_bytes: int
     ) -> tuple[list[tuple[bytes, bytes]], bytes, bytes]:
-        """Merge the layers over the first part of a range; with ``reverse``, over the last.
+        """Merge all layers over the first part of a range, or the last part with ``reverse``.
 
-        Returns the rows, and the first key and the end of the part, in which none is missing.
+        Returns the rows, and the start and end of the part for which the rows are complete.
         """
         below: Rows = []
         active, frozen = self._active, self.frozen
@@ -323,10 +343,10 @@ class Buffer:
         return [(key, merged[key]) for key in keys], lo, hi
 
     def scan_runs(self, runs: Ranges, limit: int, most_bytes: int) -> tuple[Rows, bytes]:
-        """Return rows of several ranges, which are in order and apart from each other.
+        """Return the rows of several sorted, disjoint ranges, and the key at which to resume.
 
-        As with ``scan`` there are up to ``limit``, and they end once they exceed ``most_bytes``.
-        What comes with them is the key before which none of the ranges has more.
+        The limits apply as in ``scan``. All rows of the ranges before the returned key are
+        included.
         """
         end = runs[-1][1]
         below = self.engine.scan_runs(runs, limit, most_bytes)
@@ -345,7 +365,7 @@ class Buffer:
                     merged[key] = overlay.entries[key]
                     left -= 1
                     if not left:
-                        end = key + b"\0"  # The overlay may have more rows.
+                        end = key + b"\0"  # The memtable may have more rows.
         rows: Rows = []
         size = 0
         for key in sorted([key for key in merged if key < end and merged[key]]):
@@ -356,9 +376,9 @@ class Buffer:
         return rows, end
 
     def _checked(self, below: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
-        """Verify and remove the checksums of engine rows.
+        """Verify and remove the checksums of rows from the engine.
 
-        Damaged rows are left out, and quarantined unless an overlay hides them.
+        Damaged rows are omitted. They are also quarantined, unless a memtable masks them.
         """
         good = []
         for key, stored in below:
@@ -370,14 +390,14 @@ class Buffer:
         return good
 
     def _hidden(self, key: bytes) -> bool:
-        """Return whether an overlay hides what the engine has under a key."""
+        """Return whether a memtable masks the engine's value of a key."""
         frozen = self.frozen
         return self._active.hides(key) or (frozen is not None and frozen.hides(key))
 
     # Quarantine.
 
     def _add_to_quarantine(self, key: bytes) -> bytes:
-        """Note a damaged record; return what `get` returns for it."""
+        """Quarantine a damaged record, and return the value that `get` returns for it."""
         self._recent.pop(key, None)
         self._earlier.pop(key, None)
         if key not in self._quarantine:
@@ -389,18 +409,18 @@ class Buffer:
         return QUARANTINED
 
     def found_since(self, count: int) -> list[bytes]:
-        """Return the keys quarantined since ``quarantine_count`` was ``count``.
+        """Return the keys that were quarantined since ``quarantine_count`` had the value ``count``.
 
-        Only the last `QUARANTINE_MAX` are known. If there were more, the list is shorter than the
-        difference of the counts.
+        Only the last `QUARANTINE_MAX` keys are remembered, so the list may be shorter than the
+        difference between the counts.
         """
         fresh = min(self.quarantine_count - count, len(self._found))
         return list(islice(self._found, len(self._found) - fresh, None))
 
     def quarantined(self) -> list[bytes]:
-        """Return the keys that are quarantined now.
+        """Return the keys that are currently quarantined.
 
-        A later write ends the quarantine of its key.
+        Writing a key ends its quarantine.
         """
         return [key for key in self._quarantine if not self._hidden(key)]
 
@@ -408,17 +428,17 @@ class Buffer:
         """Return whether a record with ``lo <= key < hi`` is known to be quarantined."""
         return any(lo <= key < hi and not self._hidden(key) for key in self._quarantine)
 
-    # The end of a turn, syncs and the way into the engine.
+    # Writing the WAL, syncing and flushing.
 
     @property
     def bytes(self) -> int:
-        """Memory that both overlays take."""
+        """The memory used by both memtables."""
         frozen = self.frozen
         return self._active.bytes + (frozen.bytes if frozen is not None else 0)
 
     @property
     def written_position(self) -> int:
-        """Writes up to this position survive the process."""
+        """Writes up to this position survive a crash of the process."""
         return self.log.written_position if self.log is not None else 0
 
     @property
@@ -428,16 +448,17 @@ class Buffer:
 
     @property
     def removes(self) -> bool:
-        """Whether the active overlay deletes anything."""
+        """Whether the active memtable contains any delete or drop."""
         return self._active.removes
 
     @property
     def refusal(self) -> str:
-        """The reason why no put can be taken now; ``""`` if one can."""
+        """The reason why puts are currently refused, or ``""`` if they are accepted."""
         log = self.log
         if log is not None and (log.failed or log.refused):
             return log.failed or log.refused
-        away = self.engine.away  # Read once: another thread may change it.
+        # Read the attribute only once, because another thread may change it.
+        away = self.engine.away
         if self.failed or away:
             return self.failed or away
         if self.bytes >= self.limit_bytes:
@@ -446,31 +467,33 @@ class Buffer:
         return ""
 
     def end_turn(self) -> bool:
-        """Write the turn's entries to the log; return False if that failed (see `refusal`)."""
+        """Write this iteration's entries to the WAL. Return False on failure (see `refusal`)."""
         self._active.order.keep_up()
         return self.log is None or self.log.write_pending(self.position)
 
     def begin_sync(self) -> SyncTicket | None:
-        """Return the sync to run now, in any thread, or None if there is nothing to do."""
+        """Return the next sync, which may run in any thread, or None if none is needed."""
         return self.log.begin_sync() if self.log is not None else None
 
     def finish_sync(self, ticket: SyncTicket, error: str) -> None:
-        """Take the result of a sync, on the event loop; ``error`` is empty if it succeeded."""
+        """Record the result of a sync, on the event loop. ``error`` is empty if it succeeded."""
         assert self.log is not None
         self.log.finish_sync(ticket, error)
 
     @property
     def empty(self) -> bool:
-        """Whether the engine has everything, so that both overlays are empty."""
+        """Whether both memtables are empty, which means that everything has been flushed."""
         return self.frozen is None and not self._active.entries and not self._active.drops
 
     @property
     def wants_freeze(self) -> bool:
-        """Whether the active overlay is large enough to be frozen, and none is frozen now."""
+        """Whether the active memtable is large enough to freeze, and no other
+        memtable is frozen.
+        """
         return self._active.bytes >= self.freeze_bytes and self.frozen is None
 
     def freeze(self) -> bool:
-        """Freeze the active overlay, between two turns; return False if that is impossible now."""
+        """Freeze the active memtable between two iterations. Return False if not possible now."""
         if self.frozen is not None or self.empty:
             return False
         if self.log is not None and (
@@ -478,7 +501,7 @@ class Buffer:
         ):
             return False
         frozen = self._active
-        frozen.order.keep_up(0)  # Another thread is to read it.
+        frozen.order.keep_up(0)  # Sort all keys now, because another thread will read them.
         frozen.position = self.position
         frozen.next_segment = self.log.number if self.log is not None else 0
         frozen.start_count = self.start_count
@@ -488,16 +511,16 @@ class Buffer:
 
     @property
     def committable(self) -> Overlay | None:
-        """The frozen overlay, if the log is durable up to its end; else None."""
+        """The frozen memtable if all of its WAL entries are durable, and otherwise None."""
         frozen = self.frozen
         if frozen is None or (self.log is not None and self.durable_position < frozen.position):
             return None
         return frozen
 
     def retire(self) -> Overlay:
-        """Remove the frozen overlay, after all of it was committed.
+        """Remove the frozen memtable after it has been completely flushed.
 
-        Returns it, so that the caller can free its memory in another thread.
+        The memtable is returned so that the caller can free its memory in another thread.
         """
         frozen = self.frozen
         assert frozen is not None
@@ -511,21 +534,21 @@ class Buffer:
         return frozen
 
     def fail(self, reason: str) -> None:
-        """Refuse all writes from now on, because the engine has failed for good."""
+        """Refuse all further writes, because the engine has failed permanently."""
         self.failed = reason
 
     @property
     def overlay_records(self) -> int:
-        """The number of records that wait for the engine."""
+        """The number of records that are waiting to be flushed."""
         frozen = self.frozen
         return len(self._active.entries) + (len(frozen.entries) if frozen is not None else 0)
 
 
 class VolatileBuffer(Buffer):
-    """The write path of a volatile node: straight into the memory engine.
+    """The write path of a volatile node, which writes directly to the memory engine.
 
-    An overlay exists for the sake of a disk. Without one it would only store everything twice, and
-    make reads search three places. Positions are counted, but none is ever durable.
+    Without a disk, a memtable would only store everything twice and make reads search three places.
+    Positions are counted, but never become durable.
     """
 
     __slots__ = ("_memory", "_records")
@@ -561,7 +584,7 @@ class VolatileBuffer(Buffer):
 
 
 def _up_to(key: bytes, lo: bytes, hi: bytes, reverse: bool) -> tuple[bytes, bytes]:
-    """Return the part of a range that ends with ``key``, or with ``reverse`` begins with it."""
+    """Narrow a range so that it ends with ``key``, or starts with it if ``reverse`` is set."""
     return (key, hi) if reverse else (lo, key + b"\0")
 
 

@@ -1,1 +1,1 @@
-"""Storage engines behind the contract of ``storage/engine.py``."""
+"""The built-in storage engines, which implement the interface in ``storage/engine.py``."""

@@ -1,15 +1,15 @@
-"""Berkeley DB behind the engine contract: the engine that most of Dynamo's instances ran on.
+"""The Berkeley DB storage engine, which most instances of the original Dynamo used.
 
-Its traps, and what is done about them:
+This module works around the following pitfalls:
 
-- A read waits for the pages that a transaction has changed, and a plain cursor keeps it from
-  changing them. So reads see a snapshot, which takes no locks.
-- A checkpoint within a commit would hold it up for long. `trim` makes them, between two overlays.
-- With its own checksums, one damaged page ends the whole environment, and again with each new try
-  to read it. So they are off, and the buffer's CRC in every record is what finds a flipped bit.
-- After some errors the environment refuses everything until it is opened again, with recovery.
-- A damaged byte in its log silently ends what is recovered. The storage notices by the note that
-  each moved overlay leaves in the engine (`kvorum.storage.flush`).
+- A read blocks on pages that a transaction has changed, and a plain cursor blocks the transaction
+  in turn. Reads therefore use snapshots, which take no locks.
+- A checkpoint would delay a commit for a long time, so `trim` runs checkpoints between flushes.
+- With Berkeley DB's checksums enabled, every read of a damaged page makes the whole environment
+  unusable. They are therefore disabled, and the write buffer's CRC detects corrupt records.
+- After some errors, the environment refuses all operations until it is reopened with recovery.
+- Recovery stops silently at a damaged byte in the transaction log. The store detects this from the
+  marker that each flush writes to the engine (`kvorum.storage.flush`).
 """
 
 import os
@@ -40,10 +40,11 @@ NAME: Final = "Berkeley DB"
 DATA_FILE: Final = "records.db"
 CACHE_BYTES: Final = 64 << 20
 LOG_FILE_BYTES: Final = 16 << 20
-CHECKPOINT_KIB: Final = 32 << 10  # of log, after which `trim` makes a checkpoint
+# `trim` runs a checkpoint after this much has been written to the transaction log.
+CHECKPOINT_KIB: Final = 32 << 10
 PAGE_BYTES: Final = 8192
-PAUSE_SECONDS: Final = 2.0  # between two tries to open the environment again
-LOCKS_MAX: Final = 200_000  # A commit holds one for each page that it changes.
+PAUSE_SECONDS: Final = 2.0  # The pause between attempts to reopen the environment.
+LOCKS_MAX: Final = 200_000  # A commit holds one lock for each page that it changes.
 
 _ENVIRONMENT: Final = (
     db.DB_CREATE
@@ -56,25 +57,31 @@ _ENVIRONMENT: Final = (
     | db.DB_INIT_TXN
 )
 COUNTED_PLACES: Final = 8
-COUNTED_KEYS: Final = 128  # at each of them
-PLACE_BYTES: Final = 9  # of a key, by which the places are spread
-_KEY_ONLY: Final = {"dlen": 0, "doff": 0}  # Values may be large.
+# The number of keys that are read at each sample point when estimating the record count.
+COUNTED_KEYS: Final = 128
+PLACE_BYTES: Final = 9  # The length of the key prefix over which the sample points are spread.
+# Cursor arguments that skip the values, which may be large.
+_KEY_ONLY: Final = {"dlen": 0, "doff": 0}
 
 
 class BdbEngine(Engine):
-    """One Berkeley DB environment with one B-tree in a folder of its own."""
+    """A Berkeley DB environment with one B-tree, in its own directory."""
 
     capabilities: ClassVar = Capabilities(
         "bdb", durable=True, trusted=False, instant=False, file=DATA_FILE
     )
 
     def __init__(self, folder: str) -> None:
-        """Open or create. Raises `EngineFailed` if the files are damaged or cannot be used."""
+        """Open or create the database. Raises `EngineFailed` if its files are
+        damaged or unusable.
+        """
         self._folder = folder
         self._usable = False
-        self._trouble = ""  # why it could not be opened again ...
-        self._opens_at = 0.0  # ... and when the next try is due, since each may take long
-        self._reading = Lock()  # held for each read, and while the environment is opened again
+        self._trouble = ""  # The error from the last failed attempt to reopen the environment.
+        # The earliest time for the next attempt. Attempts are spaced out because each can be slow.
+        self._opens_at = 0.0
+        # Held during each read, and while the environment is being reopened.
+        self._reading = Lock()
         try:
             os.makedirs(folder, exist_ok=True)
         except OSError as error:
@@ -82,7 +89,7 @@ class BdbEngine(Engine):
         self._open()
 
     def _open(self) -> None:
-        # Any: the binding has no types.
+        # Typed as Any, because the binding has no type annotations.
         self._env: Any = db.DBEnv()
         self._env.set_cachesize(0, CACHE_BYTES)
         self._env.set_lg_max(LOG_FILE_BYTES)
@@ -98,12 +105,12 @@ class BdbEngine(Engine):
             self._db.open(DATA_FILE, None, db.DB_BTREE, flags, 0o600)
             self._usable = True
         except db.DBError as error:
-            # It says so little that a full disk looks like damage.
+            # Berkeley DB reports a full disk like corruption, so ``failure`` checks the free space.
             raise failure(NAME, OPEN, error, self._folder) from error
 
     @contextmanager
     def _snapshot(self) -> "Iterator[Any]":
-        """Open a transaction that reads one moment. Raises `EngineFailed`."""
+        """Open a transaction that reads a consistent snapshot. Raises `EngineFailed`."""
         with self._reading:
             if not self._usable:
                 self._survive()
@@ -187,9 +194,9 @@ class BdbEngine(Engine):
             cursor.close()
 
     def _survive(self) -> None:
-        """Open the environment again if it refuses everything. The caller holds the lock.
+        """Reopen the environment if it has become unusable. The caller must hold the read lock.
 
-        Raises `EngineFull` if that is not possible now; the next call after a pause tries again.
+        Raises `EngineFull` if it cannot be reopened yet. The first call after a pause tries again.
         """
         if self._usable:
             with suppress(db.DBError):
@@ -228,10 +235,10 @@ class BdbEngine(Engine):
         return EngineStats(self._count(), used, 0)
 
     def _count(self) -> int:
-        """Return about how many records there are, without reading their values.
+        """Estimate the number of records without reading any values.
 
-        Berkeley DB can tell what part of all keys lies below one. So for each of some parts it is
-        enough to count a few.
+        Berkeley DB can report the fraction of all keys that sort below a given key. It is therefore
+        enough to count a few keys in each of several key ranges, and to extrapolate.
         """
         with self._snapshot() as txn:
             cursor = self._db.cursor(txn)
@@ -259,9 +266,13 @@ class BdbEngine(Engine):
 
     @override
     def close(self) -> None:
-        with self._reading, suppress(db.DBError):  # What is not in its file is in its log.
+        # Errors on close can be ignored, because Berkeley DB recovers unwritten changes from its
+        # transaction log.
+        with self._reading, suppress(db.DBError):
             self._db.close()
-            for _ in range(2):  # Recovery begins at the last but one, and needs nothing before it.
+            # Recovery starts at the second-to-last checkpoint, so two checkpoints leave nothing to
+            # replay.
+            for _ in range(2):
                 self._env.txn_checkpoint(0, 0, db.DB_FORCE)
             self._env.close()
 
@@ -270,7 +281,7 @@ def _size_of(file: "os.DirEntry[str]") -> int:
     try:
         return file.stat().st_size
     except FileNotFoundError:
-        return 0  # Berkeley DB removes its old logs at any time.
+        return 0  # Berkeley DB may remove old log files at any time.
 
 
 def _some_keys(cursor: Any, start: bytes) -> list[bytes]:

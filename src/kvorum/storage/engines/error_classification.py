@@ -1,8 +1,9 @@
-"""Decides which failures pass by themselves, for all engines and all calls.
+"""Classifies the errors of all storage engines as transient or permanent.
 
-One rule: a failure passes, unless it proves damage or wrong settings. To try again in vain costs
-little, since the log keeps what an engine has not taken. To give up for a lock, a restart, a full
-disk or an error that nobody has met yet would end a node's writes until somebody restarts it.
+An error is treated as transient unless it proves corruption or misconfiguration. A futile retry
+costs little, because the write-ahead log keeps everything that the engine has not accepted. In
+contrast, giving up because of a lock, a server restart, a full disk or an unknown error would stop
+the node's writes until an operator restarts it.
 """
 
 import errno
@@ -11,12 +12,16 @@ from typing import Final
 
 from kvorum.storage.engine import EngineFailed, EngineFull, StorageError
 
-OPEN: Final = "be opened"  # What an engine was to do ends the sentence "... cannot ...".
+# The operations that can fail. Each value completes the sentence "The engine cannot ...".
+OPEN: Final = "be opened"
 READ: Final = "read"
 COMMIT: Final = "commit"
-ROOM_BYTES: Final = 16 << 20  # With less free space some engines say anything but "disk full".
+# A disk with less free space than this counts as full, because some engines then report misleading
+# errors.
+ROOM_BYTES: Final = 16 << 20
 
-# Errors of the operating system, which engines tell in its words.
+# Maps the text of operating system errors to their names, because some engines report only the
+# text.
 _SYSTEM: Final = {
     os.strerror(number): errno.errorcode[number]
     for number in (
@@ -31,22 +36,24 @@ _DAMAGE: Final = frozenset((
     "SQLITE_READONLY_DBMOVED",
     "Corruption",  # RocksDB
     "DBPageNotFoundError", "DBVerifyBadError",  # Berkeley DB
-    1033, 1034, 1035, 1194, 1195, 1712, 1812, 1817, 1877,  # MySQL: of a table, index or table space
+    # MySQL: corrupt table, index or tablespace
+    1033, 1034, 1035, 1194, 1195, 1712, 1812, 1817, 1877,
 ))  # fmt: skip
 _SETTINGS: Final = frozenset((
     "EACCES", "EPERM", "EROFS", "ENOTDIR", "EISDIR", "ELOOP", "ENAMETOOLONG", "ENOENT",
-    "UnicodeEncodeError",  # of a folder whose name is not UTF-8
-    # Files of another version; keys, values or tables that are not ours.
+    "UnicodeEncodeError",  # The directory's name is not valid UTF-8.
+    # Files from an incompatible version, or keys, values or tables that kvorum did not create.
     "VersionMismatchError", "IncompatibleError", "DBOldVersionError", "BadValsizeError",
     "SQLITE_ERROR", "SQLITE_MISMATCH", "SQLITE_CONSTRAINT", "SQLITE_TOOBIG",
-    # MySQL: no such user, right, host, database, table or column; a password that is to be changed;
-    # values that a column or a packet has no room for.
+    # MySQL: unknown user, host, database, table or column; missing privilege; expired password; or
+    # a value that is too large for its column or for a packet.
     1044, 1045, 1049, 1054, 1130, 1142, 1143, 1146, 1227, 1251, 1286, 1698, 1820, 1862, 1932,
     1048, 1118, 1153, 1406,
-    "RuntimeError",  # PyMySQL lacks a package that the server's way to log in needs.
+    "RuntimeError",  # PyMySQL lacks a package that the server's authentication method needs.
 ))  # fmt: skip
-# The disk fails, or something that only recovery mends. After a write nobody knows what of it is on
-# the disk. But a disk that is not there when the engine is opened may be there for the next start.
+# I/O errors, and errors that require recovery. After such an error, it is unknown how much of a
+# write reached the disk. They count as transient only when opening the engine, because a missing
+# disk may be back at the next start.
 _UNCLEAR: Final = frozenset((
     "EIO", "DBRunRecoveryError", "SQLITE_IOERR", "SQLITE_IOERR_READ", "SQLITE_IOERR_WRITE",
     "SQLITE_IOERR_FSYNC", "SQLITE_IOERR_DIR_FSYNC", "SQLITE_IOERR_TRUNCATE",
@@ -54,7 +61,9 @@ _UNCLEAR: Final = frozenset((
 ))  # fmt: skip
 _FINAL: Final = {
     OPEN: _DAMAGE | _SETTINGS,
-    READ: _DAMAGE | _UNCLEAR,  # What wrong settings hide is whole, and must not count as damaged.
+    # A record that is unreadable because of misconfiguration is intact, and must not be treated as
+    # damaged.
+    READ: _DAMAGE | _UNCLEAR,
     COMMIT: _DAMAGE | _SETTINGS | _UNCLEAR,
 }
 _WAYS_OUT: Final = {
@@ -65,10 +74,10 @@ _WAYS_OUT: Final = {
 
 
 def failure(engine: str, doing: str, error: Exception, folder: str = "") -> EngineFailed:
-    """Return what an engine raises for an error of what is below it: `EngineFull` if it passes.
+    """Convert an error of an engine's library to `EngineFull` (transient) or `EngineFailed`.
 
-    ``folder`` has the engine's files, if there are any: what may have come from a full disk counts
-    as that if the disk is full.
+    ``folder`` is the engine's directory, if it has one. If the disk of that directory is full, an
+    ambiguous I/O error is attributed to the full disk.
     """
     signs = _signs(error)
     cause = str(error) if isinstance(error, OSError) or not error.args else str(error.args[-1])
@@ -86,17 +95,18 @@ def failure(engine: str, doing: str, error: Exception, folder: str = "") -> Engi
 
 
 def passes_at_start(error: Exception) -> bool:
-    """Return whether a node that could not open its data may succeed later, without any help."""
+    """Return whether a failure to open the node's data may go away without intervention."""
     if isinstance(error, EngineFull):
         return True
     signs = _signs(error)
-    if isinstance(error, StorageError):  # Somebody has decided, but may not know of full disks.
+    # The error was already classified as permanent, but possibly without considering disk problems.
+    if isinstance(error, StorageError):
         return not signs.isdisjoint((*_FULL, "EIO"))
     return signs.isdisjoint(_FINAL[OPEN])
 
 
 def is_full(folder: str) -> bool:
-    """Return whether the disk that has a folder has next to no space left."""
+    """Return whether the disk that contains a directory has almost no free space."""
     try:
         found = os.statvfs(folder)
     except OSError:
@@ -105,12 +115,14 @@ def is_full(folder: str) -> bool:
 
 
 def _signs(error: Exception) -> set[str | int]:
-    """Return by what the sets above know an error: names and numbers, as its library has them."""
+    """Return the names and numbers that identify an error, for lookup in the sets above."""
     text = str(error)
     signs: set[str | int] = {type(error).__name__, text.partition(":")[0]}
     name = getattr(error, "sqlite_errorname", "")
     signs.add(name)
-    if "_IOERR_" not in name:  # Some of these are locks, or too little memory.
+    # Some SQLITE_IOERR subtypes are transient (locks, low memory), so they do not map to the base
+    # code.
+    if "_IOERR_" not in name:
         signs.add("_".join(name.split("_")[:2]))
     number = error.args[0] if error.args else None
     if isinstance(number, int) and number >= 0:

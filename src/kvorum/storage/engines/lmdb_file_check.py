@@ -1,9 +1,9 @@
-"""Checks LMDB's data file before it is mapped: its length, and its pages if they may be damaged.
+"""Checks the length and, if damage is suspected, the pages of LMDB's data file before it is mapped.
 
-LMDB lists free pages in a tree of its own that its interface does not show. The value of each
-record there is a list of page numbers.
+LMDB lists free pages in a separate tree that its API does not expose. The value of each record in
+that tree is a list of page numbers.
 
-Layouts are those of LMDB 0.9 on 64-bit little-endian machines, and described in its `mdb.c`.
+The layouts are those of LMDB 0.9 on 64-bit little-endian machines, as described in its `mdb.c`.
 """
 
 import os
@@ -21,15 +21,16 @@ REFILL: Final = (
     "the node with an empty one: the other owners refill it."
 )
 _META_MAGIC: Final = 0xBEEFC0DE
-_BRANCH, _LEAF, _OVERFLOW = 1, 2, 4  # flags of pages
-_ON_OTHER_PAGES, _IS_TREE = 1, 2  # flags of a node: what its value is
+_BRANCH, _LEAF, _OVERFLOW = 1, 2, 4  # Page flags.
+_ON_OTHER_PAGES, _IS_TREE = 1, 2  # Node flags, which say how the node's value is stored.
 
-# Page header, magic, version, page size, roots of the trees of free pages and of databases, last
-# page, transaction.
+# Meta page: page header, magic, version, page size, root of the free-page tree, root of the main
+# tree, last page, transaction id.
 _meta = Struct("<16xII16xI36xQ40xQQQ")
-_page = Struct("<Q2xHHxx")  # number, flags, end of the list of nodes
-_tree = Struct("<40xQ")  # root
-_node = Struct("<HHHH")  # size of the value or a page number in three parts, size of the key
+_page = Struct("<Q2xHHxx")  # Page header: page number, flags, end of the node offset list.
+_tree = Struct("<40xQ")  # Database record: root page number.
+# Node header: the value size and flags, or a child page number in three parts; then the key size.
+_node = Struct("<HHHH")
 _number = Struct("<Q")
 
 
@@ -49,7 +50,7 @@ class Meta(NamedTuple):
 
 
 def read_meta(file: int) -> Meta | None:
-    """Return the newer meta page of an open data file, or None if one of the two is damaged."""
+    """Return the newer meta page of an open data file, or None if either meta page is damaged."""
     first = os.pread(file, _meta.size, 0)
     page_bytes = _meta.unpack(first)[2] if len(first) == _meta.size else 0
     second = os.pread(file, _meta.size, page_bytes)
@@ -60,9 +61,9 @@ def read_meta(file: int) -> Meta | None:
 
 
 def _read_page(file: int, number: int, meta: Meta) -> tuple[bytes, int, memoryview]:
-    """Return a page of a tree with its flags, and where in it the nodes stand.
+    """Return a B-tree page, its flags, and the offsets of its nodes.
 
-    Raises `ValueError` or `struct.error` if it is damaged.
+    Raises `ValueError` or `struct.error` if the page is damaged.
     """
     page = _read(file, number * meta.page_bytes, meta.page_bytes)
     told, flags, end = _page.unpack_from(page)
@@ -72,7 +73,7 @@ def _read_page(file: int, number: int, meta: Meta) -> tuple[bytes, int, memoryvi
 
 
 def _count_free(file: int, meta: Meta, first: int) -> int:
-    """Return how many pages from number ``first`` on are listed as free."""
+    """Return the number of free pages whose page number is at least ``first``."""
     found = 0
     waiting = [meta.free_root] if meta.free_root != NO_PAGE else []
     while waiting:
@@ -96,10 +97,11 @@ def _count_free(file: int, meta: Meta, first: int) -> int:
 
 
 def check_pages(path: str) -> None:
-    """Raise `EngineFailed` if a page is damaged that records are in, or leads to them.
+    """Raise `EngineFailed` if any page that contains records or leads to them is damaged.
 
-    LMDB believes what its pages say of places and lengths, and a wrong one kills the process
-    (SIGSEGV, SIGBUS), as does a page that the disk cannot read. This reads all of them.
+    LMDB trusts the offsets and lengths in its pages, so a wrong one kills the process with SIGSEGV
+    or SIGBUS, as does a page that the disk cannot read. This function reads every such page without
+    mapping the file.
     """
     if not os.path.exists(path):
         return
@@ -107,7 +109,7 @@ def check_pages(path: str) -> None:
     try:
         meta = read_meta(file)
         if meta is None:
-            return  # `settle_length` says so.
+            return  # `check_and_fix_length` reports a damaged meta page.
         waiting = [meta.root] if meta.root != NO_PAGE else []
         seen = bytearray(meta.last_page + 1)
         while waiting:
@@ -121,14 +123,16 @@ def check_pages(path: str) -> None:
                 raise EngineFailed(
                     f"page {number} of {path} is damaged: {error}. {REFILL}"
                 ) from error
-            except OSError as error:  # Its own text would pass for that of a full disk.
+            except OSError as error:
+                # The error's own text is left out, because it would be classified as a transient
+                # disk problem.
                 raise EngineFailed(f"page {number} of {path} cannot be read. {REFILL}") from error
     finally:
         os.close(file)
 
 
 def _check_page(file: int, number: int, meta: Meta) -> list[int]:
-    """Return the pages below one. Raises `ValueError` or `struct.error` if it is damaged."""
+    """Check a page and return its children. Raises `ValueError` or `struct.error` if damaged."""
     page, flags, nodes = _read_page(file, number, meta)
     end = PAGE_HEADER_BYTES + nodes.nbytes
     below: list[int] = []
@@ -165,13 +169,14 @@ def _read(file: int, offset: int, size: int) -> bytes:
 
 
 def settle_length(path: str, read_only: bool = False) -> None:
-    """Make a data file as long as its meta page says, or raise `EngineFailed`.
+    """Extend a data file to the length that its meta page declares, or raise `EngineFailed`.
 
-    With ``read_only`` it stays as it is: nobody reads free pages.
+    Reading a page past the end of the file would kill the process. LMDB counts pages that a
+    transaction allocated and freed again, but does not write them, so an intact file may be a few
+    pages short after a commit. The file is damaged only if one of the missing pages is not free.
 
-    Reading a page behind the end would kill the process. LMDB counts the pages that a transaction
-    has taken and freed again, but does not write them; so after a commit the file may be some pages
-    short, with all records there. It is damaged if one of the missing pages is not free.
+    With ``read_only``, the file is checked but not extended, which is safe because free pages are
+    never read.
     """
     if not os.path.exists(path) or os.path.getsize(path) == 0:
         return
@@ -191,7 +196,7 @@ def settle_length(path: str, read_only: bool = False) -> None:
         try:
             free = _count_free(file, meta, present)
         except (struct_error, ValueError, IndexError, EngineFailed):
-            free = 0  # The list itself is in the missing part, or damaged.
+            free = 0  # The free list itself is damaged or is in the missing part.
         if free < missing:
             raise EngineFailed(
                 f"{path} is cut short: it has {size} bytes and should have {meta.file_bytes}; "

@@ -14,19 +14,20 @@ from kvorum.storage.engine import SCAN_BYTES, Capabilities, Engine, EngineStats,
 from kvorum.storage.sorted_keys import KeyOrder
 
 DURABLE = Capabilities("memory", durable=True, trusted=False, instant=True)
-SAMPLE: Final = 1000  # records that the size of all is estimated from
+SAMPLE: Final = 1000  # The number of records from which the total size is estimated.
 VOLATILE = Capabilities("memory", durable=False, trusted=True, instant=True)
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class MemoryEngine(Engine):
-    """A dict, with an order of its keys that only scans update."""
+    """An engine that stores records in a dict, and sorts the keys lazily for scans."""
 
     __slots__ = ("_order", "records")
     capabilities: ClassVar = VOLATILE
 
     def __init__(self) -> None:
-        self.records: dict[bytes, bytes] = {}  # open to fault injection; keys leave by `commit`
+        # Public so that tests can inject faults. Keys must be removed only through `commit`.
+        self.records: dict[bytes, bytes] = {}
         self._order = KeyOrder(self.records)
 
     @override
@@ -48,7 +49,7 @@ class MemoryEngine(Engine):
         return rows
 
     def keep_up(self) -> None:
-        """Do now what the next scan would have to do if many keys were added."""
+        """Sort new keys now if there are many, so that the next scan does not have to."""
         self._order.keep_up()
 
     @override
@@ -64,12 +65,13 @@ class MemoryEngine(Engine):
         records = self.records
         if not records:
             return EngineStats(0, 0, 0)
-        some = list(islice(records.values(), SAMPLE))  # counting all would block the event loop
+        # Measuring all records would block the event loop.
+        some = list(islice(records.values(), SAMPLE))
         return EngineStats(len(records), sum(map(len, some)) * len(records) // len(some), 0)
 
     @override
     def close(self) -> None:
-        """Do nothing: the contents live as long as the object."""
+        """Do nothing, because the contents live as long as the object does."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)

@@ -1,18 +1,17 @@
-"""MySQL or MariaDB behind the engine contract: for people who run such a server already.
+"""The MySQL and MariaDB storage engine, for users who already operate such a server.
 
-The data of a node is one InnoDB table in a database that no other node may use. Its traps, and what
-is done about them:
+A node's data is one InnoDB table, in a database that no other node may use. This module works
+around the following pitfalls:
 
-- A server may be set to acknowledge commits before they are on disk, or to take only small
-  statements, and may be set so at any time. So each commit begins by asking for that.
-- A connection can be lost while a commit is under way, and nobody knows whether it was made. So it
-  is made again.
-- Servers end connections that were idle for long, as all of a quiet cluster are. A read that finds
-  its connection closed is made again at once on a new one.
-- Reads are made on the event loop, which must not wait for a server that is gone. So a thread makes
-  the next connection, and until then the engine is *away*: nothing is read or taken.
-- The server reads each value that a statement only mentions, and sends all rows of a result. So a
-  scan takes rows as they come and has the rest cancelled, and records are counted by their keys.
+- A server can be reconfigured at any time to acknowledge commits before they are on disk, or to
+  accept only small statements. Each commit therefore begins by checking these settings.
+- If the connection is lost during a commit, the outcome is unknown, so the commit is repeated.
+- Servers close idle connections, which is common in a quiet cluster. A read that finds its
+  connection closed is retried immediately on a new one.
+- Reads run on the event loop, which must not block on an unreachable server. A background thread
+  therefore reconnects, and until it succeeds, the engine is unavailable for reads and writes.
+- The server reads every value that a statement mentions, and sends all rows of a result. A scan
+  therefore streams its rows and cancels the remainder, and counting uses only the keys.
 """
 
 from contextlib import closing, suppress
@@ -45,20 +44,24 @@ if TYPE_CHECKING:
 
 NAME: Final = "the database server"
 FORM: Final = "mysql://USER:PASSWORD@HOST:PORT/DATABASE, with ?unix_socket=PATH for a local server"
-RECORD_BYTES: Final = 128 << 20  # what the server has to take, if `check_record` is not told more
-LARGEST_PACKET: Final = 1 << 30  # that any server takes
-# Longer values are sent in pieces. In a statement they take twice as much, and to write that one
-# down would hold up the event loop.
+# The minimum packet size that the server must accept. `check_record` may raise the requirement.
+RECORD_BYTES: Final = 128 << 20
+LARGEST_PACKET: Final = 1 << 30  # The largest packet size that any server supports.
+# Larger values are sent in pieces. Escaping doubles their size, and building such a large statement
+# would block the event loop.
 PIECE_BYTES: Final = 4 << 20
-REST_BYTES: Final = 1 << 20  # of a result that nobody wants: more is cancelled
+# If more than this much of an unneeded result remains, the query is canceled instead of read to the
+# end.
+REST_BYTES: Final = 1 << 20
 CONNECT_SECONDS: Final = 2
 ANSWER_SECONDS: Final = 30
-READ_SECONDS: Final = 5  # for which a read may hold the event loop
-AGAIN_SECONDS: Final = 0.5  # A read that has failed within this is made again at once.
-CANCELLED: Final = 1317  # the number of the error of a query that was killed
-PAUSE_SECONDS: Final = 0.2  # between two tries to connect again
+READ_SECONDS: Final = 5  # The longest time for which a read may block the event loop.
+AGAIN_SECONDS: Final = 0.5  # A read that fails within this time is retried immediately.
+CANCELLED: Final = 1317  # MySQL's error number for a killed query.
+PAUSE_SECONDS: Final = 0.2  # The pause between attempts to reconnect.
 
-# The latter if a package is missing that some ways to log in need, perhaps only now and then.
+# PyMySQL raises RuntimeError if a package that an authentication method needs is missing, which may
+# affect only some connections.
 _ERRORS: Final = (pymysql.MySQLError, RuntimeError)
 
 _TABLE: Final = (
@@ -66,8 +69,8 @@ _TABLE: Final = (
     f"(k VARBINARY({MAX_KEY_BYTES}) NOT NULL PRIMARY KEY, v LONGBLOB NOT NULL) "
     "ENGINE=InnoDB ROW_FORMAT=DYNAMIC"
 )
-# Locks of others are waited for between two tries. MySQL keeps a table's figures for a day if it is
-# not told otherwise; for MariaDB that is a comment.
+# Lock timeouts are short, because a failed operation is retried later. By default, MySQL caches
+# table statistics for a day. MariaDB treats the setting that disables this cache as a comment.
 _SESSION: Final = (
     "SET lock_wait_timeout = 1, innodb_lock_wait_timeout = 1 "
     "/*!80000 , information_schema_stats_expiry = 0 */"
@@ -85,22 +88,22 @@ _PUT: Final = (
 
 
 class MysqlEngine(Engine):
-    """One table in a database server, with a connection for reads and one for commits."""
+    """A table on a database server, with one connection for reads and one for commits."""
 
     capabilities: ClassVar = Capabilities("mysql", durable=True, trusted=False, instant=False)
 
     def __init__(self, url: str) -> None:
-        """Connect, and create the table. Raises `EngineFailed`."""
+        """Connect to the server and create the table if necessary. Raises `EngineFailed`."""
         self._arguments = connection_arguments(url)
         self._record_bytes = RECORD_BYTES
         self._reading = Lock()
-        # Any: the binding has no types.
+        # Typed as Any, because the binding has no type annotations.
         self._reader: Any = None
         self._writer: Any = None
         self._closed = Event()
         try:
-            # What is connected are copies. To make another would first read all certificates of the
-            # machine, which takes longer than anything here.
+            # Connections are copied from these templates, because creating a new connection object
+            # loads all of the machine's CA certificates, which is slow.
             self._for_reads = self._unconnected(READ_SECONDS)
             self._for_commits = self._unconnected(ANSWER_SECONDS)
             self._writer = _connected(self._for_commits)
@@ -137,11 +140,11 @@ class MysqlEngine(Engine):
         )
 
     def _problem(self) -> str:
-        """Return what keeps the server's settings from what an engine promises; "" if nothing."""
+        """Return why the server's settings violate the engine contract, or "" if they are fine."""
         with self._writer.cursor() as cursor:
             cursor.execute(_SETTINGS)
             ((flush, packet),) = cursor.fetchall()
-        if flush not in (1, 3):  # 3 is MariaDB's, and stricter.
+        if flush not in (1, 3):  # The value 3 exists only in MariaDB, and is stricter than 1.
             return (
                 f"the database server has innodb_flush_log_at_trx_commit = {flush} and so "
                 "acknowledges commits that a power loss takes back: set it to 1"
@@ -157,9 +160,10 @@ class MysqlEngine(Engine):
     # Reading.
 
     def _read(self, ask: "Callable[[Any], list[Any]]") -> list[Any]:
-        """Return what ``ask`` gets from the connection for reads. Raises `EngineFailed`."""
+        """Call ``query`` with the read connection and return its result. Raises `EngineFailed`."""
         with self._reading:
-            away = self.away  # Read once: the other thread may connect just now.
+            # Read the attribute only once, because the reconnect thread may change it.
+            away = self.away
             if away:
                 raise EngineFull(away)
             since = monotonic()
@@ -181,14 +185,15 @@ class MysqlEngine(Engine):
                 raise failed from error
 
     def _come_back(self) -> None:
-        """Connect again for reads, as soon as the server lets us read."""
+        """Keep trying to reconnect the read connection until a test query succeeds."""
         while not self._closed.wait(PAUSE_SECONDS):
             _close(self._reader)
             try:
                 self._reader = _connected(self._for_reads)
                 with self._reader.cursor() as cursor:
                     cursor.execute("SELECT k FROM kvorum_records LIMIT 1")
-            except Exception as error:  # Whatever it is, only this thread ends it.
+            except Exception as error:
+                # Catch everything, because only this thread can make the engine available again.
                 self.away = str(failure(NAME, READ, error))
             else:
                 self.away = ""
@@ -231,7 +236,7 @@ class MysqlEngine(Engine):
                 cursor.close()
             except _ERRORS:
                 if cursor._result is not None:
-                    # It would read on when it is deleted, from a connection that is gone.
+                    # Otherwise the cursor's finalizer would try to read from the lost connection.
                     cursor._result.unbuffered_active = False
                 raise
             return rows
@@ -239,19 +244,19 @@ class MysqlEngine(Engine):
         return self._read(ask)
 
     def _skip_rest(self, connection: Any, cursor: Any, size: int) -> None:
-        """Make a connection usable again whose last result has more rows than anybody wants.
+        """Discard the rest of a streamed result, so that the connection can be used again.
 
-        ``size`` is that of the last value, as the next one may be like it.
+        ``size`` is the size of the last value, which serves as an estimate for the next one.
         """
         while size <= REST_BYTES:
             if not (row := cursor.fetchone()):
                 return
             size += len(row[1])
-        # Where that fails the rest is read, which takes longer.
+        # If the query cannot be killed, the remaining rows are read instead, which is slower.
         with suppress(*_ERRORS), closing(_connected(self._for_reads)) as other:
             other.query(f"KILL QUERY {connection.thread_id()}")
         try:
-            cursor.close()  # which reads up to the error that the server ends the result with
+            cursor.close()  # This reads up to the error with which the server ends the result.
         except pymysql.MySQLError as error:
             if error.args[0] != CANCELLED:
                 raise
@@ -285,24 +290,26 @@ class MysqlEngine(Engine):
                         _put_long(cursor, key, value)
             self._writer.commit()
         except _ERRORS as error:
-            # This also ends the transaction, whatever state that is in.
+            # Closing the connection also ends the transaction, whatever its state.
             _close(self._writer)
             raise failure(NAME, COMMIT, error) from error
 
     def _make_ready(self) -> None:
-        """Have a connection for commits to a server that is set as it must be.
+        """Ensure that the commit connection is open and that the server's settings are safe.
 
-        Raises `EngineFull` if it is not: others may change that at any time, in either direction,
-        and our log has all that was not committed.
+        Raises `EngineFull` if the settings are unsafe. That is a transient error, because an
+        administrator can change them at any time, and the write-ahead log keeps all uncommitted
+        writes.
         """
         try:
             problem = self._problem()
-        except _ERRORS:  # Closed by us after a failure, or by the server as it was idle.
+        except _ERRORS:
+            # The connection was closed after a failure, or by the server because it was idle.
             _close(self._writer)
             self._writer = _connected(self._for_commits)
             problem = self._problem()
         if problem:
-            _close(self._writer)  # A new connection has the settings of then.
+            _close(self._writer)  # Only a new connection sees changed settings.
             raise EngineFull(f"{problem}. Until then nothing is moved there")
 
     @override

@@ -1,17 +1,17 @@
-"""SQLite behind the engine contract: nothing to install, one file that every machine can read.
+"""The SQLite storage engine, which needs no extra package and uses one portable file.
 
-Its traps, and what is done about them:
+This module works around the following pitfalls:
 
-- Without its write-ahead log, readers and the writer shut each other out. With it, a damaged byte
-  in that log silently ends what is recovered. The storage notices by the note that each moved
-  overlay leaves in the engine (`kvorum.storage.flush`).
-- A statement that is not read to its end pins an old state, and the log grows. So each is closed.
-- A table without row numbers takes three to five times as long for values of 1 KiB.
-- Other programs may lock the file. A commit then fails for now, and so may a read, which must not
-  hold the event loop.
-- A file that was cut short gives garbage. So the length is checked before it is opened.
-- It has no checksums: the buffer's CRC in every record is what finds a flipped bit. One that turns
-  a value into a text or a number is found here.
+- Without WAL mode, readers and the writer block each other. With it, recovery stops silently at a
+  damaged byte in SQLite's log. The store detects this from the marker that each flush writes to the
+  engine (`kvorum.storage.flush`).
+- An unfinished statement pins an old snapshot and makes the log grow, so every cursor is closed.
+- A WITHOUT ROWID table is three to five times slower for values of 1 KiB, so the table has rowids.
+- Other programs may lock the file. A commit then fails transiently. A read may fail too, because
+  it must not block the event loop.
+- A truncated file returns garbage, so the file's length is checked before it is opened.
+- SQLite has no checksums, so the write buffer's CRC detects corrupt records. This module detects
+  corruption that changes a value's type to text or a number.
 """
 
 import os
@@ -38,9 +38,10 @@ DATA_FILE: Final = "records.sqlite"
 LOG_SUFFIX: Final = "-wal"
 LOG_BYTES_KEPT: Final = 64 << 20
 CACHE_KIB: Final = 64 << 10
-LOCK_SECONDS: Final = 1.0  # for which a commit waits before it counts as failed ...
-READ_LOCK_SECONDS: Final = 0.05  # ... and a read
-COUNTED_ROWS: Final = 16  # at each of so many places, from which the number of all is estimated
+LOCK_SECONDS: Final = 1.0  # How long a commit waits for a lock before it fails.
+READ_LOCK_SECONDS: Final = 0.05  # How long a read waits for a lock before it fails.
+# The record count is estimated from this many rows at each of ``SAMPLE_POINTS`` positions.
+COUNTED_ROWS: Final = 16
 COUNTED_PLACES: Final = 16
 
 _TABLE: Final = "CREATE TABLE IF NOT EXISTS records (key BLOB PRIMARY KEY, value BLOB NOT NULL)"
@@ -57,24 +58,26 @@ _PUT: Final = (
     "INSERT INTO records (key, value) VALUES (?, ?) "
     "ON CONFLICT (key) DO UPDATE SET value = excluded.value"
 )
-_head = Struct(">16xH6xI4xI60xI")  # page size, change counter, pages, counter that these are of
+# File header: page size, change counter, page count, and the change counter for which the page
+# count is valid.
+_head = Struct(">16xH6xI4xI60xI")
 
 
 class SqliteEngine(Engine):
-    """One SQLite file in a folder of its own, with a connection for reads and one for commits."""
+    """An SQLite file in its own directory, with one connection for reads and one for commits."""
 
     capabilities: ClassVar = Capabilities(
         "sqlite", durable=True, trusted=False, instant=False, file=DATA_FILE
     )
 
     def __init__(self, folder: str) -> None:
-        """Open or create. Raises `EngineFailed` if the file is damaged or cannot be used."""
+        """Open or create the database. Raises `EngineFailed` if its file is damaged or unusable."""
         self._path = os.path.join(folder, DATA_FILE)
         self._reading = Lock()
         try:
             os.makedirs(folder, exist_ok=True)
             check_length(self._path)
-            with ExitStack() as opened:  # All are closed if one of them fails.
+            with ExitStack() as opened:  # Close both connections if any step fails.
                 self._writer = opened.enter_context(closing(self._connect()))
                 self._writer.execute("PRAGMA journal_mode = WAL").fetchall()
                 self._writer.execute(_TABLE)
@@ -85,7 +88,7 @@ class SqliteEngine(Engine):
             raise failure("SQLite", OPEN, error, folder) from error
 
     def _connect(self, lock_seconds: float = LOCK_SECONDS) -> sqlite3.Connection:
-        # Each connection has one user at a time.
+        # The thread check can be disabled, because only one thread at a time uses each connection.
         connection = sqlite3.connect(
             self._path, lock_seconds, isolation_level=None, check_same_thread=False
         )
@@ -126,7 +129,7 @@ class SqliteEngine(Engine):
             with self._reading, closing(self._reader.execute(order, (lo, hi, limit))) as found:
                 for key, value in found:
                     if not isinstance(key, bytes):
-                        continue  # Damaged, as is a value of another type.
+                        continue  # A key or value that is not a BLOB is damaged.
                     rows.append((key, value if isinstance(value, bytes) else b""))
                     size += len(rows[-1][1])
                     if size > most_bytes:
@@ -149,7 +152,7 @@ class SqliteEngine(Engine):
             raise failure("SQLite", COMMIT, error, os.path.dirname(self._path)) from error
 
     def _roll_back(self) -> None:
-        """End a failed transaction, if SQLite has not done so itself."""
+        """Roll back a failed transaction, unless SQLite has already done so."""
         try:
             if self._writer.in_transaction:
                 self._writer.execute("ROLLBACK")
@@ -169,10 +172,10 @@ class SqliteEngine(Engine):
         return EngineStats(self._count(), used, 0)
 
     def _count(self) -> int:
-        """Return about how many records there are, without reading their values.
+        """Estimate the number of records without reading any values.
 
-        Rows are numbered as they come, so those that have gone leave gaps. How many these are is
-        seen at some places.
+        Rowids are assigned in sequence, and deleted rows leave gaps. The estimate is the highest
+        rowid multiplied by the density of rowids at several sample points.
         """
         try:
             with self._reading:
@@ -196,12 +199,12 @@ class SqliteEngine(Engine):
 
 
 def check_length(path: str) -> None:
-    """Raise `EngineFailed` if a file is shorter than it says, and no log makes up for it."""
+    """Raise `EngineFailed` if the file is shorter than its header says and there is no WAL file."""
     if not os.path.exists(path) or os.path.getsize(path) == 0:
         return
     log = path + LOG_SUFFIX
     if os.path.exists(log) and os.path.getsize(log) > 0:
-        return  # A checkpoint that was interrupted; it is made again from the log.
+        return  # A checkpoint may have been interrupted, and SQLite will redo it from its log.
     with open(path, "rb") as file:
         head = file.read(_head.size)
     if len(head) == _head.size:
