@@ -111,14 +111,15 @@ def _unseal(data: bytes, name: str) -> bytes:
     body, _, check = data.partition(b"\n")
     if check != b"%08x\n" % crc32(body):
         raise DirectoryRefused(
-            f"the file {name!r} in the data directory is damaged (wrong checksum); the records are "
-            "not. Put this one file back from any earlier copy of the directory, however old."
+            f"the file {name!r} in the data directory is damaged (wrong checksum). The records "
+            "are not affected. Restore only this file from any earlier copy of the directory, "
+            "however old."
         )
     version = msgspec.json.decode(body, type=_FormatOnly).format
     if version > FORMAT_WITH_ENGINE:
         raise DirectoryRefused(
             f"the data directory has format {version}, written by a newer kvorum; this version "
-            f"reads up to {FORMAT_WITH_ENGINE}. Start the newer version."
+            f"reads formats up to {FORMAT_WITH_ENGINE}. Start the newer version."
         )
     return body
 
@@ -132,9 +133,9 @@ def read_identity(files: FileSystem) -> Identity | None:
     segments = [name for name in names if segment_number(name) >= 0]
     if segments:
         raise DirectoryRefused(
-            f"the data directory holds a log ({segments[0]}) but no identity file, so nobody "
-            "can say whose data this is. Put that file back from any earlier copy of the "
-            "directory, however old: the records need nothing else."
+            f"the data directory has a write-ahead log ({segments[0]}) but no identity file, so "
+            "it is unknown which node the data belongs to. Restore only the identity file from "
+            "any earlier copy of the directory, however old."
         )
     return None
 

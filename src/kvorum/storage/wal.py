@@ -169,7 +169,7 @@ class Log:
         frame = _pack_frame(FRAME_MAGIC, len(body), crc, first, self.durable_position, count) + body
         try:
             if self._faults.hit("log.write_refused"):
-                raise OSError("a fault point")
+                raise OSError("injected fault")
             self._file.append(frame)
         except OSError as error:
             self._take_back(error)
@@ -180,11 +180,13 @@ class Log:
 
     def _take_back(self, error: OSError) -> None:
         """Truncate the file to its last complete frame after a failed write."""
-        self.refused = f"the log cannot be written: {error}"
+        self.refused = f"the write-ahead log cannot be written: {error}"
         try:
             self._file.truncate(self._size)
         except OSError as second:
-            self.failed = f"{self.refused}; nor cut back to its last whole frame: {second}"
+            self.failed = (
+                f"{self.refused}; truncating it to its last complete frame also failed: {second}"
+            )
 
     def begin_sync(self) -> SyncTicket | None:
         """Return the next sync to run, or None if none is needed or one is already running."""
@@ -203,9 +205,9 @@ class Log:
         """Record the result of a sync. ``error`` is empty if the sync succeeded."""
         self._in_flight = False
         if not error and self._faults.hit("log.sync_fails"):
-            error = "a fault point"
+            error = "injected fault"
         if error:
-            self.failed = f"the log could not be synced: {error}"
+            self.failed = f"the write-ahead log could not be synced: {error}"
             return
         if self.failed:
             return
@@ -230,7 +232,7 @@ class Log:
         try:
             file = self._begin_segment()
         except OSError as error:
-            self.refused = f"no new log segment can be made: {error}"
+            self.refused = f"a new write-ahead log segment cannot be created: {error}"
             return False
         self._closing.append(self._file)
         self._file = file

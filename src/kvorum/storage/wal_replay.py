@@ -122,15 +122,16 @@ def _find_frame_behind(data: bytes, offset: int, salt: int, position: int) -> in
 
 def _damaged(name: str, offset: int, what: str) -> LogDamaged:
     if offset > SEGMENT_HEADER_BYTES:
-        way = f"cut it off there (truncate -s {offset} {name})"
+        way = f"truncate the damaged file (truncate -s {offset} {name})"
     else:
         way = f"remove {name}"
     return LogDamaged(
-        f"{name} is damaged at byte {offset}: {what}. Writes that were acknowledged may be in the "
-        "damaged part, so the node does not start by itself. Check the disk; then restore this "
-        f"data directory from a backup. Without one, keep a copy of the log files, {way}, remove "
-        "the log files after it and the file clean-stop, and start the node: it has all other "
-        "records, and the other owners bring back what it lacks."
+        f"{name} is damaged at byte {offset}: {what}. The damaged part may contain acknowledged "
+        "writes, so the node refuses to start. Check the disk, then restore this data directory "
+        "from a backup. If you have no backup, you can discard the rest of the write-ahead log, "
+        "which loses any writes in it that no other replica has: keep a copy of the log files, "
+        f"{way}, remove the later log files and the file clean-stop, and start the node. The "
+        "other replicas then send it the records that it lacks."
     )
 
 
@@ -153,7 +154,7 @@ def read_segment(name: str, data: bytes, data_id: bytes) -> Segment | None:
     if owner != data_id:
         raise _damaged(name, 0, "it belongs to another data directory")
     if told != number:
-        raise _damaged(name, 0, f"it calls itself segment {told}")
+        raise _damaged(name, 0, f"its header says that it is segment {told}")
     frames: list[tuple[int, int]] = []
     offset, position, known = SEGMENT_HEADER_BYTES, first - 1, 0
     while (frame := _frame_at(data, offset, salt)) is not None:
@@ -167,7 +168,7 @@ def read_segment(name: str, data: bytes, data_id: bytes) -> Segment | None:
     if offset < len(data):
         behind = _find_frame_behind(data, offset, salt, position + 1)
         if behind >= 0:
-            what = f"this frame is bad, and the one at {behind} says that it was on disk"
+            what = f"this frame is invalid, but the frame at byte {behind} says that it was on disk"
             raise _damaged(name, offset, what)
     return Segment(name, number, salt, first, position, offset, frames, known)
 
@@ -207,7 +208,7 @@ def replay(files: FileSystem, data_id: bytes, apply: Apply, known: int = 0) -> R
     names = sorted(name for name in files.names() if segment_number(name) >= 0)
     for earlier, later in pairwise(names):
         if segment_number(later) != segment_number(earlier) + 1:
-            raise _damaged(later, 0, f"the segment before it is missing; {earlier} is there")
+            raise _damaged(later, 0, f"the segment before it is missing, although {earlier} exists")
     kept: list[str] = []
     # The valid length of each kept segment. No file is modified until all segments have been
     # validated.

@@ -264,7 +264,9 @@ class Buffer:
             # for this read only, and is not quarantined. `unavailable_reason` tells callers not to
             # overwrite it.
             passes = isinstance(error, EngineFull)
-            self.away = self.engine.away or (str(error) or "the engine is away" if passes else "")
+            self.away = self.engine.away or (
+                str(error) or "the storage engine is unavailable" if passes else ""
+            )
             return QUARANTINED if self.away else self._add_to_quarantine(key)
         self.away = ""
         if stored is None or self._trusted:
@@ -462,7 +464,7 @@ class Buffer:
         if self.failed or away:
             return self.failed or away
         if self.bytes >= self.limit_bytes:
-            reason = self.complaint or "the engine does not keep up"
+            reason = self.complaint or "the storage engine cannot keep up with the writes"
             return f"the write buffer is full: {reason}"
         return ""
 

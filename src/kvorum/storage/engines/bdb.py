@@ -231,7 +231,9 @@ class BdbEngine(Engine):
             with os.scandir(self._folder) as files:
                 used = sum(map(_size_of, files))
         except OSError as error:
-            raise EngineFailed(f"Berkeley DB's files cannot be looked at: {error}") from error
+            raise EngineFailed(
+                f"cannot determine the size of Berkeley DB's files: {error}"
+            ) from error
         return EngineStats(self._count(), used, 0)
 
     def _count(self) -> int:

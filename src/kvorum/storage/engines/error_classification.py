@@ -67,8 +67,8 @@ _FINAL: Final = {
     COMMIT: _DAMAGE | _SETTINGS | _UNCLEAR,
 }
 _WAYS_OUT: Final = {
-    "UnicodeEncodeError": ". The folder's name has to be UTF-8 for this engine: rename the folder",
-    "SQLITE_BUSY": " by another program, which has to end its change or let go of the file",
+    "UnicodeEncodeError": ". This engine needs a directory whose name is valid UTF-8, so rename the directory",
+    "SQLITE_BUSY": " by another program, which must finish its transaction or close the file",
     "EMFILE": "; raise the limit of open files (ulimit -n, LimitNOFILE= in a systemd unit)",
 }
 
@@ -83,14 +83,16 @@ def failure(engine: str, doing: str, error: Exception, folder: str = "") -> Engi
     cause = str(error) if isinstance(error, OSError) or not error.args else str(error.args[-1])
     cause += "".join(text for sign, text in _WAYS_OUT.items() if sign in signs)
     if signs & _FULL or (signs & _UNCLEAR and is_full(folder)):
-        return EngineFull(f"{engine} finds no space: {cause}. Free some, and it goes on")
+        return EngineFull(
+            f"{engine} is out of disk space: {cause}. Free some space, and it resumes automatically"
+        )
     final = not signs.isdisjoint(_FINAL[doing])
     if doing == OPEN:
         text = f"{engine} cannot be opened{folder and ' in '}{folder}: {cause}"
         return EngineFailed(text) if final else EngineFull(text)
     if not final:
-        return EngineFull(f"{engine} cannot {doing} now: {cause}. It is tried again until it can")
-    way_out = ". See to that, then restart the node" if doing == COMMIT else ""
+        return EngineFull(f"{engine} cannot {doing} now: {cause}. The operation will be retried")
+    way_out = ". Fix the cause, then restart the node" if doing == COMMIT else ""
     return EngineFailed(f"{engine} cannot {doing}: {cause}{way_out}")
 
 

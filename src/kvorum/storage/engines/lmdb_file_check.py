@@ -17,8 +17,9 @@ PAGE_HEADER_BYTES: Final = 16
 NUMBER_BYTES: Final = 8
 NO_PAGE: Final = (1 << 64) - 1
 REFILL: Final = (
-    "Restore the data directory from a backup. Without one, move it away but keep it, and start "
-    "the node with an empty one: the other owners refill it."
+    "Restore the data directory from a backup. If you have no backup, move the directory away "
+    "(do not delete it) and start the node with an empty one. The node then receives its data "
+    "from the other replicas."
 )
 _META_MAGIC: Final = 0xBEEFC0DE
 _BRANCH, _LEAF, _OVERFLOW = 1, 2, 4  # Page flags.
@@ -68,7 +69,7 @@ def _read_page(file: int, number: int, meta: Meta) -> tuple[bytes, int, memoryvi
     page = _read(file, number * meta.page_bytes, meta.page_bytes)
     told, flags, end = _page.unpack_from(page)
     if told != number or flags & (_BRANCH | _LEAF) not in (_BRANCH, _LEAF):
-        raise ValueError("it is not a page of a tree")
+        raise ValueError("it is not a B-tree page")
     return page, flags, memoryview(page)[PAGE_HEADER_BYTES:end].cast("H")
 
 
@@ -116,7 +117,7 @@ def check_pages(path: str) -> None:
             number = waiting.pop()
             try:
                 if seen[number]:
-                    raise ValueError("it has two places")
+                    raise ValueError("it is referenced twice")
                 seen[number] = True
                 waiting += _check_page(file, number, meta)
             except (struct_error, ValueError, IndexError, EngineFailed) as error:
@@ -143,17 +144,17 @@ def _check_page(file: int, number: int, meta: Meta) -> list[int]:
         key = page[at + _node.size : value]
         size = low | middle << 16
         if at < end or value > len(page) or (key <= previous and place):
-            raise ValueError("a key is out of place")
+            raise ValueError("a key is out of bounds or out of order")
         previous = key
         if flags & _BRANCH:
             below.append(size | high << 32)
         elif high & _ON_OTHER_PAGES:
             (overflow,) = _number.unpack_from(page, value)
             if not 0 < overflow <= meta.last_page:
-                raise ValueError("a value is out of place")
+                raise ValueError("a value refers to a page that does not exist")
             _read(file, overflow * meta.page_bytes, PAGE_HEADER_BYTES + size)
         elif value + size > len(page):
-            raise ValueError("a value ends behind the page")
+            raise ValueError("a value extends past the end of the page")
         elif high & _IS_TREE:
             (root,) = _tree.unpack_from(page, value)
             if root != NO_PAGE:
@@ -185,8 +186,8 @@ def settle_length(path: str, read_only: bool = False) -> None:
         meta = read_meta(file)
         if meta is None:
             raise EngineFailed(
-                f"{path} is not an LMDB file of this kind of machine, or its first pages are "
-                "damaged. " + REFILL
+                f"{path} is not an LMDB file for this machine's architecture, or its first pages "
+                "are damaged. " + REFILL
             )
         size = os.fstat(file).st_size
         if size >= meta.file_bytes:
@@ -199,7 +200,7 @@ def settle_length(path: str, read_only: bool = False) -> None:
             free = 0  # The free list itself is damaged or is in the missing part.
         if free < missing:
             raise EngineFailed(
-                f"{path} is cut short: it has {size} bytes and should have {meta.file_bytes}; "
+                f"{path} is truncated: it has {size} bytes and should have {meta.file_bytes}; "
                 f"{missing - free} of the missing pages held data. " + REFILL
             )
         if not read_only:

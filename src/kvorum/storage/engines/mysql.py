@@ -146,14 +146,14 @@ class MysqlEngine(Engine):
             ((flush, packet),) = cursor.fetchall()
         if flush not in (1, 3):  # The value 3 exists only in MariaDB, and is stricter than 1.
             return (
-                f"the database server has innodb_flush_log_at_trx_commit = {flush} and so "
-                "acknowledges commits that a power loss takes back: set it to 1"
+                f"the database server has innodb_flush_log_at_trx_commit = {flush}, so "
+                "acknowledged commits can be lost in a power failure: set it to 1"
             )
         if packet < self._record_bytes:
             return (
-                f"the database server takes no more than {packet} bytes at once, and the largest "
+                f"the database server accepts packets of at most {packet} bytes, but the largest "
                 f"record that the node's settings allow needs {self._record_bytes}: set "
-                "max_allowed_packet to that"
+                "max_allowed_packet to at least that value"
             )
         return ""
 
@@ -310,7 +310,7 @@ class MysqlEngine(Engine):
             problem = self._problem()
         if problem:
             _close(self._writer)  # Only a new connection sees changed settings.
-            raise EngineFull(f"{problem}. Until then nothing is moved there")
+            raise EngineFull(f"{problem}. Until then, no writes are flushed to the server")
 
     @override
     def close(self) -> None:
@@ -334,11 +334,11 @@ def connection_arguments(url: str) -> dict[str, Any]:
         parts = urlsplit(url)
         port = parts.port or 3306
     except ValueError as error:
-        raise EngineFailed(f"engine_url is not a URL ({error}): it has to be {FORM}") from None
+        raise EngineFailed(f"engine_url is not a URL ({error}): it must be {FORM}") from None
     database = parts.path.strip("/")
     more = dict(parse_qsl(parts.query))
     if parts.scheme != "mysql" or not database or set(more) - {"unix_socket", "read_default_file"}:
-        raise EngineFailed(f"engine_url has to be {FORM}")
+        raise EngineFailed(f"engine_url must be {FORM}")
     return {
         "host": parts.hostname or "localhost",
         "port": port,

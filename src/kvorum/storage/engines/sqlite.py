@@ -113,7 +113,7 @@ class SqliteEngine(Engine):
         except sqlite3.Error as error:
             raise failure("SQLite", READ, error) from error
         if rows and not isinstance(rows[0][0], bytes):
-            raise EngineFailed("SQLite has a value of another type under a key")
+            raise EngineFailed("an SQLite record is damaged: its value has another type than BLOB")
         return rows[0][0] if rows else None
 
     @override
@@ -168,7 +168,7 @@ class SqliteEngine(Engine):
                 if os.path.exists(self._path + suffix)
             )
         except OSError as error:
-            raise EngineFailed(f"SQLite's file cannot be looked at: {error}") from error
+            raise EngineFailed(f"cannot determine the size of SQLite's file: {error}") from error
         return EngineStats(self._count(), used, 0)
 
     def _count(self) -> int:
@@ -214,5 +214,5 @@ def check_length(path: str) -> None:
             return
         told = f"it has {os.path.getsize(path)} bytes and should have {expected}"
     else:
-        told = "it ends in its own head"
-    raise EngineFailed(f"{path} is cut short: {told}. Restore the data directory from a backup")
+        told = "it ends within its header"
+    raise EngineFailed(f"{path} is truncated: {told}. Restore the data directory from a backup")
