@@ -187,7 +187,7 @@ class EngineAgainstDict(RuleBasedStateMachine):
     @initialize()
     def begin(self) -> None:
         self.patch = pytest.MonkeyPatch()
-        self.patch.setattr(lmdb, "GAIN_BYTES", 1)
+        self.patch.setattr(lmdb, "COMPACTION_GAIN_BYTES_MIN", 1)
         self.folder = Path(mkdtemp(prefix="kvorum-engine-"))
         self.engine = OPENERS[self.name](self.folder)
         self.model: dict[bytes, bytes] = {}

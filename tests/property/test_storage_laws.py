@@ -10,10 +10,10 @@ from hypothesis import strategies as st
 from kvorum.simulator.runtime.disk import Disk
 from kvorum.storage.engine import SCAN_BYTES, EngineFull, Ranges, Rows
 from kvorum.storage.engines.memory import DurableMemoryEngine
-from kvorum.storage.flush import Commit, drain
+from kvorum.storage.flush import MemtableFlush, drain
 from kvorum.storage.store import Store
-from kvorum.storage.wal import Log, SyncTicket
-from kvorum.storage.wal_replay import DELETE, DROP, PUT, LogDamaged, replay, segment_name
+from kvorum.storage.wal import WalSyncTicket, WriteAheadLog
+from kvorum.storage.wal_replay import DELETE, DROP, PUT, WalCorrupt, replay, segment_name
 from tests.support.fakes.stores import store_on
 
 DATA_ID = b"datadata"
@@ -28,7 +28,7 @@ turns = st.lists(st.lists(entries, min_size=1, max_size=4), min_size=1, max_size
 def written(frames: list[list[Entry]], synced: bool = True) -> tuple[Disk, list[int]]:
     """Return a log of these frames, each synced before the next, and the size after each."""
     files = Disk()
-    log = Log(files, DATA_ID, lambda size: b"\x5a" * size, replay(files, DATA_ID, ignore))
+    log = WriteAheadLog(files, DATA_ID, lambda size: b"\x5a" * size, replay(files, DATA_ID, ignore))
     (name,) = files.names()
     sizes = [len(files.read(name))]
     for frame in frames:
@@ -81,7 +81,7 @@ def test_a_flipped_bit_costs_the_last_frame_or_the_start(frames: list[list[Entry
         flipped[bit // 8] ^= 1 << bit % 8
         try:
             found = read_back(bytes(flipped))
-        except LogDamaged:
+        except WalCorrupt:
             assert bit // 8 < sizes[-2], "the last frame alone may pass for torn"
         else:
             assert bit // 8 >= sizes[-2]
@@ -107,7 +107,7 @@ def test_a_value_that_looks_like_a_log_does_not_make_a_torn_tail_damage(
     other, _ = written(frames)
     evil = noise + other.read(segment_name(0))
     files = Disk()
-    log = Log(files, DATA_ID, lambda size: b"\x11" * size, replay(files, DATA_ID, ignore))
+    log = WriteAheadLog(files, DATA_ID, lambda size: b"\x11" * size, replay(files, DATA_ID, ignore))
     log.add(PUT, b"k", evil)
     assert log.write_pending(1)
     log.close()
@@ -127,9 +127,9 @@ class StoreAgainstDict:
         self.engine = DurableMemoryEngine()
         self.store: Store = self.open()
         self.history: dict[int, dict[bytes, bytes]] = {0: {}}
-        self.ticket: SyncTicket | None = None
+        self.ticket: WalSyncTicket | None = None
         self.ran = False
-        self.commit: Commit | None = None
+        self.commit: MemtableFlush | None = None
         self.actors: set[tuple[bytes, int]] = set()
 
     def open(self) -> Store:
@@ -219,13 +219,13 @@ class StoreAgainstDict:
 
     def commit_slices(self, steps: int) -> None:
         for _ in range(steps):
-            frozen = self.store.buffer.committable
+            frozen = self.store.buffer.flushable
             if frozen is None:
                 return
             if self.commit is None:
-                self.commit = Commit(self.engine, frozen)
+                self.commit = MemtableFlush(self.engine, frozen)
             if not self.commit.done:
-                self.commit.commit_slice()
+                self.commit.commit_chunk()
             else:
                 self.store.buffer.retire()
                 self.commit = None

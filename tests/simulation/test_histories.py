@@ -18,7 +18,7 @@ from kvorum.protocol.replicas import merge_remote
 from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.replicas.version_writer import VersionWriter
 from kvorum.protocol.requests.replica_handler import ReplicaHandler
-from kvorum.storage.write_buffer import Buffer
+from kvorum.storage.write_buffer import WriteBuffer
 from kvorum.wire.messages.reaping import GenerationQuery, ReapPrepare, ReapPrepareResponse
 from tests.simulation.mistakes.core import (
     Mistake,
@@ -171,8 +171,10 @@ def accepts_reaped_tombstones(patch: Patch) -> None:
 
 def acknowledges_unwritten_puts(patch: Patch) -> None:
     """Most event loop iterations do not write the WAL, so a killed process loses their writes."""
-    honest = Buffer.end_turn
-    patch.setattr(Buffer, "end_turn", lambda buffer: buffer.position % 7 != 0 or honest(buffer))
+    honest = WriteBuffer.end_turn
+    patch.setattr(
+        WriteBuffer, "end_turn", lambda buffer: buffer.position % 7 != 0 or honest(buffer)
+    )
 
 
 def drops_a_concurrent_record(patch: Patch) -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from kvorum.fault_points import NO_FAULTS, POINTS
 from kvorum.simulator.runtime.disk import Disk
-from kvorum.storage.wal import Log
+from kvorum.storage.wal import WriteAheadLog
 from kvorum.storage.wal_replay import PUT, replay
 from kvorum.wire.batch_client import LATER, OK
 from tests.support.fakes.recording import OneNode
@@ -47,11 +47,11 @@ def test_the_real_world_never_hits(name: str) -> None:
     NO_FAULTS.crash(name)
 
 
-def open_log(faults: HitsAt) -> Log:
+def open_log(faults: HitsAt) -> WriteAheadLog:
     """A log on an empty disk, with one entry pending."""
     files = Disk()
     found = replay(files, DATA_ID, lambda *_: None)
-    log = Log(files, DATA_ID, lambda size: bytes(range(1, size + 1)), found, faults)
+    log = WriteAheadLog(files, DATA_ID, lambda size: bytes(range(1, size + 1)), found, faults)
     log.add(PUT, b"k", b"v")
     return log
 

@@ -136,12 +136,12 @@ class NodeDriver:
         env = self.env
         node = self.node
         store = node.store
-        refusal = store.refusal or store.buffer.complaint
+        refusal = store.refusal or store.buffer.flush_error
         if refusal != self._last_refusal:
             self._last_refusal = refusal
             if refusal:
                 env.report("store_failed" if store.failed else "engine_full", reason=refusal)
-        for key in store.buffer.found_since(self._quarantines):
+        for key in store.buffer.quarantined_since(self._quarantines):
             env.report("quarantined", engine_key=key.hex())
         self._quarantines = store.buffer.quarantine_count
         self.accepted.on_durable()

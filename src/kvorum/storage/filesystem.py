@@ -81,14 +81,14 @@ class FileSystem(ABC):
 
     def replace(self, name: str, data: bytes) -> None:
         """Replace the contents of a small file atomically and durably."""
-        draft = name + ".new"
-        if draft in self.names():
-            self.remove(draft)
-        file = self.create(draft)
+        temporary = name + ".new"
+        if temporary in self.names():
+            self.remove(temporary)
+        file = self.create(temporary)
         try:
             file.append(data)
             file.sync()
         finally:
             file.close()
-        self.rename(draft, name)
+        self.rename(temporary, name)
         self.sync_folder()

@@ -12,39 +12,48 @@ from typing import Final
 
 from kvorum.model.keyspace import KEY_FLUSHED
 from kvorum.storage.engine import Engine
-from kvorum.storage.write_buffer import Buffer, Overlay, sealed, unsealed
+from kvorum.storage.write_buffer import Memtable, WriteBuffer, add_checksum, strip_checksum
 
-SLICE_RECORDS: Final = 1024
-SLICE_BYTES: Final = 1 << 20
+CHUNK_RECORDS: Final = 1024
+CHUNK_BYTES: Final = 1 << 20
 
-_moved = Struct("<QQ")  # The flush marker: start count and WAL position.
+_flush_marker = Struct("<QQ")  # The flush marker: start count and WAL position.
 
 
-class Commit:
+class MemtableFlush:
     """The flush of one frozen memtable. A step that has failed can be retried."""
 
     __slots__ = (
-        "_drops", "_engine", "_entries", "_keys", "_left", "_note", "_slice", "_trusted",
+        "_chunk",
+        "_drops",
+        "_engine",
+        "_entries",
+        "_keys",
+        "_marker",
+        "_remaining",
+        "_trusted",
     )  # fmt: skip
 
-    def __init__(self, engine: Engine, frozen: Overlay) -> None:
+    def __init__(self, engine: Engine, frozen: Memtable) -> None:
         self._engine = engine
         self._entries = frozen.entries
         self._drops = list(frozen.drops)
         # Page-based engines write sorted keys faster.
         self._keys: Iterator[bytes] = iter(frozen.order)
-        self._slice: list[bytes] = []  # The keys of the chunk that is being committed.
-        self._left = len(frozen.entries)
+        self._chunk: list[bytes] = []  # The keys of the chunk that is being committed.
+        self._remaining = len(frozen.entries)
         self._trusted = engine.capabilities.trusted
         # The flush marker is committed with the last chunk.
-        self._note = moved_note(frozen.start_count, frozen.position) if frozen.start_count else b""
+        self._marker = (
+            encode_flush_marker(frozen.start_count, frozen.position) if frozen.start_count else b""
+        )
 
     @property
     def done(self) -> bool:
         """Whether the entire memtable has been flushed."""
-        return not self._drops and not self._left and not self._note
+        return not self._drops and not self._remaining and not self._marker
 
-    def commit_slice(self) -> None:
+    def commit_chunk(self) -> None:
         """Commit the next chunk to the engine.
 
         If this raises `EngineFull` or `EngineFailed`, nothing was committed.
@@ -52,38 +61,38 @@ class Commit:
         if self._drops:
             self._step_drop()
             return
-        if not self._slice:
-            self._take_slice()
+        if not self._chunk:
+            self._fill_chunk()
         deletes: list[bytes] = []
         puts: list[tuple[bytes, bytes]] = []
-        for key in self._slice:
+        for key in self._chunk:
             entry = self._entries[key]
             if not entry:
                 deletes.append(key)
             else:
-                puts.append((key, entry if self._trusted else sealed(key, entry)))
-        left = self._left - len(self._slice)
-        last = not left and self._note
+                puts.append((key, entry if self._trusted else add_checksum(key, entry)))
+        left = self._remaining - len(self._chunk)
+        last = not left and self._marker
         if last:
-            puts.insert(0, (KEY_FLUSHED, self._note))
+            puts.insert(0, (KEY_FLUSHED, self._marker))
         self._engine.commit([], deletes, puts)
-        self._slice = []
-        self._left = left
+        self._chunk = []
+        self._remaining = left
         if last:
-            self._note = b""
+            self._marker = b""
 
-    def _take_slice(self) -> None:
+    def _fill_chunk(self) -> None:
         size = 0
         for key in self._keys:
-            self._slice.append(key)
+            self._chunk.append(key)
             size += len(key) + len(self._entries[key])
-            if len(self._slice) == SLICE_RECORDS or size >= SLICE_BYTES:
+            if len(self._chunk) == CHUNK_RECORDS or size >= CHUNK_BYTES:
                 break
 
     def _step_drop(self) -> None:
         """Remove one chunk of keys from the first dropped range."""
         lo, hi = self._drops[0]
-        rows = self._engine.scan(lo, hi, SLICE_RECORDS)
+        rows = self._engine.scan(lo, hi, CHUNK_RECORDS)
         if rows:
             middle = rows[-1][0] + b"\0"
             self._engine.commit([(lo, middle)], [], [])
@@ -92,21 +101,21 @@ class Commit:
             del self._drops[0]
 
 
-def moved_note(start_count: int, position: int) -> bytes:
+def encode_flush_marker(start_count: int, position: int) -> bytes:
     """Return the marker which records that the engine has all WAL entries up to ``position``."""
-    return sealed(KEY_FLUSHED, _moved.pack(start_count, position))
+    return add_checksum(KEY_FLUSHED, _flush_marker.pack(start_count, position))
 
 
-def moved_up_to(engine: Engine) -> tuple[int, int]:
+def flushed_up_to(engine: Engine) -> tuple[int, int]:
     """Return the start count and WAL position of the engine's flush marker, or zeros if absent."""
-    note = unsealed(KEY_FLUSHED, engine.get(KEY_FLUSHED) or b"")
-    if len(note) != _moved.size:
+    marker = strip_checksum(KEY_FLUSHED, engine.get(KEY_FLUSHED) or b"")
+    if len(marker) != _flush_marker.size:
         return (0, 0)
-    start_count, position = _moved.unpack(note)
+    start_count, position = _flush_marker.unpack(marker)
     return (start_count, position)
 
 
-def sync_now(buffer: Buffer) -> bool:
+def sync_now(buffer: WriteBuffer) -> bool:
     """Sync the WAL in this thread. Return False if that failed (see `WriteBuffer.refusal`)."""
     ticket = buffer.begin_sync()
     if ticket is None:
@@ -120,7 +129,7 @@ def sync_now(buffer: Buffer) -> bool:
     return not error
 
 
-def drain(buffer: Buffer) -> bool:
+def drain(buffer: WriteBuffer) -> bool:
     """Flush everything to the engine in this thread. Return False if that is not possible now.
 
     This is used by the tests, by the simulator, and when a store is opened. If it raises
@@ -134,12 +143,12 @@ def drain(buffer: Buffer) -> bool:
             if not buffer.freeze():
                 return buffer.empty and not buffer.refusal
             continue
-        if buffer.committable is None and not sync_now(buffer):
+        if buffer.flushable is None and not sync_now(buffer):
             return False
-        if buffer.committable is None:
+        if buffer.flushable is None:
             return False
-        commit = Commit(buffer.engine, frozen)
-        while not commit.done:
-            commit.commit_slice()
+        flush = MemtableFlush(buffer.engine, frozen)
+        while not flush.done:
+            flush.commit_chunk()
         buffer.retire()
         sync_now(buffer)

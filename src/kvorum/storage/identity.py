@@ -37,11 +37,13 @@ FORMAT: Final = 1
 FORMAT_WITH_ENGINE: Final = 2
 DEFAULT_ENGINE: Final = "lmdb"
 
-EARLIER_MAX: Final = 200  # The number of earlier starts whose nonces are kept.
+EARLIER_NONCES_MAX: Final = 200  # The number of earlier starts whose nonces are kept.
 
-_binding = Struct("<8s8sQQ")  # Checkpoint header: magic, store id, start count, WAL position.
+_checkpoint_header = Struct(
+    "<8s8sQQ"
+)  # Checkpoint header: magic, store id, start count, WAL position.
 
-Draw = Callable[[int], bytes]  # A function that returns the given number of random bytes.
+RandomBytes = Callable[[int], bytes]  # A function that returns the given number of random bytes.
 
 
 class DirectoryRefused(StorageError):
@@ -72,14 +74,14 @@ class Identity(msgspec.Struct, frozen=True, omit_defaults=True):
         return bytes.fromhex(self.store)
 
 
-def started_again(identity: Identity, name: str, nonce: bytes) -> Identity:
+def for_next_start(identity: Identity, name: str, nonce: bytes) -> Identity:
     """Return the identity of a directory for its next start."""
     return msgspec.structs.replace(
         identity,
         name=name,
         start_count=identity.start_count + 1,
         nonce=nonce.hex(),
-        earlier=(*identity.earlier, identity.nonce)[-EARLIER_MAX:],
+        earlier=(*identity.earlier, identity.nonce)[-EARLIER_NONCES_MAX:],
     )
 
 
@@ -100,13 +102,13 @@ class _FormatOnly(msgspec.Struct):
     format: int
 
 
-def _seal(content: Identity | CleanStop) -> bytes:
+def _encode_file(content: Identity | CleanStop) -> bytes:
     """Encode a file as one line of JSON followed by one line with its checksum."""
     body = msgspec.json.encode(content)
     return body + b"\n" + b"%08x\n" % crc32(body)
 
 
-def _unseal(data: bytes, name: str) -> bytes:
+def _verified_json(data: bytes, name: str) -> bytes:
     """Return a file's JSON. Raises `DirectoryRefused` if the file is damaged or too new."""
     body, _, check = data.partition(b"\n")
     if check != b"%08x\n" % crc32(body):
@@ -128,7 +130,7 @@ def read_identity(files: FileSystem) -> Identity | None:
     """Return the identity of the data directory, or None if the directory is new."""
     names = files.names()
     if IDENTITY_FILE in names:
-        body = _unseal(files.read(IDENTITY_FILE), IDENTITY_FILE)
+        body = _verified_json(files.read(IDENTITY_FILE), IDENTITY_FILE)
         return msgspec.json.decode(body, type=Identity)
     segments = [name for name in names if segment_number(name) >= 0]
     if segments:
@@ -140,17 +142,17 @@ def read_identity(files: FileSystem) -> Identity | None:
     return None
 
 
-def check_owner(found: Identity, cluster_id: bytes, member_id: int, name: str) -> None:
+def check_owner(identity: Identity, cluster_id: bytes, member_id: int, name: str) -> None:
     """Raise `DirectoryRefused` if the directory belongs to another node or another cluster."""
-    if found.cluster != cluster_id.hex():
+    if identity.cluster != cluster_id.hex():
         raise DirectoryRefused(
-            f"the data directory belongs to cluster {found.cluster} (node {found.name!r}), but "
+            f"the data directory belongs to cluster {identity.cluster} (node {identity.name!r}), but "
             f"the topology is that of cluster {cluster_id.hex()}. Give this node a directory of "
             "its own."
         )
-    if found.member != member_id:
+    if identity.member != member_id:
         raise DirectoryRefused(
-            f"the data directory belongs to node {found.name!r} (id {found.member}), but this is "
+            f"the data directory belongs to node {identity.name!r} (id {identity.member}), but this is "
             f"node {name!r} (id {member_id}). Give each node a directory of its own."
         )
 
@@ -161,18 +163,18 @@ def with_engine(identity: Identity, engine: str) -> Identity:
     return msgspec.structs.replace(identity, format=number, engine=engine)
 
 
-def read_clean_stop(files: FileSystem, found: Identity) -> CleanStop | None:
+def read_clean_stop(files: FileSystem, identity: Identity) -> CleanStop | None:
     """Return the clean-stop marker if it is valid for this disk and its last start, else None."""
     if CLEAN_STOP_FILE not in files.names():
         return None
     try:
-        body = _unseal(files.read(CLEAN_STOP_FILE), CLEAN_STOP_FILE)
+        body = _verified_json(files.read(CLEAN_STOP_FILE), CLEAN_STOP_FILE)
         marker = msgspec.json.decode(body, type=CleanStop)
     except (DirectoryRefused, msgspec.DecodeError):
         return None  # An unreadable marker does not prove a clean shutdown.
     if (
-        marker.store != found.store
-        or marker.start_count != found.start_count
+        marker.store != identity.store
+        or marker.start_count != identity.start_count
         or marker.folder_inode != files.inode("")
         or marker.identity_inode != files.inode(IDENTITY_FILE)
     ):
@@ -189,7 +191,7 @@ def consume_clean_stop(files: FileSystem) -> None:
 
 def write_identity(files: FileSystem, identity: Identity) -> None:
     """Write the identity file and sync it to disk."""
-    files.replace(IDENTITY_FILE, _seal(identity))
+    files.replace(IDENTITY_FILE, _encode_file(identity))
 
 
 def write_clean_stop(
@@ -206,12 +208,12 @@ def write_clean_stop(
         next_stamp,
         last_clock,
     )
-    files.replace(CLEAN_STOP_FILE, _seal(marker))
+    files.replace(CLEAN_STOP_FILE, _encode_file(marker))
 
 
 def write_checkpoint(files: FileSystem, identity: Identity, position: int, content: bytes) -> None:
     """Write ``content`` to the checkpoint file, for use by the next start."""
-    head = _binding.pack(MAGIC, identity.store_id, identity.start_count, position)
+    head = _checkpoint_header.pack(MAGIC, identity.store_id, identity.start_count, position)
     body = head + content
     files.replace(CHECKPOINT_FILE, body + crc32(body).to_bytes(4, "little"))
 
@@ -222,9 +224,13 @@ def take_checkpoint(files: FileSystem, marker: CleanStop | None) -> bytes:
         return b""
     data = files.read(CHECKPOINT_FILE)
     files.remove(CHECKPOINT_FILE)
-    if marker is None or len(data) < _binding.size + 4:
+    if marker is None or len(data) < _checkpoint_header.size + 4:
         return b""
     if crc32(data[:-4]).to_bytes(4, "little") != data[-4:]:
         return b""
     bound_to = (MAGIC, bytes.fromhex(marker.store), marker.start_count, marker.position)
-    return data[_binding.size : -4] if _binding.unpack_from(data) == bound_to else b""
+    return (
+        data[_checkpoint_header.size : -4]
+        if _checkpoint_header.unpack_from(data) == bound_to
+        else b""
+    )

@@ -16,10 +16,12 @@ from typing import Final
 
 # The initial length of a part. A part is split when it reaches twice this length.
 PART_KEYS: Final = 512
-FRESH_MAX: Final = 64  # The number of new keys that may remain unsorted until the next scan.
+UNSORTED_KEYS_MAX: Final = (
+    64  # The number of new keys that may remain unsorted until the next scan.
+)
 
 
-class KeyOrder:
+class SortedKeys:
     """The sorted keys of a dict. Keys may be added directly, but must be removed via this class."""
 
     __slots__ = ("_count", "_ends", "_parts", "_records")
@@ -32,22 +34,24 @@ class KeyOrder:
 
     def __iter__(self) -> Iterator[bytes]:
         """Iterate over all keys in order."""
-        self._take_in()
+        self._index_new_keys()
         return chain.from_iterable(self._parts)
 
-    def keep_up(self, most: int = FRESH_MAX) -> None:
+    def sort_new_keys(self, unsorted_max: int = UNSORTED_KEYS_MAX) -> None:
         """Insert the new keys into the index if there are more than ``unsorted_max`` of them."""
-        if len(self._records) - self._count > most:
-            self._take_in()
+        if len(self._records) - self._count > unsorted_max:
+            self._index_new_keys()
 
-    def _take_in(self) -> None:
+    def _index_new_keys(self) -> None:
         """Insert all new keys into the index."""
-        fresh = len(self._records) - self._count
-        if not fresh:
+        new_count = len(self._records) - self._count
+        if not new_count:
             return
-        keys = list(islice(reversed(self._records), fresh))
-        self._count += fresh
-        if fresh > self._count >> 1:  # With this many new keys, it is cheaper to sort everything.
+        keys = list(islice(reversed(self._records), new_count))
+        self._count += new_count
+        if (
+            new_count > self._count >> 1
+        ):  # With this many new keys, it is cheaper to sort everything.
             keys += chain.from_iterable(self._parts)
             keys.sort()
             self._parts = [keys[at : at + PART_KEYS] for at in range(0, len(keys), PART_KEYS)]
@@ -55,77 +59,77 @@ class KeyOrder:
             return
         parts, ends = self._parts, self._ends
         for key in keys:
-            place = bisect_left(ends, key)
-            if place == len(ends):
-                place -= 1
-                ends[place] = key
-            part = parts[place]
+            part_index = bisect_left(ends, key)
+            if part_index == len(ends):
+                part_index -= 1
+                ends[part_index] = key
+            part = parts[part_index]
             insort(part, key)
             if len(part) == 2 * PART_KEYS:
-                parts.insert(place + 1, part[PART_KEYS:])
+                parts.insert(part_index + 1, part[PART_KEYS:])
                 del part[PART_KEYS:]
-                ends.insert(place, part[-1])
+                ends.insert(part_index, part[-1])
 
     def between(self, lo: bytes, hi: bytes, limit: int, reverse: bool = False) -> list[bytes]:
         """Return up to ``limit`` keys with ``lo <= key < hi``, in order.
 
         With ``reverse``, return the last keys of the range in descending order.
         """
-        self._take_in()
+        self._index_new_keys()
         if reverse:
             return self._last_between(lo, hi, limit)
-        found: list[bytes] = []
-        for place in range(bisect_left(self._ends, lo), len(self._parts)):
-            part = self._parts[place]
-            if part[0] >= hi or len(found) >= limit:
+        keys: list[bytes] = []
+        for part_index in range(bisect_left(self._ends, lo), len(self._parts)):
+            part = self._parts[part_index]
+            if part[0] >= hi or len(keys) >= limit:
                 break
             first = bisect_left(part, lo)
             last = bisect_left(part, hi, first)
-            found += part[first : min(last, first + limit - len(found))]
-        return found
+            keys += part[first : min(last, first + limit - len(keys))]
+        return keys
 
     def _last_between(self, lo: bytes, hi: bytes, limit: int) -> list[bytes]:
-        found: list[bytes] = []
-        for place in range(min(bisect_left(self._ends, hi), len(self._parts) - 1), -1, -1):
-            if self._ends[place] < lo or len(found) >= limit:
+        keys: list[bytes] = []
+        for part_index in range(min(bisect_left(self._ends, hi), len(self._parts) - 1), -1, -1):
+            if self._ends[part_index] < lo or len(keys) >= limit:
                 break
-            part = self._parts[place]
+            part = self._parts[part_index]
             first = bisect_left(part, lo)
             last = bisect_left(part, hi, first)
-            found += part[max(first, last - limit + len(found)) : last][::-1]
-        return found
+            keys += part[max(first, last - limit + len(keys)) : last][::-1]
+        return keys
 
     def remove(self, keys: list[bytes]) -> None:
         """Remove these keys from the dict, ignoring any that it does not contain."""
-        self._take_in()
+        self._index_new_keys()
         for key in keys:
             if self._records.pop(key, None) is not None:
-                place = bisect_left(self._ends, key)
-                first = bisect_left(self._parts[place], key)
-                self._cut(place, first, first + 1)
+                part_index = bisect_left(self._ends, key)
+                first = bisect_left(self._parts[part_index], key)
+                self._remove_slice(part_index, first, first + 1)
 
     def remove_between(self, lo: bytes, hi: bytes) -> int:
         """Remove every key with ``lo <= key < hi`` from the dict, and return their number."""
-        self._take_in()
+        self._index_new_keys()
         before = self._count
-        place = bisect_left(self._ends, lo)
-        while place < len(self._parts) and self._parts[place][0] < hi:
-            part = self._parts[place]
+        part_index = bisect_left(self._ends, lo)
+        while part_index < len(self._parts) and self._parts[part_index][0] < hi:
+            part = self._parts[part_index]
             first = bisect_left(part, lo)
             last = bisect_left(part, hi, first)
             for key in part[first:last]:
                 del self._records[key]
-            if not self._cut(place, first, last):
-                place += 1
+            if not self._remove_slice(part_index, first, last):
+                part_index += 1
         return before - self._count
 
-    def _cut(self, place: int, first: int, last: int) -> bool:
+    def _remove_slice(self, part_index: int, first: int, last: int) -> bool:
         """Remove a slice of keys from a part. Return True if the now empty part was removed."""
-        part = self._parts[place]
+        part = self._parts[part_index]
         del part[first:last]
         self._count -= last - first
         if part:
-            self._ends[place] = part[-1]
+            self._ends[part_index] = part[-1]
             return False
-        del self._parts[place], self._ends[place]
+        del self._parts[part_index], self._ends[part_index]
         return True

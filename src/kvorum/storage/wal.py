@@ -29,7 +29,7 @@ from kvorum.fault_points import NO_FAULTS, Faults
 from kvorum.storage.filesystem import FileSystem, LogFile
 from kvorum.storage.wal_replay import (
     FRAME_MAGIC,
-    Replayed,
+    ReplayResult,
     frame_fields,
     frame_header,
     pack_segment_header,
@@ -40,7 +40,7 @@ _pack_frame: Final = frame_header.pack
 _pack_fields: Final = frame_fields.pack
 
 
-class SyncTicket:
+class WalSyncTicket:
     """One sync of the WAL. It is begun and finished on the event loop, but can run in any thread.
 
     It syncs the files, oldest first, and then the directory if files were created or removed.
@@ -82,7 +82,7 @@ class SyncTicket:
             self.removed += 1
 
 
-class Log:
+class WriteAheadLog:
     """The WAL, open for writing. The store creates it after `replay` has read the old segments."""
 
     def __init__(
@@ -90,7 +90,7 @@ class Log:
         system: FileSystem,
         data_id: bytes,
         draw: Callable[[int], bytes],
-        found: Replayed,
+        replayed: ReplayResult,
         faults: Faults = NO_FAULTS,
     ) -> None:
         """Start a new segment after those that the replay found. Raises `OSError`."""
@@ -99,20 +99,20 @@ class Log:
         self._draw = draw
         self._faults = faults
         self._pending = BytesWriter()  # Entries that have not been written to the file yet.
-        self.written_position = found.position
-        self.durable_position = found.position  # The replay synced all segments that it kept.
+        self.written_position = replayed.position
+        self.durable_position = replayed.position  # The replay synced all segments that it kept.
         self.failed = ""  # The reason for a permanent failure, if there was one.
         # The reason why the last write failed. The next successful write clears it.
         self.refused = ""
         self._closing: list[LogFile] = []  # Completed segments that have not been synced yet.
-        self._names = list(found.names)
+        self._names = list(replayed.names)
         self._obsolete: list[str] = []  # Segments to remove, oldest first.
         # The oldest obsolete segment could not be removed, so obsolete segments alone do not
         # trigger another sync.
-        self._stuck = False
+        self._removal_failed = False
         self._in_flight = False
         self._folder_changed = False
-        self.number = found.last_number
+        self.number = replayed.last_number
         self._salt = 0
         self._size = 0
         self._file = self._begin_segment()
@@ -172,36 +172,36 @@ class Log:
                 raise OSError("injected fault")
             self._file.append(frame)
         except OSError as error:
-            self._take_back(error)
+            self._undo_partial_write(error)
             return False
         self._size += len(frame)
         self.refused = ""
         return True
 
-    def _take_back(self, error: OSError) -> None:
+    def _undo_partial_write(self, error: OSError) -> None:
         """Truncate the file to its last complete frame after a failed write."""
         self.refused = f"the write-ahead log cannot be written: {error}"
         try:
             self._file.truncate(self._size)
-        except OSError as second:
-            self.failed = (
-                f"{self.refused}; truncating it to its last complete frame also failed: {second}"
-            )
+        except OSError as truncate_error:
+            self.failed = f"{self.refused}; truncating it to its last complete frame also failed: {truncate_error}"
 
-    def begin_sync(self) -> SyncTicket | None:
+    def begin_sync(self) -> WalSyncTicket | None:
         """Return the next sync to run, or None if none is needed or one is already running."""
         if self._in_flight or self.failed:
             return None
-        behind = self.written_position > self.durable_position
-        removable = bool(self._obsolete) and not self._stuck
-        if not (behind or self._folder_changed or removable or self._closing):
+        has_unsynced = self.written_position > self.durable_position
+        removable = bool(self._obsolete) and not self._removal_failed
+        if not (has_unsynced or self._folder_changed or removable or self._closing):
             return None
         self._in_flight = True
         files = [*self._closing, self._file]
         folder, self._folder_changed = self._folder_changed, False
-        return SyncTicket(self._system, files, self.written_position, folder, list(self._obsolete))
+        return WalSyncTicket(
+            self._system, files, self.written_position, folder, list(self._obsolete)
+        )
 
-    def finish_sync(self, ticket: SyncTicket, error: str) -> None:
+    def finish_sync(self, ticket: WalSyncTicket, error: str) -> None:
         """Record the result of a sync. ``error`` is empty if the sync succeeded."""
         self._in_flight = False
         if not error and self._faults.hit("log.sync_fails"):
@@ -212,7 +212,7 @@ class Log:
         if self.failed:
             return
         self.durable_position = ticket.position
-        self._stuck = ticket.removed < len(ticket.removable)
+        self._removal_failed = ticket.removed < len(ticket.removable)
         if ticket.removed:
             del self._obsolete[: ticket.removed]
             self._folder_changed = True

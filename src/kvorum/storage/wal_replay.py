@@ -55,7 +55,7 @@ ENTRY_HEADER_BYTES: Final = entry_header.size
 Apply = Callable[[int, bytes, bytes], None]
 
 
-class LogDamaged(StorageError):
+class WalCorrupt(StorageError):
     """The WAL is damaged, and the lost part may contain acknowledged writes."""
 
 
@@ -109,28 +109,28 @@ def _frame_at(data: bytes, offset: int, salt: int) -> tuple[int, int, int, int] 
     return length, first, durable, count
 
 
-def _find_frame_behind(data: bytes, offset: int, salt: int, position: int) -> int:
+def _find_later_frame(data: bytes, offset: int, salt: int, position: int) -> int:
     """Return the offset of a later frame that records ``position`` as durable, or -1."""
-    found = data.find(FRAME_MAGIC, offset + 1)
-    while found >= 0:
-        frame = _frame_at(data, found, salt)
+    candidate = data.find(FRAME_MAGIC, offset + 1)
+    while candidate >= 0:
+        frame = _frame_at(data, candidate, salt)
         if frame is not None and frame[2] >= position:
             break
-        found = data.find(FRAME_MAGIC, found + 1 + (frame[0] if frame is not None else 0))
-    return found
+        candidate = data.find(FRAME_MAGIC, candidate + 1 + (frame[0] if frame is not None else 0))
+    return candidate
 
 
-def _damaged(name: str, offset: int, what: str) -> LogDamaged:
+def _damaged(name: str, offset: int, reason: str) -> WalCorrupt:
     if offset > SEGMENT_HEADER_BYTES:
-        way = f"truncate the damaged file (truncate -s {offset} {name})"
+        repair_step = f"truncate the damaged file (truncate -s {offset} {name})"
     else:
-        way = f"remove {name}"
-    return LogDamaged(
-        f"{name} is damaged at byte {offset}: {what}. The damaged part may contain acknowledged "
+        repair_step = f"remove {name}"
+    return WalCorrupt(
+        f"{name} is damaged at byte {offset}: {reason}. The damaged part may contain acknowledged "
         "writes, so the node refuses to start. Check the disk, then restore this data directory "
         "from a backup. If you have no backup, you can discard the rest of the write-ahead log, "
         "which loses any writes in it that no other replica has: keep a copy of the log files, "
-        f"{way}, remove the later log files and the file clean-stop, and start the node. The "
+        f"{repair_step}, remove the later log files and the file clean-stop, and start the node. The "
         "other replicas then send it the records that it lacks."
     )
 
@@ -140,9 +140,11 @@ def read_segment(name: str, data: bytes, data_id: bytes) -> Segment | None:
     number = segment_number(name)
     if len(data) < SEGMENT_HEADER_BYTES:
         return None
-    magic, version, told, salt, first, owner, crc = segment_header.unpack_from(data, 0)
+    magic, version, header_number, salt, first, header_data_id, crc = segment_header.unpack_from(
+        data, 0
+    )
     if magic == SEGMENT_MAGIC and version > SEGMENT_FORMAT:
-        raise LogDamaged(
+        raise WalCorrupt(
             f"{name} has log format {version}; this version of kvorum reads up to "
             f"{SEGMENT_FORMAT}. Start the newer version that wrote it."
         )
@@ -151,12 +153,12 @@ def read_segment(name: str, data: bytes, data_id: bytes) -> Segment | None:
             # The segment was torn while being created, before any frame reached the disk.
             return None
         raise _damaged(name, 0, "the header's checksum is wrong")
-    if owner != data_id:
+    if header_data_id != data_id:
         raise _damaged(name, 0, "it belongs to another data directory")
-    if told != number:
-        raise _damaged(name, 0, f"its header says that it is segment {told}")
+    if header_number != number:
+        raise _damaged(name, 0, f"its header says that it is segment {header_number}")
     frames: list[tuple[int, int]] = []
-    offset, position, known = SEGMENT_HEADER_BYTES, first - 1, 0
+    offset, position, highest_durable = SEGMENT_HEADER_BYTES, first - 1, 0
     while (frame := _frame_at(data, offset, salt)) is not None:
         length, begins, durable, count = frame
         if begins != position + 1:
@@ -164,13 +166,13 @@ def read_segment(name: str, data: bytes, data_id: bytes) -> Segment | None:
         frames.append((offset + FRAME_HEADER_BYTES, length))
         offset += FRAME_HEADER_BYTES + length
         position += count
-        known = max(known, durable)
+        highest_durable = max(highest_durable, durable)
     if offset < len(data):
-        behind = _find_frame_behind(data, offset, salt, position + 1)
-        if behind >= 0:
-            what = f"this frame is invalid, but the frame at byte {behind} says that it was on disk"
-            raise _damaged(name, offset, what)
-    return Segment(name, number, salt, first, position, offset, frames, known)
+        later_offset = _find_later_frame(data, offset, salt, position + 1)
+        if later_offset >= 0:
+            reason = f"this frame is invalid, but the frame at byte {later_offset} says that it was on disk"
+            raise _damaged(name, offset, reason)
+    return Segment(name, number, salt, first, position, offset, frames, highest_durable)
 
 
 def apply_segment(segment: Segment, data: bytes, apply: Apply) -> None:
@@ -190,7 +192,7 @@ def apply_segment(segment: Segment, data: bytes, apply: Apply) -> None:
             raise _damaged(segment.name, start, "its entries are longer than their frame")
 
 
-class Replayed(NamedTuple):
+class ReplayResult(NamedTuple):
     """The result of a replay: the last position in the WAL, and the remaining segments."""
 
     position: int
@@ -199,7 +201,7 @@ class Replayed(NamedTuple):
     cut_bytes: int  # The number of bytes of torn tails that were removed.
 
 
-def replay(files: FileSystem, data_id: bytes, apply: Apply, known: int = 0) -> Replayed:
+def replay(files: FileSystem, data_id: bytes, apply: Apply, known: int = 0) -> ReplayResult:
     """Apply the entire WAL, truncate its torn tail, and sync the rest.
 
     ``known_durable`` is a position that a clean shutdown recorded as durable. A WAL that ends
@@ -209,32 +211,34 @@ def replay(files: FileSystem, data_id: bytes, apply: Apply, known: int = 0) -> R
     for earlier, later in pairwise(names):
         if segment_number(later) != segment_number(earlier) + 1:
             raise _damaged(later, 0, f"the segment before it is missing, although {earlier} exists")
-    kept: list[str] = []
+    kept_names: list[str] = []
     # The valid length of each kept segment. No file is modified until all segments have been
     # validated.
-    good: list[int] = []
+    valid_lengths: list[int] = []
     position = cut = 0
     lost: list[str] = []
     for index, name in enumerate(names):
         data = files.read(name)
         segment = read_segment(name, data, data_id)
-        if segment is None or (kept and segment.first != position + 1):
+        if segment is None or (kept_names and segment.first != position + 1):
             if segment is not None and segment.first <= position:
                 raise _damaged(name, 0, f"it begins at {segment.first}, not {position + 1}")
-            place = (kept[-1], good[-1]) if kept else (name, 0)
-            _refuse_if_durable(files, names[index:], data_id, position, place)
+            location = (kept_names[-1], valid_lengths[-1]) if kept_names else (name, 0)
+            _refuse_if_durable(files, names[index:], data_id, position, location)
             lost = names[index:]
             break
         apply_segment(segment, data, apply)
         position = segment.end
-        kept.append(name)
-        good.append(segment.good_bytes)
+        kept_names.append(name)
+        valid_lengths.append(segment.good_bytes)
         cut += len(data[segment.good_bytes :].rstrip(b"\0"))
     if position < known:
         at = names[-1] if names else segment_name(0)
-        raise _damaged(at, sum(good[-1:]), f"entries {position + 1} to {known} are missing")
-    for name, good_bytes in zip(kept, good, strict=True):
-        _settle(files, name, good_bytes)
+        raise _damaged(
+            at, sum(valid_lengths[-1:]), f"entries {position + 1} to {known} are missing"
+        )
+    for name, good_bytes in zip(kept_names, valid_lengths, strict=True):
+        _truncate_and_sync(files, name, good_bytes)
     cut += _discard(files, lost)
     files.sync_folder()
     # The next segment reuses the number of the first discarded one, because segment numbers must
@@ -243,11 +247,11 @@ def replay(files: FileSystem, data_id: bytes, apply: Apply, known: int = 0) -> R
         last_number = segment_number(lost[0]) - 1
     else:
         last_number = segment_number(names[-1]) if names else -1
-    return Replayed(position, last_number, kept, cut)
+    return ReplayResult(position, last_number, kept_names, cut)
 
 
 def _refuse_if_durable(
-    files: FileSystem, names: list[str], data_id: bytes, position: int, place: tuple[str, int]
+    files: FileSystem, names: list[str], data_id: bytes, position: int, location: tuple[str, int]
 ) -> None:
     """Raise `WalCorrupt` if a later frame says that entries after ``position`` were durable.
 
@@ -257,7 +261,7 @@ def _refuse_if_durable(
         segment = read_segment(name, files.read(name), data_id)
         # A segment without a header was never synced, and so neither was any later segment.
         if segment is not None and segment.durable > position:
-            raise _damaged(*place, f"entries {position + 1} to {segment.durable} are missing")
+            raise _damaged(*location, f"entries {position + 1} to {segment.durable} are missing")
 
 
 def _discard(files: FileSystem, names: list[str]) -> int:
@@ -269,7 +273,7 @@ def _discard(files: FileSystem, names: list[str]) -> int:
     return size
 
 
-def _settle(files: FileSystem, name: str, good_bytes: int) -> None:
+def _truncate_and_sync(files: FileSystem, name: str, good_bytes: int) -> None:
     file = files.open(name)
     try:
         if file.size() > good_bytes:

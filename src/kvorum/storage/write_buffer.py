@@ -36,8 +36,8 @@ from zlib import crc32
 from kvorum.overrides import override
 from kvorum.storage.engine import SCAN_BYTES, Engine, EngineFailed, EngineFull, Ranges, Rows
 from kvorum.storage.engines.memory import MemoryEngine
-from kvorum.storage.sorted_keys import KeyOrder
-from kvorum.storage.wal import Log, SyncTicket
+from kvorum.storage.sorted_keys import SortedKeys
+from kvorum.storage.wal import WalSyncTicket, WriteAheadLog
 from kvorum.storage.wal_replay import DELETE, DROP, PUT
 
 # A memtable value which means that the key was deleted. It masks the layers below.
@@ -47,8 +47,8 @@ QUARANTINED: Final = b""  # The result of `get` for a record that exists but is 
 QUARANTINE_MAX: Final = 4096
 # Recent engine reads are cached, because most keys are read twice in quick succession: by a
 # client's get, and again by the following put.
-REMEMBERED_READS: Final = 4096  # The capacity of each of the cache's two generations.
-REMEMBERED_BYTES_MAX: Final = 1024  # Larger records are not cached.
+READ_CACHE_KEYS: Final = 4096  # The capacity of each of the cache's two generations.
+CACHED_RECORD_BYTES_MAX: Final = 1024  # Larger records are not cached.
 ABSENT: Final = b""  # A cache value which means that the engine has no such key.
 
 DEFAULT_FREEZE_BYTES: Final = 8 << 20
@@ -62,31 +62,31 @@ _unpack_crc: Final = _crc_field.unpack_from
 _pack_crc: Final = _crc_field.pack
 
 
-def sealed(key: bytes, entry: bytes) -> bytes:
+def add_checksum(key: bytes, entry: bytes) -> bytes:
     """Prepend the checksum to a record, which gives the form in which an engine stores it."""
     return _pack_crc(crc32(entry, crc32(key))) + entry
 
 
-def unsealed(key: bytes, stored: bytes) -> bytes:
+def strip_checksum(key: bytes, stored: bytes) -> bytes:
     """Verify and remove the checksum of a value from an engine. Return ``b""`` if it is damaged."""
     entry = stored[4:]
     return entry if entry and crc32(entry, crc32(key)) == _unpack_crc(stored)[0] else b""
 
 
-def _covered(drops: list[tuple[bytes, bytes]], key: bytes) -> bool:
+def _is_dropped(drops: list[tuple[bytes, bytes]], key: bytes) -> bool:
     """Return whether the key is in a dropped range."""
     # The range before this index is the last one that starts at or before ``key``.
     at = bisect_left(drops, (key + b"\0", b""))
     return at > 0 and key < drops[at - 1][1]
 
 
-def _all_covered(drops: list[tuple[bytes, bytes]], lo: bytes, hi: bytes) -> bool:
+def _is_range_dropped(drops: list[tuple[bytes, bytes]], lo: bytes, hi: bytes) -> bool:
     """Return whether a single dropped range contains all keys with ``lo <= key < hi``."""
     at = bisect_left(drops, (lo + b"\0", b""))
     return at > 0 and hi <= drops[at - 1][1]
 
 
-def _cover(drops: list[tuple[bytes, bytes]], lo: bytes, hi: bytes) -> None:
+def _add_drop(drops: list[tuple[bytes, bytes]], lo: bytes, hi: bytes) -> None:
     """Add a dropped range, keeping the list sorted and disjoint so that reads can bisect it.
 
     The list can be long, because a restored store drops its stale partitions one by one.
@@ -104,22 +104,29 @@ def _cover(drops: list[tuple[bytes, bytes]], lo: bytes, hi: bytes) -> None:
     drops[first:end] = [(lo, hi)]
 
 
-class Overlay:
+class Memtable:
     """An in-memory table of writes that have not been flushed to the engine yet.
 
     A frozen memtable accepts no more writes, and is waiting to be flushed or being flushed.
     """
 
     __slots__ = (
-        "bytes", "drops", "entries", "next_segment", "order", "position", "removes", "start_count",
+        "bytes",
+        "drops",
+        "entries",
+        "has_deletes",
+        "next_segment",
+        "order",
+        "position",
+        "start_count",
     )  # fmt: skip
 
     def __init__(self) -> None:
         self.entries: dict[bytes, bytes] = {}  # Only the write buffer and `order` modify this dict.
-        self.order = KeyOrder(self.entries)
+        self.order = SortedKeys(self.entries)
         # The dropped key ranges, maintained by `_add_drop`.
         self.drops: list[tuple[bytes, bytes]] = []
-        self.removes = False  # Whether the memtable contains any delete or drop.
+        self.has_deletes = False  # Whether the memtable contains any delete or drop.
         self.bytes = 0  # The estimated memory use.
         # The remaining attributes are set when the memtable is frozen.
         self.position = 0  # The position of the last entry, which must be durable before the flush.
@@ -128,19 +135,35 @@ class Overlay:
 
     def hides(self, key: bytes) -> bool:
         """Return whether this memtable masks the key in the layers below it."""
-        return key in self.entries or _covered(self.drops, key)
+        return key in self.entries or _is_dropped(self.drops, key)
 
 
-class Buffer:
+class WriteBuffer:
     """An ordered map from engine keys to stored records. Only the event loop may use it.
 
     A volatile node has no WAL attached. Positions are still counted, but never become durable.
     """
 
     __slots__ = (
-        "_active", "_earlier", "_engine_get", "_found", "_quarantine", "_recent", "_remembers",
-        "_trusted", "away", "complaint", "engine", "failed", "freeze_bytes", "frozen",
-        "limit_bytes", "log", "position", "quarantine_count", "start_count",
+        "_active",
+        "_cache",
+        "_caches_reads",
+        "_damaged_keys",
+        "_engine_get",
+        "_old_cache",
+        "_quarantine",
+        "_trusted",
+        "engine",
+        "failed",
+        "flush_error",
+        "freeze_bytes",
+        "frozen",
+        "limit_bytes",
+        "log",
+        "position",
+        "quarantine_count",
+        "start_count",
+        "unavailable_reason",
     )  # fmt: skip
 
     def __init__(
@@ -150,32 +173,32 @@ class Buffer:
         limit_bytes: int = DEFAULT_LIMIT_BYTES,
     ) -> None:
         self.engine = engine
-        self.log: Log | None = None
+        self.log: WriteAheadLog | None = None
         self.freeze_bytes = freeze_bytes
         self.limit_bytes = limit_bytes
         self._engine_get = engine.get
         self._trusted = engine.capabilities.trusted
         # A trusted engine is already an in-memory dict, so a cache would not help.
-        self._remembers = not self._trusted
-        self._recent: dict[bytes, bytes] = {}  # The current generation of the read cache.
-        self._earlier: dict[bytes, bytes] = {}  # The previous generation of the read cache.
-        self._active = Overlay()
-        self.frozen: Overlay | None = None
+        self._caches_reads = not self._trusted
+        self._cache: dict[bytes, bytes] = {}  # The current generation of the read cache.
+        self._old_cache: dict[bytes, bytes] = {}  # The previous generation of the read cache.
+        self._active = Memtable()
+        self.frozen: Memtable | None = None
         self.position = 0
         # The store's start count, which is written to the engine in flush markers.
         self.start_count = 0
         # If the last engine read failed for a transient reason, so that the record may be intact,
         # this is the reason. Callers cannot ask the engine instead, because it may have recovered
         # since.
-        self.away = ""
+        self.unavailable_reason = ""
         # The reason why the last flush failed, while the flush is being retried.
-        self.complaint = ""
+        self.flush_error = ""
         # The reason for a permanent failure of the engine. WAL failures are recorded in
         # ``log.failed``.
         self.failed = ""
         self._quarantine: dict[bytes, None] = {}
         # Damaged keys, in the order of their discovery.
-        self._found: deque[bytes] = deque(maxlen=QUARANTINE_MAX)
+        self._damaged_keys: deque[bytes] = deque(maxlen=QUARANTINE_MAX)
         self.quarantine_count = 0
 
     # Writing.
@@ -201,17 +224,17 @@ class Buffer:
     def drop_range(self, lo: bytes, hi: bytes) -> None:
         """Remove every key with ``lo <= key < hi``, using a single WAL entry."""
         self._active.order.remove_between(lo, hi)
-        _cover(self._active.drops, lo, hi)
+        _add_drop(self._active.drops, lo, hi)
         self._log_entry(DROP, lo, hi)
 
     def _log_entry(self, operation: int, key: bytes, value: bytes) -> None:
         self.position += 1
-        self._active.removes = True
+        self._active.has_deletes = True
         self._active.bytes += len(key) + len(value) + ENTRY_OVERHEAD_BYTES
         if self.log is not None:
             self.log.add(operation, key, value)
 
-    def replayed(self, operation: int, key: bytes, value: bytes) -> None:
+    def apply_replayed(self, operation: int, key: bytes, value: bytes) -> None:
         """Apply a WAL entry during replay, before the WAL is attached."""
         if operation == PUT:
             self.put(key, value)
@@ -220,7 +243,7 @@ class Buffer:
         else:
             self.drop_range(key, value)
 
-    def attach(self, log: Log) -> None:
+    def attach(self, log: WriteAheadLog) -> None:
         """Start writing to a WAL, after all of its entries have been replayed."""
         self.log = log
         self.position = log.written_position
@@ -233,26 +256,26 @@ class Buffer:
         entry = active.entries.get(key)
         if entry is not None:
             return entry or None
-        if active.drops and _covered(active.drops, key):
+        if active.drops and _is_dropped(active.drops, key):
             return None
         frozen = self.frozen
         if frozen is not None:
             entry = frozen.entries.get(key)
             if entry is not None:
                 return entry or None
-            if frozen.drops and _covered(frozen.drops, key):
+            if frozen.drops and _is_dropped(frozen.drops, key):
                 return None
-        entry = self._recent.get(key)
+        entry = self._cache.get(key)
         if entry is None:
-            entry = self._earlier.get(key)
+            entry = self._old_cache.get(key)
         if entry is not None:
             return entry or None
         entry = self._read_engine(key)
-        if self._remembers and (entry is None or 0 < len(entry) <= REMEMBERED_BYTES_MAX):
-            if len(self._recent) >= REMEMBERED_READS:
-                self._earlier = self._recent
-                self._recent = {}
-            self._recent[key] = entry or ABSENT
+        if self._caches_reads and (entry is None or 0 < len(entry) <= CACHED_RECORD_BYTES_MAX):
+            if len(self._cache) >= READ_CACHE_KEYS:
+                self._old_cache = self._cache
+                self._cache = {}
+            self._cache[key] = entry or ABSENT
         return entry
 
     def _read_engine(self, key: bytes) -> bytes | None:
@@ -263,15 +286,15 @@ class Buffer:
             # After a transient error, nothing is known about the record. It is reported as damaged
             # for this read only, and is not quarantined. `unavailable_reason` tells callers not to
             # overwrite it.
-            passes = isinstance(error, EngineFull)
-            self.away = self.engine.away or (
-                str(error) or "the storage engine is unavailable" if passes else ""
+            is_transient = isinstance(error, EngineFull)
+            self.unavailable_reason = self.engine.away or (
+                str(error) or "the storage engine is unavailable" if is_transient else ""
             )
-            return QUARANTINED if self.away else self._add_to_quarantine(key)
-        self.away = ""
+            return QUARANTINED if self.unavailable_reason else self._add_to_quarantine(key)
+        self.unavailable_reason = ""
         if stored is None or self._trusted:
             return stored
-        return unsealed(key, stored) or self._add_to_quarantine(key)
+        return strip_checksum(key, stored) or self._add_to_quarantine(key)
 
     def scan(
         self, lo: bytes, hi: bytes, limit: int, reverse: bool = False, most_bytes: int = SCAN_BYTES
@@ -290,7 +313,7 @@ class Buffer:
         # The stride doubles at each step, so that long runs of deleted keys are skipped quickly.
         stride = 1
         while lo < hi and len(rows) < limit:
-            some, low, high = self._scan_once(
+            step_rows, low, high = self._scan_once(
                 lo, hi, max(limit - len(rows), stride), reverse, most_bytes - size
             )
             if reverse:
@@ -298,7 +321,7 @@ class Buffer:
             else:
                 lo = high
             stride = min(2 * stride, STRIDE_MAX)
-            for row in some:
+            for row in step_rows:
                 rows.append(row)
                 size += len(row[1])
                 if size > most_bytes or len(rows) == limit:
@@ -312,15 +335,15 @@ class Buffer:
 
         Returns the rows, and the start and end of the part for which the rows are complete.
         """
-        below: Rows = []
+        engine_rows: Rows = []
         active, frozen = self._active, self.frozen
         if not (
-            _all_covered(active.drops, lo, hi)
-            or (frozen is not None and _all_covered(frozen.drops, lo, hi))
+            _is_range_dropped(active.drops, lo, hi)
+            or (frozen is not None and _is_range_dropped(frozen.drops, lo, hi))
         ):
-            below = self.engine.scan(lo, hi, limit, reverse, most_bytes)
-        if len(below) == limit or sum(len(stored) for _, stored in below) > most_bytes:
-            lo, hi = _up_to(below[-1][0], lo, hi, reverse)  # The engine may have more rows.
+            engine_rows = self.engine.scan(lo, hi, limit, reverse, most_bytes)
+        if len(engine_rows) == limit or sum(len(stored) for _, stored in engine_rows) > most_bytes:
+            lo, hi = _up_to(engine_rows[-1][0], lo, hi, reverse)  # The engine may have more rows.
         active_keys = active.order.between(lo, hi, limit, reverse)
         if len(active_keys) == limit:
             lo, hi = _up_to(active_keys[-1], lo, hi, reverse)
@@ -329,7 +352,7 @@ class Buffer:
             frozen_keys = frozen.order.between(lo, hi, limit, reverse)
             if len(frozen_keys) == limit:
                 lo, hi = _up_to(frozen_keys[-1], lo, hi, reverse)
-        merged = dict(below if self._trusted else self._checked(below))
+        merged = dict(engine_rows if self._trusted else self._checked(engine_rows))
         if frozen is not None:
             _mask(merged, frozen.drops)
             for key in frozen_keys:
@@ -351,20 +374,23 @@ class Buffer:
         included.
         """
         end = runs[-1][1]
-        below = self.engine.scan_runs(runs, limit, most_bytes)
-        if len(below) >= limit or sum([len(stored) for _, stored in below]) > most_bytes:
-            end = below[-1][0] + b"\0"  # The engine may have more rows.
-        merged = dict(below if self._trusted else self._checked(below))
-        for overlay in (self.frozen, self._active):
-            if overlay is None or not (overlay.entries or overlay.drops):
+        engine_rows = self.engine.scan_runs(runs, limit, most_bytes)
+        if (
+            len(engine_rows) >= limit
+            or sum([len(stored) for _, stored in engine_rows]) > most_bytes
+        ):
+            end = engine_rows[-1][0] + b"\0"  # The engine may have more rows.
+        merged = dict(engine_rows if self._trusted else self._checked(engine_rows))
+        for memtable in (self.frozen, self._active):
+            if memtable is None or not (memtable.entries or memtable.drops):
                 continue
-            _mask(merged, overlay.drops)
+            _mask(merged, memtable.drops)
             left = limit
             for lo, hi in runs:
                 if lo >= end or left <= 0:
                     break
-                for key in overlay.order.between(lo, min(hi, end), left):
-                    merged[key] = overlay.entries[key]
+                for key in memtable.order.between(lo, min(hi, end), left):
+                    merged[key] = memtable.entries[key]
                     left -= 1
                     if not left:
                         end = key + b"\0"  # The memtable may have more rows.
@@ -377,19 +403,19 @@ class Buffer:
                 return rows, key + b"\0"
         return rows, end
 
-    def _checked(self, below: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
+    def _checked(self, engine_rows: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
         """Verify and remove the checksums of rows from the engine.
 
         Damaged rows are omitted. They are also quarantined, unless a memtable masks them.
         """
-        good = []
-        for key, stored in below:
-            entry = unsealed(key, stored)
+        intact = []
+        for key, stored in engine_rows:
+            entry = strip_checksum(key, stored)
             if entry:
-                good.append((key, entry))
+                intact.append((key, entry))
             elif not self._hidden(key):
                 self._add_to_quarantine(key)
-        return good
+        return intact
 
     def _hidden(self, key: bytes) -> bool:
         """Return whether a memtable masks the engine's value of a key."""
@@ -400,24 +426,24 @@ class Buffer:
 
     def _add_to_quarantine(self, key: bytes) -> bytes:
         """Quarantine a damaged record, and return the value that `get` returns for it."""
-        self._recent.pop(key, None)
-        self._earlier.pop(key, None)
+        self._cache.pop(key, None)
+        self._old_cache.pop(key, None)
         if key not in self._quarantine:
             self.quarantine_count += 1
             if len(self._quarantine) >= QUARANTINE_MAX:
                 del self._quarantine[next(iter(self._quarantine))]
             self._quarantine[key] = None
-            self._found.append(key)
+            self._damaged_keys.append(key)
         return QUARANTINED
 
-    def found_since(self, count: int) -> list[bytes]:
+    def quarantined_since(self, count: int) -> list[bytes]:
         """Return the keys that were quarantined since ``quarantine_count`` had the value ``count``.
 
         Only the last `QUARANTINE_MAX` keys are remembered, so the list may be shorter than the
         difference between the counts.
         """
-        fresh = min(self.quarantine_count - count, len(self._found))
-        return list(islice(self._found, len(self._found) - fresh, None))
+        new_count = min(self.quarantine_count - count, len(self._damaged_keys))
+        return list(islice(self._damaged_keys, len(self._damaged_keys) - new_count, None))
 
     def quarantined(self) -> list[bytes]:
         """Return the keys that are currently quarantined.
@@ -449,9 +475,9 @@ class Buffer:
         return self.log.durable_position if self.log is not None else 0
 
     @property
-    def removes(self) -> bool:
+    def has_deletes(self) -> bool:
         """Whether the active memtable contains any delete or drop."""
-        return self._active.removes
+        return self._active.has_deletes
 
     @property
     def refusal(self) -> str:
@@ -464,20 +490,20 @@ class Buffer:
         if self.failed or away:
             return self.failed or away
         if self.bytes >= self.limit_bytes:
-            reason = self.complaint or "the storage engine cannot keep up with the writes"
+            reason = self.flush_error or "the storage engine cannot keep up with the writes"
             return f"the write buffer is full: {reason}"
         return ""
 
     def end_turn(self) -> bool:
         """Write this iteration's entries to the WAL. Return False on failure (see `refusal`)."""
-        self._active.order.keep_up()
+        self._active.order.sort_new_keys()
         return self.log is None or self.log.write_pending(self.position)
 
-    def begin_sync(self) -> SyncTicket | None:
+    def begin_sync(self) -> WalSyncTicket | None:
         """Return the next sync, which may run in any thread, or None if none is needed."""
         return self.log.begin_sync() if self.log is not None else None
 
-    def finish_sync(self, ticket: SyncTicket, error: str) -> None:
+    def finish_sync(self, ticket: WalSyncTicket, error: str) -> None:
         """Record the result of a sync, on the event loop. ``error`` is empty if it succeeded."""
         assert self.log is not None
         self.log.finish_sync(ticket, error)
@@ -503,23 +529,23 @@ class Buffer:
         ):
             return False
         frozen = self._active
-        frozen.order.keep_up(0)  # Sort all keys now, because another thread will read them.
+        frozen.order.sort_new_keys(0)  # Sort all keys now, because another thread will read them.
         frozen.position = self.position
         frozen.next_segment = self.log.number if self.log is not None else 0
         frozen.start_count = self.start_count
         self.frozen = frozen
-        self._active = Overlay()
+        self._active = Memtable()
         return True
 
     @property
-    def committable(self) -> Overlay | None:
+    def flushable(self) -> Memtable | None:
         """The frozen memtable if all of its WAL entries are durable, and otherwise None."""
         frozen = self.frozen
         if frozen is None or (self.log is not None and self.durable_position < frozen.position):
             return None
         return frozen
 
-    def retire(self) -> Overlay:
+    def retire(self) -> Memtable:
         """Remove the frozen memtable after it has been completely flushed.
 
         The memtable is returned so that the caller can free its memory in another thread.
@@ -527,8 +553,8 @@ class Buffer:
         frozen = self.frozen
         assert frozen is not None
         self.frozen = None
-        self._recent = {}
-        self._earlier = {}
+        self._cache = {}
+        self._old_cache = {}
         if self._quarantine:
             self._quarantine = {key: None for key in self._quarantine if not frozen.hides(key)}
         if self.log is not None:
@@ -540,13 +566,13 @@ class Buffer:
         self.failed = reason
 
     @property
-    def overlay_records(self) -> int:
+    def memtable_records(self) -> int:
         """The number of records that are waiting to be flushed."""
         frozen = self.frozen
         return len(self._active.entries) + (len(frozen.entries) if frozen is not None else 0)
 
 
-class VolatileBuffer(Buffer):
+class VolatileBuffer(WriteBuffer):
     """The write path of a volatile node, which writes directly to the memory engine.
 
     Without a disk, a memtable would only store everything twice and make reads search three places.
@@ -562,7 +588,7 @@ class VolatileBuffer(Buffer):
 
     @override
     def end_turn(self) -> bool:
-        self._memory.keep_up()
+        self._memory.sort_new_keys()
         return True
 
     @override
@@ -592,5 +618,5 @@ def _up_to(key: bytes, lo: bytes, hi: bytes, reverse: bool) -> tuple[bytes, byte
 
 def _mask(rows: dict[bytes, bytes], drops: list[tuple[bytes, bytes]]) -> None:
     if drops:
-        for key in [key for key in rows if _covered(drops, key)]:
+        for key in [key for key in rows if _is_dropped(drops, key)]:
             del rows[key]

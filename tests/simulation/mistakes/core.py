@@ -54,8 +54,8 @@ from kvorum.simulator.plans.generate import draw_plan
 from kvorum.simulator.plans.plan import SECOND, Plan
 from kvorum.simulator.runtime.machine import Machine
 from kvorum.storage.store import Store
-from kvorum.storage.wal import SyncTicket
-from kvorum.storage.write_buffer import Buffer
+from kvorum.storage.wal import WalSyncTicket
+from kvorum.storage.write_buffer import WriteBuffer
 from kvorum.wire import batch_client
 from kvorum.wire.batch_client import OK, Link, ReplyHandler
 from kvorum.wire.client_frames import refused_frame
@@ -90,19 +90,19 @@ def responds_at_the_first_ack(patch: Patch) -> None:
 
 @caught_by("lost", seed=16)
 def reports_durability_without_syncing(patch: Patch) -> None:
-    patch.setattr(SyncTicket, "run", lambda ticket: None)
+    patch.setattr(WalSyncTicket, "run", lambda ticket: None)
 
 
 @caught_by("hollow ack")
 def skips_some_wal_writes(patch: Patch) -> None:
-    honest = Buffer.end_turn
+    honest = WriteBuffer.end_turn
 
-    def end_turn(buffer: Buffer) -> bool:
+    def end_turn(buffer: WriteBuffer) -> bool:
         if buffer.position % 3:
             return True
         return honest(buffer)
 
-    patch.setattr(Buffer, "end_turn", end_turn)
+    patch.setattr(WriteBuffer, "end_turn", end_turn)
 
 
 @caught_by("hollow ack")
@@ -110,16 +110,16 @@ def acks_before_it_logs(patch: Patch) -> None:
     """Responses leave at the end of a loop iteration, but the WAL is written one
     iteration later.
     """
-    honest = Buffer.end_turn
-    ended: dict[Buffer, int] = {}
+    honest = WriteBuffer.end_turn
+    ended: dict[WriteBuffer, int] = {}
 
-    def end_turn(buffer: Buffer) -> bool:
+    def end_turn(buffer: WriteBuffer) -> bool:
         before, ended[buffer] = ended.get(buffer, -1), buffer.position
         if buffer.position > buffer.written_position >= before:
             return True
         return honest(buffer)
 
-    patch.setattr(Buffer, "end_turn", end_turn)
+    patch.setattr(WriteBuffer, "end_turn", end_turn)
 
 
 @caught_by("hollow ack", seed=2)
@@ -543,11 +543,11 @@ def ignores_the_request_limit(patch: Patch) -> None:
 
 @caught_by("overlay bounds", seed=117)
 def ignores_the_overlay_limit(patch: Patch) -> None:
-    def refusal(self: Buffer) -> str:
+    def refusal(self: WriteBuffer) -> str:
         log = self.log
         return self.failed or (log.failed or log.refused if log is not None else "")
 
-    patch.setattr(Buffer, "refusal", property(refusal))
+    patch.setattr(WriteBuffer, "refusal", property(refusal))
 
 
 def ignores_the_link_queue_limit(patch: Patch) -> None:

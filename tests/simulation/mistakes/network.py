@@ -6,7 +6,7 @@
 from kvorum.model.latency_estimator import LatencyEstimator
 from kvorum.protocol.connections.peer_connector import Connector
 from kvorum.protocol.requests.quorum_read import QuorumRead
-from kvorum.storage.write_buffer import Buffer
+from kvorum.storage.write_buffer import WriteBuffer
 from kvorum.wire.batch_client import Link
 from tests.simulation.mistakes.core import Patch, caught_by
 from tests.support.plans import draw_cuts
@@ -39,11 +39,11 @@ def rechecks_a_connection_before_replacing_it(patch: Patch) -> None:
 @caught_by("backwards")
 def checks_engine_availability_after_the_read(patch: Patch) -> None:
     """The engine has recovered by then, so the record is treated as damaged and overwritten."""
-    honest = Buffer._read_engine
+    honest = WriteBuffer._read_engine
 
-    def read(self: Buffer, key: bytes) -> bytes | None:
+    def read(self: WriteBuffer, key: bytes) -> bytes | None:
         entry = honest(self, key)
-        self.away = self.engine.away
+        self.unavailable_reason = self.engine.away
         return entry
 
-    patch.setattr(Buffer, "_read_engine", read)
+    patch.setattr(WriteBuffer, "_read_engine", read)

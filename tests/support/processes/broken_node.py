@@ -20,7 +20,7 @@ from kvorum.protocol.node import Node
 from kvorum.protocol.replicas.partition_state import Partitions
 from kvorum.protocol.requests.put import PutCoordinator
 from kvorum.storage import store
-from kvorum.storage.wal import SyncTicket
+from kvorum.storage.wal import WalSyncTicket
 
 ROOT = Path(__file__).parents[3]
 NAMES: Final = "KVORUM_TEST_BREAKS"
@@ -40,13 +40,13 @@ def owes_nothing() -> None:
 
 def never_syncs_its_log() -> None:
     """It says that all is on disk as soon as the kernel has it."""
-    honest = SyncTicket.run
+    honest = WalSyncTicket.run
 
-    def run(self: SyncTicket) -> None:
+    def run(self: WalSyncTicket) -> None:
         self._files.clear()
         honest(self)
 
-    SyncTicket.run = run
+    WalSyncTicket.run = run
 
 
 def hears_no_acks() -> None:

@@ -19,8 +19,8 @@ from typing import Final
 from kvorum.server.disk.engine_registry import open_engine
 from kvorum.simulator.runtime.disk import Disk
 from kvorum.storage.engine import Engine, EngineFailed, StorageError
-from kvorum.storage.flush import drain, moved_up_to
-from kvorum.storage.write_buffer import Buffer
+from kvorum.storage.flush import drain, flushed_up_to
+from kvorum.storage.write_buffer import WriteBuffer
 from tests.support.fakes.stores import store_on
 
 RECORDS: Final = {b"\x01%04d" % n: Random(n).randbytes(50 + n) for n in range(300)}
@@ -77,9 +77,9 @@ def judge(name: str, place: str) -> Counter[str]:
         return Counter(refused=1)
     found: Counter[str] = Counter()
     try:
-        if moved_up_to(engine) != (1, len(RECORDS)):
+        if flushed_up_to(engine) != (1, len(RECORDS)):
             return Counter(refused=1)  # by the store, as its log begins later
-        buffer = Buffer(engine)
+        buffer = WriteBuffer(engine)
         for key, entry in RECORDS.items():
             got = buffer.get(key)
             kind = {entry: "right", b"": "noticed", None: "missing"}.get(got, "wrong")

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from kvorum.storage.sorted_keys import FRESH_MAX, PART_KEYS, KeyOrder
+from kvorum.storage.sorted_keys import PART_KEYS, UNSORTED_KEYS_MAX, SortedKeys
 
 
 class Compared(bytes):
@@ -21,7 +21,7 @@ def test_a_few_keys_cost_the_same_beside_many_others() -> None:
     """Going through all after each write takes half a second beside a million."""
     random = Random(1)
     records: dict[bytes, bytes] = {}
-    order = KeyOrder(records)
+    order = SortedKeys(records)
 
     def add(count: int) -> None:
         records.update((Compared(b"\1" + random.randbytes(8)), b"") for _ in range(count))
@@ -41,13 +41,13 @@ def test_no_scan_sorts_the_many_keys_of_one_drawer() -> None:
     """They are the records of one partition key; sorting them takes a tenth of a second."""
     random = Random(2)
     records: dict[bytes, bytes] = {}
-    order = KeyOrder(records)
+    order = SortedKeys(records)
     for _ in range(30):
-        for _ in range(FRESH_MAX):
+        for _ in range(UNSORTED_KEYS_MAX):
             records[Compared(b"\1\1" + random.randbytes(8))] = b""
         Compared.times = 0
         found = order.between(b"\1\1\x80", b"\2", 64)
-        assert Compared.times < 20 * FRESH_MAX
+        assert Compared.times < 20 * UNSORTED_KEYS_MAX
     assert found == sorted(key for key in map(bytes, records) if key >= b"\1\1\x80")[:64]
 
 
@@ -55,7 +55,7 @@ def test_no_scan_sorts_the_many_keys_of_one_drawer() -> None:
 def test_it_is_what_sorting_all_would_give(letters: bytes) -> None:
     random = Random(letters)
     records: dict[bytes, bytes] = {}
-    order = KeyOrder(records)
+    order = SortedKeys(records)
 
     def a_key() -> bytes:
         return bytes(random.choices(letters, k=random.randrange(1, 12)))

@@ -15,13 +15,13 @@ from kvorum.storage.engines.memory import DurableMemoryEngine, MemoryEngine
 from kvorum.storage.flush import drain
 from kvorum.storage.identity import (
     CLEAN_STOP_FILE,
-    EARLIER_MAX,
+    EARLIER_NONCES_MAX,
     IDENTITY_FILE,
     DirectoryRefused,
     write_identity,
 )
 from kvorum.storage.store import MAX_STAMP, Store
-from kvorum.storage.wal_replay import LogDamaged, segment_number
+from kvorum.storage.wal_replay import WalCorrupt, segment_number
 from tests.support.fakes.stores import store_on
 
 
@@ -70,12 +70,12 @@ def test_a_clean_stop_keeps_store_id_stamps_and_clock(disk: Directory) -> None:
 
 def test_a_store_knows_the_starts_that_it_has_been_through(disk: Directory) -> None:
     nonces = []
-    for _ in range(EARLIER_MAX + 2):
+    for _ in range(EARLIER_NONCES_MAX + 2):
         store = disk.open()
         nonces.append(store.nonce)
         store.close_abruptly()
     known = [store.has_started_as(nonce) for nonce in nonces]
-    assert known == [False, *[True] * (EARLIER_MAX + 1)]
+    assert known == [False, *[True] * (EARLIER_NONCES_MAX + 1)]
 
 
 def test_a_directory_of_a_version_that_kept_no_starts_knows_its_last_one(disk: Directory) -> None:
@@ -202,7 +202,7 @@ def test_a_log_cut_after_a_clean_stop_is_damage(disk: Directory) -> None:
     name = next(name for name in disk.files.names() if segment_number(name) >= 0)
     disk.files.write(name, disk.files.read(name)[:-1])
     names = disk.files.names()
-    with pytest.raises(LogDamaged, match="keep a copy of the log files"):
+    with pytest.raises(WalCorrupt, match="keep a copy of the log files"):
         disk.open()
     assert disk.files.names() == names, "nothing was changed"
 
@@ -268,7 +268,7 @@ def test_the_way_out_of_a_damaged_log_keeps_what_can_be_read(
     content = bytearray(disk.files.read(logs[damaged]))
     content[at] ^= 1
     disk.files.write(logs[damaged], bytes(content))
-    with pytest.raises(LogDamaged, match=f"{logs[damaged]} is damaged") as refused:
+    with pytest.raises(WalCorrupt, match=f"{logs[damaged]} is damaged") as refused:
         disk.open()
     if cut := re.search(r"truncate -s (\d+) (\S+)\)", str(refused.value)):
         assert cut[2] == logs[damaged]

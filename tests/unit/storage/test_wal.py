@@ -3,13 +3,13 @@
 import pytest
 
 from kvorum.simulator.runtime.disk import Disk
-from kvorum.storage.wal import Log
+from kvorum.storage.wal import WriteAheadLog
 from kvorum.storage.wal_replay import (
     DELETE,
     DROP,
     PUT,
     SEGMENT_HEADER_BYTES,
-    LogDamaged,
+    WalCorrupt,
     replay,
     segment_name,
 )
@@ -22,19 +22,19 @@ def draw(size: int) -> bytes:
     return bytes(range(1, size + 1))
 
 
-def open_log(files: Disk) -> tuple[Log, list[Entry]]:
+def open_log(files: Disk) -> tuple[WriteAheadLog, list[Entry]]:
     entries: list[Entry] = []
     found = replay(files, DATA_ID, lambda *entry: entries.append(entry))
-    return Log(files, DATA_ID, draw, found), entries
+    return WriteAheadLog(files, DATA_ID, draw, found), entries
 
 
-def write(log: Log, *entries: Entry) -> bool:
+def write(log: WriteAheadLog, *entries: Entry) -> bool:
     for operation, key, value in entries:
         log.add(operation, key, value)
     return log.write_pending(log.written_position + len(entries))
 
 
-def sync(log: Log, error: str = "") -> None:
+def sync(log: WriteAheadLog, error: str = "") -> None:
     ticket = log.begin_sync()
     if not error:
         ticket.run()
@@ -116,7 +116,7 @@ def test_a_segment_goes_only_after_it_was_let_go_and_oldest_first() -> None:
     assert open_log(files)[1] == [(PUT, b"c", b"")]
 
 
-def retired(files: Disk) -> Log:
+def retired(files: Disk) -> WriteAheadLog:
     """A log whose first two segments are not needed any more."""
     log, _ = open_log(files)
     for name in (b"a", b"b"):
@@ -178,7 +178,7 @@ def test_a_missing_segment_is_damage() -> None:
     log, _ = open_log(files)
     log.close()
     files.remove(segment_name(1))
-    with pytest.raises(LogDamaged, match=r"log-00000002.*segment before it is missing"):
+    with pytest.raises(WalCorrupt, match=r"log-00000002.*segment before it is missing"):
         open_log(files)
 
 
@@ -187,7 +187,7 @@ def test_a_synced_segment_that_lost_its_tail_is_damage() -> None:
     content = files.read(segment_name(0))
     for size in range(SEGMENT_HEADER_BYTES, len(content)):
         files.write(segment_name(0), content[:size])
-        with pytest.raises(LogDamaged, match=r"entries \d to 2 are missing"):
+        with pytest.raises(WalCorrupt, match=r"entries \d to 2 are missing"):
             open_log(files)
         assert files.read(segment_name(0)) == content[:size], "nothing is changed"
 
@@ -218,17 +218,17 @@ def test_a_log_that_ends_before_its_clean_stop_is_damaged_not_torn() -> None:
     files = two_segments()
     content = files.read(segment_name(1))
     files.write(segment_name(1), content[:-1])
-    with pytest.raises(LogDamaged, match="entries 3 to 3 are missing"):
+    with pytest.raises(WalCorrupt, match="entries 3 to 3 are missing"):
         replay(files, DATA_ID, lambda *entry: None, known=3)
     assert replay(files, DATA_ID, lambda *entry: None, known=2).position == 2
 
 
 def test_a_segment_of_another_directory_or_place_is_refused() -> None:
     files = two_segments()
-    with pytest.raises(LogDamaged, match="another data directory"):
+    with pytest.raises(WalCorrupt, match="another data directory"):
         replay(files, b"otherone", lambda *entry: None)
     files.write(segment_name(2), files.read(segment_name(1)))
-    with pytest.raises(LogDamaged, match="calls itself segment 1"):
+    with pytest.raises(WalCorrupt, match="calls itself segment 1"):
         open_log(files)
 
 
@@ -237,7 +237,7 @@ def test_a_newer_format_is_named() -> None:
     content = bytearray(files.read(segment_name(1)))
     content[6] = 9
     files.write(segment_name(1), bytes(content))
-    with pytest.raises(LogDamaged, match=r"log format 9; .* reads up to 1"):
+    with pytest.raises(WalCorrupt, match=r"log format 9; .* reads up to 1"):
         open_log(files)
 
 
@@ -256,5 +256,5 @@ def test_a_header_that_never_reached_the_disk_is_no_segment() -> None:
 def test_a_segment_without_header_is_damage_if_a_later_one_knows_better() -> None:
     files = two_segments()
     files.write(segment_name(0), b"")
-    with pytest.raises(LogDamaged, match="entries 1 to 2 are missing"):
+    with pytest.raises(WalCorrupt, match="entries 1 to 2 are missing"):
         open_log(files)

@@ -8,9 +8,9 @@ from kvorum.simulator.runtime.disk import Disk
 from kvorum.storage.engine import SCAN_BYTES, EngineFull, Ranges, Rows
 from kvorum.storage.engines.memory import DurableMemoryEngine, MemoryEngine
 from kvorum.storage.flush import drain, sync_now
-from kvorum.storage.wal import Log
+from kvorum.storage.wal import WriteAheadLog
 from kvorum.storage.wal_replay import replay
-from kvorum.storage.write_buffer import Buffer
+from kvorum.storage.write_buffer import WriteBuffer
 
 DATA_ID = b"datadata"
 
@@ -20,10 +20,12 @@ def durable(
     engine: MemoryEngine | None = None,
     freeze_bytes: int = 8 << 20,
     limit_bytes: int = 64 << 20,
-) -> Buffer:
+) -> WriteBuffer:
     files = files or Disk()
-    buffer = Buffer(engine or DurableMemoryEngine(), freeze_bytes, limit_bytes)
-    buffer.attach(Log(files, DATA_ID, bytes, replay(files, DATA_ID, buffer.replayed)))
+    buffer = WriteBuffer(engine or DurableMemoryEngine(), freeze_bytes, limit_bytes)
+    buffer.attach(
+        WriteAheadLog(files, DATA_ID, bytes, replay(files, DATA_ID, buffer.apply_replayed))
+    )
     return buffer
 
 
@@ -54,7 +56,7 @@ class AbsentEngine(DurableMemoryEngine):
         return super().get(key)
 
 
-def rows(buffer: Buffer, limit: int = 100) -> list[tuple[bytes, bytes]]:
+def rows(buffer: WriteBuffer, limit: int = 100) -> list[tuple[bytes, bytes]]:
     found: list[tuple[bytes, bytes]] = []
     lo = b""
     while some := buffer.scan(lo, b"\xff", limit):
@@ -118,9 +120,9 @@ def test_the_engine_is_never_ahead_of_the_synced_log() -> None:
     buffer.end_turn()
     assert buffer.freeze()
     assert not buffer.freeze(), "one at a time"
-    assert buffer.committable is None
+    assert buffer.flushable is None
     assert sync_now(buffer)
-    assert buffer.committable is buffer.frozen
+    assert buffer.flushable is buffer.frozen
 
 
 def test_the_hard_bound_pushes_back_until_the_engine_has_caught_up() -> None:
@@ -156,7 +158,7 @@ def test_a_refused_log_write_is_taken_up_by_a_later_turn() -> None:
     assert drain(buffer)
 
 
-def damage(buffer: Buffer, key: bytes, bit: int = 0) -> None:
+def damage(buffer: WriteBuffer, key: bytes, bit: int = 0) -> None:
     assert isinstance(buffer.engine, MemoryEngine)
     stored = bytearray(buffer.engine.records[key])
     stored[bit // 8] ^= 1 << bit % 8
@@ -193,8 +195,8 @@ def test_a_quarantine_is_told_once_and_healed_by_the_next_put() -> None:
     damage(buffer, b"k")
     for _ in range(3):
         assert buffer.get(b"k") == b""
-    assert buffer.found_since(0) == [b"k"]
-    assert buffer.found_since(1) == []
+    assert buffer.quarantined_since(0) == [b"k"]
+    assert buffer.quarantined_since(1) == []
     assert buffer.quarantined() == [b"k"]
     assert buffer.quarantine_count == 1
     buffer.put(b"k", b"healed")
@@ -216,7 +218,7 @@ def test_the_quarantine_is_bounded() -> None:
         buffer.engine.records[b"%d" % number] = b"rotten"
         buffer.get(b"%d" % number)
     assert buffer.quarantine_count == 5000
-    assert len(buffer.quarantined()) == len(buffer.found_since(0)) == 4096
+    assert len(buffer.quarantined()) == len(buffer.quarantined_since(0)) == 4096
 
 
 def test_large_overlays_move_in_slices() -> None:
@@ -278,7 +280,7 @@ def test_a_record_that_cannot_be_read_now_is_not_damaged(why: str) -> None:
     assert drain(buffer)
     engine.absent = True
     assert buffer.get(b"key") == b""
-    assert buffer.away == (why or "the engine is away")
+    assert buffer.unavailable_reason == (why or "the engine is away")
     assert buffer.get(b"key") == b"entry"
-    assert buffer.away == ""
+    assert buffer.unavailable_reason == ""
     assert buffer.quarantined() == []

@@ -307,7 +307,7 @@ class ReapRounds(Task):
             record = self._record(key)
             if record is None:
                 # The engine is unavailable, so keep the key until its record can be read.
-                if core.store.buffer.away:
+                if core.store.buffer.unavailable_reason:
                     waiting.append(key)
                 continue
             size += len(record)

@@ -232,7 +232,7 @@ class Handoff(Task):
         hint = self._hints.hint(key)
         if hint is None:
             # If the engine is available, the hint is damaged, and ``_send`` will remove it.
-            return not shared.store.buffer.away
+            return not shared.store.buffer.unavailable_reason
         is_dropped = table_id_of(key) in shared.registry.dropped_ids
         if (
             is_only_replica

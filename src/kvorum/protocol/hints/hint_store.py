@@ -242,7 +242,7 @@ class Hints:
                 self.refusal = "this key cannot be stored, because another key has the same hash"
                 return NOT_ASSIGNED
         elif stored is not None:
-            self.refusal = shared.store.buffer.away
+            self.refusal = shared.store.buffer.unavailable_reason
             if self.refusal:
                 return UNWRITABLE
             hint.owners = tuple(sorted({*self._owners_by_index(key), owner}))
@@ -371,7 +371,7 @@ class Hints:
 
     def discard_damaged(self, key: bytes) -> None:
         """Remove a damaged hint. Anti-entropy will bring its owners up to date instead."""
-        if self._shared.store.buffer.away:
+        if self._shared.store.buffer.unavailable_reason:
             return  # The read failed because the engine is unavailable, so the hint may be intact.
         self._shared.env.counters.hints_damaged += 1
         self.forget(key)

@@ -42,7 +42,7 @@ class Merger:
     def merge_received(self, key: bytes, copy: bytes) -> bool:
         """Merge a received record into the local one. Returns False if that cannot be read now."""
         held = self._records.get(key)
-        if is_damaged(held) and self._buffer.away:
+        if is_damaged(held) and self._buffer.unavailable_reason:
             return False  # The local record only looks damaged, because the engine is unavailable.
         self.merge_in(key, held, copy, record_offset(copy))
         return True

@@ -293,7 +293,7 @@ class RecordStore:
             held = self.get(key)
             if held:
                 self.track_scanned(key, held, NEVER - 1)
-            elif held is not None and self._buffer.away:
+            elif held is not None and self._buffer.unavailable_reason:
                 self.due[self._shared.ring.partition_of_engine_key(key)] = NOW
 
     @property

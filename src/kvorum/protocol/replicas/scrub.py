@@ -86,7 +86,7 @@ class Scrub(Task):
         buffer = self._shared.store.buffer
         new = buffer.quarantine_count - self._quarantines
         if new:
-            damaged_keys = buffer.found_since(self._quarantines)
+            damaged_keys = buffer.quarantined_since(self._quarantines)
             self._quarantines += new
             if len(damaged_keys) < new:
                 self.trees.mark_all_stale()

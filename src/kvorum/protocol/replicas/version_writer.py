@@ -358,7 +358,7 @@ class VersionWriter:
         """Raise ``NotWritten`` if the engine is unavailable, since a failed read is then not
         damage.
         """
-        reason = self._store.buffer.away
+        reason = self._store.buffer.unavailable_reason
         if reason:
             raise NotWritten(OVERLOADED, reason)
 

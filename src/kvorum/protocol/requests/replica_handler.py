@@ -209,7 +209,7 @@ class ReplicaHandler(BatchHandler):
         if self._generations.reaped_lately or self._holds_any(rows[0][0], rows[-1][0]):
             for key, copy in rows:
                 if not self._merger.merge_received(key, copy):
-                    self._refusal = self._buffer.away
+                    self._refusal = self._buffer.unavailable_reason
                     return self._refuse(key, generation, epoch)
         else:
             for key, copy in rows:
@@ -372,7 +372,7 @@ class ReplicaHandler(BatchHandler):
 
         In that case a failed read does not mean that the record is damaged.
         """
-        self._refusal = self._buffer.away
+        self._refusal = self._buffer.unavailable_reason
         return self._refusal != ""
 
     @override

@@ -24,7 +24,7 @@ from kvorum.server.disk.filesystem import (
     make_folder,
 )
 from kvorum.storage.engine import Engine, StorageError
-from kvorum.storage.engines.error_classification import passes_at_start
+from kvorum.storage.engines.error_classification import is_transient_at_start
 from kvorum.storage.engines.memory import MemoryEngine
 from kvorum.storage.identity import (
     DEFAULT_ENGINE,
@@ -266,4 +266,4 @@ def _open(
 def cannot_use(data: Path, error: Exception) -> KvorumError:
     """Return the error to raise: ``NotNow`` if it is transient, otherwise ``SettingsInvalid``."""
     text = f"the data directory {data} cannot be used: {error}"
-    return NotNow(text) if passes_at_start(error) else SettingsInvalid(text)
+    return NotNow(text) if is_transient_at_start(error) else SettingsInvalid(text)

@@ -23,9 +23,9 @@ from time import monotonic, sleep
 from typing import Final
 
 from kvorum.storage.engine import EngineFailed, EngineFull
-from kvorum.storage.flush import Commit
-from kvorum.storage.wal import SyncTicket
-from kvorum.storage.write_buffer import Buffer, Overlay
+from kvorum.storage.flush import MemtableFlush
+from kvorum.storage.wal import WalSyncTicket
+from kvorum.storage.write_buffer import Memtable, WriteBuffer
 
 FIRST_PAUSE_SECONDS: Final = 0.1
 LAST_PAUSE_SECONDS: Final = 5.0
@@ -45,7 +45,7 @@ class FlushThreads:
 
     def __init__(
         self,
-        buffer: Buffer,
+        buffer: WriteBuffer,
         call_loop: CallLoop,
         on_change: Callable[[], None],
     ) -> None:
@@ -80,9 +80,9 @@ class FlushThreads:
         if self._stopping.is_set():
             return
         buffer = self._buffer
-        if buffer.wants_freeze or (buffer.removes and self._removal_is_due()):
+        if buffer.wants_freeze or (buffer.has_deletes and self._removal_is_due()):
             buffer.freeze()
-        if not buffer.removes:
+        if not buffer.has_deletes:
             self._removes_since = 0.0
         ticket = buffer.begin_sync()
         if ticket is not None:
@@ -96,12 +96,12 @@ class FlushThreads:
         return now - self._removes_since >= REMOVAL_SECONDS
 
     def _begin_flush(self) -> None:
-        frozen = self._buffer.committable
+        frozen = self._buffer.flushable
         if frozen is None:
             return
         self._flushing = True
         if self._buffer.engine.capabilities.instant:
-            commit = Commit(self._buffer.engine, frozen)
+            commit = MemtableFlush(self._buffer.engine, frozen)
             self._call_loop(partial(self._flush_on_loop, commit, frozen))
         else:
             self._flushes.put(partial(self._flush, frozen))
@@ -112,12 +112,12 @@ class FlushThreads:
         while not self._results.empty():
             self._results.get()()
 
-    def _on_synced(self, ticket: SyncTicket, error: str) -> None:
+    def _on_synced(self, ticket: WalSyncTicket, error: str) -> None:
         self._buffer.finish_sync(ticket, error)
         self._on_change()
         self.wake()
 
-    def _on_flushed(self, frozen: Overlay, error: str) -> None:
+    def _on_flushed(self, frozen: Memtable, error: str) -> None:
         self._flushing = False
         if error:
             self._fail(error)
@@ -132,7 +132,7 @@ class FlushThreads:
         self._buffer.fail(f"the engine has failed: {error}")
         self._on_change()
 
-    def _flush_on_loop(self, commit: Commit, frozen: Overlay) -> None:
+    def _flush_on_loop(self, commit: MemtableFlush, frozen: Memtable) -> None:
         """Commit one slice per iteration, for engines whose commits cost less than
         waking a thread.
         """
@@ -140,18 +140,18 @@ class FlushThreads:
             self._flushing = False
             return
         if not commit.done:
-            commit.commit_slice()
+            commit.commit_chunk()
             self._call_loop(partial(self._flush_on_loop, commit, frozen))
         else:
             self._on_flushed(frozen, "")
 
     def _set_transient_error(self, text: str) -> None:
-        self._buffer.complaint = text
+        self._buffer.flush_error = text
         self._on_change()
 
     # Methods that run in the threads.
 
-    def _sync(self, ticket: SyncTicket) -> None:
+    def _sync(self, ticket: WalSyncTicket) -> None:
         error = ""
         try:
             ticket.run()
@@ -159,14 +159,14 @@ class FlushThreads:
             error = str(failure) or type(failure).__name__
         self._report(partial(self._on_synced, ticket, error))
 
-    def _flush(self, frozen: Overlay) -> None:
+    def _flush(self, frozen: Memtable) -> None:
         error = ""
         pause = FIRST_PAUSE_SECONDS
         try:
-            commit = Commit(self._buffer.engine, frozen)
+            commit = MemtableFlush(self._buffer.engine, frozen)
             while not commit.done and not self._stopping.is_set():
                 try:
-                    commit.commit_slice()
+                    commit.commit_chunk()
                     sleep(YIELD_GIL_SECONDS)
                     if pause > FIRST_PAUSE_SECONDS:
                         pause = FIRST_PAUSE_SECONDS
@@ -221,7 +221,7 @@ def _work(jobs: "SimpleQueue[Job | None]") -> None:
         job()
 
 
-def _dispose(frozen: Overlay) -> None:
+def _dispose(frozen: Memtable) -> None:
     """Free a flushed memtable a few keys at a time, so that it does not stall the event loop."""
     entries = frozen.entries
     while entries:

@@ -38,10 +38,10 @@ from kvorum.server.disk.filesystem import LOCK_FILE, DiskFolder
 from kvorum.storage.engine import Engine, StorageError
 from kvorum.storage.engines.lmdb import LmdbEngine
 from kvorum.storage.filesystem import FileSystem
-from kvorum.storage.flush import moved_up_to
+from kvorum.storage.flush import flushed_up_to
 from kvorum.storage.identity import Identity, read_clean_stop, read_identity
 from kvorum.storage.wal_replay import apply_segment, read_segment, segment_number
-from kvorum.storage.write_buffer import Buffer
+from kvorum.storage.write_buffer import WriteBuffer
 
 SCAN_ROWS: Final = 1000
 # Suffixes of the files that an engine never modifies after writing them.
@@ -135,7 +135,7 @@ def _copy_or_link(source: str, target: str) -> None:
 def _summarize(files: FileSystem, engine: Engine) -> DataDirSummary:
     identity = read_identity(files)
     assert identity is not None
-    buffer = Buffer(engine)
+    buffer = WriteBuffer(engine)
     log_bytes = first = last = 0
     for name in files.names():
         if segment_number(name) < 0:
@@ -145,7 +145,7 @@ def _summarize(files: FileSystem, engine: Engine) -> DataDirSummary:
         segment = read_segment(name, content, identity.data_id)
         if segment is None:
             break  # The segment was created but never written.
-        apply_segment(segment, content, buffer.replayed)
+        apply_segment(segment, content, buffer.apply_replayed)
         first = first or segment.first
         last = segment.end
     stored = engine.get(KEY_ENGINE)
@@ -161,7 +161,7 @@ def _summarize(files: FileSystem, engine: Engine) -> DataDirSummary:
         log_bytes=log_bytes,
         first_position=first,
         last_position=last,
-        moved_position=moved_up_to(engine)[1],
+        moved_position=flushed_up_to(engine)[1],
         engine_bytes=engine.stats().used_bytes,
         tables=[
             TableUsage(names.get(table_id, table_id.hex()), count, sizes[table_id])
@@ -173,13 +173,13 @@ def _summarize(files: FileSystem, engine: Engine) -> DataDirSummary:
     )
 
 
-def _rows(buffer: Buffer, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+def _rows(buffer: WriteBuffer, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
     while rows := buffer.scan(start, end, SCAN_ROWS):
         yield from rows
         start = rows[-1][0] + b"\0"
 
 
-def _count_tables(buffer: Buffer) -> tuple[Counter[bytes], Counter[bytes]]:
+def _count_tables(buffer: WriteBuffer) -> tuple[Counter[bytes], Counter[bytes]]:
     """Return the number of records and their bytes, by table id."""
     counts: Counter[bytes] = Counter()
     sizes: Counter[bytes] = Counter()
@@ -190,7 +190,7 @@ def _count_tables(buffer: Buffer) -> tuple[Counter[bytes], Counter[bytes]]:
     return counts, sizes
 
 
-def _table_names(buffer: Buffer) -> dict[bytes, str]:
+def _table_names(buffer: WriteBuffer) -> dict[bytes, str]:
     names = {DEFAULT_TABLE_ID: DEFAULT_TABLE}
     for _, encoded in _rows(buffer, SPACE_TABLES, SPACE_TABLES + b"\xff" * 9):
         settings = msgspec.msgpack.decode(encoded, type=TableSettings)

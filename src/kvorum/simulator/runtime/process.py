@@ -38,9 +38,9 @@ from kvorum.simulator.runtime.connections import (
 from kvorum.simulator.runtime.disk import Moment
 from kvorum.simulator.runtime.network import End
 from kvorum.storage.engine import EngineFull
-from kvorum.storage.flush import Commit
+from kvorum.storage.flush import MemtableFlush
 from kvorum.storage.store import Store
-from kvorum.storage.wal import SyncTicket
+from kvorum.storage.wal import WalSyncTicket
 
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
@@ -136,7 +136,7 @@ class Process:
         self.close_after_turn: list[Connection] = []
         self._inbox: list[tuple[Connection, Callable[[bytes], None], bytes]] = []
         self._turn_at = -1
-        self._syncing: SyncTicket | None = None
+        self._syncing: WalSyncTicket | None = None
         self._sync_is_slow = False  # Whether the sync in progress began while the disk was slow.
         self._flushing = False
         self._refused_writes = RefusedWrites()
@@ -346,17 +346,19 @@ class Process:
             moment = self.machine.disk.moment()
             self._after(self.machine.sync_delay(), self._sync_ends, ticket, moment)
         if buffer.frozen is not None and not self._flushing and not buffer.failed:
-            frozen = buffer.committable
+            frozen = buffer.flushable
             if frozen is not None:
                 self._flushing = True
-                self._after(FLUSH_SLICE_DELAY_US, self._flush_slice, Commit(buffer.engine, frozen))
+                self._after(
+                    FLUSH_SLICE_DELAY_US, self._flush_slice, MemtableFlush(buffer.engine, frozen)
+                )
 
     @property
     def syncs_slowly(self) -> bool:
         """Whether a sync is in progress that began while the disk was slow."""
         return self._syncing is not None and self._sync_is_slow
 
-    def _sync_ends(self, ticket: SyncTicket, moment: Moment) -> None:
+    def _sync_ends(self, ticket: WalSyncTicket, moment: Moment) -> None:
         if self._syncing is not ticket:
             return
         self._syncing = None
@@ -367,7 +369,7 @@ class Process:
             error = str(failure)
         self.run_turn(lambda: self._synced(ticket, error))
 
-    def _synced(self, ticket: SyncTicket, error: str) -> None:
+    def _synced(self, ticket: WalSyncTicket, error: str) -> None:
         self.store.buffer.finish_sync(ticket, error)
         if error:
             self.world.count("failed syncs")
@@ -375,10 +377,10 @@ class Process:
         self.node.on_durable()
         self.accepted.on_durable()
 
-    def _flush_slice(self, commit: Commit) -> None:
+    def _flush_slice(self, commit: MemtableFlush) -> None:
         if not commit.done:
             try:
-                commit.commit_slice()
+                commit.commit_chunk()
             except EngineFull:
                 self.world.count("engine full")
                 self._after(ENGINE_FULL_PAUSE_US, self._flush_slice, commit)

@@ -43,7 +43,7 @@ LOG_FILE_BYTES: Final = 16 << 20
 # `trim` runs a checkpoint after this much has been written to the transaction log.
 CHECKPOINT_KIB: Final = 32 << 10
 PAGE_BYTES: Final = 8192
-PAUSE_SECONDS: Final = 2.0  # The pause between attempts to reopen the environment.
+REOPEN_PAUSE_SECONDS: Final = 2.0  # The pause between attempts to reopen the environment.
 LOCKS_MAX: Final = 200_000  # A commit holds one lock for each page that it changes.
 
 _ENVIRONMENT: Final = (
@@ -56,10 +56,12 @@ _ENVIRONMENT: Final = (
     | db.DB_INIT_LOCK
     | db.DB_INIT_TXN
 )
-COUNTED_PLACES: Final = 8
+SAMPLE_POINTS: Final = 8
 # The number of keys that are read at each sample point when estimating the record count.
-COUNTED_KEYS: Final = 128
-PLACE_BYTES: Final = 9  # The length of the key prefix over which the sample points are spread.
+KEYS_PER_SAMPLE: Final = 128
+SAMPLE_PREFIX_BYTES: Final = (
+    9  # The length of the key prefix over which the sample points are spread.
+)
 # Cursor arguments that skip the values, which may be large.
 _KEY_ONLY: Final = {"dlen": 0, "doff": 0}
 
@@ -77,11 +79,11 @@ class BdbEngine(Engine):
         """
         self._folder = folder
         self._usable = False
-        self._trouble = ""  # The error from the last failed attempt to reopen the environment.
+        self._reopen_error = ""  # The error from the last failed attempt to reopen the environment.
         # The earliest time for the next attempt. Attempts are spaced out because each can be slow.
         self._opens_at = 0.0
         # Held during each read, and while the environment is being reopened.
-        self._reading = Lock()
+        self._read_lock = Lock()
         try:
             os.makedirs(folder, exist_ok=True)
         except OSError as error:
@@ -111,9 +113,9 @@ class BdbEngine(Engine):
     @contextmanager
     def _snapshot(self) -> "Iterator[Any]":
         """Open a transaction that reads a consistent snapshot. Raises `EngineFailed`."""
-        with self._reading:
+        with self._read_lock:
             if not self._usable:
-                self._survive()
+                self._reopen_if_unusable()
             try:
                 txn = self._env.txn_begin(flags=db.DB_TXN_SNAPSHOT)
                 try:
@@ -123,7 +125,7 @@ class BdbEngine(Engine):
             except db.DBError as error:
                 failed = failure(NAME, READ, error, self._folder)
                 if isinstance(error, db.DBRunRecoveryError):
-                    self._survive()
+                    self._reopen_if_unusable()
                 raise failed from error
 
     @override
@@ -161,8 +163,8 @@ class BdbEngine(Engine):
     @override
     def commit(self, drops: Ranges, deletes: list[bytes], puts: Rows) -> None:
         if not self._usable:
-            with self._reading:
-                self._survive()
+            with self._read_lock:
+                self._reopen_if_unusable()
         try:
             txn = self._env.txn_begin()
             try:
@@ -179,8 +181,8 @@ class BdbEngine(Engine):
             txn.commit()
         except db.DBError as error:
             failed = failure(NAME, COMMIT, error, self._folder)
-            with self._reading:
-                self._survive()
+            with self._read_lock:
+                self._reopen_if_unusable()
             raise failed from error
 
     def _drop(self, txn: Any, lo: bytes, hi: bytes) -> None:
@@ -193,7 +195,7 @@ class BdbEngine(Engine):
         finally:
             cursor.close()
 
-    def _survive(self) -> None:
+    def _reopen_if_unusable(self) -> None:
         """Reopen the environment if it has become unusable. The caller must hold the read lock.
 
         Raises `EngineFull` if it cannot be reopened yet. The first call after a pause tries again.
@@ -204,22 +206,22 @@ class BdbEngine(Engine):
                 return
         self._usable = False
         if monotonic() < self._opens_at:
-            raise EngineFull(self._trouble)
+            raise EngineFull(self._reopen_error)
         for part in (self._db, self._env):
             with suppress(db.DBError):
                 part.close()
         try:
             self._open()
         except EngineFailed as error:
-            self._trouble = str(error)
-            self._opens_at = monotonic() + PAUSE_SECONDS
+            self._reopen_error = str(error)
+            self._opens_at = monotonic() + REOPEN_PAUSE_SECONDS
             raise
 
     @override
     def trim(self) -> None:
         if not self._usable:
-            with self._reading:
-                self._survive()
+            with self._read_lock:
+                self._reopen_if_unusable()
         try:
             self._env.txn_checkpoint(CHECKPOINT_KIB)
         except db.DBError as error:
@@ -245,19 +247,19 @@ class BdbEngine(Engine):
         with self._snapshot() as txn:
             cursor = self._db.cursor(txn)
             try:
-                few = _some_keys(cursor, b"\0")
-                if len(few) < COUNTED_KEYS:
-                    return len(few)
-                end: bytes = cursor.last(**_KEY_ONLY)[0][:PLACE_BYTES]
-                last = int.from_bytes(end.ljust(PLACE_BYTES, b"\0"))
+                first_keys = _sample_keys(cursor, b"\0")
+                if len(first_keys) < KEYS_PER_SAMPLE:
+                    return len(first_keys)
+                end: bytes = cursor.last(**_KEY_ONLY)[0][:SAMPLE_PREFIX_BYTES]
+                last = int.from_bytes(end.ljust(SAMPLE_PREFIX_BYTES, b"\0"))
                 count, begin = 0.0, 0.0
-                for place in range(COUNTED_PLACES):
+                for sample_point in range(SAMPLE_POINTS):
                     low, high = (
-                        (last * at // COUNTED_PLACES).to_bytes(PLACE_BYTES)
-                        for at in (place, place + 1)
+                        (last * at // SAMPLE_POINTS).to_bytes(SAMPLE_PREFIX_BYTES)
+                        for at in (sample_point, sample_point + 1)
                     )
                     end_of_part = self._db.key_range(high, txn)[0]
-                    keys = _some_keys(cursor, low)
+                    keys = _sample_keys(cursor, low)
                     first, final = (self._db.key_range(key, txn)[0] for key in (keys[0], keys[-1]))
                     if final > first:
                         count += (end_of_part - begin) * (len(keys) - 1) / (final - first)
@@ -270,7 +272,7 @@ class BdbEngine(Engine):
     def close(self) -> None:
         # Errors on close can be ignored, because Berkeley DB recovers unwritten changes from its
         # transaction log.
-        with self._reading, suppress(db.DBError):
+        with self._read_lock, suppress(db.DBError):
             self._db.close()
             # Recovery starts at the second-to-last checkpoint, so two checkpoints leave nothing to
             # replay.
@@ -286,10 +288,10 @@ def _size_of(file: "os.DirEntry[str]") -> int:
         return 0  # Berkeley DB may remove old log files at any time.
 
 
-def _some_keys(cursor: Any, start: bytes) -> list[bytes]:
+def _sample_keys(cursor: Any, start: bytes) -> list[bytes]:
     keys: list[bytes] = []
     row = cursor.set_range(start, **_KEY_ONLY)
-    while row and len(keys) < COUNTED_KEYS:
+    while row and len(keys) < KEYS_PER_SAMPLE:
         keys.append(row[0])
         row = cursor.next(**_KEY_ONLY)
     return keys

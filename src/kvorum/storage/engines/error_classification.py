@@ -18,7 +18,7 @@ READ: Final = "read"
 COMMIT: Final = "commit"
 # A disk with less free space than this counts as full, because some engines then report misleading
 # errors.
-ROOM_BYTES: Final = 16 << 20
+FREE_BYTES_MIN: Final = 16 << 20
 
 # Maps the text of operating system errors to their names, because some engines report only the
 # text.
@@ -39,7 +39,7 @@ _DAMAGE: Final = frozenset((
     # MySQL: corrupt table, index or tablespace
     1033, 1034, 1035, 1194, 1195, 1712, 1812, 1817, 1877,
 ))  # fmt: skip
-_SETTINGS: Final = frozenset((
+_MISCONFIGURATION: Final = frozenset((
     "EACCES", "EPERM", "EROFS", "ENOTDIR", "EISDIR", "ELOOP", "ENAMETOOLONG", "ENOENT",
     "UnicodeEncodeError",  # The directory's name is not valid UTF-8.
     # Files from an incompatible version, or keys, values or tables that kvorum did not create.
@@ -54,81 +54,83 @@ _SETTINGS: Final = frozenset((
 # I/O errors, and errors that require recovery. After such an error, it is unknown how much of a
 # write reached the disk. They count as transient only when opening the engine, because a missing
 # disk may be back at the next start.
-_UNCLEAR: Final = frozenset((
+_IO_ERRORS: Final = frozenset((
     "EIO", "DBRunRecoveryError", "SQLITE_IOERR", "SQLITE_IOERR_READ", "SQLITE_IOERR_WRITE",
     "SQLITE_IOERR_FSYNC", "SQLITE_IOERR_DIR_FSYNC", "SQLITE_IOERR_TRUNCATE",
     "SQLITE_IOERR_CORRUPTFS", "SQLITE_IOERR_DATA",
 ))  # fmt: skip
-_FINAL: Final = {
-    OPEN: _DAMAGE | _SETTINGS,
+_PERMANENT: Final = {
+    OPEN: _DAMAGE | _MISCONFIGURATION,
     # A record that is unreadable because of misconfiguration is intact, and must not be treated as
     # damaged.
-    READ: _DAMAGE | _UNCLEAR,
-    COMMIT: _DAMAGE | _SETTINGS | _UNCLEAR,
+    READ: _DAMAGE | _IO_ERRORS,
+    COMMIT: _DAMAGE | _MISCONFIGURATION | _IO_ERRORS,
 }
-_WAYS_OUT: Final = {
+_ADVICE: Final = {
     "UnicodeEncodeError": ". This engine needs a directory whose name is valid UTF-8, so rename the directory",
     "SQLITE_BUSY": " by another program, which must finish its transaction or close the file",
     "EMFILE": "; raise the limit of open files (ulimit -n, LimitNOFILE= in a systemd unit)",
 }
 
 
-def failure(engine: str, doing: str, error: Exception, folder: str = "") -> EngineFailed:
+def failure(engine: str, operation: str, error: Exception, folder: str = "") -> EngineFailed:
     """Convert an error of an engine's library to `EngineFull` (transient) or `EngineFailed`.
 
     ``folder`` is the engine's directory, if it has one. If the disk of that directory is full, an
     ambiguous I/O error is attributed to the full disk.
     """
-    signs = _signs(error)
+    identifiers = _identifiers(error)
     cause = str(error) if isinstance(error, OSError) or not error.args else str(error.args[-1])
-    cause += "".join(text for sign, text in _WAYS_OUT.items() if sign in signs)
-    if signs & _FULL or (signs & _UNCLEAR and is_full(folder)):
+    cause += "".join(text for identifier, text in _ADVICE.items() if identifier in identifiers)
+    if identifiers & _FULL or (identifiers & _IO_ERRORS and is_full(folder)):
         return EngineFull(
             f"{engine} is out of disk space: {cause}. Free some space, and it resumes automatically"
         )
-    final = not signs.isdisjoint(_FINAL[doing])
-    if doing == OPEN:
+    is_permanent = not identifiers.isdisjoint(_PERMANENT[operation])
+    if operation == OPEN:
         text = f"{engine} cannot be opened{folder and ' in '}{folder}: {cause}"
-        return EngineFailed(text) if final else EngineFull(text)
-    if not final:
-        return EngineFull(f"{engine} cannot {doing} now: {cause}. The operation will be retried")
-    way_out = ". Fix the cause, then restart the node" if doing == COMMIT else ""
-    return EngineFailed(f"{engine} cannot {doing}: {cause}{way_out}")
+        return EngineFailed(text) if is_permanent else EngineFull(text)
+    if not is_permanent:
+        return EngineFull(
+            f"{engine} cannot {operation} now: {cause}. The operation will be retried"
+        )
+    advice = ". Fix the cause, then restart the node" if operation == COMMIT else ""
+    return EngineFailed(f"{engine} cannot {operation}: {cause}{advice}")
 
 
-def passes_at_start(error: Exception) -> bool:
+def is_transient_at_start(error: Exception) -> bool:
     """Return whether a failure to open the node's data may go away without intervention."""
     if isinstance(error, EngineFull):
         return True
-    signs = _signs(error)
+    identifiers = _identifiers(error)
     # The error was already classified as permanent, but possibly without considering disk problems.
     if isinstance(error, StorageError):
-        return not signs.isdisjoint((*_FULL, "EIO"))
-    return signs.isdisjoint(_FINAL[OPEN])
+        return not identifiers.isdisjoint((*_FULL, "EIO"))
+    return identifiers.isdisjoint(_PERMANENT[OPEN])
 
 
 def is_full(folder: str) -> bool:
     """Return whether the disk that contains a directory has almost no free space."""
     try:
-        found = os.statvfs(folder)
+        disk = os.statvfs(folder)
     except OSError:
         return False
-    return found.f_bavail * found.f_frsize < ROOM_BYTES
+    return disk.f_bavail * disk.f_frsize < FREE_BYTES_MIN
 
 
-def _signs(error: Exception) -> set[str | int]:
+def _identifiers(error: Exception) -> set[str | int]:
     """Return the names and numbers that identify an error, for lookup in the sets above."""
     text = str(error)
-    signs: set[str | int] = {type(error).__name__, text.partition(":")[0]}
+    identifiers: set[str | int] = {type(error).__name__, text.partition(":")[0]}
     name = getattr(error, "sqlite_errorname", "")
-    signs.add(name)
+    identifiers.add(name)
     # Some SQLITE_IOERR subtypes are transient (locks, low memory), so they do not map to the base
     # code.
     if "_IOERR_" not in name:
-        signs.add("_".join(name.split("_")[:2]))
+        identifiers.add("_".join(name.split("_")[:2]))
     number = error.args[0] if error.args else None
     if isinstance(number, int) and number >= 0:
-        signs.add(errno.errorcode.get(number, number))
+        identifiers.add(errno.errorcode.get(number, number))
     else:
-        signs |= {code for words, code in _SYSTEM.items() if words in text}
-    return signs
+        identifiers |= {code for words, code in _SYSTEM.items() if words in text}
+    return identifiers

@@ -16,14 +16,14 @@ from kvorum.storage.engine import EngineFailed
 PAGE_HEADER_BYTES: Final = 16
 NUMBER_BYTES: Final = 8
 NO_PAGE: Final = (1 << 64) - 1
-REFILL: Final = (
+RECOVERY_ADVICE: Final = (
     "Restore the data directory from a backup. If you have no backup, move the directory away "
     "(do not delete it) and start the node with an empty one. The node then receives its data "
     "from the other replicas."
 )
 _META_MAGIC: Final = 0xBEEFC0DE
 _BRANCH, _LEAF, _OVERFLOW = 1, 2, 4  # Page flags.
-_ON_OTHER_PAGES, _IS_TREE = 1, 2  # Node flags, which say how the node's value is stored.
+_IN_OVERFLOW_PAGES, _IS_TREE = 1, 2  # Node flags, which say how the node's value is stored.
 
 # Meta page: page header, magic, version, page size, root of the free-page tree, root of the main
 # tree, last page, transaction id.
@@ -67,34 +67,34 @@ def _read_page(file: int, number: int, meta: Meta) -> tuple[bytes, int, memoryvi
     Raises `ValueError` or `struct.error` if the page is damaged.
     """
     page = _read(file, number * meta.page_bytes, meta.page_bytes)
-    told, flags, end = _page.unpack_from(page)
-    if told != number or flags & (_BRANCH | _LEAF) not in (_BRANCH, _LEAF):
+    stored_number, flags, end = _page.unpack_from(page)
+    if stored_number != number or flags & (_BRANCH | _LEAF) not in (_BRANCH, _LEAF):
         raise ValueError("it is not a B-tree page")
     return page, flags, memoryview(page)[PAGE_HEADER_BYTES:end].cast("H")
 
 
 def _count_free(file: int, meta: Meta, first: int) -> int:
     """Return the number of free pages whose page number is at least ``first``."""
-    found = 0
-    waiting = [meta.free_root] if meta.free_root != NO_PAGE else []
-    while waiting:
-        number = waiting.pop()
+    free_count = 0
+    unvisited = [meta.free_root] if meta.free_root != NO_PAGE else []
+    while unvisited:
+        number = unvisited.pop()
         page, flags, nodes = _read_page(file, number, meta)
-        for at in nodes:
-            low, middle, high, key_bytes = _node.unpack_from(page, at)
+        for node_offset in nodes:
+            low, middle, high, key_bytes = _node.unpack_from(page, node_offset)
             if flags & _BRANCH:
-                waiting.append(low | middle << 16 | high << 32)
+                unvisited.append(low | middle << 16 | high << 32)
                 continue
-            offset = at + _node.size + key_bytes
-            if high & _ON_OTHER_PAGES:
+            offset = node_offset + _node.size + key_bytes
+            if high & _IN_OVERFLOW_PAGES:
                 (overflow,) = _number.unpack_from(page, offset)
                 offset = overflow * meta.page_bytes + PAGE_HEADER_BYTES
             else:
                 offset += number * meta.page_bytes
             (count,) = _number.unpack(_read(file, offset, NUMBER_BYTES))
             numbers = _read(file, offset + NUMBER_BYTES, count * NUMBER_BYTES)
-            found += sum(each >= first for each in memoryview(numbers).cast("Q"))
-    return found
+            free_count += sum(free_page >= first for free_page in memoryview(numbers).cast("Q"))
+    return free_count
 
 
 def check_pages(path: str) -> None:
@@ -111,23 +111,25 @@ def check_pages(path: str) -> None:
         meta = read_meta(file)
         if meta is None:
             return  # `check_and_fix_length` reports a damaged meta page.
-        waiting = [meta.root] if meta.root != NO_PAGE else []
+        unvisited = [meta.root] if meta.root != NO_PAGE else []
         seen = bytearray(meta.last_page + 1)
-        while waiting:
-            number = waiting.pop()
+        while unvisited:
+            number = unvisited.pop()
             try:
                 if seen[number]:
                     raise ValueError("it is referenced twice")
                 seen[number] = True
-                waiting += _check_page(file, number, meta)
+                unvisited += _check_page(file, number, meta)
             except (struct_error, ValueError, IndexError, EngineFailed) as error:
                 raise EngineFailed(
-                    f"page {number} of {path} is damaged: {error}. {REFILL}"
+                    f"page {number} of {path} is damaged: {error}. {RECOVERY_ADVICE}"
                 ) from error
             except OSError as error:
                 # The error's own text is left out, because it would be classified as a transient
                 # disk problem.
-                raise EngineFailed(f"page {number} of {path} cannot be read. {REFILL}") from error
+                raise EngineFailed(
+                    f"page {number} of {path} cannot be read. {RECOVERY_ADVICE}"
+                ) from error
     finally:
         os.close(file)
 
@@ -136,19 +138,19 @@ def _check_page(file: int, number: int, meta: Meta) -> list[int]:
     """Check a page and return its children. Raises `ValueError` or `struct.error` if damaged."""
     page, flags, nodes = _read_page(file, number, meta)
     end = PAGE_HEADER_BYTES + nodes.nbytes
-    below: list[int] = []
+    children: list[int] = []
     previous = b""
-    for place, at in enumerate(nodes):
-        low, middle, high, key_bytes = _node.unpack_from(page, at)
-        value = at + _node.size + key_bytes
-        key = page[at + _node.size : value]
+    for index, node_offset in enumerate(nodes):
+        low, middle, high, key_bytes = _node.unpack_from(page, node_offset)
+        value = node_offset + _node.size + key_bytes
+        key = page[node_offset + _node.size : value]
         size = low | middle << 16
-        if at < end or value > len(page) or (key <= previous and place):
+        if node_offset < end or value > len(page) or (key <= previous and index):
             raise ValueError("a key is out of bounds or out of order")
         previous = key
         if flags & _BRANCH:
-            below.append(size | high << 32)
-        elif high & _ON_OTHER_PAGES:
+            children.append(size | high << 32)
+        elif high & _IN_OVERFLOW_PAGES:
             (overflow,) = _number.unpack_from(page, value)
             if not 0 < overflow <= meta.last_page:
                 raise ValueError("a value refers to a page that does not exist")
@@ -158,8 +160,8 @@ def _check_page(file: int, number: int, meta: Meta) -> list[int]:
         elif high & _IS_TREE:
             (root,) = _tree.unpack_from(page, value)
             if root != NO_PAGE:
-                below.append(root)
-    return below
+                children.append(root)
+    return children
 
 
 def _read(file: int, offset: int, size: int) -> bytes:
@@ -169,7 +171,7 @@ def _read(file: int, offset: int, size: int) -> bytes:
     return data
 
 
-def settle_length(path: str, read_only: bool = False) -> None:
+def check_and_fix_length(path: str, read_only: bool = False) -> None:
     """Extend a data file to the length that its meta page declares, or raise `EngineFailed`.
 
     Reading a page past the end of the file would kill the process. LMDB counts pages that a
@@ -187,7 +189,7 @@ def settle_length(path: str, read_only: bool = False) -> None:
         if meta is None:
             raise EngineFailed(
                 f"{path} is not an LMDB file for this machine's architecture, or its first pages "
-                "are damaged. " + REFILL
+                "are damaged. " + RECOVERY_ADVICE
             )
         size = os.fstat(file).st_size
         if size >= meta.file_bytes:
@@ -201,7 +203,7 @@ def settle_length(path: str, read_only: bool = False) -> None:
         if free < missing:
             raise EngineFailed(
                 f"{path} is truncated: it has {size} bytes and should have {meta.file_bytes}; "
-                f"{missing - free} of the missing pages held data. " + REFILL
+                f"{missing - free} of the missing pages held data. " + RECOVERY_ADVICE
             )
         if not read_only:
             os.truncate(path, meta.file_bytes)

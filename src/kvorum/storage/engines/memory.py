@@ -11,10 +11,10 @@ from mypy_extensions import mypyc_attr
 
 from kvorum.overrides import override
 from kvorum.storage.engine import SCAN_BYTES, Capabilities, Engine, EngineStats, Ranges, Rows
-from kvorum.storage.sorted_keys import KeyOrder
+from kvorum.storage.sorted_keys import SortedKeys
 
 DURABLE = Capabilities("memory", durable=True, trusted=False, instant=True)
-SAMPLE: Final = 1000  # The number of records from which the total size is estimated.
+SIZE_SAMPLE_RECORDS: Final = 1000  # The number of records from which the total size is estimated.
 VOLATILE = Capabilities("memory", durable=False, trusted=True, instant=True)
 
 
@@ -28,7 +28,7 @@ class MemoryEngine(Engine):
     def __init__(self) -> None:
         # Public so that tests can inject faults. Keys must be removed only through `commit`.
         self.records: dict[bytes, bytes] = {}
-        self._order = KeyOrder(self.records)
+        self._order = SortedKeys(self.records)
 
     @override
     def get(self, key: bytes) -> bytes | None:
@@ -48,9 +48,9 @@ class MemoryEngine(Engine):
                 break
         return rows
 
-    def keep_up(self) -> None:
+    def sort_new_keys(self) -> None:
         """Sort new keys now if there are many, so that the next scan does not have to."""
-        self._order.keep_up()
+        self._order.sort_new_keys()
 
     @override
     def commit(self, drops: Ranges, deletes: list[bytes], puts: Rows) -> None:
@@ -66,8 +66,8 @@ class MemoryEngine(Engine):
         if not records:
             return EngineStats(0, 0, 0)
         # Measuring all records would block the event loop.
-        some = list(islice(records.values(), SAMPLE))
-        return EngineStats(len(records), sum(map(len, some)) * len(records) // len(some), 0)
+        sample = list(islice(records.values(), SIZE_SAMPLE_RECORDS))
+        return EngineStats(len(records), sum(map(len, sample)) * len(records) // len(sample), 0)
 
     @override
     def close(self) -> None:

@@ -43,7 +43,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 NAME: Final = "the database server"
-FORM: Final = "mysql://USER:PASSWORD@HOST:PORT/DATABASE, with ?unix_socket=PATH for a local server"
+URL_FORMAT: Final = (
+    "mysql://USER:PASSWORD@HOST:PORT/DATABASE, with ?unix_socket=PATH for a local server"
+)
 # The minimum packet size that the server must accept. `check_record` may raise the requirement.
 RECORD_BYTES: Final = 128 << 20
 LARGEST_PACKET: Final = 1 << 30  # The largest packet size that any server supports.
@@ -52,13 +54,13 @@ LARGEST_PACKET: Final = 1 << 30  # The largest packet size that any server suppo
 PIECE_BYTES: Final = 4 << 20
 # If more than this much of an unneeded result remains, the query is canceled instead of read to the
 # end.
-REST_BYTES: Final = 1 << 20
+DISCARD_BYTES_MAX: Final = 1 << 20
 CONNECT_SECONDS: Final = 2
-ANSWER_SECONDS: Final = 30
-READ_SECONDS: Final = 5  # The longest time for which a read may block the event loop.
-AGAIN_SECONDS: Final = 0.5  # A read that fails within this time is retried immediately.
+COMMIT_TIMEOUT_SECONDS: Final = 30
+READ_TIMEOUT_SECONDS: Final = 5  # The longest time for which a read may block the event loop.
+QUICK_FAILURE_SECONDS: Final = 0.5  # A read that fails within this time is retried immediately.
 CANCELLED: Final = 1317  # MySQL's error number for a killed query.
-PAUSE_SECONDS: Final = 0.2  # The pause between attempts to reconnect.
+RECONNECT_PAUSE_SECONDS: Final = 0.2  # The pause between attempts to reconnect.
 
 # PyMySQL raises RuntimeError if a package that an authentication method needs is missing, which may
 # affect only some connections.
@@ -76,7 +78,7 @@ _SESSION: Final = (
     "/*!80000 , information_schema_stats_expiry = 0 */"
 )
 _SETTINGS: Final = "SELECT @@innodb_flush_log_at_trx_commit, @@max_allowed_packet"
-_FIGURES: Final = (
+_STATS: Final = (
     "SELECT data_length + index_length, table_rows, "
     f"(SELECT COUNT(*) FROM (SELECT k FROM kvorum_records LIMIT {SAMPLE}) AS few) "
     "FROM information_schema.tables "
@@ -96,7 +98,7 @@ class MysqlEngine(Engine):
         """Connect to the server and create the table if necessary. Raises `EngineFailed`."""
         self._arguments = connection_arguments(url)
         self._record_bytes = RECORD_BYTES
-        self._reading = Lock()
+        self._read_lock = Lock()
         # Typed as Any, because the binding has no type annotations.
         self._reader: Any = None
         self._writer: Any = None
@@ -104,14 +106,14 @@ class MysqlEngine(Engine):
         try:
             # Connections are copied from these templates, because creating a new connection object
             # loads all of the machine's CA certificates, which is slow.
-            self._for_reads = self._unconnected(READ_SECONDS)
-            self._for_commits = self._unconnected(ANSWER_SECONDS)
-            self._writer = _connected(self._for_commits)
-            if problem := self._problem():
-                raise EngineFailed(problem)
+            self._reader_template = self._unconnected(READ_TIMEOUT_SECONDS)
+            self._writer_template = self._unconnected(COMMIT_TIMEOUT_SECONDS)
+            self._writer = _connected(self._writer_template)
+            if settings_error := self._settings_error():
+                raise EngineFailed(settings_error)
             with self._writer.cursor() as cursor:
                 cursor.execute(_TABLE)
-            self._reader = _connected(self._for_reads)
+            self._reader = _connected(self._reader_template)
         except EngineFailed:
             self.close()
             raise
@@ -123,23 +125,23 @@ class MysqlEngine(Engine):
     def check_record(self, size: int) -> None:
         self._record_bytes = min(max(size, RECORD_BYTES), LARGEST_PACKET)
         try:
-            problem = self._problem()
+            settings_error = self._settings_error()
         except _ERRORS as error:
             raise failure(NAME, OPEN, error) from error
-        if problem:
-            raise EngineFailed(problem)
+        if settings_error:
+            raise EngineFailed(settings_error)
 
-    def _unconnected(self, answer_seconds: int) -> Any:
+    def _unconnected(self, timeout_seconds: int) -> Any:
         return pymysql.connect(
             **self._arguments,
             autocommit=True,
             init_command=_SESSION,
             defer_connect=True,
             connect_timeout=CONNECT_SECONDS,
-            read_timeout=answer_seconds,
+            read_timeout=timeout_seconds,
         )
 
-    def _problem(self) -> str:
+    def _settings_error(self) -> str:
         """Return why the server's settings violate the engine contract, or "" if they are fine."""
         with self._writer.cursor() as cursor:
             cursor.execute(_SETTINGS)
@@ -159,37 +161,37 @@ class MysqlEngine(Engine):
 
     # Reading.
 
-    def _read(self, ask: "Callable[[Any], list[Any]]") -> list[Any]:
+    def _read(self, query: "Callable[[Any], list[Any]]") -> list[Any]:
         """Call ``query`` with the read connection and return its result. Raises `EngineFailed`."""
-        with self._reading:
+        with self._read_lock:
             # Read the attribute only once, because the reconnect thread may change it.
             away = self.away
             if away:
                 raise EngineFull(away)
-            since = monotonic()
+            started_at = monotonic()
             try:
-                return ask(self._reader)
+                return query(self._reader)
             except _ERRORS as error:
                 failed = failure(NAME, READ, error)
                 if not isinstance(failed, EngineFull):
                     raise failed from error
-                if monotonic() - since < AGAIN_SECONDS:
+                if monotonic() - started_at < QUICK_FAILURE_SECONDS:
                     _close(self._reader)
                     try:
-                        self._reader = _connected(self._for_reads)
-                        return ask(self._reader)
+                        self._reader = _connected(self._reader_template)
+                        return query(self._reader)
                     except _ERRORS as other:
                         failed = failure(NAME, READ, other)
                 self.away = str(failed)
-                Thread(target=self._come_back, name="kvorum-mysql", daemon=True).start()
+                Thread(target=self._reconnect_reader, name="kvorum-mysql", daemon=True).start()
                 raise failed from error
 
-    def _come_back(self) -> None:
+    def _reconnect_reader(self) -> None:
         """Keep trying to reconnect the read connection until a test query succeeds."""
-        while not self._closed.wait(PAUSE_SECONDS):
+        while not self._closed.wait(RECONNECT_PAUSE_SECONDS):
             _close(self._reader)
             try:
-                self._reader = _connected(self._for_reads)
+                self._reader = _connected(self._reader_template)
                 with self._reader.cursor() as cursor:
                     cursor.execute("SELECT k FROM kvorum_records LIMIT 1")
             except Exception as error:
@@ -203,12 +205,12 @@ class MysqlEngine(Engine):
 
     @override
     def get(self, key: bytes) -> bytes | None:
-        def ask(connection: Any) -> list[Any]:
+        def query(connection: Any) -> list[Any]:
             with connection.cursor() as cursor:
                 cursor.execute("SELECT k, v FROM kvorum_records WHERE k = %s", (key,))
                 return list(cursor.fetchall())
 
-        rows = self._read(ask)
+        rows = self._read(query)
         return rows[0][1] if rows else None
 
     @override
@@ -222,7 +224,7 @@ class MysqlEngine(Engine):
             f"ORDER BY k{' DESC' if reverse else ''} LIMIT %s"
         )
 
-        def ask(connection: Any) -> Rows:
+        def query(connection: Any) -> Rows:
             rows: list[tuple[bytes, bytes]] = []
             size = 0
             cursor = connection.cursor(SSCursor)
@@ -241,19 +243,19 @@ class MysqlEngine(Engine):
                 raise
             return rows
 
-        return self._read(ask)
+        return self._read(query)
 
     def _skip_rest(self, connection: Any, cursor: Any, size: int) -> None:
         """Discard the rest of a streamed result, so that the connection can be used again.
 
         ``size`` is the size of the last value, which serves as an estimate for the next one.
         """
-        while size <= REST_BYTES:
+        while size <= DISCARD_BYTES_MAX:
             if not (row := cursor.fetchone()):
                 return
             size += len(row[1])
         # If the query cannot be killed, the remaining rows are read instead, which is slower.
-        with suppress(*_ERRORS), closing(_connected(self._for_reads)) as other:
+        with suppress(*_ERRORS), closing(_connected(self._reader_template)) as other:
             other.query(f"KILL QUERY {connection.thread_id()}")
         try:
             cursor.close()  # This reads up to the error with which the server ends the result.
@@ -263,13 +265,15 @@ class MysqlEngine(Engine):
 
     @override
     def stats(self) -> EngineStats:
-        def ask(connection: Any) -> list[Any]:
+        def query(connection: Any) -> list[Any]:
             with connection.cursor() as cursor:
-                cursor.execute(_FIGURES)
+                cursor.execute(_STATS)
                 return list(cursor.fetchall())
 
-        ((used, about, few),) = self._read(ask)
-        return EngineStats(int(few if few < SAMPLE else max(about, few)), int(used), 0)
+        ((used, estimate, exact_count),) = self._read(query)
+        return EngineStats(
+            int(exact_count if exact_count < SAMPLE else max(estimate, exact_count)), int(used), 0
+        )
 
     # Writing.
 
@@ -302,20 +306,20 @@ class MysqlEngine(Engine):
         writes.
         """
         try:
-            problem = self._problem()
+            settings_error = self._settings_error()
         except _ERRORS:
             # The connection was closed after a failure, or by the server because it was idle.
             _close(self._writer)
-            self._writer = _connected(self._for_commits)
-            problem = self._problem()
-        if problem:
+            self._writer = _connected(self._writer_template)
+            settings_error = self._settings_error()
+        if settings_error:
             _close(self._writer)  # Only a new connection sees changed settings.
-            raise EngineFull(f"{problem}. Until then, no writes are flushed to the server")
+            raise EngineFull(f"{settings_error}. Until then, no writes are flushed to the server")
 
     @override
     def close(self) -> None:
         self._closed.set()
-        with self._reading:
+        with self._read_lock:
             _close(self._reader)
         _close(self._writer)
 
@@ -334,18 +338,22 @@ def connection_arguments(url: str) -> dict[str, Any]:
         parts = urlsplit(url)
         port = parts.port or 3306
     except ValueError as error:
-        raise EngineFailed(f"engine_url is not a URL ({error}): it must be {FORM}") from None
+        raise EngineFailed(f"engine_url is not a URL ({error}): it must be {URL_FORMAT}") from None
     database = parts.path.strip("/")
-    more = dict(parse_qsl(parts.query))
-    if parts.scheme != "mysql" or not database or set(more) - {"unix_socket", "read_default_file"}:
-        raise EngineFailed(f"engine_url must be {FORM}")
+    options = dict(parse_qsl(parts.query))
+    if (
+        parts.scheme != "mysql"
+        or not database
+        or set(options) - {"unix_socket", "read_default_file"}
+    ):
+        raise EngineFailed(f"engine_url must be {URL_FORMAT}")
     return {
         "host": parts.hostname or "localhost",
         "port": port,
         "user": unquote(parts.username) if parts.username else None,
         "password": unquote(parts.password or ""),
         "database": unquote(database),
-        **more,
+        **options,
     }
 
 

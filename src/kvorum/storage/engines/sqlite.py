@@ -41,16 +41,16 @@ CACHE_KIB: Final = 64 << 10
 LOCK_SECONDS: Final = 1.0  # How long a commit waits for a lock before it fails.
 READ_LOCK_SECONDS: Final = 0.05  # How long a read waits for a lock before it fails.
 # The record count is estimated from this many rows at each of ``SAMPLE_POINTS`` positions.
-COUNTED_ROWS: Final = 16
-COUNTED_PLACES: Final = 16
+ROWS_PER_SAMPLE: Final = 16
+SAMPLE_POINTS: Final = 16
 
 _TABLE: Final = "CREATE TABLE IF NOT EXISTS records (key BLOB PRIMARY KEY, value BLOB NOT NULL)"
 _GET: Final = "SELECT value FROM records WHERE key = ?"
 _SCAN: Final = "SELECT key, value FROM records WHERE key >= ? AND key < ? ORDER BY key"
-_FEW: Final = (
+_COUNT_FIRST_ROWS: Final = (
     "SELECT count(*), (SELECT max(rowid) FROM records) FROM (SELECT key FROM records LIMIT ?)"
 )
-_SOME: Final = (
+_SAMPLE_ROWIDS: Final = (
     "SELECT count(*), max(rowid) FROM "
     "(SELECT rowid FROM records WHERE rowid > ? ORDER BY rowid LIMIT ?)"
 )
@@ -73,7 +73,7 @@ class SqliteEngine(Engine):
     def __init__(self, folder: str) -> None:
         """Open or create the database. Raises `EngineFailed` if its file is damaged or unusable."""
         self._path = os.path.join(folder, DATA_FILE)
-        self._reading = Lock()
+        self._read_lock = Lock()
         try:
             os.makedirs(folder, exist_ok=True)
             check_length(self._path)
@@ -108,7 +108,7 @@ class SqliteEngine(Engine):
     @override
     def get(self, key: bytes) -> bytes | None:
         try:
-            with self._reading:
+            with self._read_lock:
                 rows: list[tuple[bytes]] = self._reader.execute(_GET, (key,)).fetchall()
         except sqlite3.Error as error:
             raise failure("SQLite", READ, error) from error
@@ -126,8 +126,8 @@ class SqliteEngine(Engine):
         size = 0
         order = f"{_SCAN}{' DESC' if reverse else ''} LIMIT ?"
         try:
-            with self._reading, closing(self._reader.execute(order, (lo, hi, limit))) as found:
-                for key, value in found:
+            with self._read_lock, closing(self._reader.execute(order, (lo, hi, limit))) as cursor:
+                for key, value in cursor:
                     if not isinstance(key, bytes):
                         continue  # A key or value that is not a BLOB is damaged.
                     rows.append((key, value if isinstance(value, bytes) else b""))
@@ -178,22 +178,26 @@ class SqliteEngine(Engine):
         rowid multiplied by the density of rowids at several sample points.
         """
         try:
-            with self._reading:
-                ((few, last),) = self._reader.execute(_FEW, (SAMPLE,)).fetchall()
-                if few < SAMPLE:
-                    return int(few)
-                share = 0.0
-                for place in range(COUNTED_PLACES):
-                    begin = last * place // COUNTED_PLACES
-                    ((count, end),) = self._reader.execute(_SOME, (begin, COUNTED_ROWS)).fetchall()
-                    share += count / ((end if count == COUNTED_ROWS else last) - begin)
+            with self._read_lock:
+                ((exact_count, last),) = self._reader.execute(
+                    _COUNT_FIRST_ROWS, (SAMPLE,)
+                ).fetchall()
+                if exact_count < SAMPLE:
+                    return int(exact_count)
+                density = 0.0
+                for sample_point in range(SAMPLE_POINTS):
+                    begin = last * sample_point // SAMPLE_POINTS
+                    ((count, end),) = self._reader.execute(
+                        _SAMPLE_ROWIDS, (begin, ROWS_PER_SAMPLE)
+                    ).fetchall()
+                    density += count / ((end if count == ROWS_PER_SAMPLE else last) - begin)
         except sqlite3.Error as error:
             raise failure("SQLite", READ, error) from error
-        return round(int(last) * share / COUNTED_PLACES)
+        return round(int(last) * density / SAMPLE_POINTS)
 
     @override
     def close(self) -> None:
-        with self._reading:
+        with self._read_lock:
             self._reader.close()
         self._writer.close()
 
@@ -212,7 +216,7 @@ def check_length(path: str) -> None:
         expected = pages * (page_bytes if page_bytes > 1 else 1 << 16)
         if counter != valid_for or os.path.getsize(path) >= expected:
             return
-        told = f"it has {os.path.getsize(path)} bytes and should have {expected}"
+        detail = f"it has {os.path.getsize(path)} bytes and should have {expected}"
     else:
-        told = "it ends within its header"
-    raise EngineFailed(f"{path} is truncated: {told}. Restore the data directory from a backup")
+        detail = "it ends within its header"
+    raise EngineFailed(f"{path} is truncated: {detail}. Restore the data directory from a backup")

@@ -3,7 +3,7 @@
 import pytest
 
 from kvorum.errors import Overloaded
-from kvorum.storage.write_buffer import Buffer
+from kvorum.storage.write_buffer import WriteBuffer
 from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology
 
@@ -16,7 +16,7 @@ def test_writable_flag_and_reason_come_from_a_single_read_of_store_state(
     """Another engine thread may reconnect between two reads, which would then disagree."""
     one = OneNode()
     readings = [OUTAGE_ERROR, "", OUTAGE_ERROR, ""]
-    monkeypatch.setattr(Buffer, "refusal", property(lambda buffer: readings.pop(0)))
+    monkeypatch.setattr(WriteBuffer, "refusal", property(lambda buffer: readings.pop(0)))
     status = one.node.status(1)
     assert (status.writable, status.unwritable_reason) == (False, OUTAGE_ERROR)
     readings[:] = [OUTAGE_ERROR, ""]

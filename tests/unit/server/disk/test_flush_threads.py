@@ -12,9 +12,9 @@ from kvorum.simulator.runtime.disk import Disk, DiskFile
 from kvorum.storage.engine import Capabilities, EngineFailed, EngineFull, Ranges, Rows
 from kvorum.storage.engines.memory import DurableMemoryEngine, MemoryEngine
 from kvorum.storage.filesystem import LogFile
-from kvorum.storage.wal import Log
+from kvorum.storage.wal import WriteAheadLog
 from kvorum.storage.wal_replay import replay
-from kvorum.storage.write_buffer import Buffer
+from kvorum.storage.write_buffer import WriteBuffer
 
 SLOW = Capabilities("slow", durable=True, trusted=False, instant=False)
 
@@ -65,10 +65,10 @@ class Loop:
         self.jobs: SimpleQueue[Callable[[], None]] = SimpleQueue()
         self.files = GatedFiles()
         self.engine = engine
-        self.buffer = Buffer(engine, freeze_bytes, 10_000)
+        self.buffer = WriteBuffer(engine, freeze_bytes, 10_000)
         if not volatile:
-            found = replay(self.files, b"datadata", self.buffer.replayed)
-            self.buffer.attach(Log(self.files, b"datadata", bytes, found))
+            found = replay(self.files, b"datadata", self.buffer.apply_replayed)
+            self.buffer.attach(WriteAheadLog(self.files, b"datadata", bytes, found))
         self.changes = 0
         self.committer = FlushThreads(self.buffer, self.jobs.put, self.changed)
 
@@ -164,10 +164,10 @@ def test_a_full_engine_is_tried_again_until_there_is_space(begin: Begin) -> None
     engine.failures = [EngineFull("no space"), EngineFull("no space")]
     loop = begin(engine)
     loop.turn(b"a", b"b", b"c")
-    loop.run_until(lambda: loop.buffer.complaint != "")
-    assert loop.buffer.complaint == "no space"
+    loop.run_until(lambda: loop.buffer.flush_error != "")
+    assert loop.buffer.flush_error == "no space"
     loop.run_until(lambda: loop.buffer.empty)
-    assert loop.buffer.complaint == ""
+    assert loop.buffer.flush_error == ""
     assert loop.buffer.refusal == ""
 
 
@@ -186,7 +186,7 @@ def test_a_range_is_dropped_though_the_engine_was_away(begin: Begin) -> None:
     engine.scan = scan_later
     loop.buffer.drop_range(b"a", b"c")
     loop.turn()
-    loop.run_until(lambda: loop.buffer.complaint == "away")
+    loop.run_until(lambda: loop.buffer.flush_error == "away")
     loop.run_until(lambda: loop.buffer.empty)
     assert engine.records == {}
     assert loop.buffer.refusal == ""

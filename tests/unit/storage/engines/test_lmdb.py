@@ -149,7 +149,7 @@ def test_a_flipped_bit_in_the_file_is_never_served(tmp_path: Path) -> None:
         data.write_bytes(content.replace(values[key], flipped))
         files, engine, store = open_there(tmp_path)
         assert store.get(key) == b""
-        assert store.buffer.found_since(0) == [key]
+        assert store.buffer.quarantined_since(0) == [key]
         assert {other: store.get(other) for other in values if other != key} == {
             other: values[other] for other in values if other != key
         }

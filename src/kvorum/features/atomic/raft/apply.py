@@ -101,7 +101,7 @@ class StateMachine:
         current, at = self._records.get(key), record_offset(stored)
         if current and index_of(current, record_offset(current)) >= index_of(stored, at):
             return True
-        if current is not None and not current and self._store.buffer.away:
+        if current is not None and not current and self._store.buffer.unavailable_reason:
             return False
         self._records.write(key, current, stored)
         if record_flags(stored, at) & EXPIRES:
