@@ -1,4 +1,4 @@
-"""Rules for every test: hypothesis profiles, requirements, and nothing left behind."""
+"""Setup for all tests: Hypothesis profiles, requirements, timeouts and leak detection."""
 
 import json
 import os
@@ -15,8 +15,8 @@ from tests.support.leaks import leaks_since, snapshot
 from tests.support.requirements import REASON_PREFIX, require
 from tests.support.waiting import Stopwatch
 
-# The same examples on every machine, so that a red run is red for everyone: some of them (quick),
-# as in ``make test``, or all. ``long`` explores.
+# The profiles "default" and "quick" (used by ``make test``) generate the same examples on every
+# machine, so that a failure is reproducible everywhere. The profile "long" explores new examples.
 settings.register_profile(
     "default",
     derandomize=True,
@@ -36,12 +36,12 @@ settings.register_profile(
 )
 settings.load_profile(os.environ.get("KVORUM_HYPOTHESIS_PROFILE") or "default")
 
-# What a shell runs in the background ignores Ctrl-C, and what nohup runs ignores a closed terminal.
-# So would the programs that tests start.
+# A shell's background job ignores SIGINT, and nohup ignores SIGHUP. Restore both signals, because
+# the processes that tests start would inherit these settings.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 signal.signal(signal.SIGHUP, signal.SIG_DFL)
 
-# What a person has set for the command line must not reach the tests of it.
+# The developer's own environment must not affect the tests of the command line.
 os.environ.pop("KVORUM_NODES", None)
 os.environ.pop("KVORUM_REGION", None)
 
@@ -56,7 +56,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.fixture
 def update_scripts(request: pytest.FixtureRequest) -> bool:
-    """Whether golden files are to be rewritten instead of compared."""
+    """Whether to rewrite golden files instead of comparing with them."""
     return bool(request.config.getoption("--update-scripts"))
 
 
@@ -69,7 +69,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_timeout_set_timer(item: pytest.Item, settings: pytest_timeout.Settings) -> bool:
-    """End a test that hangs, but not one that waits for a processor."""
+    """Time out a test that hangs, without counting the time that it waits for a CPU."""
     watch = Stopwatch()
 
     def ring(number: int, frame: FrameType | None) -> None:
@@ -84,7 +84,7 @@ def pytest_timeout_set_timer(item: pytest.Item, settings: pytest_timeout.Setting
         signal.setitimer(signal.ITIMER_REAL, 0)
         signal.signal(signal.SIGALRM, signal.SIG_DFL)
 
-    item.cancel_timeout = cancel  # where pytest-timeout looks for it
+    item.cancel_timeout = cancel  # pytest-timeout calls this attribute to cancel the timer.
     signal.signal(signal.SIGALRM, ring)
     signal.setitimer(signal.ITIMER_REAL, settings.timeout)
     return True
@@ -100,9 +100,11 @@ def _nothing_left_behind() -> Iterator[None]:
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """List what could not run here, and tell the stage runner how many tests there were."""
+    """List the tests skipped for missing requirements, and write the test counts
+    for the CI runner.
+    """
     if hasattr(terminalreporter.config, "workerinput"):
-        return  # A worker of a parallel run; the run itself reports for all of them.
+        return  # This is a worker of a parallel run. The main process reports for all workers.
     stats = terminalreporter.stats
     lacking = [
         f"{report.nodeid}  {reason}"

@@ -1,4 +1,4 @@
-"""Both clients behind one face, so that one suite can be run with each."""
+"""A common interface to the blocking and asyncio clients, so that one suite can test both."""
 
 import asyncio
 import inspect
@@ -14,7 +14,7 @@ CLIENTS = ("blocking", "asyncio")
 
 
 class SimulatedCluster(Cluster):
-    """A simulated cluster that can be used in the place of a ``RunningCluster``."""
+    """A simulated cluster that can stand in for a ``RunningCluster``."""
 
     def connect(self, name: str = "a") -> kvorum.Client:
         return self.client(name)
@@ -24,7 +24,7 @@ class SimulatedCluster(Cluster):
 
 
 class Awaited:
-    """An asyncio client or table whose coroutines are run to their end at every call."""
+    """Wraps an asyncio client or table, and runs each coroutine to completion when it is called."""
 
     def __init__(self, target: Any, runner: asyncio.Runner) -> None:
         self._target = target
@@ -56,7 +56,7 @@ class Awaited:
 def connected(
     kind: str, addresses: str | list[str] | None, timeout_seconds: float = 10.0, **options: Any
 ) -> Iterator[Any]:
-    """A client of that kind that can be called like the blocking one."""
+    """Yield a client of the given kind, with the interface of the blocking client."""
     if kind == "blocking":
         with kvorum.connect(addresses, timeout_seconds=timeout_seconds, **options) as client:
             yield client

@@ -1,4 +1,4 @@
-"""Command lines of ``kvorum``, run in the process of the test."""
+"""Runs ``kvorum`` commands inside the test process."""
 
 import io
 import json
@@ -15,7 +15,7 @@ from kvorum.testing.clients import SimulatedClient
 
 
 class Done(NamedTuple):
-    """How a command ended, and what it said."""
+    """The exit code and output of a command."""
 
     code: int
     out: str
@@ -23,7 +23,7 @@ class Done(NamedTuple):
 
 
 def kvorum(*words: str) -> Done:
-    """Run one command line."""
+    """Run a command and capture its output."""
     out, err = io.TextIOWrapper(io.BytesIO(), "utf-8"), io.StringIO()
     with redirect_stdout(out), redirect_stderr(err):
         code = main.run(words)
@@ -32,13 +32,13 @@ def kvorum(*words: str) -> Done:
 
 
 def lead_commands_to(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Have commands talk to a simulated cluster, as if ``KVORUM_NODES`` named it."""
+    """Make commands connect to a simulated cluster, as if ``KVORUM_NODES`` named it."""
     monkeypatch.setattr(common_options, "Client", partial(SimulatedClient, cluster))
     monkeypatch.setenv("KVORUM_NODES", ",".join(cluster.addresses))
 
 
 class Terminal:
-    """A person at a terminal, and what the last command has said there."""
+    """Runs commands, and keeps the output of the most recent one."""
 
     def __init__(self, captured: pytest.CaptureFixture[bytes]) -> None:
         self._captured = captured
@@ -46,7 +46,7 @@ class Terminal:
         self.noted = ""
 
     def types(self, *words: str) -> int:
-        """Run one command line; return its exit code."""
+        """Run a command and return its exit code."""
         code = main.run(words)
         captured = self._captured.readouterr()
         self.said = captured.out

@@ -1,4 +1,4 @@
-"""Fault points that a test opens by name."""
+"""Lets a test enable fault points by name."""
 
 from kvorum.fault_points import POINTS, Faults
 
@@ -8,7 +8,7 @@ class Died(Exception):
 
 
 class HitsAt(Faults):
-    """Hits at the named points, at every visit, and nowhere else."""
+    """Fires the named fault points every time, and no others."""
 
     __slots__ = ("names",)
 

@@ -1,8 +1,8 @@
-"""What a test may not leave behind: threads, open files and sockets, tasks, child processes.
+"""Detects threads, open files, sockets, asyncio tasks and child processes that a test leaks.
 
-A leak in one test makes another one flaky, hours later and elsewhere; so the test that leaves
-something is the one that fails. What fixtures of a wider scope hold open existed before the test
-began and does not count.
+A leak in one test can make an unrelated test flaky much later, so the test that leaks is the one
+that fails. Resources of fixtures with a wider scope existed before the test began, and do not
+count.
 """
 
 import asyncio
@@ -21,13 +21,14 @@ if TYPE_CHECKING:
     from kvorum.cli.node.child_processes import NodeProcess
 
 PATIENCE_SECONDS = 2.0
-spared: "list[NodeProcess]" = []  # of clusters that tests share: each of them may start one again
+# The nodes of shared clusters. They are not leaks, although any test may restart them.
+spared: "list[NodeProcess]" = []
 OPEN_FILES = "/proc/self/fd"
 
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """What was there before a test: descriptors with their targets, threads, child processes."""
+    """The file descriptors, threads and child processes that existed before a test."""
 
     descriptors: dict[str, str]
     threads: frozenset[int]
@@ -43,7 +44,7 @@ def snapshot() -> Snapshot:
 
 
 def leaks_since(before: Snapshot) -> list[str]:
-    """What is there now and was not ``before``, after a moment for threads that are ending."""
+    """Describe the resources created since ``before``, after giving threads a moment to exit."""
     found = _compare(before)
     if not found:
         return []
@@ -72,31 +73,33 @@ def _compare(before: Snapshot) -> list[str]:
 
 
 def _descriptors() -> dict[str, str]:
-    """What each open descriptor stands for; numbers alone are reused too soon to tell."""
+    """Return the target of each open descriptor. Numbers alone are reused too
+    quickly to compare.
+    """
     targets: dict[str, str] = {}
     for number in os.listdir(OPEN_FILES) if os.path.isdir(OPEN_FILES) else ():
         try:
             targets[number] = os.readlink(f"{OPEN_FILES}/{number}")
         except OSError:
-            continue  # It was the one that listed the folder.
+            continue  # This descriptor belonged to the directory listing itself.
     return targets
 
 
 def _children() -> list[str]:
-    """Process ids of the children of every thread, as the kernel lists them."""
+    """Return the process ids of the children of all threads."""
     known = {str(node.pid) for node in spared}
     children: list[str] = []
     for listing in Path("/proc/self/task").glob("*/children"):
         try:
             children += listing.read_text().split()
         except OSError:
-            continue  # The thread ended while we looked.
+            continue  # The thread has exited in the meantime.
     return [child for child in children if child not in known]
 
 
 def _pending_tasks() -> list[object]:
-    """Tasks that are not done, whatever loop they belong to."""
-    # Python 3.12 renamed the register; there is no public way to ask over all loops.
+    """Return the unfinished tasks of all event loops."""
+    # There is no public API for the tasks of all loops, and Python 3.12 renamed the private set.
     name = "_scheduled_tasks" if hasattr(asyncio.tasks, "_scheduled_tasks") else "_all_tasks"
     register: Iterable[asyncio.Task[object]] = getattr(asyncio.tasks, name, ())
     return [task for task in list(register) if not task.done()]

@@ -1,4 +1,4 @@
-"""Members and topologies for tests: those of a start, and later ones as a cluster makes them."""
+"""Builds members and topologies for tests, both initial ones and later epochs."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -24,7 +24,10 @@ def some_members(
     weights: Sequence[int] = (1,),
     regions: Sequence[str] = ("",),
 ) -> tuple[Member, ...]:
-    """Return members 1..count named a, b, ..., over the zones, weights and regions in turn."""
+    """Return members 1 to ``count``, named a, b and so on.
+
+    Zones, weights and regions are assigned round-robin.
+    """
     return tuple(
         Member(
             id=index + 1,
@@ -57,7 +60,7 @@ def some_topology(
 
 
 def next_epoch(topology: Topology, **changes: Any) -> Topology:
-    """The next epoch, as the cluster would write it, with these fields changed."""
+    """Return the next epoch of a topology, with these fields changed."""
     made = msgspec.structs.replace(
         topology, epoch=topology.epoch + 1, previous=topology_hash(topology), **changes
     )
@@ -66,7 +69,7 @@ def next_epoch(topology: Topology, **changes: Any) -> Topology:
 
 
 def with_entry(topology: Topology, partition: int, **changes: Any) -> Topology:
-    """The next epoch, in which the entry of one partition is another."""
+    """Return the next epoch of a topology, with one partition's assignment changed."""
     made = next_epoch(topology)
     entries = list(made.partitions)
     entries[partition] = msgspec.structs.replace(entries[partition], epoch=made.epoch, **changes)

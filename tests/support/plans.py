@@ -1,4 +1,4 @@
-"""Plans for runs that the seeds of ``kvorum simulate`` do not have: cuts, users, atomic tables."""
+"""Generates simulation plans for scenarios that the seeds of ``kvorum simulate`` do not cover."""
 
 from dataclasses import replace
 from random import Random
@@ -9,11 +9,14 @@ from kvorum.simulator.plans.generate import CUTS, MILLISECOND, SEED_RANGE, draw_
 from kvorum.simulator.plans.generate_multi_region import REGION_DELAYS_MS, REGIONS, draw_regions
 from kvorum.simulator.plans.plan import SECOND, Distance, Plan, PlannedFault, PlannedWork, TablePlan
 
-WORK_INTERVAL: Final = 25 * MILLISECOND  # between two operations of a client in cuts
+# The interval between a client's operations in plans with a steady workload.
+WORK_INTERVAL: Final = 25 * MILLISECOND
 
 
 def draw_cuts(seed: int) -> Plan:
-    """Draw a plan of five fast nodes with cuts of every shape, pauses and restarts."""
+    """Generate a plan of five fast nodes with all kinds of network partitions,
+    pauses and restarts.
+    """
     random = Random(f"{seed}/cuts")
     plan = Plan(
         seed=seed,
@@ -58,7 +61,7 @@ def draw_cuts(seed: int) -> Plan:
 
 
 def draw_atomic(seed: int) -> Plan:
-    """Draw a plan in which nearly all operations are on an atomic table."""
+    """Generate a plan in which nearly all operations are on an atomic table."""
     plan = draw_plan(seed)
     random = Random(f"{seed}/atomic")
     plan.members = min(plan.members, 5)
@@ -74,14 +77,14 @@ def draw_atomic(seed: int) -> Plan:
 
 
 def draw_atomic_away(seed: int) -> Plan:
-    """Draw the same plan, in which engines cannot be read now and then."""
+    """Generate a plan like ``draw_atomic``, in which storage engines sometimes fail to read."""
     plan = draw_atomic(seed)
     plan.points = tuple(dict.fromkeys((*plan.points, "engine.comes_back")))
     return plan
 
 
 def draw_home(seed: int) -> Plan:
-    """Draw a plan with an atomic table and two regions, each of which becomes home."""
+    """Generate a plan with an atomic table and two regions, in which the primary region moves."""
     plan = draw_atomic(seed)
     random = Random(f"{seed}/home")
     size = random.choice((1, 2, 3, 3, 3))
@@ -100,9 +103,9 @@ def draw_home(seed: int) -> Plan:
 
 
 def draw_busy_home(seed: int) -> Plan:
-    """Draw a plan in which the primary region moves while many writes are being forwarded.
+    """Generate a plan in which the primary region moves while many writes are being forwarded.
 
-    There are no other faults, so that the moves finish while the clients are still at work.
+    There are no other faults, so that the moves finish while the clients are still active.
     """
     plan = draw_home(seed)
     random = Random(f"{seed}/busy home")
@@ -126,12 +129,12 @@ def draw_busy_home(seed: int) -> Plan:
 
 
 def draw_ranges(seed: int) -> Plan:
-    """Draw a plan in which clients read whole keys, three records each, instead of single ones."""
+    """Generate a plan in which clients use range reads, of three records each, instead of gets."""
     return _with_ranges(draw_plan(seed))
 
 
 def draw_region_ranges(seed: int) -> Plan:
-    """Draw a plan of two regions in which clients read ranges instead of single records."""
+    """Generate a plan with two regions in which clients use range reads instead of gets."""
     return _with_ranges(draw_regions(seed))
 
 
@@ -149,7 +152,7 @@ def _with_ranges(plan: Plan) -> Plan:
 
 
 def draw_afters(seed: int) -> Plan:
-    """Draw a plan in which clients read what they or others know to have been written."""
+    """Generate a plan whose reads use ``after=`` with the context of an earlier write."""
     plan = draw_plan(seed)
     plan.work = tuple(
         replace(each, kind="after") if each.kind in ("get", "reread") else each
@@ -159,7 +162,7 @@ def draw_afters(seed: int) -> Plan:
 
 
 def draw_users(seed: int) -> Plan:
-    """Draw a plan of a cluster with users, in which nodes run most of the time."""
+    """Generate a plan for a cluster with users, in which the nodes are up most of the time."""
     plan = draw_plan(seed)
     plan.users = 2
     plan.points = ()

@@ -1,7 +1,7 @@
-"""Dots, values and records for tests: few actors and small counters, so that they collide.
+"""Dots, values and records for tests, with few actors and small counters so that they collide.
 
-A value's bytes follow from its dot, as they do where the rules hold: nobody writes two things
-under one dot.
+A value's bytes are derived from its dot, which preserves the invariant that no dot identifies two
+different values.
 """
 
 from hypothesis import strategies as st
@@ -15,7 +15,7 @@ TABLE_ID = b"a table!"
 
 
 def actor(store: int, stamp: int = 1) -> bytes:
-    """The actor of the ``store``-th store of a test."""
+    """Return the actor id of store number ``store``."""
     return make_actor(store.to_bytes(8, "big"), stamp)
 
 
@@ -32,12 +32,12 @@ def value(
     tombstone: bool = False,
     content_type: bytes = b"",
 ) -> bytes:
-    """An encoded value; its put id, unless given, is its own."""
+    """Return an encoded value with the dot ``under``, which is also its default put id."""
     return pack_value(under, clock, expiry, put_id or under, tombstone, content_type, data)
 
 
 def value_of(under: bytes) -> bytes:
-    """The one value that a test ever writes under this dot; some are tombstones, some expire."""
+    """Return the value that tests always use for this dot. Some are tombstones, and some expire."""
     kind = under[-1] ^ under[7]
     return value(
         under,
@@ -57,7 +57,7 @@ def seen_of_dots(dots: list[bytes]) -> DotSet:
 
 
 def dots_of(seen: DotSet) -> set[bytes]:
-    """The plain set of dots that ``seen`` stands for."""
+    """Expand ``seen`` to a plain set of dots."""
     return {
         make_dot(each, counter)
         for each, runs in seen.runs.items()
@@ -67,17 +67,17 @@ def dots_of(seen: DotSet) -> set[bytes]:
 
 
 def record_of_dots(seen: list[bytes], alive: list[bytes]) -> bytes:
-    """A siblings record that has seen the one and still holds the other."""
+    """Return a record with a sibling for each dot in ``alive``, which has also seen ``seen``."""
     return encode(seen_of_dots([*seen, *alive]), {each: value_of(each) for each in alive})
 
 
 BOOK = first_record(value(dot(8, 1), b"book"))
-PEN = first_record(value(dot(9, 1), b"pen"))  # concurrent with it
+PEN = first_record(value(dot(9, 1), b"pen"))  # This record is concurrent with BOOK.
 
 dots = st.builds(dot, st.integers(1, 3), st.integers(1, 9), st.integers(1, 2))
 dot_lists = st.lists(dots, max_size=14)
 records = st.builds(record_of_dots, dot_lists, st.lists(dots, max_size=3))
-# Few clocks, so that they tie and the dot decides.
+# There are few distinct timestamps, so that ties occur and are broken by the dot.
 lww_values = st.builds(
     lambda under, clock: value(under, under[-1:] * 3, clock=clock), dots, st.integers(0, 3)
 )

@@ -1,7 +1,7 @@
-"""What every owner of a key itself holds, compared; nobody is helped out and nothing is mended.
+"""Compares the replicas on all owners of a key with local reads, which trigger no repair.
 
-Gets cannot show this: an owner that is behind does not count its own copy, not even with r=1, but
-asks another one; so one that holds nothing answers like all others.
+Ordinary gets cannot do this. An owner that is catching up does not count its own replica, even with
+r=1, and queries another owner. So an owner without any data would respond like all the others.
 """
 
 import time
@@ -15,29 +15,32 @@ from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.wire.messages import StatusAnswer
 from tests.support.waiting import Stopwatch
 
-# The values that all owners should hold of each key: none if it was deleted, whether or not they
-# still know that. None: whichever, if only all hold the same.
+# The values that all owners should have for each key. An empty list means that the key was deleted,
+# whether or not the tombstone still exists. None accepts any values on which all owners agree.
 Wanted = dict[str, list[str] | None]
 
-BATCH = 1_000  # as many as one local read may ask for
+BATCH = 1_000  # The maximum number of keys in one local read.
 PAUSE_SECONDS = 0.1
 
 
 def _rings_of(client: Client) -> list[Ring]:
-    """A ring for each region: it has the owners there."""
+    """Return one ring per region, each with the owners in that region."""
     topology = client.topology
     first_of = {member.region: member.id for member in reversed(topology.members)}
     return [Ring(topology, first) for first in first_of.values()]
 
 
 def _owners_of(rings: list[Ring], key: str) -> list[int]:
-    """The owners of a key in all regions."""
+    """Return the owners of a key in all regions."""
     place = engine_key(rings[0].hash_key, DEFAULT_TABLE_ID, key.encode(), b"")
     return [owner for ring in rings for owner in ring.owners_of_engine_key(place)]
 
 
 def unlike(client: Client, wanted: Wanted) -> list[str]:
-    """The keys that not every owner holds as wanted. Raises ``KvorumError``: one did not say."""
+    """Return the keys for which some owner does not have the expected values.
+
+    Raises ``KvorumError`` if an owner does not respond.
+    """
     rings = _rings_of(client)
     keys = iter(wanted)
     found: list[str] = []
@@ -52,7 +55,7 @@ def unlike(client: Client, wanted: Wanted) -> list[str]:
         for key in batch:
             known, damaged, values = held[key][0]
             some = wanted[key]
-            # A put sent again may stand beside itself: what is wanted says nothing of how often.
+            # Compare as sets, because a retried put may appear as two identical siblings.
             right = some is None or (
                 known >= bool(some) and {*values} == {value.encode() for value in some}
             )
@@ -62,9 +65,10 @@ def unlike(client: Client, wanted: Wanted) -> list[str]:
 
 
 def equal_for(client: Client) -> float:
-    """For how many seconds all nodes have known themselves equal to those that they compare with.
+    """Return for how many seconds all nodes have been in sync with their anti-entropy peers.
 
-    These are the other owners of their region, and those with the same place in another one.
+    A node's peers are the other owners in its region, and the owner at the same position of the
+    preference list in each other region.
     """
     rings = _rings_of(client)
     pairs: set[tuple[int, int]] = set()
@@ -78,7 +82,7 @@ def equal_for(client: Client) -> float:
 
 
 def wait_until_equal(addresses: list[str], patience_seconds: float) -> None:
-    """Wait until the nodes say that they are equal: a look at all keys would slow them down."""
+    """Wait until the nodes report being in sync. Reading all keys instead would slow them down."""
     watch = Stopwatch()
     with Client(addresses, timeout_seconds=3.0) as client:
         while not equal_for(client) and not watch.is_past(patience_seconds):
@@ -88,11 +92,11 @@ def wait_until_equal(addresses: list[str], patience_seconds: float) -> None:
 def wait_until_alike(
     addresses: list[str], wanted: Wanted, patience_seconds: float
 ) -> tuple[float, list[str], str]:
-    """Look until all owners hold what is wanted of keys that nobody writes any more.
+    """Poll until all owners have the expected values. The keys must no longer be written.
 
-    Returns the wall clock's time since when all nodes call themselves equal, which keys were unlike
-    in the last look, and why it was broken off, if it was. A key that was alike is not looked at
-    again. The patience is for the time in which no further key becomes alike.
+    Returns the wall-clock time since which all nodes report being in sync, the keys that still
+    differed in the last poll, and the error of that poll, if any. A key that has converged is not
+    read again. The timeout restarts whenever another key converges.
     """
     watch = Stopwatch()
     left = dict(wanted)

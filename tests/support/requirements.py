@@ -1,10 +1,10 @@
-"""What a test may need that a machine may lack, found out by trying and never by guessing.
+"""Requirements of tests that a machine may not meet. Each one is checked by actually trying it.
 
-``make test`` promises to run anywhere without root and without system packages, so a test that
-needs more says so with ``@requires("namespaces")`` (or calls ``require`` in a fixture). Where the
-thing is missing the test is skipped and listed at the end with the reason; with
-``KVORUM_REQUIRE=all``, which is how the continuous check runs, it fails instead. This is the only
-way to skip a test. Whatever is named here must be something that ``make system-packages`` brings.
+``make test`` must run anywhere, without root and without system packages. A test that needs more
+declares it with ``@requires("namespaces")``, or by calling ``require`` in a fixture. If a
+requirement is not met, the test is skipped, and listed with the reason at the end of the run. With
+``KVORUM_REQUIRE=all``, which CI sets, the test fails instead. This is the only way to skip a test.
+``make system-packages`` must install every program that is named here.
 """
 
 import os
@@ -21,7 +21,7 @@ import pytest
 
 REASON_PREFIX = "requires "
 
-# A check tries the real thing and says what is missing, or returns "" if nothing is.
+# A check returns why the requirement is not met, or "" if it is met.
 Check = Callable[[], str]
 
 
@@ -34,7 +34,7 @@ def requires(*names: str) -> pytest.MarkDecorator:
 
 
 def require(name: str) -> None:
-    """Skip the running test, or fail it where everything is required, if ``name`` is lacking."""
+    """Skip the running test if ``name`` is missing, or fail it with ``KVORUM_REQUIRE=all``."""
     reason = missing(name)
     if not reason:
         return
@@ -46,7 +46,7 @@ def require(name: str) -> None:
 
 @cache
 def missing(name: str) -> str:
-    """Why this machine cannot offer ``name``; empty if it can. Tried once per process."""
+    """Return why this machine lacks ``name``, or "" if it has it. The result is cached."""
     return CHECKS[name]()
 
 
@@ -55,7 +55,7 @@ def everything_is_required() -> bool:
 
 
 def _try(*command: str) -> str:
-    """Run a command that proves something; what it said if it failed."""
+    """Run a command, and return its error message, or "" if it succeeded."""
     if shutil.which(command[0]) is None:
         return f"{command[0]} is not installed"
     try:
@@ -94,7 +94,7 @@ def _check_mariadb() -> str:
 
 
 def _check_uwsgi() -> str:
-    """Its plugin loads this environment's packages, so it must be built for the same Python."""
+    """Check that uWSGI's plugin was built for this Python, because it loads this environment."""
     command = ("uwsgi", "--plugin", "python3", "--python-version")
     if problem := _try(*command):
         return problem
@@ -104,7 +104,7 @@ def _check_uwsgi() -> str:
 
 
 def _runs(*commands: str) -> Check:
-    """Return a check that tries commands, one after the other until one fails."""
+    """Return a check that runs the commands in order, and stops at the first failure."""
     return lambda: next(filter(None, (_try(*each.split()) for each in commands)), "")
 
 
@@ -120,7 +120,7 @@ CHECKS: dict[str, Check] = {
     "mariadb": _check_mariadb,
     "uwsgi": _check_uwsgi,
     "bdb": lambda: "" if find_spec("berkeleydb") else "the package berkeleydb is not installed",
-    # It has no option that does nothing and succeeds.
+    # wrk cannot be tried, because it has no option that does nothing and exits with 0.
     "wrk": lambda: "" if shutil.which("wrk") else "wrk is not installed",
     "chromium": _runs("chromium --version", "chromedriver --version"),
     "actionlint": _runs("actionlint --version"),

@@ -1,4 +1,4 @@
-"""An API held against its own OpenAPI document."""
+"""Checks an HTTP API against its OpenAPI document."""
 
 import os
 import subprocess
@@ -11,11 +11,13 @@ import jsonschema_rs
 CONFIG = Path(__file__).parents[1] / "conformance" / "schemathesis.toml"
 QUICK = os.environ.get("KVORUM_HYPOTHESIS_PROFILE") == "quick"
 PHASES = "examples,coverage" if QUICK else "examples,coverage,fuzzing"
-LINE_MAX = 400  # of what is shown; keys may be long
+LINE_MAX = 400  # Output lines are truncated to this length, because generated keys can be long.
 
 
 def run_schemathesis(url: str, operations: int, folder: Path) -> None:
-    """Try every one of so many operations of the document under ``url``."""
+    """Run Schemathesis on the document at ``url``, and check that it tested ``operations``
+    operations.
+    """
     done = subprocess.run(
         [
             Path(sys.executable).with_name("schemathesis"),
@@ -39,7 +41,7 @@ def run_schemathesis(url: str, operations: int, folder: Path) -> None:
 
 
 def check_answer(openapi: Any, path: str, body: Any, method: str = "get") -> None:
-    """That an answer of status 200 is what the document says of this path, field by field."""
+    """Validate the body of a 200 response against the document's schema for this path."""
     content = openapi["paths"][path][method]["responses"]["200"]["content"]["application/json"]
     schema = {**content["schema"], "components": openapi["components"]}
     jsonschema_rs.validator_for(schema).validate(body)

@@ -1,36 +1,41 @@
-"""Golden scripts: short stories of a few nodes, with everything they say to each other.
+"""Runs golden scripts: short scenarios on a few nodes, with a trace of all their messages.
 
-A script is blocks of commands and, below a line of dashes, what they made happen; blank lines
-part the blocks. Every hop takes one millisecond and every sync five, so the stories are the same
-on every machine. The commands:
+A script consists of blocks that are separated by blank lines. Each block has commands, a line of
+dashes, and the trace that the commands produced. Every network hop takes 1 ms and every disk sync 5
+ms, so the traces are the same on every machine. The commands are:
 
-    cluster a b c  n=3 r=2 w=2 durability=one     nodes that know each other; first of all
-                           [hints=200]            the bytes of hints that each of them keeps
-                           [away=c]               who has yet to start
-                           [regions=eu,us]        a is in the first one, b in the second, ...
-                           [joins=us]             new nodes join this region, which is not there yet
-                           [atomic=seats]         an atomic table of this name; keys are seats:k
-    table latest lww [ttl=9]                      one more table; then keys are latest:k
-    put a k=1 [with X] [as Y] [w=3] [durability=all]     through node a; stops when a has begun
-              [retry]                             if a fails, the client asks another owner
-    get a k [as X] [r=3] [after X]                X is the context that it brings, or must have seen
-    range a k [r=3] [reverse]                     all records of k, whose names are k/1, k/2, ...
-    delete a k [with X]                           without X the node reads first
-    again X                                       asks once more for the put X, under its id
-    deliver                                       lets four milliseconds pass
-    pass 50ms | pass 2s | pass 30m                or as long as told
-    cut a b | cut a | cut a > b                   between two, around one, one way
-    heal | heal a > b                             all cuts and full disks, or the cut one way
-    kill a | power a | stop a | wipe a            processes and machines
-    start a | start a 60ms                        lets 900 milliseconds pass, or as long as told
-    pause a | resume a | full a | rot a k         what else befalls them
-    skew a 8s                                     its wall clock is ahead by so much
-    save a | restore a                            its disk is copied; and put back, the node is down
-    save a image                                  the whole disk with its inodes, as of a machine
-    propose a                                     a topology in which a has another weight
-    show k                                        what each node holds, or keeps for others
-    gossip                                        from here on, what members say of each other too
-    lag                                           from here on, the probes of the lag monitors too
+    cluster a b c  n=3 r=2 w=2 durability=one   Create the cluster. This must come first.
+                   [hints=200]         Limit each node's hints to this many bytes.
+                   [away=c]            Do not start these nodes yet.
+                   [regions=eu,us]     Put a in the first region, b in the second, and so on.
+                   [joins=us]          New nodes join this region, which does not exist yet.
+                   [atomic=seats]      Create an atomic table, whose keys are written seats:k.
+                   [exchange=shown]    Trace anti-entropy. exchange=off disables it.
+    table latest lww [ttl=9]           Create another table, whose keys are written latest:k.
+    put a k=1 [with X] [as Y] [w=3] [durability=all] [retry]
+                                       Put through node a, and run until a has begun the put.
+                                       "as" names a request, and "with" uses its context.
+                                       With "retry", the client tries another owner if a fails.
+    get a k [as X] [r=3] [after X]     Get through a. With "after", the result must include X.
+    range a k [r=3] [reverse]          Read all records of k, which are named k/1, k/2, ...
+    delete a k [with X]                Delete k. Without X, the node reads the context first.
+    again X                            Retry the put X with the same put id.
+    deliver                            Run for 4 ms.
+    pass 50ms | pass 2s | pass 30m     Run for the given time.
+    cut a b | cut a | cut a > b        Disconnect two nodes, isolate one, or block one direction.
+    heal | heal a > b                  End all network faults and full disks, or one direction's.
+    kill a | power a | stop a          Kill the process, cut the power, or stop cleanly.
+    wipe a                             Kill the process and erase its disk.
+    start a | start a 60ms             Start a node, and run for 900 ms or the given time.
+    pause a | resume a                 Freeze or resume the process.
+    full a | rot a k                   Fill the disk, or corrupt the stored record of k.
+    skew a 8s                          Set the node's wall clock ahead.
+    save a | restore a                 Copy the disk, or kill the node and restore the copy.
+    save a image                       Copy the disk with its inodes, like a machine image.
+    propose a                          Propose a topology in which a has a different weight.
+    show k                             Print each node's replica or hint for k.
+    gossip                             Also trace membership gossip from here on.
+    lag                                Also trace the probes of the lag monitors from here on.
 """
 
 from collections.abc import Callable
@@ -56,16 +61,16 @@ from kvorum.simulator.trace_formatter import TraceFormatter
 from kvorum.simulator.workloads.key_value import SimulatedClient, WorkloadOperation
 
 MILLISECOND = 1_000
-BEGIN = 1_500  # microseconds in which a request reaches its node, and the node acts
+BEGIN = 1_500  # The time for a request to reach its node and be started there.
 DELIVER = 4_000
-MEET = 300_000  # in which nodes connect
+MEET = 300_000  # The time that nodes are given to connect to each other.
 DASHES = "----"
 NAMES = "abcdefghijklmnopqrstuvwxyz"
 
 
 @dataclass(slots=True)
 class Block:
-    """Some commands, and what is written below them."""
+    """One block of a script: its comments, its commands and their trace."""
 
     comments: list[str] = field(default_factory=list)
     commands: list[str] = field(default_factory=list)
@@ -103,7 +108,7 @@ def render(blocks: list[Block]) -> str:
 
 
 def played(path: Path) -> str:
-    """The script as it would be written now."""
+    """Run a script, and return its text with the traces of this run."""
     blocks = parse(path.read_text())
     stage = Stage()
     for block in blocks:
@@ -117,10 +122,11 @@ def played(path: Path) -> str:
 def ends_as(
     told: Callable[["Stage"], None], meanwhile: AbstractContextManager[object] | None = None
 ) -> set[str]:
-    """Tell a history, and end it as the run of a seed is ended; empty if all is well.
+    """Run a scenario, and then the final checks of a simulation. Returns an empty set on success.
 
-    Otherwise what the history itself says of it, and the names of the checkers that convict.
-    ``meanwhile`` lasts as long as the history.
+    Otherwise the set has the scenario's own assertion message, if any, and the names of the
+    checkers that found a violation. The context manager ``meanwhile`` is active during the scenario
+    only.
     """
     stage, said = Stage(), ""
     with meanwhile or nullcontext():
@@ -133,7 +139,7 @@ def ends_as(
 
 
 class Stage:
-    """The cluster of one script."""
+    """The simulated cluster of one script, and the interpreter of its commands."""
 
     world: World
     run: Run
@@ -142,10 +148,13 @@ class Stage:
     def __init__(self) -> None:
         self._lines: list[str] = []
         self._named: dict[str, WorkloadOperation] = {}
-        self._cuts: list[tuple[int, int]] = []  # sender, target; once for each cut
+        # The blocked (sender, target) pairs. A pair is listed once for each time it was cut.
+        self._cuts: list[tuple[int, int]] = []
         self._saved: dict[str, Snapshot] = {}
         self._tables: dict[str, TablePlan] = {}
-        self._exchange = ""  # "shown", or "off" where another repair is the story
+        # "shown" traces anti-entropy, and "off" disables it for scripts about other kinds of
+        # repair.
+        self._exchange = ""
 
     def take_lines(self) -> list[str]:
         lines, self._lines = self._lines, []
@@ -169,7 +178,7 @@ class Stage:
 
     @property
     def convicted(self) -> list[str]:
-        """The names of the checkers that have found something."""
+        """The names of the checkers that have found a violation."""
         return [checker_of(failure) for failure in self.world.failures]
 
     def _pass(self, microseconds: int) -> None:
@@ -189,7 +198,8 @@ class Stage:
             Durability[options.get("durability", "one").upper()],
             False,
         )
-        config = NodeConfig(replace_after_s=0)  # Nothing is decided that no formatter is about.
+        # Disable automatic replacement, so that only the script changes the topology.
+        config = NodeConfig(replace_after_s=0)
         if "hints" in options:
             room = int(options["hints"])
             config = NodeConfig(
@@ -221,7 +231,8 @@ class Stage:
             plan.regions, plan.founds_region = ("", options["joins"]), True
         self.run = Run(plan)
         self.world = self.run.world
-        self.world.fault_injected = True  # Whatever fails is what the script is about.
+        # Scripts cause failures on purpose, so failed requests are not violations.
+        self.world.fault_injected = True
         for machine in self.world.machines.values():
             if machine.name not in options.get("away", ""):
                 machine.start()
@@ -354,7 +365,7 @@ class Stage:
     def _do_pass(self, words: list[str], options: dict[str, str]) -> None:
         self._pass(_duration(words[0]))
 
-    # What befalls them.
+    # Faults.
 
     def _do_skew(self, words: list[str], options: dict[str, str]) -> None:
         machine = self.world.machines[self._member(words[0])]
@@ -427,7 +438,7 @@ class Stage:
         self._pass(BEGIN)
 
     def _do_propose(self, words: list[str], options: dict[str, str]) -> None:
-        """Let a node propose a topology in which it has another weight."""
+        """Make a node propose a topology in which it has a different weight."""
         process = self.world.process(self._member(words[0]))
         node = process.node
         topology = node.ring.topology
@@ -445,7 +456,7 @@ class Stage:
         self.world.machines[self._member(words[0])].disk.free_bytes = 0
 
     def _do_rot(self, words: list[str], options: dict[str, str]) -> None:
-        """Restart cleanly, so that the record lies in the engine, and flip a bit of it."""
+        """Restart the node cleanly to flush the record to the engine, then flip one of its bits."""
         machine = self.world.machines[self._member(words[0])]
         assert machine.stop_clean()
         machine.start()
@@ -488,6 +499,6 @@ class Stage:
 
 
 def _duration(text: str) -> int:
-    """Microseconds."""
+    """Convert a duration such as ``50ms``, ``2s`` or ``30m`` to microseconds."""
     unit = text.lstrip("0123456789")
     return int(text.rstrip("ms")) * {"ms": 1_000, "s": 1_000_000, "m": 60_000_000}[unit]

@@ -15,7 +15,9 @@ from kvorum.simulator.plans.plan import Plan
 from kvorum.simulator.run import run_plan
 
 FIRST_FIXED_SEED = 1_000_000
-SEEDS_TRIED = 60  # that may pass by a mistake when the simulator draws anew
+# The number of seeds in which a checker must catch a deliberate mistake. It leaves a margin,
+# because a change to the simulator changes which seeds expose the mistake.
+SEEDS_TRIED = 60
 PROGRAM = """
 import sys
 from kvorum.simulator.run import run_seed
@@ -30,14 +32,14 @@ def first_seed() -> int:
 
 
 def assert_kept(draw: Callable[[int], Plan], seeds: int) -> None:
-    """Every promise holds in the plans of this many seeds."""
+    """Assert that no checker finds a violation in the plans of ``seeds`` seeds."""
     for seed in range(first_seed(), first_seed() + seeds):
         result = run_plan(draw(seed))
         assert not result.failures, "\n".join([*result.failures, f"{draw.__name__}({seed})"])
 
 
 def assert_convicted(draw: Callable[[int], Plan], checker: str, first: int = 1) -> None:
-    """The checker notices the mistake that the code has, if not with the first seed then soon."""
+    """Assert that ``checker`` catches a deliberate mistake within ``SEEDS_TRIED`` seeds."""
     verdicts: dict[str, int] = {}
     for seed in range(first, first + SEEDS_TRIED):
         for failure in run_plan(draw(seed), until=checker).failures:
@@ -48,7 +50,7 @@ def assert_convicted(draw: Callable[[int], Plan], checker: str, first: int = 1) 
 
 
 def traces(count: int, **environment: str) -> list[str]:
-    """Run so many seeds in a process of its own; return a line for each, with its trace's hash."""
+    """Run ``count`` seeds in a new process, and return a line with the trace digest for each."""
     command = [sys.executable, "-c", PROGRAM, str(first_seed()), str(count)]
     done = subprocess.run(
         command, env=os.environ | environment, stdout=subprocess.PIPE, text=True, check=True

@@ -1,7 +1,7 @@
-"""What reviewers would otherwise nag about, as rules that name the replacement.
+"""The project's own lint rules. Each message says what to write instead.
 
-A rule looks at one file: its path below the project's root and its text. ``tests/tidy`` runs all
-of them over the project, and shows each one a violation to see that it bites.
+A rule checks one file, given its path relative to the project root and its text. ``tests/tidy``
+runs all rules over the project, and tests each rule with a sample violation.
 """
 
 import ast
@@ -14,7 +14,7 @@ from pathlib import Path
 # Statements are counted instead of lines, so that comments and clear formatting cost nothing.
 FUNCTION_STATEMENTS_MAX = 55
 
-# Code whose behaviour must be the same in every process, whatever PYTHONHASHSEED says.
+# Code that must behave identically in every process, regardless of PYTHONHASHSEED.
 DETERMINISTIC = (
     "src/kvorum/model/",
     "src/kvorum/wire/",
@@ -30,12 +30,12 @@ ALIASES = (
     "kvorum.model.record",
     "kvorum.model.topology",
 )
-# Tests that run on virtual time or on none.
+# Tests that use virtual time or no time at all, and so must not sleep.
 WITHOUT_SLEEP = ("tests/unit/", "tests/property/", "tests/scripts/", "tests/simulation/")
 DOCUMENTED = ("src/", "scripts/", "benchmarks/", "tests/support/")
 TEXT_SUFFIXES = (".py", ".md", ".toml", ".txt", ".yml", ".yaml", ".c", ".h", ".html", "")
 
-# The words are put together here so that this file does not hold what it forbids.
+# The patterns are assembled from pieces, so that this file does not match them itself.
 LEFT_OVER = re.compile(r"\b(" + "|".join(["TO" + "DO", "FIX" + "ME", "X" + "XX"]) + r")\b")
 MACHINE_PATH = re.compile(
     r"(?<![\w.~$}-])/(" + "|".join(["ro" + "ot", "ho" + "me", "Us" + "ers", "wo" + "rk"]) + r")/\w"
@@ -49,7 +49,7 @@ REGISTRY = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Violation:
-    """One thing to mend, with what to write instead."""
+    """A violation of a rule, with a message that says how to fix it."""
 
     path: str
     line: int
@@ -63,7 +63,7 @@ Rule = Callable[[str, str, ast.Module], Iterator[tuple[int, str]]]
 
 
 def violations(path: str, text: str) -> list[Violation]:
-    """Everything wrong with one file; ``path`` is relative to the project's root."""
+    """Return all violations in one file. ``path`` is relative to the project root."""
     found = [Violation(path, line, message) for line, message in _check_text(path, text)]
     if path.endswith(".py"):
         tree = ast.parse(text, path)
@@ -72,7 +72,7 @@ def violations(path: str, text: str) -> list[Violation]:
     return found
 
 
-@lru_cache(maxsize=1)  # Nearly every rule looks at them.
+@lru_cache(maxsize=1)  # Cached, because most rules walk the same tree.
 def _nodes(tree: ast.Module) -> list[ast.AST]:
     return list(ast.walk(tree))
 
@@ -95,9 +95,9 @@ Definition = ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef
 
 
 def _definitions(tree: ast.Module) -> Iterator[Definition]:
-    """Yield the classes and functions of a module, with those in classes."""
+    """Yield the classes, functions and methods of a module."""
     waiting: list[ast.stmt] = list(tree.body)
-    for node in waiting:  # which grows while it is walked
+    for node in waiting:  # The list grows during the loop.
         if isinstance(node, Definition):
             yield node
         if isinstance(node, ast.ClassDef):
@@ -147,7 +147,7 @@ def _sleeping(path: str, text: str, tree: ast.Module) -> Iterator[tuple[int, str
         return
     for call in _calls(tree):
         waits = ast.unparse(call.func) in ("sleep", "time.sleep", "asyncio.sleep")
-        if waits and ast.unparse(call.args[0]) != "0":  # 0 only gives way.
+        if waits and ast.unparse(call.args[0]) != "0":  # sleep(0) only yields to other tasks.
             yield call.lineno, "sleep: set env.now, or let the simulator's clock run"
 
 
@@ -182,7 +182,7 @@ RULES: tuple[Rule, ...] = (
 
 
 def unused_modules(sources: dict[str, ast.Module]) -> list[str]:
-    """Modules of kvorum, by dotted name, that no other one imports and no program starts with."""
+    """Return the names of kvorum modules that are neither imported nor entry points."""
     imported = {"kvorum", "kvorum.__main__", "kvorum.cli.main", *ALIASES}
     for name, tree in sources.items():
         imported |= {target for target in _imports(tree) if target != name}
@@ -191,13 +191,13 @@ def unused_modules(sources: dict[str, ast.Module]) -> list[str]:
 
 
 def module_name(path: Path) -> str:
-    """``src/kvorum/model/cluster/ring.py`` is ``kvorum.model.cluster.ring``; a package is named by its folder."""
+    """Return the dotted name of a source file. An ``__init__.py`` gives the name of its package."""
     parts = path.with_suffix("").parts
     return ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
 
 
 def _imports(tree: ast.Module) -> Iterator[str]:
-    """What is imported, also by its place: ``"kvorum.cli.local.up:up"``."""
+    """Yield the imported names, including those in strings such as ``"kvorum.cli.local.up:up"``."""
     for node in _nodes(tree):
         if isinstance(node, ast.Constant) and isinstance(node.value, str):
             place, colon, _ = node.value.partition(":")

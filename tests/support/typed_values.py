@@ -1,4 +1,6 @@
-"""What type checkers are to infer of tables. mypy reads it with the source; nobody runs it."""
+"""The types that a type checker must infer for tables. mypy checks this file, but
+it is never run.
+"""
 
 from datetime import timedelta
 from typing import Any, assert_type

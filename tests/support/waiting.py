@@ -1,8 +1,8 @@
-"""Waiting and measuring on a machine that is busy with other things too.
+"""Timeouts and time measurement that tolerate a busy machine.
 
-While a thread of the test or of a process that it started waits for a processor, the machine is
-slow, and not what is tested. A limit on the time of anything leaves that out, as far as the kernel
-tells; so on a busy machine a test takes longer, and does not fail for it.
+While a thread of the test or of one of its child processes waits for a CPU, it is the machine that
+is slow, and not the code under test. Timeouts exclude this waiting time, as far as the kernel
+reports it. A test on a busy machine therefore takes longer, but does not fail.
 """
 
 import os
@@ -15,18 +15,20 @@ from typing import Self
 
 PATIENCE_SECONDS = 20.0
 SAMPLE_SECONDS = 0.1
-COUNTED_SHARE = 0.05  # of the time that passes, at least
+COUNTED_SHARE = 0.05  # At least this share of the elapsed time always counts.
 
 
 def _waits() -> dict[str, int]:
-    """How long each thread has waited for a processor so far, in nanoseconds."""
+    """Return the total time that each thread of the process tree has waited for a CPU, in
+    nanoseconds.
+    """
     found: dict[str, int] = {}
     family = [os.getpid()]
-    for pid in family:  # which grows while it is walked
+    for pid in family:  # The list grows during the loop.
         try:
             tasks = list(Path(f"/proc/{pid}/task").iterdir())
         except OSError:
-            continue  # It has ended.
+            continue  # The process has exited.
         for task in tasks:
             try:
                 found[str(task)] = int((task / "schedstat").read_text().split()[1])
@@ -41,29 +43,37 @@ def _seconds_between(before: dict[str, int], after: dict[str, int]) -> float:
 
 
 class Stopwatch:
-    """Time from its making on, without the waits of the test's processes for a processor."""
+    """Measures the time since its creation, minus the time that the test's processes waited for a
+    CPU.
+    """
 
     def __init__(self) -> None:
         self._before = _waits()
         self._begun = time.monotonic()
 
     def seconds(self) -> float:
-        """The time so far. Many processes may wait at once, so some of it always counts.
+        """Return the measured time.
 
-        Else a limit would never be reached on a machine that stays busy.
+        Many processes may wait at once, so their waits can add up to more than the elapsed time. A
+        minimum share always counts, or a timeout would never expire on a machine that stays busy.
         """
         elapsed = time.monotonic() - self._begun
         return max(elapsed - _seconds_between(self._before, _waits()), elapsed * COUNTED_SHARE)
 
     def is_past(self, seconds: float) -> bool:
-        """The same as ``seconds() > seconds``, and cheap until it may be so."""
+        """Return ``self.seconds() > seconds``, without reading /proc until enough real time has
+        passed.
+        """
         return time.monotonic() - self._begun > seconds and self.seconds() > seconds
 
 
 def wait_until(
     condition: Callable[[], object], what: str, patience_seconds: float = PATIENCE_SECONDS
 ) -> float:
-    """How many seconds it took until ``condition`` held; ``what`` is wrong if it never does."""
+    """Wait until ``condition`` holds, and return the seconds that this took.
+
+    On a timeout, the test fails with the message ``what``.
+    """
     watch = Stopwatch()
     while not condition():
         assert not watch.is_past(patience_seconds), what
@@ -74,19 +84,22 @@ def wait_until(
 def wait_for(
     what: str, holds: Callable[[], object], patience_seconds: float = PATIENCE_SECONDS
 ) -> None:
-    """Wait until ``what`` has come about; the test fails if it does not."""
+    """Wait until ``holds`` returns true. ``what`` names the awaited event for the
+    timeout message.
+    """
     wait_until(holds, f"not in time: {what}", patience_seconds)
 
 
 class FairClock:
-    """Turns moments of the wall clock into those of a clock that stands while processes wait.
+    """Converts wall-clock times to a clock that stops while the test's processes wait for a CPU.
 
-    For what is judged afterwards, and was timed by others: it takes notes inside the ``with``.
+    Use it to evaluate timestamps that other processes recorded. It takes samples inside its
+    ``with`` block.
     """
 
     def __init__(self) -> None:
         self._moments = [time.time()]
-        self._lost = [0.0]  # until each of these moments
+        self._lost = [0.0]  # The cumulative waiting time at each of ``_moments``.
         self._waits = _waits()
         self._over = threading.Event()
         self._thread = threading.Thread(target=self._run, name="fair-clock")
@@ -103,7 +116,7 @@ class FairClock:
         self._moments.append(now)
 
     def at(self, moment: float) -> float:
-        """That moment on this clock."""
+        """Convert a wall-clock time to this clock."""
         index = min(max(bisect_left(self._moments, moment), 1), len(self._moments) - 1)
         start, end = self._moments[index - 1], self._moments[index]
         share = min(max((moment - start) / (end - start), 0.0), 1.0)

@@ -1,7 +1,7 @@
-"""The administration port without sockets: bytes in and out, of a node that only stands.
+"""Sends HTTP requests to the admin port of an idle node, without sockets.
 
-port = AdminPort(standing_node(OneNode()), ADDRESS, cluster)
-answer = ask(port, "/health")
+port = AdminPort(idle_node(OneNode()), ADDRESS, cluster)
+response = ask(port, "/health")
 """
 
 import asyncio
@@ -24,7 +24,7 @@ ADDRESS: Final = Address("127.0.0.1", 7490)
 def standing_node(
     one: OneNode, *, path: str = "", stopping: bool = False, events: tuple[Event, ...] = ()
 ) -> RunningNode:
-    """A node as the port sees it, with nothing around it that moves."""
+    """Return the admin port's view of a node, with stubs for the event loop and the connections."""
     member = one.ring.member(one.me)
     assert member is not None
     env = one.env
@@ -50,7 +50,10 @@ def ask(
     body: bytes = b"",
     version: str = "1.1",
 ) -> Answer:
-    """One request; ``headers`` are over a ``Host`` of ``127.0.0.1:7490``, unless it is empty."""
+    """Send one request and return the response.
+
+    ``Host`` defaults to ``127.0.0.1:7490``. A header with an empty value is omitted.
+    """
     given = {"host": "127.0.0.1:7490", **(headers or {})}
     if body:
         given.setdefault("content-length", str(len(body)))

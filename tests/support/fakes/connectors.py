@@ -1,4 +1,4 @@
-"""Connectors to other members, with attempts and alarms that a test decides on."""
+"""Fake peer connections, whose connection attempts and timers the test controls."""
 
 from collections.abc import Callable
 
@@ -8,7 +8,7 @@ from tests.support.fakes.recording import OneNode
 
 
 class FakePeers(PeerConnections):
-    """The connections of ``one``, each made by a function."""
+    """The peer connections of a node. Each connection attempt calls ``make``."""
 
     def __init__(self, one: OneNode, make: Callable[[Connector], SessionConnection]) -> None:
         super().__init__(one.node)
@@ -24,7 +24,7 @@ class FakePeers(PeerConnections):
         self._alarms.append((self.env.now + max(delay, 0), job))
 
     def wait(self, duration: int) -> None:
-        """Let time pass, and what is due happen."""
+        """Advance the clock by ``duration`` microseconds, and fire the timers that become due."""
         end = self.env.now + duration
         while due := [each for each in self._alarms if each[0] <= end]:
             alarm = min(due, key=lambda each: each[0])

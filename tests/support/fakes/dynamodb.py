@@ -1,4 +1,4 @@
-"""DynamoDB's API over one node without a network, and boto3 in front of it."""
+"""The DynamoDB API on a single node without a network, and boto3 clients for it."""
 
 import json
 import os
@@ -29,11 +29,13 @@ from tests.support.fakes.http_node import Client, HttpNode, request
 from tests.support.fakes.recording import OneNode
 from tests.support.processes.http import Answer
 
-ROUNDS = 1000  # turns that an answer may take; on a slow machine there are more
+# The maximum number of event loop iterations to wait for a response. A slow machine needs more
+# iterations than a fast one.
+ROUNDS = 1000
 
 
 def keys(*names: str) -> list[dict[str, str]]:
-    """Return the schema of a key: its partition key, and perhaps its sort key."""
+    """Return a KeySchema with a partition key and an optional sort key."""
     return [
         {"AttributeName": name, "KeyType": kind}
         for name, kind in zip(names, ("HASH", "RANGE"), strict=False)
@@ -41,19 +43,21 @@ def keys(*names: str) -> list[dict[str, str]]:
 
 
 def defined(attributes: str) -> list[dict[str, str]]:
-    """Return what defines attributes, as in ``id at:N``: strings unless another type is named."""
+    """Return AttributeDefinitions for a text such as ``id at:N``. The default type is string."""
     parted = [each.partition(":") for each in attributes.split()]
     return [{"AttributeName": name, "AttributeType": kind or "S"} for name, _, kind in parted]
 
 
 def index(name: str, *names: str, **projection: Any) -> dict[str, Any]:
-    """Return the wish for an index by these attributes, which has all others unless told so."""
+    """Return the definition of an index on these attributes. By default it projects
+    all attributes.
+    """
     wanted = projection or {"ProjectionType": "ALL"}
     return {"IndexName": name, "KeySchema": keys(*names), "Projection": wanted}
 
 
 def table(name: str, key: str, others: str = "", **options: Any) -> dict[str, Any]:
-    """Return the wish for a table whose items have this key; ``others`` are keys of indexes."""
+    """Return a CreateTable request. ``others`` lists the key attributes of indexes."""
     names = [each["AttributeName"] for each in defined(key)]
     return {
         "TableName": name,
@@ -67,7 +71,7 @@ def table(name: str, key: str, others: str = "", **options: Any) -> dict[str, An
 def refusal(
     call: Callable[..., object], *arguments: object, name: str = "ValidationException"
 ) -> str:
-    """Return why a call of the code fails: it was asked for what cannot be."""
+    """Assert that a call raises the DynamoDB error ``name``, and return its message."""
     with pytest.raises(Failure) as caught:
         call(*arguments)
     assert caught.value.name == name
@@ -75,7 +79,7 @@ def refusal(
 
 
 def refused(call: Any, **request: Any) -> str:
-    """Return the error that a method of boto3 raises."""
+    """Assert that a boto3 method raises ``ClientError``, and return the error as text."""
     with pytest.raises(ClientError) as failure:
         call(**request)
     return str(failure.value)
@@ -94,7 +98,7 @@ def stored_values(node: "DynamoNode", name: str, index_number: int = 0) -> list[
 
 
 class _Raw:
-    """The body of an answer, as urllib3 would hand it over."""
+    """A response body with the interface that botocore expects from urllib3."""
 
     def __init__(self, body: bytes) -> None:
         self._body = body
@@ -104,7 +108,10 @@ class _Raw:
 
 
 class _Work(Future[Any]):
-    """Work for a thread, done at once. Its outcome comes in a later turn all the same."""
+    """A future whose work runs synchronously, instead of in a worker thread.
+
+    The node still handles the result in a later event loop iteration.
+    """
 
     def __init__(self, work: Callable[[], Any]) -> None:
         super().__init__()
@@ -119,7 +126,7 @@ class _Work(Future[Any]):
 
 
 class DynamoNode(HttpNode):
-    """A volatile node that is alone and serves DynamoDB's API."""
+    """A single in-memory node that serves the DynamoDB API."""
 
     def __init__(self) -> None:
         register_functions()
@@ -131,11 +138,13 @@ class DynamoNode(HttpNode):
         self.api._threads = cast(Any, SimpleNamespace(submit=_Work))
 
     def call(self, operation: str, body: bytes, **headers: str) -> Answer:
-        """Send one request as it is given, and return the answer."""
+        """Send a raw request and return the response."""
         return self.answer_to(self.sent(operation, body, **headers))
 
     def call_twice(self, operation: str, body: bytes, **headers: str) -> list[Answer]:
-        """Send a request twice, have both go on in turns, and return their answers."""
+        """Send a request twice, interleave the steps of the two calls, and return
+        both responses.
+        """
         go_on, waiting = ApiCall._run_next_step, deque[ApiCall]()
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(ApiCall, "_run_next_step", lambda call: waiting.append(call))
@@ -148,7 +157,7 @@ class DynamoNode(HttpNode):
     def sent(
         self, operation: str, body: bytes, client: Client | None = None, **headers: str
     ) -> Client:
-        """Send one request, and return its connection."""
+        """Send a request without waiting for the response, and return its connection."""
         client = client or self.client()
         headers = {"X_Amz_Target": f"DynamoDB_20120810.{operation}"} | headers
         client.send(request("POST", "/", body, **headers))
@@ -156,7 +165,8 @@ class DynamoNode(HttpNode):
 
     def answer_to(self, client: Client) -> Answer:
         for _ in range(ROUNDS):
-            if client.transport.written and not client.connection.queue:  # It is whole.
+            # The response is complete.
+            if client.transport.written and not client.connection.queue:
                 (reply,) = client.take()
                 return reply
             self.step()
@@ -167,7 +177,7 @@ class DynamoNode(HttpNode):
         raise AssertionError("no answer")
 
     def step(self) -> None:
-        """Let a moment pass, in which everybody who waits for one goes on."""
+        """Advance time by a millisecond, and fire all timers shorter than a second."""
         self.pass_time(1000)
         self.one.node.advance()
         loop = self.turns.loop
@@ -184,7 +194,7 @@ class DynamoNode(HttpNode):
             self.turns.end()
 
     def run_in_background(self, seconds: int) -> None:
-        """Let some seconds pass, in each of which a round of background work can finish."""
+        """Advance time by ``seconds``, and let a round of background work finish in each second."""
         for _ in range(seconds):
             self.pass_time(1_000_000)
             self.run_for(0.001)
@@ -192,9 +202,9 @@ class DynamoNode(HttpNode):
                 self.run_for(0.001)
 
     def boto3(self, service: str = "dynamodb", *, checked: bool = True) -> Any:
-        """Return a client of boto3 whose requests this node answers.
+        """Return a boto3 client whose requests go to this node.
 
-        With ``checked`` false, boto3 sends what it knows to be wrong.
+        ``checked=False`` turns off boto3's parameter validation, so that it sends invalid requests.
         """
         os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
         client = boto3.client(
@@ -221,7 +231,10 @@ class DynamoNode(HttpNode):
 def suspended(
     node: DynamoNode, steps: int, operation: str, body: dict[str, Any], **headers: str
 ) -> tuple[Client, list[ApiCall]]:
-    """Run a request for some steps. Return its connection, and its call unless that has ended."""
+    """Run the first ``steps`` steps of a request.
+
+    Returns its connection, and a list with the suspended call, which is empty if the call finished.
+    """
     go_on, waiting = ApiCall._run_next_step, list[ApiCall]()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(ApiCall, "_run_next_step", lambda call: waiting.append(call))

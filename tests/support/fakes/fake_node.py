@@ -1,7 +1,7 @@
-"""A node that only pretends, for what a real one does not do on request: to be silent, to break.
+"""A fake node for failures that are hard to get from a real one, such as silence or a reset.
 
-It speaks the clients' protocol on a real socket, is the only member of its cluster, and keeps
-values in a dict without any of the promises of a store.
+It speaks the client protocol on a real socket, and is the only member of its cluster. It keeps
+values in a dict, with none of the guarantees of a real store.
 """
 
 import socket
@@ -25,15 +25,16 @@ Answer = Callable[[Asked], bytes | None]
 
 
 class FakeNode:
-    """One listening socket and a thread for each connection; all gone when its block ends.
+    """A listening socket with one thread per connection. The ``with`` block cleans up both.
 
-    ``answer`` may be replaced by a test: it is given each get and put, and returns the frame to
-    send, nothing to stay silent, or raises ``ConnectionAbortedError`` to break the connection.
+    A test may replace ``answer``, which is called for each get and put. It returns the response
+    frame, returns None to stay silent, or raises ``ConnectionAbortedError`` to close the
+    connection.
     """
 
     def __init__(self, host: str = "127.0.0.1", port: int = 0) -> None:
         self.values: dict[bytes, bytes] = {}
-        self.put_ids: dict[bytes, bytes] = {}  # of the values
+        self.put_ids: dict[bytes, bytes] = {}  # The id of the put that wrote each key's value.
         self.asked: list[Asked] = []
         self.answer: Answer = self.honest
         self.nonce = b"nonce"
@@ -55,7 +56,7 @@ class FakeNode:
 
     @property
     def connections(self) -> int:
-        """How many have been accepted, and not broken by the test."""
+        """The number of accepted connections that the test has not broken."""
         return len(self._sockets)
 
     def honest(self, asked: Asked) -> bytes:
@@ -74,7 +75,7 @@ class FakeNode:
         self.put_ids[put.key] = put.client + put.counter.to_bytes(8, "little")
 
     def go_deaf(self) -> None:
-        """Answer nothing more on the connections that stand; new ones are as ever."""
+        """Stop responding on existing connections. New connections still work."""
         self._deaf.update(self._sockets)
 
     def break_connections(self) -> None:
@@ -83,7 +84,7 @@ class FakeNode:
         self._sockets = []
 
     def reset_connections(self) -> None:
-        """Break them as the kernel does where something was left unread."""
+        """Break all connections with a TCP reset, as the kernel does if data was left unread."""
         for connection in self._sockets:
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         self.break_connections()

@@ -1,4 +1,4 @@
-"""A node that keeps hints, for tests of what becomes of them."""
+"""A fallback node that holds hints, for tests of hinted handoff and eviction."""
 
 from kvorum.config import NodeConfig
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
@@ -8,7 +8,7 @@ from tests.support.records import BOOK
 
 
 class Keeper(OneNode):
-    """Member 1 of four, and hints that it keeps for member 2; ``hinted`` are their keys."""
+    """Member 1 of four, with hints for member 2. ``hinted`` lists the keys of the hints."""
 
     def __init__(
         self,
@@ -34,6 +34,6 @@ class Keeper(OneNode):
     def keep(
         self, name: bytes, record: bytes = BOOK, owner: int = 2, w: int = 1, disks: int = 0
     ) -> int:
-        """Take one more hint, if there is room; the status."""
+        """Store one more hint if there is room, and return the status code."""
         copy = encode_stored_record(NO_LOCAL_DOT, name, record)
         return self.hints.keep_hint(self.key(name), owner, w, disks, copy)

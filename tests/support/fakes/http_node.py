@@ -1,4 +1,4 @@
-"""The REST API over one recorded node: bytes in, bytes out, time only when the test says so."""
+"""The HTTP API on a single node, without sockets. Time advances only when the test advances it."""
 
 from collections.abc import Callable
 from functools import partial
@@ -13,11 +13,15 @@ from kvorum.server.node_driver import NodeDriver
 from tests.support.fakes.recording import OneNode
 from tests.support.processes.http import Answer
 
-REPEATED = ("vary", "x-kvorum-trace")  # headers that are lists, an item a line
+# List-valued headers, which may be repeated with one item per line.
+REPEATED = ("vary", "x-kvorum-trace")
 
 
 class FakeTransport:
-    """Keeps what is written. A test may stop reading, and read on."""
+    """An asyncio transport that records writes.
+
+    Set ``unread`` to imitate a client that stops reading.
+    """
 
     def __init__(self) -> None:
         self.written = b""
@@ -65,7 +69,7 @@ class FakeTimer:
 
 
 class FakeLoop:
-    """Remembers timers; what threads hand over waits until the test asks for it."""
+    """An event loop that only records timers and callbacks. The test decides when they run."""
 
     def __init__(self) -> None:
         self.timers: list[FakeTimer] = []
@@ -95,7 +99,7 @@ class FakeTurns:
         self.env = one.env
         self.node = one.node
         self.loop = FakeLoop()
-        self.accepted = SimpleNamespace(access=None)  # without users
+        self.accepted = SimpleNamespace(access=None)  # Authentication is off.
         self.under_way = False
         self.arrived: list[tuple[Connection, bytes]] = []
         self.put_off: list[Connection] = []
@@ -141,7 +145,7 @@ class Client:
         return self
 
     def take(self) -> list[Answer]:
-        """Every answer since the last look."""
+        """Return and clear the responses received so far."""
         replies, rest = parse_replies(self.transport.written)
         assert not rest, rest
         self.transport.written = b""
@@ -159,18 +163,18 @@ class Client:
         return replies
 
     def take_now(self) -> list[Answer]:
-        """What is answered since, once the turn has ended."""
+        """Finish the event loop iteration, then return and clear the responses."""
         self.http.turns.end()
         return self.take()
 
     @property
     def ended(self) -> bool:
-        """Whether the node has ended its side."""
+        """Whether the node has closed its side of the connection."""
         return self.transport.eof or self.transport.closed
 
 
 class HttpNode:
-    """A volatile node that is alone, or as it is given, with an HTTP port."""
+    """A node with an HTTP port. By default it is a single in-memory node."""
 
     def __init__(
         self, one: OneNode | None = None, loopback: bool = True, config: NodeConfig | None = None
@@ -190,7 +194,7 @@ class HttpNode:
 
 
 def request(method: str, path: str, body: bytes | None = None, **headers: str) -> bytes:
-    """A request as it stands on the wire; underscores in names of headers stand for dashes."""
+    """Encode an HTTP request. Underscores in header names become dashes."""
     lines = [f"{method} {path} HTTP/1.1", "Host: localhost"]
     lines += [f"{name.replace('_', '-')}: {value}" for name, value in headers.items()]
     if body is not None:
@@ -199,7 +203,7 @@ def request(method: str, path: str, body: bytes | None = None, **headers: str) -
 
 
 def parse_replies(data: bytes, head_only: bool = False) -> tuple[list[Answer], bytes]:
-    """The whole answers in ``data``, and what is left."""
+    """Return the complete responses in ``data``, and the remaining bytes."""
     replies: list[Answer] = []
     while b"\r\n\r\n" in data:
         head, _, rest = data.partition(b"\r\n\r\n")
@@ -239,7 +243,7 @@ def _unchunked(data: bytes) -> tuple[bytes, bytes]:
 
 
 def problem(reply: Answer) -> dict[str, Any]:
-    """Return the document of a refusal, which has all that it should."""
+    """Check that an error response has a complete problem document, and return the document."""
     assert reply.headers["content-type"] == "application/problem+json"
     document: dict[str, Any] = reply.json()
     assert document["status"] == reply.status
@@ -250,12 +254,15 @@ def problem(reply: Answer) -> dict[str, Any]:
 
 
 def code_of(reply: Answer) -> str:
-    """The code of a problem that was answered."""
+    """Return the ``code`` field of an error response."""
     return str(problem(reply)["code"])
 
 
 def refused(client: Client, data: bytes, code: str, ends: bool = True) -> None:
-    """Send ``data``, and see that it is refused for this reason."""
+    """Send ``data`` and assert that it fails with ``code``.
+
+    ``ends`` says whether the node must also close the connection.
+    """
     client.send(data)
     (reply,) = client.take()
     assert code_of(reply) == code

@@ -1,4 +1,4 @@
-"""One node's membership alone: what it sends is kept, what comes in is what a test says."""
+"""One node's membership protocol in isolation. The test supplies its input and reads its output."""
 
 from collections.abc import Sequence
 from itertools import count
@@ -25,7 +25,7 @@ EPOCH = 3
 
 
 class SomeDocuments:
-    """Documents of certain versions, and what was learned and heard: most of a ``Core``."""
+    """Stands in for the topology, table and handshake components, and records the calls to them."""
 
     def __init__(self) -> None:
         self.newest = SimpleNamespace(epoch=EPOCH)
@@ -56,7 +56,7 @@ class SomeDocuments:
         self.learned += [*tables, *users]
 
     def on_synced_with(self, member: int) -> None:
-        """Nothing waits for it here."""
+        """Do nothing, because no test waits for this notification."""
 
     # Handshakes and clocks.
 
@@ -70,7 +70,7 @@ class SomeDocuments:
 def word_of(
     member: int, incarnation: int = 1, state: MemberState = MemberState.ALIVE, by: int = 0
 ) -> MemberStatus:
-    """A belief about a member, as that member's first start would have it said."""
+    """Return a membership status for ``member``, with the store id and nonce of its first start."""
     return MemberStatus(
         member, state, incarnation, b"store %02d" % member, 1, b"nonce %02d" % member, by
     )
@@ -81,7 +81,7 @@ def news_of(member: int, *beliefs: MemberStatus, own: MemberStatus | None = None
 
 
 class OneMember:
-    """Member 1 of a cluster, with the others played by the test."""
+    """Member 1 of a cluster. The test plays the other members."""
 
     def __init__(self, members: int = 5, config: NodeConfig | None = None) -> None:
         self.config = config or NodeConfig()
@@ -112,7 +112,7 @@ class OneMember:
         self.timeout = self.config.probe_timeout_ms * 1000
 
     def advance(self, microseconds: int) -> None:
-        """Time passes, and whatever falls due on the way is done at its time."""
+        """Advance the clock, and fire each timer at its deadline."""
         end = self.env.now + microseconds
         while 0 <= self.timers.next_deadline() <= end:
             self._set_clocks(max(self.timers.next_deadline(), self.env.now))
@@ -120,7 +120,9 @@ class OneMember:
         self._set_clocks(end)
 
     def hang(self, microseconds: int) -> None:
-        """Time passes, and nothing that falls due is done before its end."""
+        """Advance the clock as if the process hung, so that all due timers fire
+        late, at the end.
+        """
         self._set_clocks(self.env.now + microseconds)
         self.timers.fire(self.env.now)
 
@@ -132,17 +134,17 @@ class OneMember:
         return self.membership.on_control(member, message)
 
     def learn(self, *beliefs: MemberStatus, teller: int = 2) -> None:
-        """Hear beliefs, all in one probe."""
+        """Deliver membership updates in a single probe from ``teller``."""
         self.hear(teller, Probe(1, 0, news_of(teller, *beliefs)))
 
     def sent(self, kind: type[M]) -> list[tuple[int, M]]:
-        """The messages of a kind that were sent since the last look at any."""
+        """Return the sent messages of one type, and clear the sent messages of all types."""
         found = [(to, each) for to, each in self.env.sent if isinstance(each, kind)]
         self.env.sent.clear()
         return found
 
     def next_probe(self) -> tuple[int, Probe]:
-        """Let the next round begin; whom it probes."""
+        """Advance to the next probe round, and return the probe's target and the probe."""
         self.env.sent.clear()
         while True:
             self.advance(self.timers.next_deadline() - self.env.now)

@@ -1,8 +1,9 @@
-"""One node in a recorded world: what it asks of peers, answers to clients and tells people.
+"""A single node in an environment that records its peer requests, client responses and events.
 
-Nothing happens here but what a test does: it hands in requests and messages, answers batches in
-the peers' place, moves the clock, and looks at what was queued. The links are real ones.
-``tests/support/fakes/wired_nodes.py`` joins several such nodes.
+Nothing happens unless the test causes it. The test submits requests and messages, responds to
+batches on behalf of the peers, advances the clock, and inspects the queued output. The links to the
+peers are the real implementation. ``tests/support/fakes/wired_nodes.py`` connects several of these
+nodes.
 """
 
 from collections import deque
@@ -59,27 +60,28 @@ from kvorum.wire.messages.reaping import GenerationStates
 from tests.support.members import some_topology
 from tests.support.records import BOOK
 
-NOW = 1_000_000  # when every test begins, on the steady clock
+NOW = 1_000_000  # The monotonic time at which every test starts, in microseconds.
 WALL = 1_700_000_000_000_000
 CLIENT_ID = b"client 1"
 
 
 class Refusal(NamedTuple):
-    """A request that was refused: nothing was written."""
+    """The outcome of a request that was refused, so that nothing was written."""
 
     code: int
     text: str
 
 
 class Unknown(NamedTuple):
-    """A put of which nobody knows what became of it."""
+    """The outcome of a put that may or may not have been written."""
 
     text: str
 
 
 Outcome: TypeAlias = Stored | Found | Refusal | Unknown
 M = TypeVar("M", bound=Message)
-Answer: TypeAlias = int | tuple[int, bytes]  # of a peer, to one entry of a batch
+# A peer's response to one operation of a batch: a status, optionally with a payload.
+Answer: TypeAlias = int | tuple[int, bytes]
 
 
 def outcome_of(payload: bytes) -> Outcome:
@@ -93,7 +95,7 @@ def outcome_of(payload: bytes) -> Outcome:
 
 
 class RecordingPort(ClientChannel):
-    """A client's connection; keeps what was sent on it."""
+    """A client connection that records the responses sent to it."""
 
     __slots__ = ("payloads",)
 
@@ -110,40 +112,40 @@ class RecordingPort(ClientChannel):
         return taken
 
     def outcomes(self) -> list[tuple[int, Outcome]]:
-        """(request number, outcome) of all answers since the last look."""
+        """Return and clear all responses, as pairs of request number and outcome."""
         return [(unpack_request_number(each, 4)[0], outcome_of(each)) for each in self.take()]
 
     def outcome(self) -> Outcome:
-        """The one answer since the last look."""
+        """Take the only pending response and return its outcome."""
         (payload,) = self.take()
         return outcome_of(payload)
 
     def stored(self) -> Stored:
-        """The one answer, to a put that has succeeded."""
+        """Take the only pending response, which must be that of a successful put."""
         outcome = self.outcome()
         assert isinstance(outcome, Stored), outcome
         return outcome
 
     def found(self) -> Found:
-        """The one answer, to a get that has succeeded."""
+        """Take the only pending response, which must be that of a successful get."""
         outcome = self.outcome()
         assert isinstance(outcome, Found), outcome
         return outcome
 
     def refused(self) -> Refusal:
-        """The one answer, which is that nothing was written."""
+        """Take the only pending response, which must be a refusal."""
         outcome = self.outcome()
         assert isinstance(outcome, Refusal), outcome
         return outcome
 
     def unknown(self) -> Unknown:
-        """The one answer, which is that nobody knows what became of a put."""
+        """Take the only pending response, which must report an unknown outcome."""
         outcome = self.outcome()
         assert isinstance(outcome, Unknown), outcome
         return outcome
 
     def message(self, kind: type[M] = Message) -> M:
-        """The one control message since the last look, which is of this kind."""
+        """Take the only pending response, which must be a control message of the type ``kind``."""
         (payload,) = self.take()
         assert payload[0] == CONTROL
         message = decode_control(payload)
@@ -152,7 +154,7 @@ class RecordingPort(ClientChannel):
 
 
 class RecordingEnvironment(Environment):
-    """A world that keeps all effects and moves only when it is told to."""
+    """An environment that records all effects. Its clock moves only when the test sets it."""
 
     def __init__(
         self, me: int, members: tuple[int, ...], config: NodeConfig, draws: Iterator[int]
@@ -165,8 +167,9 @@ class RecordingEnvironment(Environment):
             links.update({member: self.new_link(member) for member in members if member != me})
         self.permanent_links = list(self.links.values())
         self.sent: list[tuple[int, Message]] = []
-        self.unreachable: dict[int, None] = {}  # members without a control connection
-        self.is_cut = False  # connections to members lead nowhere; else nobody listens there
+        self.unreachable: dict[int, None] = {}  # The members without a control connection.
+        # If set, connection attempts hang as in a network partition. Otherwise they are refused.
+        self.is_cut = False
         self.forward_ports: dict[int, ClientChannel] = {}
         self.forward_wanted: list[int] = []
         self.dropped: list[int] = []
@@ -176,7 +179,7 @@ class RecordingEnvironment(Environment):
         self._draws = draws
 
     def draw(self, size: int) -> bytes:
-        """Bytes that differ at each call, and between members."""
+        """Return bytes that are unique across calls and members."""
         return next(self._draws).to_bytes(size - 2, "big") + self._me.to_bytes(2, "big")
 
     entropy = draw
@@ -192,7 +195,7 @@ class RecordingEnvironment(Environment):
         return self.forward_ports.get(target)
 
     def on_topology(self, others: Sequence[Member], on_call: dict[int, None] | None = None) -> None:
-        # Nobody has connected to new members yet.
+        # There is no connection to new members yet.
         self.unreachable |= {each.id: None for each in others if each.id not in self.links}
         super().on_topology(others, on_call)
 
@@ -219,7 +222,7 @@ def core_on(
     config: NodeConfig | None = None,
     ring: Ring | None = None,
 ) -> Core:
-    """Member 1 without any component, for tests of one of them."""
+    """Return a ``Core`` for member 1 without any components, to test one component in isolation."""
     config = config or NodeConfig()
     env = env or RecordingEnvironment(1, (1,), config, iter(()))
     if store is None:
@@ -236,7 +239,7 @@ def record_store_on(core: Core) -> RecordStore:
 
 
 class RecordingHandler(ReplyHandler):
-    """Asks peers for nobody, and keeps what it is told."""
+    """A reply handler that belongs to no request, and records its callbacks."""
 
     __slots__ = ("told",)
 
@@ -267,12 +270,12 @@ class RecordingHandler(ReplyHandler):
 
 
 class Entry(NamedTuple):
-    """One entry of a batch: a put's copy, or a get."""
+    """One operation of a batch: a put with its record, or a get."""
 
     op: int
     key: bytes
     body: bytes
-    generation: int  # under which the asking side has read it
+    generation: int  # The reap generation in which the sender read the record.
 
 
 def entries_of(batch: bytes) -> list[Entry]:
@@ -290,12 +293,12 @@ def entries_of(batch: bytes) -> list[Entry]:
 
 
 def number_of(payload: bytes) -> int:
-    """The number of a batch, of answers or of a mark."""
+    """Return the sequence number of a batch, a response or a sync ack."""
     return int(unpack_head(payload, 0)[3])
 
 
 def answers_payload(number: int, answers: list[Answer]) -> bytes:
-    """What a peer answers to a batch."""
+    """Encode a peer's response to a batch."""
     statuses = bytes(each if isinstance(each, int) else each[0] for each in answers)
     extras: list[bytes] = []
     for each in answers:
@@ -310,19 +313,20 @@ def mark_payload(number: int) -> bytes:
 
 
 def a_record(record: bytes) -> Answer:
-    """The answer of a replica that holds ``record``."""
+    """Return the response of a replica that has ``record``."""
     return (RECORD, record)
 
 
 def generation_of(core: Core, key: bytes) -> int:
-    """The generation under which a node reads this key now, or ``NOT_READY``."""
+    """Return the node's current reap generation for a key, or ``NOT_READY``."""
     return core.partitions.current[core.ring.partition_of_engine_key(key)]
 
 
 class OneNode:
-    """A node of a cluster, its peers played by the test.
+    """One node of a cluster. The test plays its peers.
 
-    A durable one keeps its log on a simulated disk that takes syncs when the test says so.
+    A durable node keeps its write-ahead log on a simulated disk, which syncs only when the test
+    calls ``sync``.
     """
 
     def __init__(
@@ -347,16 +351,18 @@ class OneNode:
         self.last_answered: dict[tuple[int, bool], int] = {}
         self._request = 0
         self._counter = 0
-        self._draws = count_from(1)  # nothing is drawn twice, also not after a restart
+        # A counter, so that generated ids never repeat, even after a restart.
+        self._draws = count_from(1)
         self.start()
 
     def start(self) -> None:
-        """Open what is on the disk, and begin; nobody is connected yet."""
+        """Open the store and start the node, without any connections to peers."""
         self.env = RecordingEnvironment(self.me, self.ring.member_ids, self.config, self._draws)
         self.store = self._open()
         self.node = Node(self.env, self.store, self.ring, self.config, self.me, FEATURES)
         if self._adopts:
-            # As in a cluster that has just been made: nobody knows of any later generation.
+            # Imitate a new cluster, in which all peers are in sync and know no later reap
+            # generation.
             for member in self.others:
                 self.node.on_control(member, GenerationStates([]))
                 self.node.catch_up.on_synced(member, list(range(self.ring.partitions)))
@@ -376,7 +382,7 @@ class OneNode:
         )
 
     def restart(self, clean: bool = True) -> "OneNode":
-        """Stop and start on the same disk; unless cleanly, as after a crash of the process."""
+        """Restart on the same disk. With ``clean=False``, imitate a crash of the process."""
         if clean:
             assert self.store.close_clean(self.node.clock.last, self.node.checkpoint())
         else:
@@ -391,7 +397,7 @@ class OneNode:
         return [member for member in self.ring.member_ids if member != self.me]
 
     def connect(self, *members: int) -> "OneNode":
-        """All connections to these members, or to everybody, stand; they have disks."""
+        """Open the connections to these members, or to all. The peers count as durable."""
         for member in members or self.others:
             self.env.links[member].open(self.env.now)
             self.env.large_links[member].open(self.env.now)
@@ -407,7 +413,7 @@ class OneNode:
         self._dial()
 
     def _dial(self) -> None:
-        """Try to connect to members that requests wait for."""
+        """Fail the connection attempts that requests are waiting for, unless ``is_cut`` is set."""
         for link in self.env.links.values():
             if not link.connected and not self.env.is_cut:
                 link.end_waits(self.env.now)
@@ -433,7 +439,7 @@ class OneNode:
         client_id: bytes = CLIENT_ID,
         sloppy: int = 1,
     ) -> int:
-        """Hand in a put; its request number. A counter of 0 takes the next one."""
+        """Submit a put and return its request number. ``counter=0`` uses the next put id."""
         self._request += 1
         if not counter:
             self._counter += 1
@@ -485,7 +491,10 @@ class OneNode:
         return self.client.message(kind)
 
     def create(self, name: str, **settings: Any) -> bytes:
-        """Have a table made; its id. The answer comes when others have heard of it."""
+        """Create a table and return its id.
+
+        The node responds only after peers have acknowledged it.
+        """
         self.question(TableCreate(1, name, **settings))
         return self.node.registry.by_name(name).id
 
@@ -493,7 +502,9 @@ class OneNode:
         return engine_key(self.ring.hash_key, table, partition_key, b"")
 
     def owned_keys(self, count: int, owned: bool = True) -> list[bytes]:
-        """Partition keys that this node owns a copy of, or owns none of."""
+        """Return ``count`` partition keys that this node owns, or does not own if ``owned`` is
+        false.
+        """
         keys = (b"%d" % number for number in count_from())
         return list(islice((k for k in keys if (self.me in self.owners_of(k)) is owned), count))
 
@@ -504,19 +515,19 @@ class OneNode:
         return self.ring.partition_of_engine_key(self.key(partition_key))
 
     def hold(self, partition_key: bytes = b"alice", record: bytes = BOOK) -> bytes:
-        """Have the node hold a record that others have made; its engine key."""
+        """Store a record as if another node had created it, and return its engine key."""
         key = self.key(partition_key)
         copy = encode_stored_record(NO_LOCAL_DOT, partition_key, record)
         self.node.records.write(key, self.store.get(key), copy)
         return key
 
     def damage(self, key: bytes) -> None:
-        """Have the engine hold something of the key that fails its checksum."""
+        """Replace the key's record in the engine with bytes that fail the checksum."""
         assert drain(self.store.buffer)
         self.engine.records[key] = b"garbage that is long enough"
 
     def learn(self, *topologies: Topology, teller: int = 2) -> None:
-        """Have a member tell one topology after the other."""
+        """Deliver topologies in order, as if ``teller`` had sent them."""
         for topology in topologies:
             self.node.on_control(teller, TopologyPush(encode_topology(topology)))
 
@@ -526,10 +537,12 @@ class OneNode:
     def fallbacks_of(self, partition_key: bytes) -> tuple[int, ...]:
         return self.ring.fallbacks(self.partition_of(partition_key))
 
-    # Turns, the disk, and time.
+    # The event loop, the disk, and time.
 
     def end_turn(self) -> "OneNode":
-        """Write the log and send each link's batch; the peers have them now."""
+        """Finish the event loop iteration: write the log, and queue each link's
+        batch for its peer.
+        """
         assert self.store.end_turn()
         while self.env.dirty:
             link = self.env.dirty.pop(0)
@@ -540,13 +553,13 @@ class OneNode:
         return self
 
     def sync(self) -> None:
-        """The turn ends, and its writes are on the disk."""
+        """Finish the event loop iteration, and sync its writes to disk."""
         self.end_turn()
         assert sync_now(self.store.buffer)
         self.node.on_durable()
 
     def advance(self, microseconds: int) -> None:
-        """Time passes, and the node does whatever falls due on the way."""
+        """Advance the clock, and run the node's timers at their deadlines."""
         end = self.env.now + microseconds
         while 0 <= self.node.next_deadline() <= end:
             self._set_clocks(max(self.node.next_deadline(), self.env.now))
@@ -558,16 +571,16 @@ class OneNode:
         self.env.wall += now - self.env.now
         self.env.now = now
 
-    # The peers' part.
+    # Acting as the peers.
 
     def asked(self, member: int, large: bool = False) -> list[Entry]:
-        """What the member has been asked and has not answered, over all its batches."""
+        """Return the operations in all batches to which the member has not responded yet."""
         self.end_turn()
         batches = self.unanswered.get((member, large), ())
         return [entry for batch in batches for entry in entries_of(batch)]
 
     def answers(self, member: int, *answers: Answer, large: bool = False) -> None:
-        """The member answers its oldest batch that asks for something."""
+        """Respond to the member's oldest non-empty batch with ``answers``."""
         self.end_turn()
         links = self.env.large_links if large else self.env.links
         queue = self.unanswered[(member, large)]
@@ -582,12 +595,12 @@ class OneNode:
         self._dial()
 
     def accepts(self, member: int, large: bool = False) -> None:
-        """The member answers everything with ok."""
+        """Respond with OK to all operations that are pending at the member."""
         while self.asked(member, large):
             batch = next(each for each in self.unanswered[(member, large)] if entries_of(each))
             self.answers(member, *[OK for _ in entries_of(batch)], large=large)
 
     def marks(self, member: int, large: bool = False) -> None:
-        """All that the member has answered is on its disk."""
+        """Send the member's sync ack, which says that all acknowledged writes are on its disk."""
         links = self.env.large_links if large else self.env.links
         links[member].on_sync_ack(mark_payload(self.last_answered[(member, large)]))

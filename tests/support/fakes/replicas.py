@@ -1,7 +1,7 @@
-"""Replicas of one key without a network: the real minting and merging on a store of one dict.
+"""Replicas of one key without a network: the real code that creates and merges versions, on a dict.
 
-What a test does to them is what happens to nodes: puts, gets, records sent from one to another,
-copies dropped, disks wiped or rolled back, restarts clean and unclean, a copied directory.
+A test can apply the events that happen to real nodes: puts, gets, replication of a record, dropped
+replicas, wiped or rolled-back disks, clean and unclean restarts, and a cloned data directory.
 """
 
 from typing import cast
@@ -40,13 +40,13 @@ KEY = engine_key(HASH_KEY, TABLE_ID, PARTITION_KEY, b"cart")
 SIBLINGS = TableSettings("carts", TABLE_ID, 2, 2)
 LWW = TableSettings("carts", TABLE_ID, 2, 2, Resolution.LWW)
 NOBODY = b"\0" * 16
-MINTED = 0  # in place of the code of a refusal
+MINTED = 0  # Returned instead of an error code if the version was created.
 
 
 class OneStore:
-    """A store as minting sees it: copies, a store id, and stamps that count up.
+    """The part of a store that creating versions needs: records, a store id and increasing stamps.
 
-    Ids come from a tape that all stores of a test share, so none is ever drawn twice.
+    All stores of a test take their ids from the shared list ``tape``, so no id is used twice.
     """
 
     def __init__(self, tape: list[int]) -> None:
@@ -90,7 +90,7 @@ def mint(
     content_type: bytes,
     value: bytes,
 ) -> CreatedVersion:
-    """Create a version as a put does that says all this."""
+    """Create a version as a put with these fields would."""
     client, counter = put_id[:8], int.from_bytes(put_id[8:], "little")
     frame = put_frame(
         1,
@@ -116,7 +116,7 @@ def mint(
 
 
 class OneReplica:
-    """One node's copy of the one key, from disk to disk."""
+    """One node's replica of the test key, across restarts and disk replacements."""
 
     def __init__(
         self,
@@ -129,8 +129,8 @@ class OneReplica:
         self.table = table
         self.environment = RecordingEnvironment(1, (1,), NodeConfig(), iter(()))
         self.store = OneStore(tape)
-        self.version = CreatedVersion(b"", 0, b"")  # the last one created
-        self.refusal = ""  # of the last put that was refused
+        self.version = CreatedVersion(b"", 0, b"")  # The most recently created version.
+        self.refusal = ""  # The error text of the most recently refused put.
         self._start()
 
     def _start(self) -> None:
@@ -174,7 +174,7 @@ class OneReplica:
         content_type: bytes,
         value: bytes,
     ) -> int:
-        """Create a version; returns ``MINTED`` or the code of a refusal."""
+        """Create a version. Returns ``MINTED``, or the error code if the put is refused."""
         try:
             self.version = mint(
                 self.minter,
@@ -196,7 +196,7 @@ class OneReplica:
     def put(
         self, data: bytes, context: bytes = b"", tombstone: bool = False, put_id: bytes = NOBODY
     ) -> tuple[bytes, bytes]:
-        """Mint a value; its dot, and the context that the writer gets back."""
+        """Write a value, and return its dot and the context that the writer receives."""
         if context:
             check_context(KEY, context)
         outcome = self.mint(
@@ -208,12 +208,12 @@ class OneReplica:
         return self.version.dot, context_of_dots(KEY, after, self.version.clock)
 
     def read(self) -> bytes:
-        """The context of a get here; empty where there is nothing."""
+        """Return the context of a get on this replica, which is empty if there is no record."""
         record = self.record
         return b"" if record is None else context_of_record(KEY, record, highest_clock(record))
 
     def receive(self, record: bytes | None) -> None:
-        """Take a record that another replica sent."""
+        """Merge a record that another replica sent."""
         if record is not None:
             self.merger.merge_received(
                 KEY, encode_stored_record(NO_LOCAL_DOT, PARTITION_KEY, record)
@@ -222,20 +222,22 @@ class OneReplica:
             check_record(self.record)
 
     def restore(self, record: bytes) -> None:
-        """Take a record out of a backup."""
+        """Restore a record from a backup."""
         self.minter.restore_record(KEY, PARTITION_KEY, record)
 
     def drop(self) -> None:
-        """Forget the copy; the caller has given it to another before."""
+        """Drop the record. The caller must have handed it to another replica first."""
         self.store.records.pop(KEY, None)
 
     def wipe(self) -> None:
-        """A new disk in place of the old one."""
+        """Replace the disk with an empty one."""
         self.store = OneStore(self.tape)
         self._start()
 
     def restart(self, clean: bool, copy: bytes | None) -> None:
-        """Stop and start, finding ``copy`` on the disk; after a clean stop the latest one."""
+        """Restart with ``copy`` as the record on disk. After a clean stop, pass the
+        latest record.
+        """
         store = OneStore(self.tape)
         if copy is not None:
             store.put(KEY, copy)
@@ -247,7 +249,7 @@ class OneReplica:
 
 
 def dot_after_a_seen_one(store_id: bytes, record: bytes) -> bytes:
-    """Breaks rule 3: an actor of our store that is found in the record is taken for our own."""
+    """Break rule 3 on purpose: reuse any actor of this store that occurs in the record."""
     runs = dot_set_of(record).runs if record and not record[1] & LWW_RECORD else {}
     mine = [actor for actor in sorted(runs) if actor[:8] == store_id]
     return make_dot(mine[-1], runs[mine[-1]][-1][1] + 1) if mine else b""
@@ -255,7 +257,7 @@ def dot_after_a_seen_one(store_id: bytes, record: bytes) -> bytes:
 
 @st.composite
 def histories(draw: st.DrawFn) -> list[bytes]:
-    """Every record that three replicas held at any time, in a history that could happen."""
+    """Generate a valid history of three replicas, and return every record that they held in it."""
     tape: list[int] = []
     replicas = [OneReplica(tape) for _ in range(3)]
     contexts = [b""]

@@ -1,7 +1,7 @@
-"""The world of a client session in tests: no sockets, no clock; the test plays the nodes.
+"""Runs a client session without sockets or a real clock. The test plays the nodes.
 
-``ScriptedShell`` takes note of what the session asks for. The test lets connections stand or
-fail, reads the requests that arrived on them, and answers as it likes.
+``ScriptedIoAdapter`` records the session's I/O. The test lets connections succeed or fail, reads
+the requests that were sent on them, and chooses the responses.
 """
 
 from typing import Any
@@ -48,7 +48,7 @@ SECOND = 1_000_000
 
 
 class Asked:
-    """A get or put as a node reads it."""
+    """A get or put request, decoded as a node would decode it."""
 
     def __init__(self, payload: bytes) -> None:
         self.kind = payload[0]
@@ -93,21 +93,22 @@ class Asked:
 class ScriptedShell(IoAdapter):
     """Three nodes, a, b and c, at ports 7401 to 7403, played by the test.
 
-    The session is given the addresses of the first ``given``.
+    The session starts with the addresses of the first ``given`` nodes.
     """
 
     def __init__(self, given: int = 3, n: int = 3) -> None:
         self.now = 100 * SECOND
-        self.ports: dict[int, int] = {}  # channel -> port, while it is open
+        self.ports: dict[int, int] = {}  # The port of each open channel.
         self.unread: dict[int, list[bytes]] = {}
-        self.turns: list[int] = []  # of all connections
-        self.hurried: list[int] = []  # channels that another address was to be tried for
+        self.turns: list[int] = []  # The ``turn`` argument of each call of ``open``.
+        # The channels for which the session asked to try the next address.
+        self.hurried: list[int] = []
         self.topology = some_topology(3, n, partitions=8)
         self.ring = Ring(self.topology)
         self.addresses = [Address("127.0.0.1", 7401 + index) for index in range(3)]
         self.session = ClientSession(self, self.addresses[:given], CLIENT_ID)
 
-    # What the session asks for.
+    # Methods that the session calls.
 
     def open(self, channel: int, address: Address, turn: int) -> None:
         self.turns.append(turn)
@@ -123,10 +124,10 @@ class ScriptedShell(IoAdapter):
     def close(self, channel: int) -> None:
         del self.ports[channel]
 
-    # What the test does.
+    # Methods that the test calls.
 
     def channel(self, member: int) -> int:
-        """The open connection to a member; the old one where it is being replaced."""
+        """Return the open channel to a member, or the older one if it is being replaced."""
         channels = self.channels(member)
         assert channels, f"no connection to member {member} is open"
         return channels[0]
@@ -138,7 +139,7 @@ class ScriptedShell(IoAdapter):
         return 7400 + member in self.ports.values()
 
     def welcome(self, at: int, nonce: bytes = b"nonce", steady: int = 0, **changes: Any) -> None:
-        """Let the connection to member ``at`` that was begun last stand."""
+        """Complete the handshake on the newest connection to member ``at``."""
         channel = self.channels(at)[-1]
         self.session.on_opened(channel)
         self.unread[channel].pop(0)
@@ -157,7 +158,7 @@ class ScriptedShell(IoAdapter):
         self.session.on_received(channel, encode(Welcome(**(fields | changes))))
 
     def connect_all(self) -> None:
-        """Start the session, connect it to all nodes and tell it the topology."""
+        """Start the session, connect it to all nodes, and send it the topology."""
         self.session.start()
         self.welcome(1)
         self.tell_topology(1)
@@ -165,7 +166,7 @@ class ScriptedShell(IoAdapter):
         self.welcome(3)
 
     def connect_alone(self) -> None:
-        """Connect the session to the first node alone, which is of a cluster of its own."""
+        """Connect the session to a cluster that consists only of the first node."""
         self.topology = some_topology(1, 1, partitions=8)
         self.ring = Ring(self.topology)
         self.session.start()
@@ -173,7 +174,7 @@ class ScriptedShell(IoAdapter):
         self.tell_topology(1)
 
     def tell_topology(self, member: int) -> None:
-        """Answer the session, which has asked ``member`` for it."""
+        """Respond to the topology request that the session sent to ``member``."""
         question = self.questions(member)[0]
         assert isinstance(question, TopologyQuery)
         document = encode_topology(self.topology)
@@ -188,33 +189,33 @@ class ScriptedShell(IoAdapter):
         self.session.on_closed(channel, cause)
 
     def refuse(self, member: int) -> None:
-        """Nobody listens at the member's address."""
+        """Refuse the newest connection to the member, as if nothing listened at its address."""
         channel = self.channels(member)[-1]
         del self.ports[channel]
         self.session.on_closed(channel, "Connection refused", True)
 
     def questions(self, member: int) -> list[Control]:
-        """Take the control messages that have arrived at a member."""
+        """Return and clear the control messages that were sent to a member."""
         unread = self.unread[self.channel(member)]
         taken = [decode_control(payload) for payload in unread if payload[0] == CONTROL]
         unread[:] = [payload for payload in unread if payload[0] != CONTROL]
         return taken
 
     def one_question(self) -> tuple[int, Any]:
-        """Take the one control message that has arrived; return at whom, and what it says."""
+        """Take the only pending control message, and return its recipient and the message."""
         open_ones = [member for member in (1, 2, 3) if self.is_open(member)]
         found = [(member, each) for member in open_ones for each in self.questions(member)]
         assert len(found) == 1, f"{len(found)} questions have arrived"
         return found[0]
 
     def tell_table(self, table: TableSettings) -> None:
-        """Answer the session, which has asked any node for a table."""
+        """Respond to the session's request for a table's settings."""
         member, question = self.one_question()
         assert isinstance(question, TableQuery)
         self.reply(member, TableAnswer(question.request, [table]))
 
     def asked(self, member: int) -> list[Asked]:
-        """Take the gets and puts that have arrived at a member."""
+        """Return and clear the gets and puts that were sent to a member."""
         if not self.is_open(member):
             return []
         unread = self.unread[self.channel(member)]
@@ -228,7 +229,7 @@ class ScriptedShell(IoAdapter):
         return taken[0]
 
     def pass_time(self, microseconds: int) -> None:
-        """Let time go by in the steps that the session itself asks for."""
+        """Advance the clock, and run the session at each of its deadlines."""
         end = self.now + microseconds
         in_place = 0
         while 0 <= self.session.next_deadline() <= end:

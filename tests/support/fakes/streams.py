@@ -1,4 +1,4 @@
-"""A table with a stream, and programs that follow it by boto3."""
+"""A DynamoDB table with a stream, and boto3 calls that consume the stream."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -9,7 +9,7 @@ BOTH = "NEW_AND_OLD_IMAGES"
 
 
 class Streamed:
-    """A table with a stream at a node of its own."""
+    """A table with a stream, on a node of its own."""
 
     def __init__(self, view: str = BOTH) -> None:
         self.node = DynamoNode()

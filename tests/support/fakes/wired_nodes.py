@@ -1,8 +1,8 @@
-"""Several nodes joined without sockets or time: what one sends the others have at once.
+"""Several nodes connected without sockets or latency.
 
-A turn of everybody is one call of ``settle``; disks take what was written when a test calls
-``sync``. Cut members keep their connections until ``lose`` ends them, so that silence and loss
-can be told apart.
+``settle`` delivers messages until all nodes are idle. Writes reach the disks only when the test
+calls ``sync``. A member that is cut off keeps its connections until ``lose`` closes them, so that
+tests can distinguish an unresponsive peer from a lost connection.
 """
 
 from collections.abc import Sequence
@@ -39,7 +39,7 @@ class _Relay(ClientChannel):
 
 
 class Cluster:
-    """All members of one topology."""
+    """One node for each member of a topology, all connected to each other."""
 
     def __init__(
         self,
@@ -70,7 +70,7 @@ class Cluster:
         return self.nodes[member]
 
     def join(self, here: int, there: int) -> None:
-        """The connections that ``here`` opens to ``there`` stand, after their handshakes."""
+        """Open the connections from ``here`` to ``there``, including their handshakes."""
         one, other = self.nodes[here], self.nodes[there]
         welcome = other.node.handshakes.on_hello(one.node.handshakes.hello(there, "control"))
         assert not isinstance(welcome, Reject), welcome
@@ -91,7 +91,7 @@ class Cluster:
         return env.large_links[there] if large else env.links[there]
 
     def lose(self, here: int, there: int) -> None:
-        """The connections that ``here`` has to ``there`` end."""
+        """Close the connections from ``here`` to ``there``."""
         one = self.nodes[here]
         one.env.unreachable[there] = None
         one.env.forward_ports.pop(there, None)
@@ -103,21 +103,21 @@ class Cluster:
         one.node.forwarder.on_not_opened(there)
 
     def stop(self, member: int) -> None:
-        """Everybody loses the member, and it everybody."""
+        """Close all connections to and from the member."""
         for other in self.nodes:
             if other != member:
                 self.lose(other, member)
                 self.lose(member, other)
 
     def cut(self, member: int) -> None:
-        """Nothing reaches the member or comes from it; the connections stay."""
+        """Hold back all messages to and from the member, but keep its connections open."""
         self._cut[member] = None
 
     def heal(self, member: int) -> None:
         del self._cut[member]
 
     def settle(self) -> None:
-        """Turns of everybody, until nobody who can be reached has anything left to do."""
+        """Run all nodes and deliver their messages until no reachable node has work left."""
         busy = True
         while busy:
             busy = False
@@ -134,7 +134,7 @@ class Cluster:
         moved = False
         for (there, large), batches in one.unanswered.items():
             if here in self._cut or there in self._cut or there not in one.env.links:
-                continue  # In the last case it has left the cluster.
+                continue  # A peer without a link has left the cluster.
             server = self._servers[(here, there, large)]
             link = self._link(here, there, large)
             while batches:
@@ -178,7 +178,7 @@ class Cluster:
         return moved
 
     def create(self, name: str, **settings: Any) -> bytes:
-        """Have a table made that all members know; its id."""
+        """Create a table, wait until all members know it, and return its id."""
         table = self[1].create(name, **settings)
         self.settle()
         self.sync()
@@ -186,7 +186,7 @@ class Cluster:
         return table
 
     def sync(self, *members: int) -> None:
-        """What these members, or all, have written is on their disks, and their marks are out."""
+        """Sync the disks of these members, or of all, and deliver their sync acks."""
         for member in members or tuple(self.nodes):
             one = self.nodes[member]
             if one.disk is None:
@@ -205,7 +205,7 @@ class Cluster:
         self.settle()
 
     def advance(self, microseconds: int) -> None:
-        """Time passes on all members alike, in steps of a hundredth of a second."""
+        """Advance the clocks of all members together, in steps of 10 ms."""
         passed = 0
         while passed < microseconds:
             step = min(10_000, microseconds - passed)
@@ -215,14 +215,16 @@ class Cluster:
             passed += step
 
     def live(self, seconds: float) -> None:
-        """Time passes, and disks take what was written, as reap rounds need."""
+        """Advance time and sync the disks regularly, which tombstone removal needs to make
+        progress.
+        """
         for _ in range(int(seconds * 4)):
             self.advance(250_000)
             for _ in range(3):
                 self.sync()
 
     def values(self, member: int, partition_key: bytes = b"alice") -> list[bytes]:
-        """What the member itself holds of a key."""
+        """Return the values in the member's own replica of a key."""
         one = self.nodes[member]
         held = one.store.get(one.key(partition_key))
         if not held:

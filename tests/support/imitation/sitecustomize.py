@@ -1,7 +1,7 @@
-"""Makes Python on Linux lack what it lacks on the system that ``IMITATED_SYSTEM`` names.
+"""Imitates the system named by ``IMITATED_SYSTEM``, by removing the Linux features that it lacks.
 
-Python runs this file at startup if its directory is in PYTHONPATH. The imitation reveals calls
-that do not exist on ``darwin`` or ``win32``. It cannot show how those systems' kernels behave.
+Python runs this file at startup if its directory is in PYTHONPATH. The imitation reveals calls that
+do not exist on ``darwin`` or ``win32``. It cannot show how those systems' kernels behave.
 """
 
 # These modules choose their implementation when they are imported, so they must see Linux.
@@ -92,7 +92,9 @@ def imitate_macos():
 
 
 def imitate_windows():
-    """``sys.platform`` stays, because the standard library would load Windows' own modules."""
+    """Imitate Windows. ``sys.platform`` is not changed, or Python would import Windows-only
+    modules.
+    """
     linux_statvfs = os.statvfs
 
     class Winsock(socket.socket):

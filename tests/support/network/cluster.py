@@ -1,16 +1,16 @@
-"""A cluster whose nodes are on hosts of their own, and what its clients there meet.
+"""A cluster with each node in its own network namespace, and clients that observe it.
 
-with network_cluster(3) as cluster:
-    wanted = cluster.fill(1000)
-    with cluster.probing() as probes:
-        cluster.hosts.isolate("c", "a", "b")
-        ...
-        cluster.hosts.heal()
-        cluster.wait_until_alike(wanted | probes.wanted(), 10.0)
-    probes.requests                   # how each went, and when
+    with network_cluster(3) as cluster:
+        wanted = cluster.fill(1000)
+        with cluster.probing() as probes:
+            cluster.hosts.isolate("c", "a", "b")
+            ...
+            cluster.hosts.heal()
+            cluster.wait_until_alike(wanted | probes.wanted(), 10.0)
+        probes.requests                   # The outcome and time of each request.
 
-Clients are on two hosts, so that both sides of a cut can have some. With two regions, each host is
-in one of them, and its clients know only the nodes there.
+There are two client hosts, so that both sides of a network partition can have clients. With two
+regions, each client host is in one region, and its clients know only the nodes of that region.
 """
 
 import json
@@ -34,20 +34,22 @@ from tests.support.waiting import FairClock, Stopwatch, wait_until
 
 PORT = 7401
 CLIENT = "client"
-OTHER_CLIENT = "other"  # also a client's, so that both sides of a cut can have one
+OTHER_CLIENT = "other"  # The second client host.
 NAMES = "abcdefghi"
 READY_SECONDS = 60.0
 
 
 class Probes(Program):
-    """Clients that put and get on a host of their own, and what they have met so far."""
+    """Clients that continuously put and get from one host, and the outcomes of their requests."""
 
     def __init__(self, command: list[str], file: Path, clock: FairClock) -> None:
         super().__init__(command, file)
         self.clock = clock
 
     def wait_for_first(self) -> None:
-        """Return when something has succeeded: its threads may take a moment to begin."""
+        """Wait for the first successful request, because the client threads take a
+        moment to start.
+        """
         wait_until(self._has_success, "nobody begins")
 
     def _has_success(self) -> bool:
@@ -56,7 +58,10 @@ class Probes(Program):
         return len(self.failed) < len(self.requests)
 
     def wanted(self) -> Wanted:
-        """What owners should hold of the puts that have ended; of failed ones the same, if any."""
+        """Return the expected values of the keys written so far.
+
+        After a failed put any value is acceptable, as long as all owners agree.
+        """
         self.look()
         return {
             each.key: None if each.error else [each.key]
@@ -65,9 +70,10 @@ class Probes(Program):
         }
 
     def during(self, start: float, end: float) -> list[Request]:
-        """Those that began between two moments, timed by a clock that stands while processes wait.
+        """Return the requests that began between two wall-clock times, timed by the ``FairClock``.
 
-        Of a busy machine that clock may stand all the while; so the moments are the wall clock's.
+        The bounds are wall-clock times, because on a busy machine the fair clock may not advance at
+        all.
         """
         return [
             each._replace(began=began, seconds=self.clock.at(each.ended) - began)
@@ -77,7 +83,7 @@ class Probes(Program):
         ]
 
     def longest_gap(self, start: float, end: float) -> float:
-        """The longest time between two moments, by the same clock, without any success."""
+        """Return the longest ``FairClock`` time without a successful request between two times."""
         times = sorted(each.ended for each in self.requests if not each.error)
         within = [start, *(time for time in times if start < time < end), end]
         moments = map(self.clock.at, within)
@@ -85,24 +91,24 @@ class Probes(Program):
 
 
 def share_within(operations: list[Request], seconds: float) -> float:
-    """Which share of these succeeded in so many seconds."""
+    """Return the share of the operations that succeeded within ``seconds``."""
     good = sum(not each.error and each.seconds <= seconds for each in operations)
     return good / len(operations)
 
 
 class NetworkCluster(LocalCluster):
-    """Node processes, each on its host."""
+    """A cluster of node processes, each on its own host."""
 
     hosts: Hosts
 
     def enter(self, hosts: Hosts) -> None:
-        """From now on every node starts on its own host."""
+        """Make each node start in the network namespace of its host from now on."""
         self.hosts = hosts
         for name, node in self.processes.items():
             node._command[:0] = hosts.enter(name)
 
     def near(self, host: str) -> list[str]:
-        """The addresses that clients on a host know."""
+        """Return the node addresses that the clients on a host know."""
         regions = self.topology.regions
         region = regions[0 if host == CLIENT else -1]
         nodes = self.processes.values()
@@ -116,7 +122,9 @@ class NetworkCluster(LocalCluster):
         about: Mapping[str, list[str] | None] | None = None,
         host: str = CLIENT,
     ) -> str:
-        """One of ``tests.support.network.remote_queries``, put by a client's host; the answer."""
+        """Run a query of ``tests.support.network.remote_queries`` on a host, and
+        return its output.
+        """
         done = subprocess.run(
             [
                 *self.hosts.enter(host),
@@ -135,7 +143,7 @@ class NetworkCluster(LocalCluster):
         return done.stdout
 
     def wait_until_whole(self) -> None:
-        """Every node answers, is connected to all others, and has caught up with them."""
+        """Wait until every node responds, is connected to all others, and has caught up."""
         watch = Stopwatch()
         while True:
             problem = self.ask("problem")
@@ -148,7 +156,9 @@ class NetworkCluster(LocalCluster):
 
     @contextmanager
     def probing(self, host: str = CLIENT, threads: int = 4) -> Iterator[Probes]:
-        """Clients on a host that put and get all the while; keys begin with the host's name."""
+        """Run clients on a host that continuously put and get keys starting with
+        the host's name.
+        """
         command = [*self.hosts.enter(host), sys.executable, "-m", "tests.support.processes.traffic"]
         command += [",".join(self.near(host)), host, str(threads)]
         with FairClock() as clock, Probes(command, self.folder / f"{host}.told", clock) as probes:
@@ -160,33 +170,35 @@ class NetworkCluster(LocalCluster):
         self.ask("put", about=wanted, host=host)
 
     def get(self, keys: Iterable[str], host: str = CLIENT) -> dict[str, list[str]]:
-        """What the cluster answers for these keys, with the table's r."""
+        """Get the values of these keys, with the table's read quorum."""
         found: dict[str, list[str]] = json.loads(
             self.ask("get", about=dict.fromkeys(keys), host=host)
         )
         return found
 
     def delete(self, seen: dict[str, list[str]], host: str = CLIENT) -> None:
-        """Delete keys by the contexts that ``contexts`` has found."""
+        """Delete keys, using the contexts returned by ``contexts``."""
         self.ask("delete", about=seen, host=host)
 
     def contexts(self, keys: Iterable[str]) -> dict[str, list[str]]:
-        """What a client must have seen of each key to delete it."""
+        """Return the current context of each key, which is needed to delete it."""
         found: dict[str, list[str]] = json.loads(self.ask("contexts", about=dict.fromkeys(keys)))
         return found
 
     def hints(self, host: str = CLIENT) -> int:
-        """How many hints those nodes keep that this host can ask."""
+        """Return the number of hints on the nodes that this host can reach."""
         return int(self.ask("hints", host=host))
 
     def fill(self, count: int) -> Wanted:
-        """Put so many keys; what owners should hold of them."""
+        """Put ``count`` keys, and return their expected values."""
         wanted: Wanted = {f"key-{number}": [f"value {number}"] for number in range(count)}
         self.put(wanted)
         return wanted
 
     def wait_until_alike(self, wanted: Wanted, patience_seconds: float) -> float:
-        """Wait until every owner itself holds what is wanted; the wall clock's time then."""
+        """Wait until every owner has the expected values, and return the wall-clock time of
+        convergence.
+        """
         said = self.ask("alike", str(patience_seconds), about=wanted)
         at, unlike, problem = json.loads(said)
         assert not problem, problem
@@ -201,9 +213,9 @@ class NetworkCluster(LocalCluster):
 def network_cluster(
     nodes: int = 3, n: int = 3, zones: Sequence[str] = ("",), regions: Sequence[str] = ("",)
 ) -> Iterator[NetworkCluster]:
-    """A cluster that is ready, with data on disks, and two hosts for clients beside it.
+    """Yield a ready cluster with data on disk, and two hosts for clients.
 
-    Its nodes are in zones and regions in turn.
+    Nodes are assigned to zones and regions round-robin.
     """
     names = list(NAMES[:nodes])
     with (

@@ -1,11 +1,11 @@
-"""Hold the packets of netfilter queue 7 for a while: ``python -m tests.support.network.delay SECONDS``.
+"""Delays the packets in netfilter queue 7: ``python -m tests.support.network.delay SECONDS``.
 
-The kernels that tests meet often lack the queueing discipline for delays, so this asks netfilter
-for each packet and lets it pass later. It speaks netlink itself: a message has a header, a queue
-number, and attributes. (linux/netfilter/nfnetlink_queue.h)
+The kernels of test machines often lack the netem queueing discipline, so this program receives each
+packet from netfilter and accepts it later. It speaks netlink directly. A message consists of a
+header, a queue number and attributes; see linux/netfilter/nfnetlink_queue.h.
 
-It shares the cores with the nodes, so it asks for little work: what a sender has handed over in one
-piece is not cut into packets of 1,500 bytes, and one verdict lets pass all that are due.
+The program shares the CPU with the nodes, so it minimizes its work. It asks the kernel not to split
+large writes into packets of 1,500 bytes, and accepts all due packets with a single verdict.
 """
 
 import os
@@ -23,9 +23,11 @@ REQUEST = 1
 BIND = 1
 COPY_META = 1
 ACCEPT = 1
-PACKET_HEADER, VERDICT_HEADER = 1, 2  # attributes of a packet, of a verdict
-COMMAND, PARAMETERS, LENGTH_MAX, MASK, FLAGS = 1, 2, 3, 4, 5  # attributes of a configuration
-UNCUT = (4).to_bytes(4, "big")  # a flag
+PACKET_HEADER, VERDICT_HEADER = 1, 2  # The attribute types of packet messages and verdict messages.
+# The attribute types of configuration messages.
+COMMAND, PARAMETERS, LENGTH_MAX, MASK, FLAGS = 1, 2, 3, 4, 5
+# NFQA_CFG_F_GSO, which keeps the kernel from segmenting large packets.
+UNCUT = (4).to_bytes(4, "big")
 WAITING_MAX = 100_000
 
 _header = Struct("=IHHII")
@@ -35,7 +37,7 @@ _packet_id = Struct("!I")
 
 
 def message(kind: int, attributes: dict[int, bytes]) -> bytes:
-    """One netlink message about the queue."""
+    """Encode a netlink message for the queue."""
     content = _queue.pack(socket.AF_UNSPEC, 0, QUEUE)
     for attribute, body in attributes.items():
         content += _attribute.pack(_attribute.size + len(body), attribute)
@@ -44,7 +46,7 @@ def message(kind: int, attributes: dict[int, bytes]) -> bytes:
 
 
 def packet_ids(data: bytes) -> list[bytes]:
-    """The ids of the packets in what the kernel has sent."""
+    """Return the packet ids in data received from the kernel."""
     found: list[bytes] = []
     position = 0
     while position + _header.size <= len(data):
@@ -62,7 +64,7 @@ def packet_ids(data: bytes) -> list[bytes]:
 
 
 def main(seconds: float) -> None:
-    # On a busy machine packets would wait here for longer than they should, and some be lost.
+    # Raise the priority, because on a busy machine packets would be delayed too long or dropped.
     os.setpriority(os.PRIO_PROCESS, 0, -15)
     netlink = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER)
     netlink.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 8 << 20)

@@ -1,16 +1,15 @@
-"""Hosts of a network of their own: namespaces on one bridge, cut, slowed and made to lose packets.
+"""Network namespaces on one bridge, with network partitions, packet loss and delays.
 
     with Hosts(["a", "b", "c", "client"]) as hosts:
-        hosts.enter("a")              # the words that run a command there
-        hosts.cut("a", "b")           # nothing passes either way; hosts.heal() ends all cuts
-        hosts.cut_one_way("a", "b")   # what a sends never reaches b
-        hosts.lose("c", 0.2)          # a fifth of what reaches c is lost
-        hosts.delay("c", 0.02)        # and what is not comes late
-        hosts.set_apart(0.04, ["a"], ["b", "c"])   # so far, one way
+        hosts.enter("a")              # The prefix that runs a command on host a.
+        hosts.cut("a", "b")           # Drop packets in both directions, until hosts.heal().
+        hosts.cut_one_way("a", "b")   # Drop packets from a to b.
+        hosts.lose("c", 0.2)          # Drop a fifth of the packets to c.
+        hosts.delay("c", 0.02)        # Delay the packets to c by 20 ms.
+        hosts.set_apart(0.04, ["a"], ["b", "c"])   # Add 40 ms each way between the groups.
 
-The bridge stands in a namespace too, so nothing of it can be reached from outside, and all of it
-goes when the block ends. Tests that use it need root, namespaces and a
-packet filter.
+The bridge is in a namespace too, so the network is not reachable from outside. Everything is
+removed when the block ends. Tests that use this module need root, namespaces and a packet filter.
 """
 
 import os
@@ -23,11 +22,11 @@ from typing import Self
 ADDRESS = "10.77.0.{}"
 FIRST = 11
 
-_networks = count()  # of this process
+_networks = count()  # Numbers the networks of this process, to give their namespaces unique names.
 
 
 class Hosts:
-    """One network and its hosts, by name."""
+    """A private network of named hosts."""
 
     def __init__(self, names: list[str]) -> None:
         self._prefix = f"kvorum-{os.getpid()}-{next(_networks)}-"
@@ -87,16 +86,19 @@ class Hosts:
             )
 
     def enter(self, name: str) -> list[str]:
-        """What stands before a command that is to run on this host.
+        """Return the prefix that runs a command on this host.
 
-        Not ``ip netns exec``: its mounts would keep file systems alive that others have unmounted.
+        ``ip netns exec`` is not used, because its mount namespace would keep file systems alive
+        that other tests have unmounted.
         """
         return ["nsenter", f"--net=/run/netns/{self._space(name)}", "--"]
 
-    # What befalls the network.
+    # Network faults.
 
     def cut_one_way(self, sender: str, target: str) -> None:
-        """What ``sender`` sends no longer reaches ``target``; connections stay, and hang."""
+        """Drop all packets from ``sender`` to ``target``. Open connections hang
+        instead of closing.
+        """
         self._drop(target, "-s", self.address[sender])
 
     def cut(self, one: str, other: str) -> None:
@@ -104,37 +106,37 @@ class Hosts:
         self.cut_one_way(other, one)
 
     def isolate(self, name: str, *others: str) -> None:
-        """Cut one host off from these."""
+        """Drop all packets between one host and each of ``others``."""
         for other in others:
             self.cut(name, other)
 
     def cut_apart(self, *sides: list[str]) -> None:
-        """Let nothing pass from one side to another."""
+        """Drop all packets between different sides."""
         self.cut_paths(_between(sides))
 
     def join(self, *sides: list[str]) -> None:
-        """Let pass again what ``cut_apart`` has cut."""
+        """Undo ``cut_apart``."""
         self.mend_paths(_between(sides))
 
     def cut_paths(self, paths: Iterable[tuple[str, str]]) -> None:
-        """Let nothing pass from the first to the second host of each pair."""
+        """Drop all packets from the first to the second host of each pair."""
         for target, senders in self._by_target(paths):
             self._drop(target, "-s", senders)
 
     def _by_target(self, paths: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:
-        """The addresses of the senders to each host, as the packet filter takes them."""
+        """Return each target with the addresses of its senders, in the syntax of iptables."""
         senders: dict[str, list[str]] = {}
         for sender, target in paths:
             senders.setdefault(target, []).append(self.address[sender])
         return [(target, ",".join(addresses)) for target, addresses in senders.items()]
 
     def mend_paths(self, paths: Iterable[tuple[str, str]]) -> None:
-        """Let pass again what ``cut_paths`` has cut."""
+        """Undo ``cut_paths``."""
         for target, senders in self._by_target(paths):
             _run(*self.enter(target), "iptables", "-D", "INPUT", "-s", senders, "-j", "DROP")
 
     def heal(self) -> None:
-        """Everything passes again; losses and delays end too."""
+        """End all network partitions, packet loss and delays."""
         for name in self._names:
             _run(*self.enter(name), "iptables", "-F", "INPUT")
         for process in self._delays.values():
@@ -142,7 +144,9 @@ class Hosts:
         self._delays.clear()
 
     def _drop(self, name: str, *which: str) -> None:
-        """Drop some of the packets that reach a host, before any of them is held up."""
+        """Drop the incoming packets of a host that match an iptables rule, before any delay
+        applies.
+        """
         _run(*self.enter(name), "iptables", "-I", "INPUT", *which, "-j", "DROP")
 
     def lose(self, name: str, share: float) -> None:
@@ -150,14 +154,16 @@ class Hosts:
         self._drop(name, "-m", "statistic", "--mode", "random", "--probability", str(share))
 
     def set_apart(self, seconds: float, *zones: list[str]) -> None:
-        """Let every packet between two zones take so long."""
+        """Delay every packet between different zones by ``seconds``."""
         for zone in zones:
             others = [name for other in zones if other is not zone for name in other]
             for name in zone:
                 self.delay(name, seconds, *others)
 
     def delay(self, name: str, seconds: float, *senders: str) -> None:
-        """Hold every packet that reaches a host for so long, or those of some senders."""
+        """Delay a host's incoming packets by ``seconds``. ``senders`` limits this
+        to some senders.
+        """
         command = [
             *self.enter(name),
             sys.executable,
@@ -185,7 +191,7 @@ class Hosts:
 
 
 def _between(sides: Sequence[list[str]]) -> list[tuple[str, str]]:
-    """The paths from each side to the others."""
+    """Return all ordered pairs of hosts that are on different sides."""
     side_of = {name: place for place, side in enumerate(sides) for name in side}
     return [
         (one, other) for one, other in permutations(side_of, 2) if side_of[one] != side_of[other]

@@ -1,18 +1,22 @@
-"""What tests ask of a cluster from another host: ``python -m tests.support.network.remote_queries ...``.
+"""Queries that tests run on another host: ``python -m tests.support.network.remote_queries ...``.
 
-problem ADDRESS...         what is not ready yet; nothing if all is
-put ADDRESS...             puts the values of the keys on standard input, without a context
-get ADDRESS...             gets the keys on standard input, with the table's r
-read HERE ZONE R ADDRESS...  gets the keys on standard input one by one, naming this zone, or
-                           none: the median in seconds, and the share that only nodes here answer
-contexts ADDRESS...        the contexts of the keys on standard input
-delete ADDRESS...          deletes keys by their contexts, which are on standard input
-epoch ADDRESS...           the epoch of the topology
-hints ADDRESS...           how many hints the nodes that answer keep
-alike SECONDS ADDRESS...   waits until all owners hold the same of the keys on standard input,
-                           as local reads show: when, which do not, and what was in the way
+    problem ADDRESS...           Print why the cluster is not ready, or nothing if it is.
+    put ADDRESS...               Put the given values without a context.
+    get ADDRESS...               Get the given keys with the table's read quorum.
+    read HERE ZONE R ADDRESS...  Get the given keys one by one, as a client in ZONE (which may be
+                                 empty). Print the median latency in seconds, and the share of
+                                 reads that involved only nodes in the zone HERE.
+    contexts ADDRESS...          Print the contexts of the given keys.
+    delete ADDRESS...            Delete the given keys with the given contexts.
+    epoch ADDRESS...             Print the topology epoch.
+    hints ADDRESS...             Print the number of hints on the nodes that respond.
+    equal SECONDS ADDRESS...     Wait until the nodes report that their replicas are in sync.
+    alike SECONDS ADDRESS...     Wait until local reads show that all owners have the given values.
+                                 Print the time of convergence, the keys that still differ, and
+                                 the last error.
 
-Keys come and go as a JSON object, each with a list of its values.
+Keys are passed on standard input, and printed, as a JSON object that maps each key to a list of
+values.
 """
 
 import json
@@ -68,7 +72,7 @@ def read(
 ) -> tuple[float, float]:
     taken, within = [], 0
     with Client(addresses, zone=zone) as client:
-        client.statuses()  # So it is connected to all, and free to choose.
+        client.statuses()  # Connect to all nodes first, so that the client can choose any of them.
         near = {member.id for member in client.topology.members if member.zone == here}
         for key in keys:
             began = time.perf_counter()
@@ -85,7 +89,7 @@ def contexts(addresses: list[str], keys: list[str]) -> dict[str, list[str]]:
 
 
 def delete(addresses: list[str], seen: dict[str, list[str]]) -> None:
-    """Delete keys, each as often as it takes: nodes may have yet to notice who is away."""
+    """Delete keys, with retries, because the nodes may not have detected a failed peer yet."""
     with Client(addresses) as client:
         for key, (context,) in seen.items():
             watch = Stopwatch()

@@ -1,7 +1,7 @@
-"""Real nodes that break a rule on purpose, to show that the tests which guard it can fail.
+"""Deliberate defects for real nodes, to show that the tests which should detect them can fail.
 
-``break_nodes`` makes every node that the test starts from then on break the rules named, by the
-one hook that Python gives a process before its program begins, a module called ``sitecustomize``.
+``break_nodes`` injects the named defects into every node that the test starts afterwards. It uses a
+``sitecustomize`` module, which Python imports before it runs the program.
 """
 
 import os
@@ -27,19 +27,21 @@ NAMES: Final = "KVORUM_TEST_BREAKS"
 
 
 def never_fills_up() -> None:
-    """Neither exchange nor fallbacks bring a store what it has missed."""
+    """Disable anti-entropy and hinted handoff, so that a node never receives writes
+    that it missed.
+    """
     AntiEntropy.on_due = lambda *_: None
     Handoff._step = lambda *_: 0
 
 
 def owes_nothing() -> None:
-    """A store that begins with nothing takes itself for whole."""
+    """Make a node with an empty store consider itself caught up."""
     honest = Partitions.await_members
     Partitions.await_members = lambda self, partition, members: honest(self, partition, ())
 
 
 def never_syncs_its_log() -> None:
-    """It says that all is on disk as soon as the kernel has it."""
+    """Report writes as synced to disk as soon as the kernel has them."""
     honest = WalSyncTicket.run
 
     def run(self: WalSyncTicket) -> None:
@@ -50,12 +52,12 @@ def never_syncs_its_log() -> None:
 
 
 def hears_no_acks() -> None:
-    """What it coordinates is on all owners, and it never learns that."""
+    """Make a coordinator ignore the acks for its puts, although the replicas store them."""
     PutCoordinator.on_ok = lambda *_: None
 
 
 def stumbles_over_two_keys() -> None:
-    """One key is more than the code can take, another breaks an invariant."""
+    """Raise an unexpected exception for one key, and violate an assertion for another."""
     honest = Node.on_client
 
     def on_client(self: Node, client: ClientChannel, payload: bytes) -> None:
@@ -68,7 +70,7 @@ def stumbles_over_two_keys() -> None:
 
 
 def reads_its_log_for_ever() -> None:
-    """As one does for a while that has much to read."""
+    """Make the replay of the write-ahead log never finish, to imitate a very long recovery."""
 
     def replay(*_: object) -> NoReturn:
         structlog.get_logger("kvorum").info("reading")
@@ -79,7 +81,7 @@ def reads_its_log_for_ever() -> None:
 
 
 def looks_at_its_files_often() -> None:
-    """It takes over a new certificate sooner than others do."""
+    """Check for a new TLS certificate more often than a normal node does."""
     from kvorum.server.tls import node_identity
 
     node_identity.FILE_CHECK_SECONDS = 0.2
@@ -100,7 +102,9 @@ BREAKS: dict[str, Callable[[], None]] = {
 
 
 def break_nodes(monkeypatch: pytest.MonkeyPatch, folder: Path, *names: str) -> None:
-    """Let nodes begin with these breaks; ``folder`` is the test's own."""
+    """Inject the named defects into nodes started from now on. ``folder`` is a
+    temporary directory.
+    """
     assert set(names) <= set(BREAKS)
     hook = folder / "sitecustomize.py"
     hook.write_text("from tests.support.processes.broken_node import begin\n\nbegin()\n")
@@ -109,6 +113,6 @@ def break_nodes(monkeypatch: pytest.MonkeyPatch, folder: Path, *names: str) -> N
 
 
 def begin() -> None:
-    """What such a node does before anything else."""
+    """Apply the defects. The generated ``sitecustomize`` module calls this when a node starts."""
     for name in os.environ[NAMES].split():
         BREAKS[name]()

@@ -1,4 +1,4 @@
-"""Real clusters for tests: separate node processes, ports from the kernel, a folder that goes.
+"""Clusters of real node processes for tests, on free ports and in a temporary directory.
 
     with running_cluster(engine="lmdb") as cluster:
         cluster.processes["b"].kill()
@@ -7,7 +7,7 @@
         cluster.processes["b"].start()
         cluster.wait_until_ready()
 
-If the test fails, the ends of all nodes' logs are printed, so that its report holds them.
+If the test fails, the end of each node's log is printed, so that it appears in the test report.
 """
 
 import json
@@ -31,14 +31,16 @@ KVORUM: Final = (sys.executable, "-m", "kvorum")
 
 
 class RunningCluster(LocalCluster):
-    """A local cluster that a test holds: see ``LocalCluster`` and ``NodeProcess``."""
+    """A ``LocalCluster`` with additional methods for tests."""
 
     def data_dir(self, name: str) -> Path:
-        """Where the node keeps its data; nothing is there with the memory engine."""
+        """Return a node's data directory. It has no data with the memory engine."""
         return self.processes[name].data
 
     def connect(self, name: str = "", *, timeout_seconds: float = 10.0) -> Client:
-        """A client that is told every node's address, or only the address of ``name``."""
+        """Return a client that starts with all addresses, or only with that of the
+        node ``name``.
+        """
         addresses = [self.processes[name].address] if name else self.addresses
         return Client(addresses, timeout_seconds=timeout_seconds, secure=self.secure)
 
@@ -52,7 +54,7 @@ class RunningCluster(LocalCluster):
         start_again(self, nodes)
 
     def make_whole(self) -> None:
-        """Bring back every node that a test has paused, stopped or killed."""
+        """Resume or restart every node that the test has paused, stopped or killed."""
         for name, node in self.processes.items():
             node.resume()
             if not node.running:
@@ -93,9 +95,10 @@ def running_cluster(
     secure: str = "",
     prepare: Callable[[RunningCluster], None] | None = None,
 ) -> Iterator[RunningCluster]:
-    """A cluster that is ready; see ``kvorum.testing.processes.running``.
+    """Yield a ready cluster. See ``kvorum.testing.processes.running`` for the arguments.
 
-    ``n`` is 3, or the number of nodes if there are fewer. It may be larger where others will join.
+    ``n`` defaults to 3, or to the number of nodes if there are fewer. It may exceed the number of
+    nodes if more will join.
     """
     with running(
         RunningCluster,
@@ -128,7 +131,9 @@ def shared_cluster(
     http: bool = False,
     secure: str = "",
 ) -> Iterator[RunningCluster]:
-    """A cluster of three nodes that many tests use, each of which leaves it whole."""
+    """Yield a three-node cluster for many tests to share. Each test must leave all
+    nodes running.
+    """
     with running_cluster(
         engine=engine, config=config, admin=admin, http=http, secure=secure
     ) as cluster:
@@ -146,7 +151,7 @@ __all__ = ["NodeFailed", "NodeProcess", "RunningCluster", "running_cluster", "sh
 
 @contextmanager
 def up(folder: Path, port: int, *options: str) -> Iterator[tuple[subprocess.Popen[str], Any]]:
-    """A running ``kvorum up`` and what it said when it was ready."""
+    """Run ``kvorum up``, and yield its process and the JSON that it prints when it is ready."""
     command = [*KVORUM, "up", "--json", "--data", str(folder), "--port", str(port), *options]
     process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
     assert process.stdout is not None

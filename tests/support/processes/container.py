@@ -1,4 +1,4 @@
-"""The container file, read as far as kvorum uses it: instructions, and the files that go in."""
+"""A minimal parser for kvorum's Containerfile and ``.dockerignore``."""
 
 import re
 import shutil
@@ -10,14 +10,14 @@ CONTAINERFILE = ROOT / "deploy" / "Containerfile"
 
 
 class Instruction(NamedTuple):
-    """One line of the file, continued lines joined."""
+    """One instruction of the Containerfile, with its continuation lines joined."""
 
     name: str
     text: str
 
 
 def instructions() -> list[Instruction]:
-    """All of them in order, comments left out."""
+    """Return all instructions in order, without comments."""
     text = re.sub(r"\\\n\s*", "", CONTAINERFILE.read_text())
     lines = [line for line in text.splitlines() if line and not line.startswith("#")]
     return [Instruction(line.partition(" ")[0], line.partition(" ")[2]) for line in lines]
@@ -28,13 +28,17 @@ def texts_of(name: str) -> list[str]:
 
 
 def documented_run() -> list[str]:
-    """The words of the ``podman run`` that the comment at the top shows."""
+    """Return the arguments of the ``podman run`` example in the Containerfile's opening comment."""
     comment = "".join(re.findall(r"^#   (.*)$", CONTAINERFILE.read_text(), re.MULTILINE))
     return comment[comment.index("podman run") :].replace("\\", " ").split()
 
 
 def copy_context(target: Path) -> None:
-    """What ``.dockerignore`` lets into an image: it names those first, and what to leave out."""
+    """Copy the build context to ``target``.
+
+    ``.dockerignore`` excludes everything, then lists the included paths, and then patterns to
+    exclude from those.
+    """
     lines = (ROOT / ".dockerignore").read_text().splitlines()
     rules = [line for line in lines if line and not line.startswith("#")]
     assert rules[0] == "*"

@@ -1,13 +1,14 @@
-"""Clients that change a few keys of an atomic table at once, and write down what each has seen.
+"""Clients that concurrently change a few keys of an atomic table, and record the history.
 
-``python -m tests.support.processes.contending_clients ADDRESSES CLIENTS`` works until its input ends. It prints a line of
-JSON for each operation that has ended, as ``porcupine/main.go`` takes them, with
+``python -m tests.support.processes.contending_clients ADDRESSES CLIENTS`` runs until standard input
+is closed. It prints a line of JSON for each finished operation, in the format that
+``porcupine/main.go`` reads, with these additional fields:
 
-    row      the change that the client was told of, or has made
-    leader   the node that has answered
+    row      The log index of the change that the client observed or made.
+    leader   The node that responded.
 
-At the end come all changes of the table, in their order, with the kind ``change``. Values are
-all different. Those of ``sum`` are numbers, to which all clients add 1.
+Finally it prints all changes of the table in order, with the kind ``change``. All written values
+are distinct. The key ``sum`` holds a number that all clients increment.
 """
 
 import json
@@ -31,7 +32,7 @@ TIMEOUT_SECONDS = 20.0
 
 
 def change(table: Any, kind: str, key: str, value: str, found: Any) -> Any:
-    """Do what a kind of operation means."""
+    """Perform one operation of the given kind."""
     match kind:
         case "get":
             return table.get(key)
@@ -46,7 +47,7 @@ def change(table: Any, kind: str, key: str, value: str, found: Any) -> Any:
 
 
 class Rivals:
-    """What all clients do, each in a thread with a connection of its own."""
+    """Runs the clients, each in its own thread and with its own connection."""
 
     def __init__(self, addresses: list[str]) -> None:
         self._addresses = addresses
@@ -59,12 +60,12 @@ class Rivals:
             sys.stdout.flush()
 
     def compete(self, number: int) -> None:
-        """Change keys until it is over."""
+        """Perform random operations until the run ends."""
         random = Random(number)
         count = 0
         with kvorum.connect(self._addresses, timeout_seconds=TIMEOUT_SECONDS) as client:
             table = client.table(TABLE, values=kvorum.TEXT)
-            known: dict[str, Any] = {}  # by key: what was found there last
+            known: dict[str, Any] = {}  # The most recently read state of each key.
             while not self._over.wait(PAUSE_SECONDS):
                 count += 1
                 if random.random() < 0.5:
@@ -82,7 +83,7 @@ class Rivals:
                     known[key] = seen
 
     def _do(self, client: int, kind: str, key: str, work: Callable[[], Any], **line: str) -> Any:
-        """Do one thing, and tell how it went; return what was found."""
+        """Perform one operation, print its outcome, and return its result."""
         answer: Any = None
         ended, refused, error = 0, False, ""
         began = time.monotonic_ns()
@@ -113,7 +114,9 @@ class Rivals:
         return answer
 
     def run(self, clients: int) -> None:
-        """Let so many clients compete until the input ends; then tell all changes."""
+        """Run ``clients`` clients until standard input is closed, then print the table's change
+        feed.
+        """
         with kvorum.connect(self._addresses, timeout_seconds=TIMEOUT_SECONDS) as client:
             client.create_table(TABLE, resolution="atomic")
             threads = [

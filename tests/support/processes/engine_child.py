@@ -1,10 +1,12 @@
-"""Processes that may die of what they do to a storage engine.
+"""Storage engine tests that run in a child process, because the process may crash or be killed.
 
-``python -m tests.support.processes.engine_child write NAME PLACE FIRST`` commits batch after batch until it
-is killed, and says the number of each that was committed. The parent then looks for all of them.
+``python -m tests.support.processes.engine_child write NAME PLACE FIRST`` commits batches until it
+is killed, and prints the number of each committed batch. The parent then checks that all of them
+survived.
 
-``python -m tests.support.processes.engine_child damage NAME FOLDER SEED COUNT`` flips one bit after the other
-in copies of the engine's files, and says what a store then has: a line for each flip.
+``python -m tests.support.processes.engine_child damage NAME FOLDER SEED COUNT`` flips one bit in
+each of COUNT copies of the engine's files, and prints a line for each that says how the records
+were affected.
 """
 
 import os
@@ -28,7 +30,9 @@ NOT_DATA: Final = ("lock", "LOCK", "LOG", "OPTIONS", "IDENTITY", "-shm", "config
 
 
 def batch(number: int) -> dict[bytes, bytes]:
-    """Half of the keys are the batch's own, half are shared by all and so overwritten."""
+    """Return a batch. Half of its keys are unique to it, and every batch overwrites
+    the other half.
+    """
     random = Random(number)
     rows = {b"\x01own%08d-%d" % (number, k): random.randbytes(200) for k in range(4)}
     return rows | {b"\x01shared%d" % k: b"%08d" % number + random.randbytes(100) for k in range(4)}
@@ -42,7 +46,7 @@ def write_for_ever(engine: Engine, number: int) -> None:
 
 
 def fill(name: str, place: str) -> None:
-    """Put all records into an engine, as a store does."""
+    """Write all of ``RECORDS`` to an engine through a store."""
     engine = open_engine(name, place, place)
     store = store_on(Disk(), engine, Random(1).randbytes)
     for key, entry in RECORDS.items():
@@ -53,12 +57,12 @@ def fill(name: str, place: str) -> None:
 
 
 def flip_a_bit(folder: Path, random: Random) -> str:
-    """Change one bit of what the engine has written; return where."""
+    """Flip one random bit in the engine's data files, and return its location."""
     files = [one for one in sorted(folder.rglob("*")) if one.is_file() and one.stat().st_size]
     files = [one for one in files if not one.name.endswith(NOT_DATA) and "LOG" not in one.name]
     path = random.choice(files)
     content = path.read_bytes()
-    # Behind the last of them is space that nothing has been written to.
+    # Skip trailing zeros, which are space that was never written.
     used = len(content.rstrip(b"\0"))
     place = random.randrange(used)
     while not content[place]:
@@ -70,7 +74,7 @@ def flip_a_bit(folder: Path, random: Random) -> str:
 
 
 def judge(name: str, place: str) -> Counter[str]:
-    """Return how many records are as they were, noticed as damaged, missing, or wrong."""
+    """Count the records that are intact, detected as corrupt, missing, or silently wrong."""
     try:
         engine = open_engine(name, place, place)
     except StorageError:
@@ -78,7 +82,8 @@ def judge(name: str, place: str) -> Counter[str]:
     found: Counter[str] = Counter()
     try:
         if flushed_up_to(engine) != (1, len(RECORDS)):
-            return Counter(refused=1)  # by the store, as its log begins later
+            # A store would refuse to open, because its write-ahead log starts at a later position.
+            return Counter(refused=1)
         buffer = WriteBuffer(engine)
         for key, entry in RECORDS.items():
             got = buffer.get(key)

@@ -18,7 +18,7 @@ class HostNetwork:
         self._hosts = folder / "hosts"
         self._hosts.touch()
         self._addresses: dict[str, str] = {}
-        # The hosts do not use 127.x.x.x, because a node applies other rules to loopback addresses.
+        # The hosts do not use 127.x.x.x, because nodes treat loopback addresses differently.
         enter = (
             f"ip link set lo up && ip address add {SUBNET}.1/24 dev lo && "
             'mount --bind "$1" /etc/hosts && echo && exec sleep infinity'

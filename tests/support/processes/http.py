@@ -1,4 +1,4 @@
-"""The administration port of a real node, asked as any HTTP client asks."""
+"""Sends HTTP requests to the admin port of a real node."""
 
 import http.client
 import json
@@ -8,7 +8,7 @@ from kvorum.client.net.addresses import Address
 
 
 class Answer(NamedTuple):
-    """What a port answered."""
+    """An HTTP response."""
 
     status: int
     headers: dict[str, str]
@@ -26,7 +26,7 @@ def ask(
     body: bytes | None = None,
     headers: dict[str, str] | None = None,
 ) -> Answer:
-    """One request on a connection of its own."""
+    """Send one request on a new connection, and return the response."""
     assert address is not None, "the node has no administration port"
     connection = http.client.HTTPConnection(address.host, address.port, timeout=20)
     try:

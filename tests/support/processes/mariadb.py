@@ -1,4 +1,4 @@
-"""A MariaDB server of the tests' own, on a socket in a private folder; no port is open."""
+"""A private MariaDB server for tests. It listens only on a Unix socket in a temporary directory."""
 
 import shutil
 import socket
@@ -22,14 +22,14 @@ OPTIONS = (
 
 
 class MariaDb:
-    """A server that can be killed and started again; its data stays."""
+    """A MariaDB server that keeps its data when it is killed and restarted."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._socket = folder / "socket"
         self._numbers = count(1)
         (folder / "data").mkdir()
-        # Before its first clean end it could not recover from being killed.
+        # MariaDB cannot recover from being killed until it has shut down cleanly once.
         self._run("--bootstrap").wait()
 
     def _run(self, *options: str) -> "subprocess.Popen[bytes]":
@@ -60,13 +60,15 @@ class MariaDb:
         self._process.wait()
 
     def tell(self, *statements: str) -> None:
-        """Run statements as another program would."""
+        """Run SQL statements on a separate connection, as another application would."""
         with self._connect() as connection, connection.cursor() as cursor:
             for statement in statements:
                 cursor.execute(statement)
 
     def end_connections(self) -> None:
-        """End all that clients have, as servers do with those that were idle for long."""
+        """Close all client connections, as a server does with connections that are idle for too
+        long.
+        """
         with self._connect() as connection, connection.cursor() as cursor:
             cursor.execute(
                 "SELECT id FROM information_schema.processlist "
@@ -76,7 +78,7 @@ class MariaDb:
                 cursor.execute(f"KILL {number}")
 
     def bytes_sent(self) -> int:
-        """What clients were sent so far."""
+        """Return the number of bytes that the server has sent to clients so far."""
         with self._connect() as connection, connection.cursor() as cursor:
             cursor.execute("SHOW GLOBAL STATUS LIKE 'Bytes_sent'")
             return int(cursor.fetchall()[0][1])
@@ -89,7 +91,7 @@ class MariaDb:
             yield
 
     def new_database(self) -> str:
-        """Make an empty database; return its URL."""
+        """Create an empty database and return its URL."""
         name = f"kvorum{next(self._numbers)}"
         with self._connect() as connection, connection.cursor() as cursor:
             cursor.execute(f"CREATE DATABASE {name}")
@@ -97,7 +99,7 @@ class MariaDb:
 
 
 def database_of(url: str) -> str:
-    """Return the name of the database that a node's URL names."""
+    """Return the database name in an engine URL."""
     return urlsplit(url).path.strip("/")
 
 

@@ -1,4 +1,4 @@
-"""Ports for what must have several in a row, as ``kvorum up`` has."""
+"""Finds consecutive free ports, which commands such as ``kvorum up`` need."""
 
 import os
 import socket
@@ -9,9 +9,9 @@ _turn = count()
 
 
 def free_row(length: int) -> int:
-    """The first of so many free ports in a row, below those that the kernel lends by itself."""
+    """Return the first of ``length`` consecutive free ports below the kernel's ephemeral range."""
     end = _lent_from()
-    # Test processes that run at the same time begin at different places.
+    # Concurrent test processes start their search at different ports.
     start = 10_240 + (os.getpid() * 512 + next(_turn) * 8) % (end - 11_264)
     candidates: list[int] = [*range(start, end - length, 8), *range(10_240, start, 8)]
     for first in candidates:
@@ -21,7 +21,9 @@ def free_row(length: int) -> int:
 
 
 def _lent_from() -> int:
-    """Where the ports begin that the kernel takes for outgoing connections."""
+    """Return the first port of the ephemeral range, which the kernel uses for
+    outgoing connections.
+    """
     setting = Path("/proc/sys/net/ipv4/ip_local_port_range")
     first = int(setting.read_text().split()[0]) if setting.exists() else 0
     return first if first > 16_384 else 32_768

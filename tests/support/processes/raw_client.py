@@ -1,4 +1,4 @@
-"""Whoever talks to a node without being a well-behaved client or member: raw bytes on a socket."""
+"""A client that sends raw bytes to a node, to imitate a misbehaving client or peer."""
 
 import socket
 from typing import Self
@@ -8,12 +8,12 @@ from kvorum.wire.codec import decode_reply, encode
 from kvorum.wire.framing import FrameReader
 from kvorum.wire.messages import ROLE_CLIENT, Hello, Reject, StoreStart, Welcome
 
-PATIENCE_SECONDS = 30.0  # without a byte
+PATIENCE_SECONDS = 30.0  # The maximum time to wait for the next byte.
 START = StoreStart(b"stranger", 1, b"no nonce")
 
 
 class Stranger:
-    """One connection to a node. What a node has sent so far is kept, frame by frame."""
+    """A raw connection to a node, which splits the received data into frames."""
 
     def __init__(self, address: str) -> None:
         host, _, port = address.rpartition(":")
@@ -22,14 +22,14 @@ class Stranger:
         self._payloads: list[bytes] = []
 
     def send(self, *frames: bytes) -> None:
-        """Send; a node that has hung up already is no error."""
+        """Send frames. It is not an error if the node has already closed the connection."""
         try:
             self.socket.sendall(b"".join(frames))
         except (ConnectionError, BrokenPipeError):
             return
 
     def next_payload(self) -> bytes | None:
-        """The next frame's payload; None once the node has closed the connection."""
+        """Return the next frame's payload, or None if the node has closed the connection."""
         while not self._payloads:
             try:
                 data = self.socket.recv(1 << 16)
@@ -41,14 +41,14 @@ class Stranger:
         return self._payloads.pop(0)
 
     def greet(self, hello: Hello) -> Welcome | Reject:
-        """Shake hands; what the node answers."""
+        """Send a handshake and return the node's response."""
         self.send(encode(hello))
         payload = self.next_payload()
         assert payload is not None, "the node hung up without a word"
         return decode_reply(payload)
 
     def rest(self) -> bytes:
-        """All bytes until the node hangs up; ``TimeoutError`` if it does not."""
+        """Read until the node closes the connection. Raises ``TimeoutError`` if it stays open."""
         parts = []
         try:
             while data := self.socket.recv(1 << 16):
@@ -58,7 +58,9 @@ class Stranger:
         return b"".join(parts)
 
     def is_cut_off(self) -> bool:
-        """Whether the node ends the connection, whatever it says before."""
+        """Return whether the node closes the connection, ignoring any frames that
+        it sends first.
+        """
         try:
             while self.next_payload() is not None:
                 pass
@@ -83,5 +85,9 @@ def client_hello() -> Hello:
 def member_hello(
     topology: Topology, member: int, target: int, role: str, start: StoreStart = START
 ) -> Hello:
-    """What the member itself would say; use one that does not run, or it is taken for a copy."""
+    """Return the handshake that ``member`` would send.
+
+    Use a member that is not running. Otherwise the node takes the sender for a clone of that
+    member.
+    """
     return Hello(1, 1, role, topology.cluster_id, member, target, start, 0, "stranger", 1)

@@ -1,4 +1,4 @@
-"""What the kernel says of a process, for tests that hold a node to a bound."""
+"""Reads a process's memory usage from the kernel, for tests of a node's memory limits."""
 
 from pathlib import Path
 
@@ -6,12 +6,12 @@ from tests.support.requirements import require
 
 
 def resident_bytes(pid: int) -> int:
-    """Memory that the process has in use now."""
+    """Return the current resident memory of a process."""
     return _field(pid, "VmRSS")
 
 
 def peak_bytes(pid: int) -> int:
-    """The most memory that the process ever had in use."""
+    """Return the peak resident memory of a process."""
     return _field(pid, "VmHWM")
 
 

@@ -37,7 +37,7 @@ SERVE: Final = re.compile(r"kvorum serve --name (\w+) .*--listen (\S+)")
 NODE_NAME: Final = re.compile(r"(kvorum@|--name |/var/lib/kvorum/)([a-z])\b")
 FIRST_MACHINE: Final = re.compile(r"(--listen 10\.\d\.0\.)1")
 NETWORKS: Final = 3
-MACHINES: Final = 3  # in each network
+MACHINES: Final = 3  # The number of machines in each network.
 START_SECONDS: Final = 60.0
 
 

@@ -1,11 +1,11 @@
-"""A node whose disk a test can make fail (``shim.c``).
+"""Injects disk failures into a real node with a preloaded library (``shim.c``).
 
     shim = Shim(tmp_path)
     with shim.loaded():
         cluster.processes["a"].start()
     shim.fail_syncs()
 
-Tests that use it need a compiler: mark them with ``requires("compiler")``.
+Tests that use it need a C compiler, so mark them with ``requires("compiler")``.
 """
 
 import os
@@ -21,7 +21,9 @@ _control = Struct("<q")
 
 
 class Shim:
-    """The compiled library, and the file that rules it. One for each node that is to be ruled."""
+    """The compiled library and its control file. Use one for each node that is to
+    fail separately.
+    """
 
     def __init__(self, folder: Path) -> None:
         self._library = folder / "shim.so"
@@ -34,14 +36,20 @@ class Shim:
         self.fail(SYNCS if failing else 0)
 
     def fail(self, what: int) -> None:
-        """Let the sum of ``SYNCS``, ``WRITES`` and ``READS`` fail, and nothing else."""
+        """Make exactly the operations in ``what`` fail, a bit mask of ``SYNCS``, ``WRITES`` and
+        ``READS``.
+        """
         mode = "r+b" if self._file.exists() else "w+b"
-        with self._file.open(mode) as file:  # In place: the nodes have it mapped.
+        # Overwrite the file in place, because the nodes have mapped it into memory.
+        with self._file.open(mode) as file:
             file.write(_control.pack(what))
 
     @contextmanager
     def loaded(self, disk: Path | None = None) -> Iterator[None]:
-        """Processes that are started in here are ruled by this, and their files below ``disk``."""
+        """Preload the library into the processes that are started inside the block.
+
+        ``disk`` is the directory whose files are affected.
+        """
         ours = {"LD_PRELOAD": str(self._library), "KVORUM_TEST_SHIM": str(self._file)}
         if disk is not None:
             ours["KVORUM_TEST_DISK"] = str(disk.resolve())

@@ -1,12 +1,13 @@
-"""Clients that write and read all the while, and tell how each request went.
+"""Clients that continuously write and read, and record the outcome of each request.
 
     with Native(folder, "old", "127.0.0.1:7401", source) as old, Curl("curl", [url]) as curl:
         ...
     old.requests
 
-A native client runs in a process of its own, by the code of any release: ``python -m
-tests.support.processes.traffic ADDRESSES PREFIX`` works until its input ends. With ``THREADS`` behind that,
-so many clients put keys of their own and get earlier ones, and wait for nothing for long.
+A native client runs in its own process, so that it can use the code of any release. ``python -m
+tests.support.processes.traffic ADDRESSES PREFIX`` runs until standard input is closed. With a third
+argument ``THREADS``, it runs that many probing clients instead. They put their own keys and get
+earlier ones, with a short timeout.
 """
 
 import json
@@ -29,22 +30,23 @@ from tests.support.waiting import wait_until
 
 ROOT = Path(__file__).parents[3]
 PAUSE_SECONDS = 0.05
-PROBE_SECONDS = 3.0  # that a probing client waits for an answer
-ANEW_EVERY = 10  # keys; each time a new connection is made, beside the one that stands
-NOT_CONNECTED = (7, 35)  # exit codes of curl: nothing was asked
+PROBE_SECONDS = 3.0  # The request timeout of a probing client.
+# After this many keys, the client also tests a new connection in addition to its existing one.
+ANEW_EVERY = 10
+NOT_CONNECTED = (7, 35)  # The exit codes of curl which mean that no request was sent.
 STOPPING = '"code":"stopping"'
-CURL_PAUSE_SECONDS = 0.2  # as each request is a process
+CURL_PAUSE_SECONDS = 0.2  # The pause is longer for curl, because each request starts a process.
 CURL = ("curl", "--silent", "--show-error", "--fail-with-body", "--max-time", "20")
 
 
 class Request(NamedTuple):
-    """How a request went."""
+    """The outcome of one request."""
 
-    began: float  # wall clock, seconds
+    began: float  # Unix time in seconds.
     seconds: float
-    kind: str  # "connect", "put" or "get"
-    key: str  # and value
-    error: str  # empty: it succeeded
+    kind: str  # "connect", "put" or "get".
+    key: str  # The key, which is also used as the value.
+    error: str  # Empty if the request succeeded.
 
     @property
     def ended(self) -> float:
@@ -52,20 +54,20 @@ class Request(NamedTuple):
 
 
 class Traffic(ABC):
-    """One client at work; ``requests`` has what it has asked so far."""
+    """A running client. ``requests`` lists its finished requests."""
 
     def __init__(self) -> None:
         self.requests: list[Request] = []
 
     def look(self) -> None:
-        """Take in what has ended by now."""
+        """Add the requests that have finished since the last call to ``requests``."""
 
     @abstractmethod
     def end(self) -> None:
-        """Return when its last request has ended."""
+        """Stop the client, and wait for its last request to finish."""
 
     def wait_for(self, more: int) -> None:
-        """Until so many more requests have ended."""
+        """Wait until ``more`` additional requests have finished."""
         wanted = len(self.requests) + more
 
         def has_more() -> bool:
@@ -91,13 +93,13 @@ class Traffic(ABC):
 
 
 class Program(Traffic):
-    """Clients in a process of its own, which tells in a file how each request went."""
+    """Clients in a separate process, which writes the outcome of each request to a file."""
 
     def __init__(
         self, command: Sequence[str], file: Path, environment: dict[str, str] | None = None
     ) -> None:
         super().__init__()
-        # Opened twice: reading must not move the place where the other process writes.
+        # The file is opened twice, because reading must not move the other process's write offset.
         with file.open("w") as telling:
             self._process = subprocess.Popen(
                 command, cwd=ROOT, stdin=subprocess.PIPE, stdout=telling, env=environment
@@ -118,10 +120,10 @@ class Program(Traffic):
 
 
 class Native(Program):
-    """A client of the native protocol, by today's code or that of a release."""
+    """A client of the native protocol, which runs the current code or that of a release."""
 
     def __init__(self, folder: Path, name: str, addresses: str, source: Path | None = None) -> None:
-        """``source`` has the code of the release."""
+        """``source`` is the directory with the release's code."""
         own = {name: text for name, text in os.environ.items() if not name.startswith("KVORUM_")}
         own["PYTHONPATH"] = str(source or ROOT / "src")
         command = [sys.executable, "-m", __name__, addresses, name]
@@ -133,7 +135,7 @@ def curl(*words: str) -> "subprocess.CompletedProcess[str]":
 
 
 class Curl(Traffic):
-    """A client that knows HTTP alone, and goes on to the next node where one stops or is gone."""
+    """An HTTP client that tries the next node if a node is stopping or unreachable."""
 
     def __init__(self, name: str, urls: list[str], *options: str) -> None:
         super().__init__()
@@ -155,7 +157,7 @@ class Curl(Traffic):
                 return
 
     def _ask(self, number: int, expected: str, key: str, data: list[str]) -> str:
-        """Return what went wrong; empty if nothing."""
+        """Send one request, and return its error, or an empty string if it succeeded."""
         for turn in range(len(self._urls)):
             url = self._urls[(number + turn) % len(self._urls)]
             done = curl(*self._options, *data, f"{url}/tables/default/keys/{key}")
@@ -170,7 +172,7 @@ class Curl(Traffic):
         self._thread.join()
 
 
-# The process of native clients.
+# The code that runs in the process of the native clients.
 
 _telling = threading.Lock()
 
@@ -189,12 +191,12 @@ def tell(kind: str, key: str, ask: Callable[[], object]) -> None:
 
 
 def is_over() -> bool:
-    """Pause; return whether standard input has ended."""
+    """Pause briefly, and return whether standard input has been closed."""
     return bool(select([sys.stdin], [], [], PAUSE_SECONDS)[0])
 
 
 def work(addresses: str, prefix: str) -> None:
-    """Put and get until standard input ends."""
+    """Put and get keys until standard input is closed."""
     with ExitStack() as ended:
         standing: list[kvorum.Client] = []
 
@@ -232,7 +234,7 @@ def put_and_get(client: kvorum.Client, key: str) -> None:
 
 
 def probe(addresses: str, prefix: str) -> None:
-    """Put keys and get earlier ones until standard input ends."""
+    """Put new keys and get earlier ones until standard input is closed."""
     with kvorum.connect(addresses, timeout_seconds=PROBE_SECONDS) as client:
         table = client.table("default")
         for number in count(1):

@@ -1,8 +1,9 @@
-"""Clients that read, write and delete keys that others have, too, and what that comes to.
+"""Clients that read, overwrite and delete shared keys, and the values that should result.
 
-``python -m tests.support.processes.updates ADDRESSES NAME KEYS WRITES BYTES`` makes so many writes a second
-until standard input ends, each over what it has just read; one in ten is a delete. Two of these
-processes may write the same keys at once: who does not see the other's write does not replace it.
+``python -m tests.support.processes.updates ADDRESSES NAME KEYS WRITES BYTES`` makes WRITES writes
+per second until standard input is closed. Each write uses the context of a preceding read, and one
+in ten is a delete. Two of these processes may write the same keys concurrently. A write that has
+not seen the other process's write does not replace it.
 """
 
 import sys
@@ -17,17 +18,17 @@ from tests.support.network.cluster import NetworkCluster
 from tests.support.processes.traffic import Program, tell
 from tests.support.replica_comparison import Wanted
 
-THREADS = 8  # Each has keys of its own, so that no process is at odds with itself.
+THREADS = 8  # Each thread has its own keys, so that a process never conflicts with itself.
 DELETED_SHARE = 0.1
 
 
 def value_of(mark: str, size: int) -> str:
-    """The value that stands for a mark: so long, if the mark is not longer."""
+    """Return the value for ``mark``, padded to at least ``size`` characters."""
     return mark + "." * (size - len(mark))
 
 
 def joined(base: Wanted, *sides: Wanted) -> Wanted:
-    """What the keys hold after all sides have written over ``base`` without seeing each other."""
+    """Return the expected values after all ``sides`` have concurrently overwritten ``base``."""
     result = dict(base)
     for key in dict.fromkeys(key for side in sides for key in side):
         found = [side[key] for side in sides if key in side]
@@ -37,7 +38,7 @@ def joined(base: Wanted, *sides: Wanted) -> Wanted:
 
 
 class Updates(Program):
-    """Such a process on a client's host, and what its requests have come to so far."""
+    """An updating process on a client host, and the outcomes of its requests so far."""
 
     def __init__(
         self, cluster: NetworkCluster, host: str, keys: int, writes: float, size: int
@@ -52,7 +53,9 @@ class Updates(Program):
 
     @property
     def left(self) -> Wanted:
-        """What each key was left with: a value, or nothing; None if a write to it has failed."""
+        """The final values of each key: one value, none if it was deleted, or None if a write
+        failed.
+        """
         left: Wanted = {}
         for each in self.requests:
             key, _, mark = each.key.partition(" ")
@@ -64,14 +67,16 @@ class Updates(Program):
 
 
 def work(addresses: str, name: str, place: int, keys: int, pause: float, size: int) -> None:
-    """Update the keys of one thread until standard input ends."""
+    """Update one thread's keys until standard input is closed."""
     random = Random(f"{name} {place}")
-    due = time.monotonic() + pause * random.random()  # Else all threads would ask at once.
+    # Stagger the threads, so that they do not all send at once.
+    due = time.monotonic() + pause * random.random()
     number = 0
     with kvorum.connect(addresses, timeout_seconds=5.0) as client:
         table = client.table("default")
         while not select([sys.stdin], [], [], max(due - time.monotonic(), 0))[0]:
-            due = max(due + pause, time.monotonic() - 1.0)  # What is late is not all made up for.
+            # After a stall, catch up by at most one second.
+            due = max(due + pause, time.monotonic() - 1.0)
             number += 1
             key = f"key-{random.randrange(keys // THREADS) * THREADS + place}"
             seen: list[bytes] = []

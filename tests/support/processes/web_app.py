@@ -10,7 +10,8 @@ import os
 import kvorum
 
 client = kvorum.connect(timeout_seconds=60)
-client.table("default").get("warm")  # The connections that workers inherit have been used.
+# Use the connections, so that forked workers inherit active ones.
+client.table("default").get("warm")
 
 async_client = kvorum.aconnect(timeout_seconds=60)
 if os.environ.get("CONNECT_ASYNC_CLIENT_AT_IMPORT"):

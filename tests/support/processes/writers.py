@@ -1,11 +1,11 @@
-"""Clients that go on writing while a test harms the cluster, and know what was promised to them.
+"""Clients that keep writing while a test injects faults, and then check the acknowledged writes.
 
     with Writers(cluster, count=2) as writers:
         cluster.processes["b"].kill()
         time.sleep(1)
     writers.check_promises()
 
-Every write has a key of its own, so that whatever was acknowledged must be read back as it is.
+Every write uses a new key, so each acknowledged value must be read back unchanged.
 """
 
 import threading
@@ -20,12 +20,12 @@ from tests.support.waiting import wait_until
 
 PAUSE_SECONDS = 0.002
 LEVELS = ["memory", "os", "disk"]
-LOCAL_READ_KEYS = 1_000  # as many as one local read may ask for
-_numbers = count(1)  # of writers, none of which has a key of another's
+LOCAL_READ_KEYS = 1_000  # The maximum number of keys in one local read.
+_numbers = count(1)  # Gives each ``Writers`` object its own key prefix.
 
 
 class Writers:
-    """Threads with a client each; they write from the start of the block to its end."""
+    """Threads that each write through their own client for the duration of the ``with`` block."""
 
     def __init__(
         self,
@@ -43,7 +43,7 @@ class Writers:
             threading.Thread(target=self._write, args=(number,), name=f"writer-{number}")
             for number in range(count)
         ]
-        self.written: dict[str, kvorum.Stored] = {}  # acknowledged
+        self.written: dict[str, kvorum.Stored] = {}  # The acknowledged writes.
         self.failed: list[kvorum.KvorumError] = []
 
     def _write(self, writer: int) -> None:
@@ -72,7 +72,7 @@ class Writers:
             thread.join()
 
     def wait_for(self, more: int) -> None:
-        """Until so many writes more have been acknowledged."""
+        """Wait until ``more`` additional writes have been acknowledged."""
         wanted = len(self.written) + more
         while (done := len(self.written)) < wanted:
             wait_until(partial(self._has_more_than, done), "no write succeeds")
@@ -81,11 +81,13 @@ class Writers:
         return len(self.written) > count
 
     def check_promises(self, level: str = "os") -> None:
-        """Each owner itself has what it acknowledged at ``level`` or better; gets find all of it.
+        """Check that each owner has the writes that it acknowledged at ``level`` or higher.
 
-        What a node has is read at that node alone. A get through it would show nothing: after an
-        unclean stop its own copy does not count until it has caught up. Where it must not have
-        been filled up by others meanwhile, let the nodes be ones that never are (``broken_node``).
+        Also check that gets return every acknowledged write.
+
+        Each owner is checked with local reads. A get through it would prove nothing, because after
+        an unclean stop its own replica does not count until it has caught up. To keep other nodes
+        from repairing the replica before the check, disable repair with ``broken_node``.
         """
         assert self.written
         enough = LEVELS[LEVELS.index(level) :]
@@ -101,7 +103,8 @@ class Writers:
                     copies = client.local_get_many("default", some, node=name)
                     for key, copy in zip(some, copies, strict=True):
                         text = f"{name} acknowledged {key}, has it not"
-                        # A put that two nodes have written may stand beside itself.
+                        # A retried put that two nodes coordinated may appear as two identical
+                        # siblings.
                         assert {*copy.values} == {value_of(key)}, f"{text}: {self.written[key]}"
             keys = list(self.written)
             for key, found in zip(keys, client.table("default").get_many(keys), strict=True):
