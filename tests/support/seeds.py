@@ -46,7 +46,10 @@ def assert_convicted(draw: Callable[[int], Plan], checker: str, first: int = 1) 
             verdicts.setdefault(failure.partition(":")[0], seed)
         if checker in verdicts:
             return
-    pytest.fail(f"{checker!r} has not noticed it, though others may have: {verdicts}")
+    pytest.fail(
+        f"{checker!r} did not catch the mistake; first seed at which other checkers failed: "
+        f"{verdicts}"
+    )
 
 
 def traces(count: int, **environment: str) -> list[str]:

@@ -87,7 +87,7 @@ def wait_for(
     """Wait until ``holds`` returns true. ``what`` names the awaited event for the
     timeout message.
     """
-    wait_until(holds, f"not in time: {what}", patience_seconds)
+    wait_until(holds, f"timed out waiting for: {what}", patience_seconds)
 
 
 class FairClock:

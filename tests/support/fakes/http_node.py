@@ -31,7 +31,7 @@ class FakeTransport:
         self.unread = 0
 
     def write(self, data: bytes) -> None:
-        assert not self.eof, "written after the end"
+        assert not self.eof, "data was written after EOF"
         self.written += data
 
     def write_eof(self) -> None:
@@ -215,7 +215,7 @@ def parse_replies(data: bytes, head_only: bool = False) -> tuple[list[Answer], b
             name, found, value = line.partition(": ")
             assert found, line
             key = name.lower()
-            assert key not in headers or key in REPEATED, f"{name} stands there twice"
+            assert key not in headers or key in REPEATED, f"duplicate header {name}"
             headers[key] = f"{headers[key]}, {value}" if key in headers else value
         if int(status) in (100, 204, 304) or head_only:
             body = b""

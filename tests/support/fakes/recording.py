@@ -104,7 +104,7 @@ class RecordingPort(ClientChannel):
         self.payloads: list[bytes] = []
 
     def send(self, frame: bytes) -> None:
-        assert not self.closed, "an answer on a closed connection"
+        assert not self.closed, "a response was sent on a closed connection"
         self.payloads.append(frame[LENGTH_BYTES:])
 
     def take(self) -> list[bytes]:

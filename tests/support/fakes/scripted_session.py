@@ -205,7 +205,7 @@ class ScriptedShell(IoAdapter):
         """Take the only pending control message, and return its recipient and the message."""
         open_ones = [member for member in (1, 2, 3) if self.is_open(member)]
         found = [(member, each) for member in open_ones for each in self.questions(member)]
-        assert len(found) == 1, f"{len(found)} questions have arrived"
+        assert len(found) == 1, f"expected one control message, but there are {len(found)}"
         return found[0]
 
     def tell_table(self, table: TableSettings) -> None:
@@ -235,7 +235,7 @@ class ScriptedShell(IoAdapter):
         while 0 <= self.session.next_deadline() <= end:
             deadline = self.session.next_deadline()
             in_place = 0 if deadline > self.now else in_place + 1
-            assert in_place < 10, "the session never lets time pass"
+            assert in_place < 10, "the session keeps setting deadlines that are already due"
             self.now = max(self.now, deadline)
             self.session.advance()
         self.now = end
@@ -301,5 +301,5 @@ def everywhere(world: ScriptedShell) -> list[tuple[int, Asked]]:
 
 def only(world: ScriptedShell) -> tuple[int, Asked]:
     found = everywhere(world)
-    assert len(found) == 1, f"{len(found)} requests are with nodes"
+    assert len(found) == 1, f"expected one pending request, but there are {len(found)}"
     return found[0]

@@ -50,10 +50,12 @@ class Probes(Program):
         """Wait for the first successful request, because the client threads take a
         moment to start.
         """
-        wait_until(self._has_success, "nobody begins")
+        wait_until(self._has_success, "no probe request succeeded")
 
     def _has_success(self) -> bool:
-        assert self._process.poll() is None, f"they have ended: {self._process.returncode}"
+        assert self._process.poll() is None, (
+            f"the probe process exited with code {self._process.returncode}"
+        )
         self.look()
         return len(self.failed) < len(self.requests)
 
@@ -203,8 +205,8 @@ class NetworkCluster(LocalCluster):
         at, unlike, problem = json.loads(said)
         assert not problem, problem
         assert not unlike, (
-            f"{len(unlike)} of {len(wanted)} keys are unlike after {patience_seconds} s, "
-            f"as {unlike[0]}"
+            f"{len(unlike)} of {len(wanted)} keys have not converged after {patience_seconds} s, "
+            f"for example {unlike[0]}"
         )
         return float(at)
 

@@ -136,7 +136,7 @@ def main() -> None:
             seconds, *addresses = rest
             json.dump(wait_until_alike(addresses, json.load(sys.stdin), float(seconds)), sys.stdout)
         case _:
-            raise SystemExit(f"no such question: {question}")
+            raise SystemExit(f"unknown query: {question}")
 
 
 if __name__ == "__main__":

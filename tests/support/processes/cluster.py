@@ -50,7 +50,9 @@ class RunningCluster(LocalCluster):
     def start_again(self, *names: str) -> None:
         """Start nodes that were stopped or killed, and wait until all are connected again."""
         nodes = [self.processes[name] for name in names]
-        assert not any(node.running for node in nodes), f"of {', '.join(names)} a node runs already"
+        assert not any(node.running for node in nodes), (
+            f"one of {', '.join(names)} is already running"
+        )
         start_again(self, nodes)
 
     def make_whole(self) -> None:
@@ -61,7 +63,10 @@ class RunningCluster(LocalCluster):
                 self.start_again(name)
         self.wait_until_ready(whole=True)
         with self.connect() as client:
-            wait_until(lambda: _believed_alive(client), "a node that is back is not believed alive")
+            wait_until(
+                lambda: _believed_alive(client),
+                "a restarted node is not considered alive by its peers",
+            )
 
     def http_url(self, name: str) -> str:
         return f"http://{self.processes[name].http}"

@@ -44,7 +44,7 @@ class Stranger:
         """Send a handshake and return the node's response."""
         self.send(encode(hello))
         payload = self.next_payload()
-        assert payload is not None, "the node hung up without a word"
+        assert payload is not None, "the node closed the connection without a response"
         return decode_reply(payload)
 
     def rest(self) -> bytes:

@@ -227,7 +227,7 @@ def put_and_get(client: kvorum.Client, key: str) -> None:
     def get() -> None:
         found = table.get(key).values
         if found != (value,):
-            raise kvorum.KvorumError(f"it finds {found}")
+            raise kvorum.KvorumError(f"the get returned {found}")
 
     tell("put", key, lambda: table.put(key, value))
     tell("get", key, get)

@@ -102,7 +102,7 @@ class Writers:
                 for some in _batched(promised, LOCAL_READ_KEYS):
                     copies = client.local_get_many("default", some, node=name)
                     for key, copy in zip(some, copies, strict=True):
-                        text = f"{name} acknowledged {key}, has it not"
+                        text = f"{name} acknowledged {key}, but does not have it"
                         # A retried put that two nodes coordinated may appear as two identical
                         # siblings.
                         assert {*copy.values} == {value_of(key)}, f"{text}: {self.written[key]}"
