@@ -74,9 +74,9 @@ def pytest_timeout_set_timer(item: pytest.Item, settings: pytest_timeout.Setting
 
     def ring(number: int, frame: FrameType | None) -> None:
         __tracebackhide__ = True
-        left = settings.timeout - watch.seconds()
-        if left > 0:
-            signal.setitimer(signal.ITIMER_REAL, max(left, 1.0))
+        seconds_left = settings.timeout - watch.seconds()
+        if seconds_left > 0:
+            signal.setitimer(signal.ITIMER_REAL, max(seconds_left, 1.0))
         else:
             pytest_timeout.timeout_sigalrm(item, settings)
 

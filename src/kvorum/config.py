@@ -17,7 +17,7 @@ from kvorum.errors import SettingsInvalid
 # value size, their headers, and the longest version vector that three owners can produce.
 RECORD_BYTES: Final = (32 << 20) + (1 << 20)
 # The largest gossip update, which contains the settings of one table, must fit into a message.
-GOSSIP_BYTES_LEAST: Final = 300
+GOSSIP_BYTES_MIN: Final = 300
 
 
 class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -271,8 +271,8 @@ def check_config(config: NodeConfig) -> None:
         raise SettingsInvalid("peer_dead_timeout_ms must be at least 3 times probe_interval_ms")
     if config.probe_interval_ms < 2 * config.probe_timeout_ms:
         raise SettingsInvalid("probe_interval_ms must be at least twice probe_timeout_ms")
-    if config.gossip_bytes_max < GOSSIP_BYTES_LEAST:
-        raise SettingsInvalid(f"gossip_bytes_max must be at least {GOSSIP_BYTES_LEAST}")
+    if config.gossip_bytes_max < GOSSIP_BYTES_MIN:
+        raise SettingsInvalid(f"gossip_bytes_max must be at least {GOSSIP_BYTES_MIN}")
     shares = (config.background_share_min_percent, config.background_share_max_percent)
     if not shares[0] <= shares[1] <= 90:
         raise SettingsInvalid(

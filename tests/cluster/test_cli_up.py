@@ -18,7 +18,7 @@ from kvorum.cli.framework.error_handling import IN_USE, NodeFailed
 from kvorum.cli.node.child_processes import LocalCluster, free_ports
 from tests.support.command_line import kvorum as typed
 from tests.support.processes.cluster import KVORUM, RunningCluster, running_cluster, up
-from tests.support.processes.ports import free_row
+from tests.support.processes.ports import free_port_range
 from tests.support.requirements import requires
 from tests.support.waiting import wait_until
 
@@ -39,7 +39,7 @@ def pids_of(ready: Any) -> list[int]:
 
 
 def test_up_is_stopped_by_ctrl_c_and_keeps_the_data(tmp_path: Path) -> None:
-    port = free_row(3)
+    port = free_port_range(3)
     for number in (1, 2):
         with up(tmp_path, port, "--partitions", "32") as (process, ready):
             with kvorum.connect(ready["addresses"]) as client:
@@ -56,7 +56,7 @@ def test_up_is_stopped_by_ctrl_c_and_keeps_the_data(tmp_path: Path) -> None:
 def test_a_cluster_grows_and_shrinks_while_it_runs_and_starts_again_as_it_was(
     tmp_path: Path,
 ) -> None:
-    port = free_row(2)
+    port = free_port_range(2)
     scale = ("up", "--data", str(tmp_path), "--scale")
     code, _, said = typed(*scale, "2")
     assert (code, "no cluster is running in" in said) == (1, True)
@@ -83,7 +83,7 @@ def test_a_cluster_grows_and_shrinks_while_it_runs_and_starts_again_as_it_was(
 def test_every_node_of_an_up_serves_http_and_none_outlives_one_that_is_killed(
     tmp_path: Path,
 ) -> None:
-    port = free_row(6)
+    port = free_port_range(6)
     options = ("--engine", "memory", "--http-port", str(port + 3), "--admin-port", "0")
     with up(tmp_path, port, *options) as (process, ready):
         urls = [node["http"] for node in ready["nodes"].values()]
@@ -97,7 +97,7 @@ def test_every_node_of_an_up_serves_http_and_none_outlives_one_that_is_killed(
 
 
 def test_a_node_that_is_killed_is_reported_and_the_rest_goes_on(tmp_path: Path) -> None:
-    port = free_row(3)
+    port = free_port_range(3)
     with up(tmp_path, port) as (process, ready):
         os.kill(ready["nodes"]["b"]["pid"], signal.SIGKILL)
         assert process.stdout is not None
@@ -121,7 +121,7 @@ def test_a_node_that_is_killed_is_reported_and_the_rest_goes_on(tmp_path: Path) 
 
 
 def test_a_node_that_fails_makes_the_whole_fail(tmp_path: Path) -> None:
-    with up(tmp_path, free_row(3)) as (process, ready):
+    with up(tmp_path, free_port_range(3)) as (process, ready):
         os.kill(ready["nodes"]["b"]["pid"], signal.SIGABRT)
         assert process.stdout is not None
         assert json.loads(process.stdout.readline()) == {"died": "b", "exit_code": -6}
@@ -137,7 +137,7 @@ def test_a_cluster_runs_in_a_folder_with_modules_of_the_same_names_as_pythons(
     monkeypatch.chdir(tmp_path)
     for module in (__name__, up.__module__):
         monkeypatch.setattr(f"{module}.KVORUM", (Path(sys.executable).with_name("kvorum"),))
-    with up(tmp_path / "data", free_row(3), "--nodes", "1") as (_, ready):
+    with up(tmp_path / "data", free_port_range(3), "--nodes", "1") as (_, ready):
         options = ["--nodes", ready["addresses"], "--keys", "99", "--seconds", "0.1"]
         subprocess.run([*KVORUM, "bench", *options], check=True)
     subprocess.run(
@@ -147,7 +147,7 @@ def test_a_cluster_runs_in_a_folder_with_modules_of_the_same_names_as_pythons(
         (tmp_path / f"{name}.py").unlink()
     (tmp_path / "kvorum.py").unlink()
     monkeypatch.setenv("PYTHONPATH", ":/nowhere")
-    with up(tmp_path / "other", free_row(3), "--nodes", "1"):
+    with up(tmp_path / "other", free_port_range(3), "--nodes", "1"):
         pass
 
 
@@ -176,7 +176,7 @@ def test_a_pid_that_a_crash_left_behind_is_gone_at_the_next_start() -> None:
 
 
 def test_a_busy_port_is_named(tmp_path: Path) -> None:
-    port = free_row(3)
+    port = free_port_range(3)
     with socket.create_server(("127.0.0.1", port + 1)):
         code, _, said = typed("up", "--data", str(tmp_path), "--port", str(port))
         as_json = typed("up", "--data", str(tmp_path), "--port", str(port), "--json")[2]
@@ -206,7 +206,7 @@ def test_a_busy_port_is_named(tmp_path: Path) -> None:
 def test_up_names_ports_of_its_own_that_are_the_same(
     tmp_path: Path, options: list[str], expected: str
 ) -> None:
-    port = free_row(6)
+    port = free_port_range(6)
     told = [str(port + int(one)) if one.startswith("+") else one for one in options]
     data = tmp_path / "data"
     code, _, said = typed("up", "--data", str(data), "--port", str(port), *told)

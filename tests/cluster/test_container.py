@@ -19,7 +19,7 @@ from kvorum.cli.node.settings import DEFAULT_PORTS
 from kvorum.client.net.addresses import DEFAULT_PORT
 from tests.support.command_line import kvorum
 from tests.support.processes.container import copy_context, documented_run, texts_of
-from tests.support.processes.ports import free_row
+from tests.support.processes.ports import free_port_range
 from tests.support.waiting import wait_until
 
 # Without the last, pip would take kvorum out of the environment that this test runs in.
@@ -64,7 +64,7 @@ def environment(image: Path) -> dict[str, str]:
 @pytest.fixture
 def node(image: Path, tmp_path: Path) -> Iterator[tuple[subprocess.Popen[bytes], str]]:
     """The node that ``podman run`` starts as documented, and the address of its admin port."""
-    port = free_row(2)
+    port = free_port_range(2)
     admin = f"127.0.0.1:{port + 1}"
     topology = tmp_path / "topology.json"
     made = kvorum("init", str(topology), "--node", f"a=127.0.0.1:{port}")

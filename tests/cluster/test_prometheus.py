@@ -15,7 +15,7 @@ import yaml
 
 from kvorum.cli.cluster.certificates import make_file
 from tests.support.processes.cluster import running_cluster
-from tests.support.processes.ports import free_row
+from tests.support.processes.ports import free_port_range
 from tests.support.requirements import requires
 from tests.support.waiting import wait_until
 
@@ -64,7 +64,7 @@ def test_prometheus_scrapes_over_tls_and_raises_an_alert(tmp_path: Path) -> None
         config.write_text(settings)
         subprocess.run(["promtool", "check", "config", config], check=True)
 
-        address = f"127.0.0.1:{free_row(1)}"
+        address = f"127.0.0.1:{free_port_range(1)}"
         command = [
             "prometheus",
             f"--config.file={config}",

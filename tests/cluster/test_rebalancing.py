@@ -10,7 +10,7 @@ from kvorum.client.net.addresses import Address
 from kvorum.model.cluster.topology import encode_topology
 from tests.support.processes.cluster import KVORUM, RunningCluster, running_cluster
 from tests.support.processes.writers import Writers, value_of
-from tests.support.replica_comparison import Wanted, unlike
+from tests.support.replica_comparison import Wanted, mismatched_keys
 from tests.support.waiting import wait_until
 
 
@@ -94,7 +94,7 @@ def test_a_cluster_grows_from_one_node_and_each_is_replaced_while_clients_write(
             wait_until_settled(cluster, "d", "e", "f")
         with cluster.connect() as client:
             wanted: Wanted = {key: [value_of(key).decode()] for key in writers.written}
-            assert not unlike(client, wanted)
+            assert not mismatched_keys(client, wanted)
             assert not any(found.values for found in client.table("default").get_many(deleted))
 
 

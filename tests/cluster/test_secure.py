@@ -30,7 +30,7 @@ from kvorum.sessions import SessionTable
 from kvorum.wire.messages import ROLE_CONTROL, Reject, Welcome
 from tests.support.clients import CLIENTS, connected
 from tests.support.processes.cluster import RunningCluster, shared_cluster
-from tests.support.processes.raw_client import Stranger, member_hello
+from tests.support.processes.raw_client import RawClient, member_hello
 from tests.support.waiting import wait_until
 
 ROOT = Path(__file__).resolve().parent.parent.parent
@@ -210,7 +210,7 @@ def greet_as(
         issued = issue(caller, name, [], now)
         (folder / "own.pem").write_bytes(issued.certificate + issued.key)
         context.load_cert_chain(folder / "own.pem")
-    with Stranger(cluster.addresses[0]) as stranger:
+    with RawClient(cluster.addresses[0]) as stranger:
         stranger.socket = context.wrap_socket(stranger.socket)
         return stranger.greet(member_hello(cluster.topology, 3, 1, ROLE_CONTROL))
 

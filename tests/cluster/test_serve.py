@@ -17,7 +17,7 @@ from kvorum.errors import KvorumError, OutcomeUnknown
 from tests.support.command_line import kvorum
 from tests.support.processes.broken_node import break_nodes
 from tests.support.processes.cluster import running_cluster
-from tests.support.waiting import PATIENCE_SECONDS, wait_until
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, wait_until
 
 EXIT_BROKEN = 70
 
@@ -95,7 +95,7 @@ def stopping_with_a_put_under_way(stop_timeout_ms: int) -> Iterator[NodeProcess]
         node.signal(signal.SIGTERM)
         wait_until(lambda: refuses(node), "the node still takes clients")
         yield node
-        putting.join(PATIENCE_SECONDS)
+        putting.join(DEFAULT_TIMEOUT_SECONDS)
         assert [type(error) for error in ended] == [OutcomeUnknown]
 
 

@@ -19,7 +19,7 @@ from kvorum.wire.messages import StatusAnswer
 from tests.support.command_line import kvorum as typed
 from tests.support.processes.broken_node import break_nodes
 from tests.support.processes.cluster import running_cluster
-from tests.support.processes.ports import free_row
+from tests.support.processes.ports import free_port_range
 from tests.support.requirements import requires
 from tests.support.waiting import wait_until
 
@@ -54,7 +54,7 @@ def test_a_log_that_is_rotated_is_opened_anew_and_the_node_goes_on() -> None:
 
 @requires("linux")
 def test_the_members_of_a_machine_are_one_command_that_keeps_them_running(tmp_path: Path) -> None:
-    port = free_row(2)
+    port = free_port_range(2)
     addresses = [f"127.0.0.1:{port}", f"127.0.0.1:{port + 1}"]
     nodes = [f"--node=m-{core}={address},zone=m" for core, address in enumerate(addresses, 1)]
     topology = str(tmp_path / "topology.json")
@@ -118,7 +118,16 @@ def test_a_closed_terminal_stops_a_node_cleanly(tmp_path: Path) -> None:
 
 
 def test_a_closed_terminal_stops_the_nodes_of_an_up_cleanly(tmp_path: Path) -> None:
-    command = [*KVORUM, "up", "--nodes", "1", "--data", str(tmp_path), "--port", str(free_row(1))]
+    command = [
+        *KVORUM,
+        "up",
+        "--nodes",
+        "1",
+        "--data",
+        str(tmp_path),
+        "--port",
+        str(free_port_range(1)),
+    ]
     command += ["--http-port", "0", "--admin-port", "0"]
     with terminal_closed(command, tmp_path / "output", "Ready") as up:
         assert up.wait() == 0

@@ -21,7 +21,7 @@ import boto3
 
 import kvorum
 from kvorum.client.net.credentials import format_connection_url, read_ca
-from tests.support.processes.ports import free_row
+from tests.support.processes.ports import free_port_range
 
 YEAR = 2016
 # Runs the command line with a clock that is so many nanoseconds behind.
@@ -49,7 +49,7 @@ class PastNodes:
         self.folder = folder
         self.secure = str(folder / "cluster.pem")
         self._behind = time.time_ns() - _beginning(minutes)
-        port = free_row(3)
+        port = free_port_range(3)
         self.addresses = [f"127.0.0.1:{port}", f"127.0.0.1:{port + 1}"]
         self.dynamodb = f"127.0.0.1:{port + 2}"
         self.processes: dict[str, subprocess.Popen[bytes]] = {}

@@ -10,7 +10,7 @@ import pytest
 from kvorum.model.cluster.topology import decode_topology
 from tests.compatibility.make import SETTINGS, extract, shown
 from tests.support.processes.cluster import RunningCluster
-from tests.support.processes.ports import free_row
+from tests.support.processes.ports import free_port_range
 from tests.support.waiting import wait_until
 
 
@@ -21,7 +21,7 @@ def upgraded(release: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterato
     extract(release / "data.tar.xz", folder)
     file, config = folder / "topology.json", folder / "settings.toml"
     document = json.loads(file.read_text())
-    for port, member in enumerate(document["members"], free_row(2)):
+    for port, member in enumerate(document["members"], free_port_range(2)):
         member["port"] = port
     file.write_text(json.dumps(document))
     config.write_text(SETTINGS)

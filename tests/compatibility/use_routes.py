@@ -9,7 +9,7 @@ from uuid import uuid4
 
 from kvorum.client.net.addresses import Address
 from tests.compatibility.interface import Promises
-from tests.support.processes.http import Answer, ask
+from tests.support.processes.http import HttpResponse, ask
 
 PLACE = {"table": "http", "key": "a/b"}
 SORTED = {**PLACE, "sort_key": "é"}
@@ -40,7 +40,7 @@ class Api:
         headers: dict[str, str] | None = None,
         body: Any = None,
         kind: str = "application/json",
-    ) -> Answer:
+    ) -> HttpResponse:
         """Make a request of this route, as in ``GET /tables/{table}``; it must end so."""
         method, _, path = route.partition(" ")
         query, headers = query or {}, headers or {}

@@ -19,7 +19,7 @@ from kvorum.client.net.sockets import Sockets
 from kvorum.client.ops.requests import make_put
 from tests.support.clients import CLIENTS, connected
 from tests.support.fakes.fake_node import FakeNode
-from tests.support.fakes.scripted_session import Asked
+from tests.support.fakes.scripted_session import DecodedRequest
 
 
 @pytest.fixture
@@ -196,7 +196,7 @@ def test_an_address_that_leads_nowhere_does_not_keep_from_the_next(
 def test_a_put_is_told_at_once_that_its_node_is_gone_from_all_its_addresses(
     node: FakeNode, kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def die(asked: Asked) -> bytes:
+    def die(asked: DecodedRequest) -> bytes:
         node.stop_listening()
         raise ConnectionAbortedError
 
@@ -317,7 +317,7 @@ def test_an_answer_counts_though_a_task_writes_before_it_is_read(node: FakeNode)
 
 
 def test_tasks_share_a_client_and_a_cancelled_one_leaves_nothing(node: FakeNode) -> None:
-    def silent_for_alice(asked: Asked) -> bytes | None:
+    def silent_for_alice(asked: DecodedRequest) -> bytes | None:
         return None if asked.key == b"alice" else node.honest(asked)
 
     node.answer = silent_for_alice

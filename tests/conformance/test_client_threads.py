@@ -18,7 +18,7 @@ from kvorum.client.net.driver import BlockingCall
 from kvorum.client.net.sockets import Event, Sockets
 from kvorum.wire.framing import PUT
 from tests.support.fakes.fake_node import FakeNode
-from tests.support.fakes.scripted_session import Asked
+from tests.support.fakes.scripted_session import DecodedRequest
 
 
 @pytest.fixture
@@ -44,7 +44,7 @@ def test_threads_share_a_client_and_each_gets_its_own_answers(node: FakeNode) ->
 
 
 def test_threads_live_through_connections_that_break_under_them(node: FakeNode) -> None:
-    def break_often(asked: Asked) -> bytes:
+    def break_often(asked: DecodedRequest) -> bytes:
         if len(node.asked) % 40 == 0:
             node.break_connections()
         return node.honest(asked)
@@ -68,7 +68,7 @@ def test_threads_live_through_connections_that_break_under_them(node: FakeNode) 
 def test_a_silent_request_of_one_thread_does_not_hold_up_others(node: FakeNode) -> None:
     answered = threading.Event()
 
-    def silent_for_alice(asked: Asked) -> bytes | None:
+    def silent_for_alice(asked: DecodedRequest) -> bytes | None:
         return None if asked.key == b"alice" else node.honest(asked)
 
     node.answer = silent_for_alice
@@ -109,7 +109,7 @@ def test_ctrl_c_in_the_thread_that_leads_stops_no_other(
             raise KeyboardInterrupt
         honest(*given)
 
-    def silent_for_alice(asked: Asked) -> bytes | None:
+    def silent_for_alice(asked: DecodedRequest) -> bytes | None:
         is_silent = asked.key == b"alice" or not (answered or interrupted.is_set())
         return None if is_silent else node.honest(asked)
 
@@ -278,7 +278,7 @@ def test_a_process_forked_while_its_only_thread_waits_can_end(node: FakeNode) ->
             raise SystemExit
         forked.set()
 
-    def call_to_fork(asked: Asked) -> bytes:
+    def call_to_fork(asked: DecodedRequest) -> bytes:
         signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR1)
         forked.wait()
         return node.honest(asked)

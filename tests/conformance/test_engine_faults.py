@@ -15,7 +15,7 @@ import pytest
 
 from kvorum.server.disk.engine_registry import open_engine
 from kvorum.storage.engine import EngineFailed, EngineFull
-from tests.support.processes.engine_child import batch, fill, judge
+from tests.support.processes.engine_child import batch, classify_records, fill
 from tests.support.processes.mariadb import MariaDb, database_of, running_mariadb
 from tests.support.processes.shim import READS, SYNCS, WRITES, Shim
 from tests.support.requirements import require, requires
@@ -259,7 +259,7 @@ def test_a_file_that_is_cut_short_never_gives_a_wrong_value(filled: tuple[str, P
         shutil.copytree(folder / "engine", copy)
         largest = max(copy.iterdir(), key=lambda one: len(one.read_bytes().rstrip(b"\0")))
         os.truncate(largest, len(largest.read_bytes().rstrip(b"\0")) * part // 8)
-        found = judge(name, str(copy))
+        found = classify_records(name, str(copy))
         assert not found["wrong"]
         assert not found["missing"]
         assert found["refused"] or found["noticed"]

@@ -24,7 +24,7 @@ from typing import Self
 import pytest
 
 from tests.support.processes.cluster import running_cluster
-from tests.support.processes.ports import free_row
+from tests.support.processes.ports import free_port_range
 from tests.support.waiting import Stopwatch, wait_until
 
 ROOT = Path(__file__).resolve().parent.parent.parent
@@ -227,7 +227,7 @@ def test_what_the_document_shows_is_what_happens(
 ) -> None:
     text = (ROOT / document).read_text(encoding="utf-8")
     nodes = 6 if "--regions" in text else 3
-    with Shell(tmp_path, free_row(3 * nodes), nodes) as shell:
+    with Shell(tmp_path, free_port_range(3 * nodes), nodes) as shell:
         assert shell.run(text) >= at_least
 
 

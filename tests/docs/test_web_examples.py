@@ -10,7 +10,7 @@ from urllib.error import HTTPError, URLError
 from urllib.request import Request, urlopen
 
 from tests.support.processes.cluster import running_cluster
-from tests.support.processes.ports import free_row
+from tests.support.processes.ports import free_port_range
 from tests.support.waiting import wait_until
 
 EXAMPLES = Path(__file__).resolve().parent.parent.parent / "examples"
@@ -19,7 +19,7 @@ EXAMPLES = Path(__file__).resolve().parent.parent.parent / "examples"
 @contextmanager
 def serving(folder: Path, module: str, *options: str) -> Iterator[str]:
     """Run a web server with a cluster behind it, and yield its address."""
-    port = free_row(1)
+    port = free_port_range(1)
     with running_cluster() as cluster, (folder / "server.log").open("wb") as log:
         server = subprocess.Popen(
             [sys.executable, "-m", module, *options, f"--port={port}"],

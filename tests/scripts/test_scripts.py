@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.scripts import played
+from tests.support.scripts import run_script
 
 SCRIPTS = sorted(Path(__file__).parent.rglob("*.script"))
 NEED_FEATURES = ("after", "atomic", "range", "reaping", "reaping_waits")
@@ -12,7 +12,7 @@ NEED_FEATURES = ("after", "atomic", "range", "reaping", "reaping_waits")
 
 @pytest.mark.parametrize("path", SCRIPTS, ids=lambda path: path.stem)
 def test_script_produces_its_golden_trace(path: Path, update_scripts: bool) -> None:
-    now = played(path)
+    now = run_script(path)
     if update_scripts:
         path.write_text(now)
     assert now == path.read_text(), "if the change is meant, rewrite with --update-scripts"
@@ -26,7 +26,7 @@ def test_core_protocol_produces_the_same_trace_without_features(
 ) -> None:
     """The core protocol, which is Dynamo as in the paper, needs none of the optional features."""
     monkeypatch.setattr("kvorum.simulator.runtime.process.FEATURES", ())
-    assert played(path) == path.read_text()
+    assert run_script(path) == path.read_text()
 
 
 def test_scripts_are_discovered() -> None:

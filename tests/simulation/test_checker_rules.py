@@ -94,7 +94,7 @@ def test_hint_of_a_tombstone_may_be_evicted_only_after_a_valid_reap(reaped: bool
     stage, key, fallback, hint = remove_tombstone_everywhere(reaped)
     stage.world.history._check_evicted_hint(fallback, key, hint)
     shed = ["hint shed"] if not reaped else []
-    assert stage.convicted == shed
+    assert stage.failed_checkers == shed
 
 
 def test_hint_of_a_dropped_table_may_be_evicted() -> None:
@@ -119,7 +119,7 @@ def test_previous_owner_still_justifies_hint_eviction_while_it_drains(now: str) 
     )
     hint = Hint(2, 0, 0, owners[:1], deleted)
     stage.world.history._check_evicted_hint(stage.world.process(newcomer), key, hint)
-    assert stage.convicted == (["hint shed"] if now == "fallbacks" else [])
+    assert stage.failed_checkers == (["hint shed"] if now == "fallbacks" else [])
 
 
 @pytest.mark.parametrize("since", [True, False])
@@ -134,7 +134,7 @@ def test_volatile_owner_may_lose_a_record_after_confirming_it_for_eviction(since
         process.began_at = stage.world.schedule.now + (1 if since else -1)
     stage.world.history._check_evicted_hint(fallback, key, hint)
     shed = [] if since else ["hint shed"]
-    assert stage.convicted == shed
+    assert stage.failed_checkers == shed
 
 
 @pytest.mark.parametrize("volatile", [True, False])
@@ -148,7 +148,7 @@ def test_only_a_restarted_volatile_node_may_set_records_aside(volatile: bool, en
     process.node.partitions.current[stage.world.ring.partition_of_engine_key(key)] = NOT_READY
     process.store.delete(key)
     expected = [] if volatile and ended else ["set aside"]
-    assert stage.convicted == expected
+    assert stage.failed_checkers == expected
 
 
 @pytest.mark.parametrize("rolled_back", [True, False])
@@ -165,7 +165,7 @@ def test_only_a_rolled_back_node_may_store_a_reaped_value_again(rolled_back: boo
     stage.world.history._records.clear()
     process.store.put(key, old)
     undead = [] if rolled_back else ["undead"]
-    assert stage.convicted == undead
+    assert stage.failed_checkers == undead
 
 
 def test_version_that_was_never_stored_is_as_durable_as_its_successor() -> None:
@@ -198,7 +198,7 @@ def test_rewritten_hint_is_not_mistaken_for_an_evicted_hint() -> None:
     assert stage.world.failures == []
     fallback.env.counters.hints_shed += 1
     fallback.store.delete(SPACE_HINTS + key[1:])
-    assert stage.convicted == ["hint shed"]
+    assert stage.failed_checkers == ["hint shed"]
 
 
 @pytest.mark.parametrize("rolled_back", [True, False])
@@ -216,7 +216,7 @@ def test_reap_is_valid_if_the_owner_without_the_tombstone_was_rolled_back(
     stage.world.failures.clear()
     dropping.store.delete(key)
     unproven = [] if rolled_back else ["reaped unproven"]
-    assert stage.convicted == unproven
+    assert stage.failed_checkers == unproven
 
 
 def test_get_may_omit_a_reaped_version_that_a_backup_restores_later() -> None:

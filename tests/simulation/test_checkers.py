@@ -26,7 +26,7 @@ from tests.simulation.mistakes.core import (
 from tests.simulation.regions import test_expiry, test_histories
 from tests.simulation.test_histories import HISTORIES
 from tests.support.plans import draw_afters, draw_cuts, draw_ranges, draw_users
-from tests.support.seeds import assert_convicted
+from tests.support.seeds import assert_checker_catches
 
 # Importing these modules registers their mistakes.
 assert all((access, atomic, network, outcomes))
@@ -44,7 +44,7 @@ def test_deliberate_mistake_is_caught_by_the_expected_checker(
     broken: Mistake, checker: str, first: int, draw: PlanGenerator, monkeypatch: Patch
 ) -> None:
     broken(monkeypatch)
-    assert_convicted(draw, checker, first)
+    assert_checker_catches(draw, checker, first)
 
 
 def test_every_registered_mistake_can_be_applied() -> None:

@@ -37,7 +37,7 @@ from tests.simulation.mistakes.core import (
     waits_for_a_sync_that_never_comes,
 )
 from tests.support.fakes.replicas import dot_after_a_seen_one
-from tests.support.scripts import NAMES, Stage, ends_as
+from tests.support.scripts import NAMES, Stage, scenario_failures
 
 History = Callable[[Stage], None]
 
@@ -430,7 +430,7 @@ WITHOUT_MISTAKE = (rolling_stop, rolling_power, long_absence)
     "told", {told: 0 for told, _, _ in HISTORIES} | dict.fromkeys(WITHOUT_MISTAKE)
 )
 def test_scenario_violates_no_invariant(told: History) -> None:
-    assert ends_as(told) == set()
+    assert scenario_failures(told) == set()
 
 
 @pytest.mark.parametrize(("told", "broken", "convicted"), HISTORIES)
@@ -439,7 +439,7 @@ def test_scenario_catches_its_deliberate_mistake(
 ) -> None:
     """The mistake is caught by the named checker, or by an assertion in the scenario."""
     broken(monkeypatch)
-    assert convicted in ends_as(told)
+    assert convicted in scenario_failures(told)
 
 
 def test_rolled_back_machine_writes_under_a_new_store_id() -> None:

@@ -10,7 +10,7 @@ from kvorum.protocol.tables.rate_limiter import RateLimiter
 from kvorum.simulator.plans.generate import draw_plan
 from kvorum.simulator.run import run_seed
 from tests.support.fakes.recording import RecordingPort
-from tests.support.seeds import assert_convicted, first_seed
+from tests.support.seeds import assert_checker_catches, first_seed
 
 SEEDS = 2
 
@@ -46,4 +46,4 @@ def test_checker_catches_a_throttled_put_that_is_written(monkeypatch: pytest.Mon
         return honest(self, client, payload) or RecordingPort()
 
     monkeypatch.setattr(RateLimiter, "admit", admit)
-    assert_convicted(draw_plan, "refused appears")
+    assert_checker_catches(draw_plan, "refused appears")

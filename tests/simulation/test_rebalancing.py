@@ -31,7 +31,7 @@ from kvorum.wire.messages import ROLE_DATA
 from kvorum.wire.messages.gossip import TopologyPush
 from tests.simulation.mistakes.core import Mistake, Patch
 from tests.support.members import with_entry
-from tests.support.scripts import Stage, ends_as
+from tests.support.scripts import Stage, scenario_failures
 
 STEPS = 20_000  # The number of one-millisecond steps to wait for a member to become ready.
 
@@ -327,5 +327,5 @@ def test_move_scenario_fails_only_with_its_deliberate_mistake(
     for honest in (True, False):
         if not honest:
             broken(monkeypatch)
-        violations = ends_as(told, planner_disabled())
+        violations = scenario_failures(told, planner_disabled())
         assert (convicted in violations) if not honest else not violations, violations

@@ -16,7 +16,7 @@ from tests.support.plans import (
     draw_region_ranges,
     draw_users,
 )
-from tests.support.seeds import assert_kept, first_seed
+from tests.support.seeds import assert_seeds_pass, first_seed
 
 BATCHES = 6  # The seeds are split into batches, so that parallel test workers can share them.
 SEEDS_PER_BATCH = 5
@@ -40,7 +40,7 @@ def test_guarantees_hold_for_a_few_seeds(part: int) -> None:
 
 
 def test_guarantees_hold_with_two_regions() -> None:
-    assert_kept(draw_regions, 5)
+    assert_seeds_pass(draw_regions, 5)
 
 
 @pytest.mark.long
@@ -77,4 +77,4 @@ def test_guarantees_hold_for_many_seeds() -> None:
 def test_guarantees_hold_for_each_specialized_plan_generator(
     draw: PlanGenerator, seeds: int
 ) -> None:
-    assert_kept(draw, seeds)
+    assert_seeds_pass(draw, seeds)

@@ -23,7 +23,7 @@ class SimulatedCluster(Cluster):
         self.start("abc")
 
 
-class Awaited:
+class BlockingAdapter:
     """Wraps an asyncio client or table, and runs each coroutine to completion when it is called."""
 
     def __init__(self, target: Any, runner: asyncio.Runner) -> None:
@@ -31,21 +31,21 @@ class Awaited:
         self._runner = runner
 
     def __getattr__(self, name: str) -> Any:
-        found = getattr(self._target, name)
-        if inspect.iscoroutinefunction(found):
-            return self._running(found)
-        if inspect.isasyncgenfunction(found):
-            return self._iterating(found)
+        attribute = getattr(self._target, name)
+        if inspect.iscoroutinefunction(attribute):
+            return self._running(attribute)
+        if inspect.isasyncgenfunction(attribute):
+            return self._iterating(attribute)
         if name == "table":
-            return lambda *given, **named: Awaited(found(*given, **named), self._runner)
-        return found
+            return lambda *args, **kwargs: BlockingAdapter(attribute(*args, **kwargs), self._runner)
+        return attribute
 
     def _running(self, method: Callable[..., Any]) -> Callable[..., Any]:
-        return lambda *given, **named: self._runner.run(method(*given, **named))
+        return lambda *args, **kwargs: self._runner.run(method(*args, **kwargs))
 
     def _iterating(self, method: Callable[..., Any]) -> Callable[..., Iterator[Any]]:
-        def iterate(*given: Any, **named: Any) -> Iterator[Any]:
-            rows = method(*given, **named)
+        def iterate(*args: Any, **kwargs: Any) -> Iterator[Any]:
+            rows = method(*args, **kwargs)
             while (row := self._runner.run(anext(rows, self))) is not self:
                 yield row
 
@@ -67,6 +67,6 @@ def connected(
         )
         runner.run(asynchronous.connect())
         try:
-            yield Awaited(asynchronous, runner)
+            yield BlockingAdapter(asynchronous, runner)
         finally:
             runner.run(asynchronous.close())

@@ -14,7 +14,7 @@ from kvorum.testing import Cluster
 from kvorum.testing.clients import SimulatedClient
 
 
-class Done(NamedTuple):
+class CommandResult(NamedTuple):
     """The exit code and output of a command."""
 
     code: int
@@ -22,16 +22,16 @@ class Done(NamedTuple):
     err: str
 
 
-def kvorum(*words: str) -> Done:
+def kvorum(*words: str) -> CommandResult:
     """Run a command and capture its output."""
     out, err = io.TextIOWrapper(io.BytesIO(), "utf-8"), io.StringIO()
     with redirect_stdout(out), redirect_stderr(err):
         code = main.run(words)
         out.seek(0)
-        return Done(code, out.read(), err.getvalue())
+        return CommandResult(code, out.read(), err.getvalue())
 
 
-def lead_commands_to(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def connect_commands_to(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """Make commands connect to a simulated cluster, as if ``KVORUM_NODES`` named it."""
     monkeypatch.setattr(common_options, "Client", partial(SimulatedClient, cluster))
     monkeypatch.setenv("KVORUM_NODES", ",".join(cluster.addresses))
@@ -42,17 +42,17 @@ class Terminal:
 
     def __init__(self, captured: pytest.CaptureFixture[bytes]) -> None:
         self._captured = captured
-        self.said = b""
-        self.noted = ""
+        self.stdout = b""
+        self.stderr = ""
 
-    def types(self, *words: str) -> int:
+    def run(self, *words: str) -> int:
         """Run a command and return its exit code."""
         code = main.run(words)
         captured = self._captured.readouterr()
-        self.said = captured.out
-        self.noted = captured.err.decode()
+        self.stdout = captured.out
+        self.stderr = captured.err.decode()
         return code
 
     def document(self) -> dict[str, Any]:
-        document: dict[str, Any] = json.loads(self.said)
+        document: dict[str, Any] = json.loads(self.stdout)
         return document

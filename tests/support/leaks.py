@@ -20,7 +20,7 @@ from tests.support.waiting import Stopwatch
 if TYPE_CHECKING:
     from kvorum.cli.node.child_processes import NodeProcess
 
-PATIENCE_SECONDS = 2.0
+GRACE_SECONDS = 2.0
 # The nodes of shared clusters. They are not leaks, although any test may restart them.
 spared: "list[NodeProcess]" = []
 OPEN_FILES = "/proc/self/fd"
@@ -45,31 +45,31 @@ def snapshot() -> Snapshot:
 
 def leaks_since(before: Snapshot) -> list[str]:
     """Describe the resources created since ``before``, after giving threads a moment to exit."""
-    found = _compare(before)
-    if not found:
+    leaks = _compare(before)
+    if not leaks:
         return []
     watch = Stopwatch()
-    while found and not watch.is_past(PATIENCE_SECONDS):
+    while leaks and not watch.is_past(GRACE_SECONDS):
         gc.collect()
         time.sleep(0.01)
-        found = _compare(before)
-    return found
+        leaks = _compare(before)
+    return leaks
 
 
 def _compare(before: Snapshot) -> list[str]:
-    found = [
+    leaks = [
         f"thread {thread.name}"
         for thread in threading.enumerate()
         if thread.ident not in before.threads
     ]
-    found += [f"child process {child}" for child in _children() if child not in before.children]
-    found += [f"task {task!r}" for task in _pending_tasks()]
-    found += [
+    leaks += [f"child process {child}" for child in _children() if child not in before.children]
+    leaks += [f"task {task!r}" for task in _pending_tasks()]
+    leaks += [
         f"open file {target}"
         for number, target in _descriptors().items()
         if before.descriptors.get(number) != target
     ]
-    return found
+    return leaks
 
 
 def _descriptors() -> dict[str, str]:

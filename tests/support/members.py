@@ -61,18 +61,20 @@ def some_topology(
 
 def next_epoch(topology: Topology, **changes: Any) -> Topology:
     """Return the next epoch of a topology, with these fields changed."""
-    made = msgspec.structs.replace(
+    successor = msgspec.structs.replace(
         topology, epoch=topology.epoch + 1, previous=topology_hash(topology), **changes
     )
-    check_topology(made)
-    return made
+    check_topology(successor)
+    return successor
 
 
 def with_entry(topology: Topology, partition: int, **changes: Any) -> Topology:
     """Return the next epoch of a topology, with one partition's assignment changed."""
-    made = next_epoch(topology)
-    entries = list(made.partitions)
-    entries[partition] = msgspec.structs.replace(entries[partition], epoch=made.epoch, **changes)
-    made = msgspec.structs.replace(made, partitions=tuple(entries))
-    check_topology(made)
-    return made
+    successor = next_epoch(topology)
+    entries = list(successor.partitions)
+    entries[partition] = msgspec.structs.replace(
+        entries[partition], epoch=successor.epoch, **changes
+    )
+    successor = msgspec.structs.replace(successor, partitions=tuple(entries))
+    check_topology(successor)
+    return successor

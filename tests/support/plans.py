@@ -69,9 +69,9 @@ def draw_atomic(seed: int) -> Plan:
     plan.tables = (plan.tables[0], seats)
     plan.keys = random.choice((1, 2, 3, 5))
     plan.work = tuple(
-        replace(each, table="seats" if random.random() < 0.9 else "default")
-        for each in plan.work
-        if each.kind != "drop"
+        replace(work, table="seats" if random.random() < 0.9 else "default")
+        for work in plan.work
+        if work.kind != "drop"
     )
     return plan
 
@@ -92,13 +92,13 @@ def draw_home(seed: int) -> Plan:
     plan.distances = (Distance(*REGIONS, random.choice(REGION_DELAYS_MS) * MILLISECOND),)
     plan.zones, plan.volatile = (), ()
     plan.tables = tuple(
-        replace(each, r=min(each.r, plan.n), w=min(each.w, plan.n)) for each in plan.tables
+        replace(table, r=min(table.r, plan.n), w=min(table.w, plan.n)) for table in plan.tables
     )
     moves = [
         PlannedFault(random.randrange(plan.duration), "move_home", random.randint(1, plan.members))
         for _ in range(random.randint(1, 3))
     ]
-    plan.faults = tuple(sorted((*plan.faults, *moves), key=lambda one: one.at))
+    plan.faults = tuple(sorted((*plan.faults, *moves), key=lambda fault: fault.at))
     return plan
 
 
@@ -155,8 +155,8 @@ def draw_afters(seed: int) -> Plan:
     """Generate a plan whose reads use ``after=`` with the context of an earlier write."""
     plan = draw_plan(seed)
     plan.work = tuple(
-        replace(each, kind="after") if each.kind in ("get", "reread") else each
-        for each in plan.work
+        replace(work, kind="after") if work.kind in ("get", "reread") else work
+        for work in plan.work
     )
     return plan
 
@@ -167,6 +167,6 @@ def draw_users(seed: int) -> Plan:
     plan.users = 2
     plan.points = ()
     plan.work = tuple(
-        each for number, each in enumerate(plan.work) if each.kind == "drop" or number % 4 == 0
+        work for number, work in enumerate(plan.work) if work.kind == "drop" or number % 4 == 0
     )
     return plan

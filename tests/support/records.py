@@ -51,16 +51,16 @@ def value_of(under: bytes) -> bytes:
 
 def seen_of_dots(dots: list[bytes]) -> DotSet:
     seen = DotSet()
-    for each in dots:
-        seen.add(each)
+    for seen_dot in dots:
+        seen.add(seen_dot)
     return seen
 
 
 def dots_of(seen: DotSet) -> set[bytes]:
     """Expand ``seen`` to a plain set of dots."""
     return {
-        make_dot(each, counter)
-        for each, runs in seen.runs.items()
+        make_dot(actor_id, counter)
+        for actor_id, runs in seen.runs.items()
         for first, last in runs
         for counter in range(first, last + 1)
     }
@@ -68,7 +68,9 @@ def dots_of(seen: DotSet) -> set[bytes]:
 
 def record_of_dots(seen: list[bytes], alive: list[bytes]) -> bytes:
     """Return a record with a sibling for each dot in ``alive``, which has also seen ``seen``."""
-    return encode(seen_of_dots([*seen, *alive]), {each: value_of(each) for each in alive})
+    return encode(
+        seen_of_dots([*seen, *alive]), {alive_dot: value_of(alive_dot) for alive_dot in alive}
+    )
 
 
 BOOK = first_record(value(dot(8, 1), b"book"))

@@ -32,36 +32,40 @@ def _rings_of(client: Client) -> list[Ring]:
 
 def _owners_of(rings: list[Ring], key: str) -> list[int]:
     """Return the owners of a key in all regions."""
-    place = engine_key(rings[0].hash_key, DEFAULT_TABLE_ID, key.encode(), b"")
-    return [owner for ring in rings for owner in ring.owners_of_engine_key(place)]
+    stored_key = engine_key(rings[0].hash_key, DEFAULT_TABLE_ID, key.encode(), b"")
+    return [owner for ring in rings for owner in ring.owners_of_engine_key(stored_key)]
 
 
-def unlike(client: Client, wanted: Wanted) -> list[str]:
+def mismatched_keys(client: Client, wanted: Wanted) -> list[str]:
     """Return the keys for which some owner does not have the expected values.
 
     Raises ``KvorumError`` if an owner does not respond.
     """
     rings = _rings_of(client)
     keys = iter(wanted)
-    found: list[str] = []
+    mismatched: list[str] = []
     while batch := list(islice(keys, BATCH)):
-        held: dict[str, list[tuple[bool, bool, list[bytes]]]] = {key: [] for key in batch}
+        replicas: dict[str, list[tuple[bool, bool, list[bytes]]]] = {key: [] for key in batch}
         owners = {key: _owners_of(rings, key) for key in batch}
         for member in rings[0].member_ids:
             owned = [key for key in batch if member in owners[key]]
             copies = client.local_get_many("default", owned, node=member) if owned else []
             for key, copy in zip(owned, copies, strict=True):
-                held[key].append((copy.known, copy.damaged, sorted(copy.values)))
+                replicas[key].append((copy.known, copy.damaged, sorted(copy.values)))
         for key in batch:
-            known, damaged, values = held[key][0]
-            some = wanted[key]
+            known, damaged, values = replicas[key][0]
+            expected = wanted[key]
             # Compare as sets, because a retried put may appear as two identical siblings.
-            right = some is None or (
-                known >= bool(some) and {*values} == {value.encode() for value in some}
+            is_correct = expected is None or (
+                known >= bool(expected) and {*values} == {value.encode() for value in expected}
             )
-            if damaged or not right or any(each != held[key][0] for each in held[key]):
-                found.append(key)
-    return found
+            if (
+                damaged
+                or not is_correct
+                or any(replica != replicas[key][0] for replica in replicas[key])
+            ):
+                mismatched.append(key)
+    return mismatched
 
 
 def equal_for(client: Client) -> float:
@@ -76,8 +80,10 @@ def equal_for(client: Client) -> float:
         owners = [ring.owners(partition) for ring in rings]
         for group in (*owners, *zip(*owners, strict=False)):
             pairs.update(permutations(group, 2))
-    told = [one for one in client.statuses().values() if isinstance(one, StatusAnswer)]
-    known = {(one.member, peer.member): peer.equal_for for one in told for peer in one.peers}
+    statuses = [status for status in client.statuses().values() if isinstance(status, StatusAnswer)]
+    known = {
+        (status.member, peer.member): peer.equal_for for status in statuses for peer in status.peers
+    }
     return max(min((known.get(pair, 0) for pair in pairs), default=0), 0) / 1e6
 
 
@@ -99,19 +105,19 @@ def wait_until_alike(
     read again. The timeout restarts whenever another key converges.
     """
     watch = Stopwatch()
-    left = dict(wanted)
+    remaining = dict(wanted)
     while True:
         problem, equal = "", 0.0
         try:
             with Client(addresses, timeout_seconds=3.0) as client:
-                still = {key: wanted[key] for key in unlike(client, left)}
-                equal = 0.0 if still else equal_for(client)
-            if len(still) < len(left):
+                differing = {key: wanted[key] for key in mismatched_keys(client, remaining)}
+                equal = 0.0 if differing else equal_for(client)
+            if len(differing) < len(remaining):
                 watch = Stopwatch()
-            left = still
+            remaining = differing
         except KvorumError as error:
             problem = str(error)
         now = time.time()
-        if not (left or problem) or watch.is_past(patience_seconds):
-            return now - equal, list(left), problem
+        if not (remaining or problem) or watch.is_past(patience_seconds):
+            return now - equal, list(remaining), problem
         time.sleep(PAUSE_SECONDS)

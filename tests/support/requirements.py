@@ -64,8 +64,8 @@ def _try(*command: str) -> str:
         return str(error)
     if done.returncode == 0:
         return ""
-    complaint = done.stderr.strip().splitlines()
-    return complaint[-1] if complaint else f"{command[0]} ended with code {done.returncode}"
+    error_lines = done.stderr.strip().splitlines()
+    return error_lines[-1] if error_lines else f"{command[0]} ended with code {done.returncode}"
 
 
 def _check_tmpfs_mounts() -> str:
@@ -105,7 +105,7 @@ def _check_uwsgi() -> str:
 
 def _runs(*commands: str) -> Check:
     """Return a check that runs the commands in order, and stops at the first failure."""
-    return lambda: next(filter(None, (_try(*each.split()) for each in commands)), "")
+    return lambda: next(filter(None, (_try(*command.split()) for command in commands)), "")
 
 
 CHECKS: dict[str, Check] = {

@@ -61,9 +61,9 @@ from kvorum.simulator.trace_formatter import TraceFormatter
 from kvorum.simulator.workloads.key_value import SimulatedClient, WorkloadOperation
 
 MILLISECOND = 1_000
-BEGIN = 1_500  # The time for a request to reach its node and be started there.
-DELIVER = 4_000
-MEET = 300_000  # The time that nodes are given to connect to each other.
+BEGIN_US = 1_500  # The time for a request to reach its node and be started there.
+DELIVER_US = 4_000
+CONNECT_US = 300_000  # The time that nodes are given to connect to each other.
 DASHES = "----"
 NAMES = "abcdefghijklmnopqrstuvwxyz"
 
@@ -74,7 +74,7 @@ class Block:
 
     comments: list[str] = field(default_factory=list)
     commands: list[str] = field(default_factory=list)
-    told: list[str] = field(default_factory=list)
+    trace: list[str] = field(default_factory=list)
 
 
 def parse(text: str) -> list[Block]:
@@ -89,7 +89,7 @@ def parse(text: str) -> list[Block]:
         elif line == DASHES:
             below = True
         elif below:
-            block.told.append(line)
+            block.trace.append(line)
         elif line.startswith("#"):
             block.comments.append(line)
         else:
@@ -102,25 +102,25 @@ def render(blocks: list[Block]) -> str:
     for block in blocks:
         lines = [*block.comments, *block.commands]
         if block.commands:
-            lines += [DASHES, *block.told]
+            lines += [DASHES, *block.trace]
         parts.append("\n".join(lines))
     return "\n\n".join(parts) + "\n"
 
 
-def played(path: Path) -> str:
+def run_script(path: Path) -> str:
     """Run a script, and return its text with the traces of this run."""
     blocks = parse(path.read_text())
     stage = Stage()
     for block in blocks:
         if block.commands:
             stage.play(*block.commands)
-            block.told = stage.take_lines()
+            block.trace = stage.take_lines()
     assert not stage.world.failures, stage.world.failures
     return render(blocks)
 
 
-def ends_as(
-    told: Callable[["Stage"], None], meanwhile: AbstractContextManager[object] | None = None
+def scenario_failures(
+    scenario: Callable[["Stage"], None], meanwhile: AbstractContextManager[object] | None = None
 ) -> set[str]:
     """Run a scenario, and then the final checks of a simulation. Returns an empty set on success.
 
@@ -128,14 +128,14 @@ def ends_as(
     checkers that found a violation. The context manager ``meanwhile`` is active during the scenario
     only.
     """
-    stage, said = Stage(), ""
+    stage, message = Stage(), ""
     with meanwhile or nullcontext():
         try:
-            told(stage)
+            scenario(stage)
         except AssertionError as error:
-            said = str(error).partition("\n")[0]
+            message = str(error).partition("\n")[0]
     stage.run.finish()
-    return {said, *stage.convicted} - {""}
+    return {message, *stage.failed_checkers} - {""}
 
 
 class Stage:
@@ -160,7 +160,7 @@ class Stage:
         lines, self._lines = self._lines, []
         return lines
 
-    def _tell(self, line: str) -> None:
+    def _add_line(self, line: str) -> None:
         if " AntiEntropy: " in line and self._exchange != "shown":
             return
         if not line.endswith("of control") and not line.endswith("of control  (cut)"):
@@ -177,7 +177,7 @@ class Stage:
             self.do(command)
 
     @property
-    def convicted(self) -> list[str]:
+    def failed_checkers(self) -> list[str]:
         """The names of the checkers that have found a violation."""
         return [checker_of(failure) for failure in self.world.failures]
 
@@ -201,9 +201,9 @@ class Stage:
         # Disable automatic replacement, so that only the script changes the topology.
         config = NodeConfig(replace_after_s=0)
         if "hints" in options:
-            room = int(options["hints"])
+            hint_bytes = int(options["hints"])
             config = NodeConfig(
-                hint_bytes_max=room, hint_bytes_per_peer_max=room, replace_after_s=0
+                hint_bytes_max=hint_bytes, hint_bytes_per_peer_max=hint_bytes, replace_after_s=0
             )
         self._tables["default"] = table
         if "atomic" in options:
@@ -238,12 +238,12 @@ class Stage:
                 machine.start()
         if self.world.atomic is not None:
             self.world.atomic.create(tables[-1])
-        self._pass(MEET)
+        self._pass(CONNECT_US)
         self.client = self.world.add_client()
         self.client.name = "client"
-        self._pass(MEET)
-        self._rest_exchange()
-        self.world.formatter = TraceFormatter(self.world, self._tell)
+        self._pass(CONNECT_US)
+        self._apply_anti_entropy_option()
+        self.world.formatter = TraceFormatter(self.world, self._add_line)
 
     def _do_table(self, words: list[str], options: dict[str, str]) -> None:
         default = self._tables["default"]
@@ -257,7 +257,7 @@ class Stage:
         )
         self._tables[table.name] = table
         assert self.run.ask(self.client, self.run.creation(table))
-        self._pass(MEET)
+        self._pass(CONNECT_US)
 
     # Requests.
 
@@ -285,7 +285,7 @@ class Stage:
         name = self._after(words, "as")
         if name:
             self._named[name] = operation
-        self._pass(BEGIN)
+        self._pass(BEGIN_US)
 
     def _do_get(self, words: list[str], options: dict[str, str]) -> None:
         operation = self._operation("get", words[1])
@@ -294,7 +294,7 @@ class Stage:
         if operation.table.atomic:
             assert self.world.atomic is not None
             self.world.atomic.read(self.client, operation.key, target)
-            self._pass(BEGIN)
+            self._pass(BEGIN_US)
             return
         after = self._context(words, "after") or b""
         self.client.call_session(lambda session: self.client.get(operation, r, target, after))
@@ -336,7 +336,7 @@ class Stage:
         if operation.table.atomic:
             assert self.world.atomic is not None
             self.world.atomic.put(self.client, operation.key, value or None, target=target)
-            self._pass(BEGIN)
+            self._pass(BEGIN_US)
             return
         self.client.call_session(
             lambda session: self.client.write(
@@ -355,12 +355,12 @@ class Stage:
         assert isinstance(put, Put)
         self.client.pending[operation] = None
         self.client.call_session(lambda session: session.submit(put))
-        self._pass(BEGIN)
+        self._pass(BEGIN_US)
 
     # Time.
 
     def _do_deliver(self, words: list[str], options: dict[str, str]) -> None:
-        self._pass(DELIVER)
+        self._pass(DELIVER_US)
 
     def _do_pass(self, words: list[str], options: dict[str, str]) -> None:
         self._pass(_duration(words[0]))
@@ -405,13 +405,13 @@ class Stage:
 
     def _do_start(self, words: list[str], options: dict[str, str]) -> None:
         self.world.machines[self._member(words[0])].start()
-        self._rest_exchange()
+        self._apply_anti_entropy_option()
         if words[1:]:
             self._do_pass(words[1:], options)
         else:
-            self._pass(3 * MEET)
+            self._pass(3 * CONNECT_US)
 
-    def _rest_exchange(self) -> None:
+    def _apply_anti_entropy_option(self) -> None:
         if self._exchange == "off":
             for process in self.world.running:
                 process.node.anti_entropy.sessions.clear()
@@ -435,7 +435,7 @@ class Stage:
 
     def _do_resume(self, words: list[str], options: dict[str, str]) -> None:
         self.world.machines[self._member(words[0])].resume()
-        self._pass(BEGIN)
+        self._pass(BEGIN_US)
 
     def _do_propose(self, words: list[str], options: dict[str, str]) -> None:
         """Make a node propose a topology in which it has a different weight."""
@@ -443,8 +443,8 @@ class Stage:
         node = process.node
         topology = node.ring.topology
         members = [
-            structs.replace(each, weight=2) if each.id == node.me else each
-            for each in topology.members
+            structs.replace(member, weight=2) if member.id == node.me else member
+            for member in topology.members
         ]
         process.run_turn(
             partial(
@@ -461,11 +461,13 @@ class Stage:
         assert machine.stop_clean()
         machine.start()
         machine.rot(self._engine_key(words[1]))
-        self._pass(3 * MEET)
+        self._pass(3 * CONNECT_US)
 
     def _engine_key(self, name: str) -> bytes:
         table, _, key = name.rpartition(":")
-        process = next(each.process for each in self.world.machines.values() if each.process)
+        process = next(
+            machine.process for machine in self.world.machines.values() if machine.process
+        )
         settings = process.node.registry.by_name(table or "default")
         assert settings is not None
         return engine_key(self.world.ring.hash_key, settings.id, key.encode(), b"")
@@ -487,15 +489,15 @@ class Stage:
                 self._lines.append(f"{machine.name}  is down")
             elif machine.member in self.world.owners_of(key):
                 copy = machine.process.store.get(key)
-                held = formatter.record(record_of(copy)) if copy else "nothing"
-                held = "something damaged" if copy == b"" else held
-                self._lines.append(f"{machine.name}  holds {held}")
+                description = formatter.record(record_of(copy)) if copy else "nothing"
+                description = "something damaged" if copy == b"" else description
+                self._lines.append(f"{machine.name}  holds {description}")
             else:
                 hint = machine.process.node.hints.hint(key)
                 if hint is not None:
                     owners = ", ".join(self.world.machines[owner].name for owner in hint.owners)
-                    held = formatter.record(record_of(hint.copy))
-                    self._lines.append(f"{machine.name}  keeps {held} for {owners}")
+                    description = formatter.record(record_of(hint.copy))
+                    self._lines.append(f"{machine.name}  keeps {description} for {owners}")
 
 
 def _duration(text: str) -> int:

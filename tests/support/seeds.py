@@ -31,14 +31,14 @@ def first_seed() -> int:
     return int(os.environ.get("KVORUM_FIRST_SEED", FIRST_FIXED_SEED))
 
 
-def assert_kept(draw: Callable[[int], Plan], seeds: int) -> None:
+def assert_seeds_pass(draw: Callable[[int], Plan], seeds: int) -> None:
     """Assert that no checker finds a violation in the plans of ``seeds`` seeds."""
     for seed in range(first_seed(), first_seed() + seeds):
         result = run_plan(draw(seed))
         assert not result.failures, "\n".join([*result.failures, f"{draw.__name__}({seed})"])
 
 
-def assert_convicted(draw: Callable[[int], Plan], checker: str, first: int = 1) -> None:
+def assert_checker_catches(draw: Callable[[int], Plan], checker: str, first: int = 1) -> None:
     """Assert that ``checker`` catches a deliberate mistake within ``SEEDS_TRIED`` seeds."""
     verdicts: dict[str, int] = {}
     for seed in range(first, first + SEEDS_TRIED):

@@ -64,12 +64,12 @@ Rule = Callable[[str, str, ast.Module], Iterator[tuple[int, str]]]
 
 def violations(path: str, text: str) -> list[Violation]:
     """Return all violations in one file. ``path`` is relative to the project root."""
-    found = [Violation(path, line, message) for line, message in _check_text(path, text)]
+    result = [Violation(path, line, message) for line, message in _check_text(path, text)]
     if path.endswith(".py"):
         tree = ast.parse(text, path)
         for rule in RULES:
-            found += [Violation(path, line, message) for line, message in rule(path, text, tree)]
-    return found
+            result += [Violation(path, line, message) for line, message in rule(path, text, tree)]
+    return result
 
 
 @lru_cache(maxsize=1)  # Cached, because most rules walk the same tree.
@@ -78,7 +78,9 @@ def _nodes(tree: ast.Module) -> list[ast.AST]:
 
 
 def _check_text(path: str, text: str) -> Iterator[tuple[int, str]]:
-    if not any(each.search(text) for each in (LEFT_OVER, MACHINE_PATH, SHARED_FOLDER, REGISTRY)):
+    if not any(
+        pattern.search(text) for pattern in (LEFT_OVER, MACHINE_PATH, SHARED_FOLDER, REGISTRY)
+    ):
         return
     for number, line in enumerate(text.splitlines(), 1):
         if LEFT_OVER.search(line):
@@ -200,9 +202,9 @@ def _imports(tree: ast.Module) -> Iterator[str]:
     """Yield the imported names, including those in strings such as ``"kvorum.cli.local.up:up"``."""
     for node in _nodes(tree):
         if isinstance(node, ast.Constant) and isinstance(node.value, str):
-            place, colon, _ = node.value.partition(":")
+            module, colon, _ = node.value.partition(":")
             if colon:
-                yield place
+                yield module
         elif isinstance(node, ast.List) and node.elts[1:] and ast.unparse(node.elts[0]) == "'-m'":
             yield ast.unparse(node.elts[1]).strip("'")  # The arguments of ``python -m MODULE``.
         elif isinstance(node, ast.Import):

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Self
 
-PATIENCE_SECONDS = 20.0
+DEFAULT_TIMEOUT_SECONDS = 20.0
 SAMPLE_SECONDS = 0.1
 COUNTED_SHARE = 0.05  # At least this share of the elapsed time always counts.
 
@@ -22,7 +22,7 @@ def _waits() -> dict[str, int]:
     """Return the total time that each thread of the process tree has waited for a CPU, in
     nanoseconds.
     """
-    found: dict[str, int] = {}
+    waits: dict[str, int] = {}
     family = [os.getpid()]
     for pid in family:  # The list grows during the loop.
         try:
@@ -31,11 +31,11 @@ def _waits() -> dict[str, int]:
             continue  # The process has exited.
         for task in tasks:
             try:
-                found[str(task)] = int((task / "schedstat").read_text().split()[1])
+                waits[str(task)] = int((task / "schedstat").read_text().split()[1])
                 family += map(int, (task / "children").read_text().split())
             except OSError:
                 continue
-    return found
+    return waits
 
 
 def _seconds_between(before: dict[str, int], after: dict[str, int]) -> float:
@@ -68,7 +68,7 @@ class Stopwatch:
 
 
 def wait_until(
-    condition: Callable[[], object], what: str, patience_seconds: float = PATIENCE_SECONDS
+    condition: Callable[[], object], what: str, patience_seconds: float = DEFAULT_TIMEOUT_SECONDS
 ) -> float:
     """Wait until ``condition`` holds, and return the seconds that this took.
 
@@ -82,7 +82,7 @@ def wait_until(
 
 
 def wait_for(
-    what: str, holds: Callable[[], object], patience_seconds: float = PATIENCE_SECONDS
+    what: str, holds: Callable[[], object], patience_seconds: float = DEFAULT_TIMEOUT_SECONDS
 ) -> None:
     """Wait until ``holds`` returns true. ``what`` names the awaited event for the
     timeout message.
@@ -101,14 +101,14 @@ class FairClock:
         self._moments = [time.time()]
         self._lost = [0.0]  # The cumulative waiting time at each of ``_moments``.
         self._waits = _waits()
-        self._over = threading.Event()
+        self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._run, name="fair-clock")
 
     def _run(self) -> None:
-        while not self._over.wait(SAMPLE_SECONDS):
-            self._note()
+        while not self._stopped.wait(SAMPLE_SECONDS):
+            self._sample()
 
-    def _note(self) -> None:
+    def _sample(self) -> None:
         waits, now = _waits(), time.time()
         lost = min(_seconds_between(self._waits, waits), now - self._moments[-1])
         self._waits = waits
@@ -128,6 +128,6 @@ class FairClock:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._over.set()
+        self._stopped.set()
         self._thread.join()
-        self._note()
+        self._sample()

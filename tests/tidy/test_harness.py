@@ -11,7 +11,7 @@ from tests.support import leaks, requirements
 
 
 def test_leaked_threads_processes_and_sockets_are_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leaks, "PATIENCE_SECONDS", 0.0)
+    monkeypatch.setattr(leaks, "GRACE_SECONDS", 0.0)
     before = leaks.snapshot()
     stop = threading.Event()
     thread = threading.Thread(target=stop.wait, name="left-behind")

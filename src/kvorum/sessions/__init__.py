@@ -26,7 +26,7 @@ SAVED: Final = "_saved"
 SAVED_FIRST: Final = "_saved_first"
 KEY_LENGTH_MAX: Final = 250
 # The time to live of a session that has already expired when it is saved.
-KEPT_AFTER_END: Final = 60
+EXPIRED_TTL_SECONDS: Final = 60
 
 # A function that returns when a session expires, given its fields and the time of its last save.
 # Both times are Unix times in seconds.
@@ -128,7 +128,7 @@ class SessionTable:
                 written[SAVED_FIRST] = written[SAVED]
             seconds_left = end(fields, at) - at
             ttl_seconds = (
-                min(seconds_left, LONGEST_TTL_SECONDS) if seconds_left > 0 else KEPT_AFTER_END
+                min(seconds_left, LONGEST_TTL_SECONDS) if seconds_left > 0 else EXPIRED_TTL_SECONDS
             )
             self._maps[key].change(written, removed, ttl_seconds=ttl_seconds)
         return Saved(encoded, at, True) if is_changed else None

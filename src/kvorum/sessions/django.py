@@ -21,7 +21,7 @@ from kvorum.sessions import Saved, SessionTable, is_valid_key
 
 # The prefix of values from a serializer other than Django's JSON serializer. JSON never starts with
 # this byte.
-OTHER = b"\0"
+NON_JSON_PREFIX = b"\0"
 
 
 @lru_cache(maxsize=1)
@@ -40,10 +40,10 @@ def _codec(serializer: Any) -> Codec[Any]:
     def encode(value: Any) -> bytes:
         if type(serializer) is JSONSerializer:
             return bytes(serializer.dumps(value))
-        return OTHER + bytes(serializer.dumps({"": value}))
+        return NON_JSON_PREFIX + bytes(serializer.dumps({"": value}))
 
     def decode(data: bytes) -> Any:
-        return serializer.loads(data[1:])[""] if data[:1] == OTHER else json.loads(data)
+        return serializer.loads(data[1:])[""] if data[:1] == NON_JSON_PREFIX else json.loads(data)
 
     return Codec(encode, decode, JSON.content_type)
 

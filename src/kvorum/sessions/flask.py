@@ -25,7 +25,7 @@ VALUES: Final = Codec[Any](
     JSON.content_type,
 )
 # A session that is in use but unchanged is saved at least this often, to extend its lifetime.
-UNSAVED_MAX: Final = 60
+REFRESH_INTERVAL_MAX_SECONDS: Final = 60
 # After a failure, requests that do not use their session skip extending its lifetime for this long.
 REFRESH_PAUSE_SECONDS: Final = 30
 # The fields in which Flask-Login and Flask's tutorial store the user.
@@ -259,7 +259,7 @@ class Sessions(SessionInterface):
         is_due = False
         if before is not None and self._is_prolonged_by_use(app, session):
             lifetime = end(session, 0)
-            is_due = time.time() - before.at >= min(lifetime / 10, UNSAVED_MAX)
+            is_due = time.time() - before.at >= min(lifetime / 10, REFRESH_INTERVAL_MAX_SECONDS)
         session.token = session.token or secrets.token_urlsafe()
         always = session.modified or is_due
         is_changed = (

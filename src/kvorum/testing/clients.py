@@ -24,15 +24,15 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-OVER: Final = (
+CLUSTER_ENDED: Final = (
     "this client belongs to the simulated cluster of a test that has ended: connect in each "
     "test, and reload any module that connects when it is imported"
 )
 # The virtual time, in microseconds, that may pass without delay while only long polls are waiting.
 # Granted after a poll is sent, because the response may be immediate.
-POLL_ALLOWANCE: Final = 10_000
+POLL_ALLOWANCE_US: Final = 10_000
 # Granted after a write to a polled table, so that the nodes can report the change.
-DELIVERY_ALLOWANCE: Final = 120_000
+DELIVERY_ALLOWANCE_US: Final = 120_000
 
 
 def refuse_tls(addresses: str | list[str], secure: str) -> None:
@@ -114,7 +114,7 @@ class SimulatedClient(Client):
         except BaseException:
             abandon(self._session, made)
             raise
-        tell(self.cluster, self._shell, made)
+        trace_outcomes(self.cluster, self._shell, made)
 
     @override
     def _release(self, puts: Iterable[requests.Put[Any]]) -> None:
@@ -133,12 +133,12 @@ def submit(cluster: "Cluster", shell: SimulatedIoAdapter, made: list[Any], call:
             session.submit(request)
 
     if cluster.is_over:
-        raise Refused(OVER)
+        raise Refused(CLUSTER_ENDED)
     with cluster.turns:
         shell.call_session(send)
         if are_long_polls(made):
             cluster.polled_tables.update(request.table for request in made)
-            cluster.turns.allow_idle(POLL_ALLOWANCE)
+            cluster.turns.allow_idle(POLL_ALLOWANCE_US)
 
 
 def are_long_polls(made: list[Any]) -> bool:
@@ -154,17 +154,17 @@ def are_long_polls(made: list[Any]) -> bool:
 def start_timer(cluster: "Cluster", shell: SimulatedIoAdapter, duration: int, call: Call) -> None:
     """Keep a call pending for ``duration`` microseconds of virtual time."""
     if cluster.is_over:
-        raise Refused(OVER)
+        raise Refused(CLUSTER_ENDED)
     call.open += 1
     with cluster.turns:
         shell.world.schedule.after(duration, call.settled)
 
 
-def tell(cluster: "Cluster", shell: SimulatedIoAdapter, made: list[Any]) -> None:
+def trace_outcomes(cluster: "Cluster", shell: SimulatedIoAdapter, made: list[Any]) -> None:
     """Add the outcomes of finished key requests to the trace."""
     for request in made:
         if isinstance(request, requests.Put) and request.table in cluster.polled_tables:
-            cluster.turns.allow_idle(DELIVERY_ALLOWANCE)
+            cluster.turns.allow_idle(DELIVERY_ALLOWANCE_US)
         if request.done and request.partition_key:
             kind = type(request).__name__.lower()
             key = request.partition_key.decode("utf-8", "backslashreplace")

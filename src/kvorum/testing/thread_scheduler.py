@@ -25,11 +25,11 @@ from typing import Any, Final, Self
 from kvorum.simulator.runtime.scheduler import Schedule
 
 # The interval between checks of whether the other threads are asleep.
-GLANCE_SECONDS: Final = 0.00005
+SLEEP_POLL_SECONDS: Final = 0.00005
 # The CPU time after which the scheduler stops waiting for a thread that never sleeps.
-PATIENCE_SECONDS: Final = 1.0
-TICKS_A_SECOND: Final = os.sysconf("SC_CLK_TCK") if hasattr(os, "sysconf") else 100
-FOR_EVER: Final = 1 << 62
+BUSY_THREAD_SECONDS: Final = 1.0
+TICKS_PER_SECOND: Final = os.sysconf("SC_CLK_TCK") if hasattr(os, "sysconf") else 100
+FOREVER: Final = 1 << 62
 # During idle waits, virtual time advances in steps of this length, each after the same amount of
 # real time. A shorter pause in a test does not advance virtual time at all, so it cannot make runs
 # differ.
@@ -51,17 +51,17 @@ def _read(path: str) -> bytes:
 class _Waiter:
     """A thread that waits until its condition holds and all other threads are asleep."""
 
-    __slots__ = ("condition", "is_given", "is_idle", "signal")
+    __slots__ = ("condition", "is_idle", "is_released", "signal")
 
     def __init__(self, condition: Condition, is_idle: bool) -> None:
         self.condition = condition
         self.is_idle = is_idle
-        self.is_given = False
+        self.is_released = False
         self.signal = threading.Lock()  # The thread sleeps by blocking on this lock.
         self.signal.acquire()
 
 
-class Turns:
+class ThreadScheduler:
     """Releases waiting threads one at a time. One of them, the driver, advances virtual time.
 
     Code that changes the simulation must run inside ``with scheduler:``.
@@ -149,7 +149,7 @@ class Turns:
         try:
             if self._driver is not turn:
                 turn.signal.acquire()
-            if not turn.is_given:
+            if not turn.is_released:
                 self._drive(turn)
         finally:
             with self._guard:
@@ -163,7 +163,7 @@ class Turns:
         """Release other threads and advance virtual time until it is the driver's own turn."""
         while True:
             while not self._is_quiet():
-                sleep(GLANCE_SECONDS)
+                sleep(SLEEP_POLL_SECONDS)
             with self._guard:
                 for thread in threading.enumerate():
                     turn = self._waiting.get(thread)
@@ -175,12 +175,12 @@ class Turns:
                     return
                 if turn is not None:
                     del self._waiting[thread]
-                    turn.is_given = True
+                    turn.is_released = True
                     turn.signal.release()
                     continue
                 all_are_idle = all(waiter.is_idle for waiter in self._waiting.values())
                 self._arrival.clear()
-            limit = self.idle_limit() if all_are_idle and self.has_free_threads() else FOR_EVER
+            limit = self.idle_limit() if all_are_idle and self.has_free_threads() else FOREVER
             if limit is None:
                 self._arrival.wait(IDLE_CHECK_SECONDS)
                 continue
@@ -224,6 +224,6 @@ class Turns:
             fields = _read(f"{TASKS}/{task}/stat").rpartition(b")")[2].split()
         except OSError:
             return b"ended"
-        used = (int(fields[11]) + int(fields[12])) / TICKS_A_SECOND  # User time plus system time.
+        used = (int(fields[11]) + int(fields[12])) / TICKS_PER_SECOND  # User time plus system time.
         began = self._busy.setdefault(task, used)
-        return b"never sleeps" if used - began > PATIENCE_SECONDS else b""
+        return b"never sleeps" if used - began > BUSY_THREAD_SECONDS else b""

@@ -17,7 +17,7 @@ from kvorum.wire.messages import StatusAnswer
 from tests.support import command_line
 from tests.support.processes.browser import Browser, open_browser
 from tests.support.processes.cluster import RunningCluster, running_cluster, up
-from tests.support.processes.ports import free_row
+from tests.support.processes.ports import free_port_range
 from tests.support.requirements import requires
 
 pytestmark = requires("chromium")
@@ -179,7 +179,7 @@ def test_page_shows_a_backup_that_was_just_made(cluster: RunningCluster, tmp_pat
 
 
 def test_network_partition_shows_unavailable_tables_and_replication_lag(tmp_path: Path) -> None:
-    port = free_row(4)
+    port = free_port_range(4)
     options = ("--regions=eu,us", "--nodes=1", "--engine=memory", "--partitions=8")
     ports = ("--http-port=0", f"--admin-port={port + 2}")
     with up(tmp_path, port, *options, *ports) as (_, ready), open_browser(1280, 900) as browser:

@@ -100,7 +100,7 @@ def lines(*items):
 
 def load(terminal, tmp_path, name, *items):
     (tmp_path / "items.json").write_text(lines(*items))
-    assert terminal.types("import", "items.json", "-t", f"dynamodb.{name}") == 0, terminal.noted
+    assert terminal.run("import", "items.json", "-t", f"dynamodb.{name}") == 0, terminal.noted
 
 
 def in_state(api, name, state):
@@ -119,14 +119,14 @@ def test_export_loads_again_without_loss(api, terminal, tmp_path):
     large = [item("large", at) | {"text": {"S": "x" * 390_000}} for at in range(4)]
     items = [EVERY_TYPE, *large, *(item(f"user {at % 7}", at) for at in range(450))]
     load(terminal, tmp_path, first, *items)
-    assert terminal.types("export", "out.json.gz", "-t", f"dynamodb.{first}") == 0
-    assert terminal.types("import", "out.json.gz", "-t", f"dynamodb.{second}") == 0
+    assert terminal.run("export", "out.json.gz", "-t", f"dynamodb.{first}") == 0
+    assert terminal.run("import", "out.json.gz", "-t", f"dynamodb.{second}") == 0
     assert terminal.said == b"ok: 455 records written\n"
-    assert terminal.types("export", "-t", f"dynamodb.{second}") == 0
+    assert terminal.run("export", "-t", f"dynamodb.{second}") == 0
     exported = [json.loads(line)["Item"] for line in terminal.said.splitlines()]
     assert sorted(map(json.dumps, exported)) == sorted(map(json.dumps, items))
     assert in_state(api, second, "paid") == [("zoë", "-1.5")]
-    assert terminal.types("export", "out.csv", "-t", f"dynamodb.{second}") == 2
+    assert terminal.run("export", "out.csv", "-t", f"dynamodb.{second}") == 2
     assert not (tmp_path / "out.csv").exists()
 
 
@@ -149,7 +149,7 @@ def test_import_names_invalid_items_and_writes_the_others(api, terminal, tmp_pat
         item("ann", 6) | {"user": {"S": ""}},
     ]
     (tmp_path / "items.json").write_text(lines(item("ann", 1), *invalid))
-    assert terminal.types("import", "items.json", "-t", f"dynamodb.{name}", "--json") == 1
+    assert terminal.run("import", "items.json", "-t", f"dynamodb.{name}", "--json") == 1
     assert sorted(each["line"] for each in terminal.document()["problems"]) == [2, 3, 4, 5, 6, 7]
     assert api.scan(TableName=name)["Items"] == [item("ann", 1)]
 
@@ -168,7 +168,7 @@ def test_import_names_invalid_items_and_writes_the_others(api, terminal, tmp_pat
 def test_import_reads_other_formats_as_items(api, terminal, tmp_path, text):
     name = create(api)
     (tmp_path / "items").write_text(text)
-    assert terminal.types("import", "items", "-t", f"dynamodb.{name}", "--numbers", "n") == 0
+    assert terminal.run("import", "items", "-t", f"dynamodb.{name}", "--numbers", "n") == 0
     assert api.scan(TableName=name)["Items"] == [item("ann", 1) | {"n": {"N": "2"}}]
 
 
@@ -183,12 +183,12 @@ def test_import_reads_the_folder_of_an_export_only_if_it_is_complete(api, termin
         (export / "data" / f"{each}.json.gz").write_bytes(
             gzip.compress(lines(item(each, 1)).encode())
         )
-    assert terminal.types("import", "bucket", "-t", f"dynamodb.{name}") == 2
+    assert terminal.run("import", "bucket", "-t", f"dynamodb.{name}") == 2
     assert "c.json.gz" in terminal.noted
     assert api.scan(TableName=name)["Count"] == 0
     (export / "data" / "c.json.gz").write_bytes(gzip.compress(b""))
     for given in (["bucket"], [str(export / "data")], map(str, (export / "data").iterdir())):
-        assert terminal.types("import", *given, "-t", f"dynamodb.{name}") == 0
+        assert terminal.run("import", *given, "-t", f"dynamodb.{name}") == 0
         assert terminal.said == b"ok: 2 records written\n"
     assert in_state(api, name, "new") == [("a", "1"), ("b", "1")]
 
@@ -197,40 +197,40 @@ def test_get_keys_and_range_show_items(api, terminal, tmp_path):
     name = create(api)
     load(terminal, tmp_path, name, *(item("ann", at) for at in (1, 2, 10)), item("bob", 1))
     option = f"--table=dynamodb.{name}"
-    assert terminal.types("get", "ann", "--sort-key", "10", option) == 0
+    assert terminal.run("get", "ann", "--sort-key", "10", option) == 0
     assert terminal.document() == item("ann", 10)
-    assert terminal.types("get", "ann", "--sort-key", "3", option) == 3
-    assert terminal.types("get", "ann", option) == 1
+    assert terminal.run("get", "ann", "--sort-key", "3", option) == 3
+    assert terminal.run("get", "ann", option) == 1
     assert "--sort-key" in terminal.noted
-    assert terminal.types("keys", option) == 0
+    assert terminal.run("keys", option) == 0
     assert sorted(terminal.said.split()) == [b"ann", b"bob"]
-    assert terminal.types("keys", "--prefix", "b", option) == 0
+    assert terminal.run("keys", "--prefix", "b", option) == 0
     assert terminal.said == b"bob\n"
-    assert terminal.types("range", "ann", "--from", "1", "--to", "10.0", option) == 0
+    assert terminal.run("range", "ann", "--from", "1", "--to", "10.0", option) == 0
     assert [line.split(b"\t")[0] for line in terminal.said.splitlines()] == [b"1", b"2"]
-    assert terminal.types("keys", "--table", name) == 1
+    assert terminal.run("keys", "--table", name) == 1
     assert f"dynamodb.{name}" in terminal.noted
-    assert terminal.types("table", "create", f"dynamodb.{name}") == 1
-    assert terminal.types("keys", "--table=dynamodb.missing") == 1
+    assert terminal.run("table", "create", f"dynamodb.{name}") == 1
+    assert terminal.run("keys", "--table=dynamodb.missing") == 1
     assert "CreateTable" in terminal.noted
 
 
 def test_native_table_keeps_a_name_that_looks_like_a_dynamodb_table(terminal):
-    assert terminal.types("table", "create", "dynamodb.native", "--resolution", "atomic") == 0
-    assert terminal.types("put", "ann", "book", "-t", "dynamodb.native") == 0
-    assert terminal.types("get", "ann", "-t", "dynamodb.native") == 0
+    assert terminal.run("table", "create", "dynamodb.native", "--resolution", "atomic") == 0
+    assert terminal.run("put", "ann", "book", "-t", "dynamodb.native") == 0
+    assert terminal.run("get", "ann", "-t", "dynamodb.native") == 0
     assert terminal.said == b"book\n"
 
 
 def test_table_set_limits_a_table_and_import_waits_for_the_limit(api, terminal, tmp_path):
     name = create(api)
-    assert terminal.types("table", "set", f"dynamodb.{name}", "--limit", "20/s") == 0
-    assert terminal.types("table", "show", f"dynamodb.{name}", "--json") == 0
+    assert terminal.run("table", "set", f"dynamodb.{name}", "--limit", "20/s") == 0
+    assert terminal.run("table", "show", f"dynamodb.{name}", "--json") == 0
     assert terminal.document()["limits"] == {"requests": 20}
     load(terminal, tmp_path, name, *(item("ann", at) for at in range(30)))
-    assert terminal.types("table", "set", f"dynamodb.{name}", "--limit", "0/s") == 0
+    assert terminal.run("table", "set", f"dynamodb.{name}", "--limit", "0/s") == 0
     assert len(in_state(api, name, "new")) == 30
-    assert terminal.types("table", "set", f"dynamodb.{name}", "--ttl", "5") == 2
+    assert terminal.run("table", "set", f"dynamodb.{name}", "--ttl", "5") == 2
     assert "UpdateTimeToLive" in terminal.noted
 
 
@@ -263,10 +263,10 @@ def test_nodes_refuse_native_changes_of_storage_tables(nodes, api, terminal):
             assert http_status(f"http://{node.http}/tables/{storage}", "DELETE") == 400
             wish = json.dumps({"table": storage, "key": "a", "value": "1"}).encode()
             assert http_status(f"http://{node.admin}/api/key", "POST", wish) == 400
-    assert terminal.types("put", "ann", "x", "-t", f"dynamodb.{name}") == 1
+    assert terminal.run("put", "ann", "x", "-t", f"dynamodb.{name}") == 1
     assert "is a DynamoDB table" in terminal.noted
     assert in_state(api, name, "new") == [("ann", "1")]
-    assert terminal.types("table", "drop", f"dynamodb.{name}", "--yes") == 0
+    assert terminal.run("table", "drop", f"dynamodb.{name}", "--yes") == 0
     assert name not in api.list_tables()["TableNames"]
     assert storage_names(nodes, name) == []
 
@@ -285,13 +285,13 @@ def test_restore_brings_back_a_deleted_table_with_its_settings(api, port, termin
     )
     api.put_item(TableName=name, Item=item("bob", 1) | {"shop": {"S": "north"}})
     api.delete_item(TableName=name, Key={"user": {"S": "gone"}, "at": {"N": "1"}})
-    assert terminal.types("backup", "backups") == 0
+    assert terminal.run("backup", "backups") == 0
     restore = ("restore", "backups", "--table", f"dynamodb.{name}")
-    assert terminal.types(*restore) == 2
+    assert terminal.run(*restore) == 2
     assert "--as" in terminal.noted
-    assert terminal.types(*restore, "--as", f"dynamodb.{name}-old") == 0
+    assert terminal.run(*restore, "--as", f"dynamodb.{name}-old") == 0
     api.delete_table(TableName=name)
-    assert terminal.types("restore", "backups", "--table", name) == 0
+    assert terminal.run("restore", "backups", "--table", name) == 0
     assert terminal.said == f"ok: 2 records in dynamodb.{name}\n".encode()
     for each in (name, f"{name}-old"):
         assert in_state(api, each, "new") == [("ann", "1"), ("bob", "1")]
@@ -318,7 +318,7 @@ def test_interrupted_restore_is_invisible_and_can_be_repeated_or_dropped(
 ):
     name = create(api)
     load(terminal, tmp_path, name, item("ann", 1))
-    assert terminal.types("backup", "backups") == 0
+    assert terminal.run("backup", "backups") == 0
     restore = ("restore", "backups", "--table", f"dynamodb.{name}", "--as")
 
     def interrupted(client, operation, request, writes):
@@ -328,21 +328,21 @@ def test_interrupted_restore_is_invisible_and_can_be_repeated_or_dropped(
 
     with monkeypatch.context() as patch:
         patch.setattr(dynamodb_restore, "run_operation", interrupted)
-        assert [terminal.types(*restore, each) for each in ("repeated", "dropped")] == [130, 130]
+        assert [terminal.run(*restore, each) for each in ("repeated", "dropped")] == [130, 130]
     assert not {"repeated", "dropped"} & set(api.list_tables()["TableNames"])
-    assert terminal.types(*restore, "repeated") == 0
+    assert terminal.run(*restore, "repeated") == 0
     assert in_state(api, "repeated", "new") == [("ann", "1")]
     assert len(storage_names(nodes, "repeated")) == 2
     left = storage_names(nodes, "dropped")
-    assert [terminal.types("table", "drop", each, "--yes") for each in left] == [0, 0]
+    assert [terminal.run("table", "drop", each, "--yes") for each in left] == [0, 0]
 
 
 def test_whole_restore_keeps_dynamodb_tables(api, terminal, tmp_path):
     name = create(api)
     load(terminal, tmp_path, name, item("ann", 1))
-    assert terminal.types("backup", "backups") == 0
+    assert terminal.run("backup", "backups") == 0
     with running_cluster(1, partitions=4, dynamodb=True) as new:
-        assert terminal.types("restore", "backups", "--nodes", new.addresses[0]) == 0
+        assert terminal.run("restore", "backups", "--nodes", new.addresses[0]) == 0
         other = api_at(new.processes["a"].dynamodb.port)
         assert in_state(other, name, "new") == [("ann", "1")]
         other.close()
@@ -351,14 +351,14 @@ def test_whole_restore_keeps_dynamodb_tables(api, terminal, tmp_path):
 def test_one_table_is_restored_into_a_new_cluster_with_its_limit(api, terminal, tmp_path):
     name = f"dynamodb.{create(api)}"
     load(terminal, tmp_path, name.removeprefix("dynamodb."), item("ann", 1))
-    assert terminal.types("table", "set", name, "--limit", "500/s") == 0
-    assert terminal.types("backup", "backups") == 0
+    assert terminal.run("table", "set", name, "--limit", "500/s") == 0
+    assert terminal.run("backup", "backups") == 0
     with running_cluster(1, partitions=4) as new:
         nodes = f"--nodes={new.addresses[0]}"
-        assert terminal.types("restore", "backups", "--table", name, nodes) == 0
-        assert terminal.types("export", "--table", name, nodes) == 0
+        assert terminal.run("restore", "backups", "--table", name, nodes) == 0
+        assert terminal.run("export", "--table", name, nodes) == 0
         assert terminal.document() == {"Item": item("ann", 1)}
-        assert terminal.types("table", "show", name, "--json", nodes) == 0
+        assert terminal.run("table", "show", name, "--json", nodes) == 0
         assert terminal.document()["limits"] == {"requests": 500}
 
 
@@ -429,10 +429,10 @@ def test_commands_use_the_rights_of_the_user_without_any_dynamodb_port(terminal,
             )
             for words in [*commands["read"], *commands["write"]]:
                 is_allowed = level != "read" or words in commands["read"]
-                assert (terminal.types(*words, "-t", "dynamodb.carts", nodes) == 0) == is_allowed
-                assert terminal.types(*words, "-t", "dynamodb.secret", nodes) == 1
+                assert (terminal.run(*words, "-t", "dynamodb.carts", nodes) == 0) == is_allowed
+                assert terminal.run(*words, "-t", "dynamodb.secret", nodes) == 1
                 assert "not allowed to read dynamodb.secret" in terminal.noted
-            code = terminal.types("table", "set", "dynamodb.carts", "--limit=99/s", nodes)
+            code = terminal.run("table", "set", "dynamodb.carts", "--limit=99/s", nodes)
             assert (code == 0) == (level == "admin")
             with Client(nodes.removeprefix("--nodes=")) as client:
                 for operation in ("Scan", "DescribeKeys", "LoadItems", "ConfigureStorage"):

@@ -41,7 +41,7 @@ from tests.support.fakes.fake_node import FakeNode
 from tests.support.fakes.http_node import request
 from tests.support.fakes.recording import RecordingHandler
 from tests.support.processes.cluster import RunningCluster, running_cluster
-from tests.support.processes.raw_client import START, Stranger, client_hello, member_hello
+from tests.support.processes.raw_client import START, RawClient, client_hello, member_hello
 from tests.support.processes.resource_usage import resident_bytes
 from tests.support.waiting import Stopwatch
 
@@ -306,7 +306,7 @@ def address_of(cluster: RunningCluster, name: str, port: str = "http") -> Addres
     return address
 
 
-def shake_hands(cluster: RunningCluster, stranger: Stranger, role: str, target: int) -> None:
+def shake_hands(cluster: RunningCluster, stranger: RawClient, role: str, target: int) -> None:
     if role == ROLE_CLIENT:
         answer = stranger.greet(client_hello())
     else:
@@ -325,11 +325,11 @@ def test_garbage_harms_nobody(cluster: RunningCluster, deceived: RunningCluster,
     random = Random(f"{SEED} {role}")
     garbler = FrameGarbler(random, cluster.topology)
     targets = [node.member for name, node in cluster.processes.items() if name != ABSENT]
-    kept: list[Stranger] = []
+    kept: list[RawClient] = []
     with nothing_worse(cluster, cluster is deceived):
         for _ in range(ROUNDS):
             target = random.choice(targets)
-            stranger = Stranger(target.address)
+            stranger = RawClient(target.address)
             if role:
                 shake_hands(cluster, stranger, role, target.id)
             stranger.send(garbler.frames())

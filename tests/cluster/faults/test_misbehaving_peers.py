@@ -8,7 +8,7 @@ from kvorum.wire.client_frames import DEFAULT, get_frame
 from kvorum.wire.framing import pack_length
 from kvorum.wire.messages import NODE_ROLES, Welcome
 from tests.support.processes.cluster import running_cluster
-from tests.support.processes.raw_client import Stranger, client_hello, member_hello
+from tests.support.processes.raw_client import RawClient, client_hello, member_hello
 from tests.support.processes.resource_usage import peak_bytes, resident_bytes
 from tests.support.waiting import wait_for
 
@@ -24,7 +24,7 @@ def test_a_client_that_never_reads_is_cut_off(at_once: bool) -> None:
             client.table("default").put("large", b"v" * 1_000_000)
         get = get_frame(1, 0, DEFAULT_TABLE_ID, b"large", b"", 1, DEFAULT)
         before = resident_bytes(node.pid)
-        with Stranger(node.address) as stranger:
+        with RawClient(node.address) as stranger:
             assert isinstance(stranger.greet(client_hello()), Welcome)
             if at_once:
                 stranger.send(get * 5000)
@@ -52,7 +52,7 @@ def test_frames_left_open_cost_no_more_than_was_sent() -> None:
             *(member_hello(cluster.topology, 4, 1, role) for role in NODE_ROLES),
         ]
         before = resident_bytes(node.pid)
-        strangers = [Stranger(node.address) for _ in range(60)]
+        strangers = [RawClient(node.address) for _ in range(60)]
         try:
             for i, stranger in enumerate(strangers):
                 assert isinstance(stranger.greet(hellos[i % len(hellos)]), Welcome)

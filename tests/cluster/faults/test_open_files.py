@@ -9,7 +9,7 @@ import urllib.request
 from pathlib import Path
 
 import kvorum
-from tests.support.processes.ports import free_row
+from tests.support.processes.ports import free_port_range
 
 FILES = 256
 PATIENCE_SECONDS = 60
@@ -18,7 +18,7 @@ LOW_LIMIT = ("sh", "-c", f'ulimit -n {FILES} && exec "$@"', "sh")  # the hard on
 
 def test_idle_connections_make_room(tmp_path: Path) -> None:
     """Whichever port they are at: without room, nobody else could be let in at any."""
-    first = free_row(3)
+    first = free_port_range(3)
     command = [*LOW_LIMIT, sys.executable, "-m", "kvorum", "up", "--json", "--nodes", "1"]
     command += ["--data", str(tmp_path / "data"), "--partitions", "8"]
     command += ["--port", str(first), "--http-port", str(first + 1)]

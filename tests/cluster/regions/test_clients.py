@@ -9,14 +9,14 @@ import kvorum
 from kvorum.client.net.credentials import read_connection_config
 from tests.support.command_line import kvorum as typed
 from tests.support.processes.cluster import up
-from tests.support.processes.ports import free_row
+from tests.support.processes.ports import free_port_range
 
 
 def test_connection_url_begins_with_the_region_of_the_command(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     options = ("--regions", "eu,us", "--nodes", "1", "--engine", "memory", "--secure")
-    with up(tmp_path, free_row(2), *options) as (_, ready):
+    with up(tmp_path, free_port_range(2), *options) as (_, ready):
         eu, us = (ready["nodes"][name]["address"] for name in "ab")
         monkeypatch.setenv("KVORUM_SECURE", str(next(tmp_path.rglob("cluster.pem"))))
 

@@ -16,7 +16,7 @@ import pytest
 import kvorum
 from kvorum.model.cluster.regions import primary_region_of
 from tests.support.processes.cluster import up
-from tests.support.processes.ports import free_row
+from tests.support.processes.ports import free_port_range
 from tests.support.waiting import wait_until
 
 MOVES: Final = int(os.environ.get("KVORUM_PRIMARY_MOVES", "2"))
@@ -109,7 +109,7 @@ async def write_during_moves(addresses: dict[str, str]) -> list[Writer]:
 @pytest.mark.timeout(300 + 60 * MOVES)
 def test_no_refused_write_is_visible_after_moves_of_the_primary_region(tmp_path: Path) -> None:
     options = ("--regions", "eu,us", "--nodes", "3", "--partitions", "16")
-    with up(tmp_path, free_row(6), *options) as (_, ready):
+    with up(tmp_path, free_port_range(6), *options) as (_, ready):
         addresses = {name: node["address"] for name, node in ready["nodes"].items()}
         with kvorum.connect(addresses["a"]) as client:
             client.create_table("numbers", resolution="atomic")

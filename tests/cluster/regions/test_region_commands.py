@@ -4,7 +4,7 @@ import json
 
 from kvorum.cli.node.child_processes import NodePorts, free_ports
 from kvorum.client.net.addresses import Address
-from tests.support.command_line import Done, kvorum
+from tests.support.command_line import CommandResult, kvorum
 from tests.support.processes.cluster import running_cluster
 from tests.support.waiting import wait_until
 
@@ -12,7 +12,7 @@ from tests.support.waiting import wait_until
 def test_failover_succeeds_and_fenced_region_cannot_remove_the_survivor() -> None:
     with running_cluster(1, "lmdb", partitions=16) as cluster:
 
-        def run_at(node: str, command: str) -> Done:
+        def run_at(node: str, command: str) -> CommandResult:
             return kvorum(*command.split(), "--nodes", cluster.processes[node].address)
 
         def states_at(node: str) -> dict[str, str]:

@@ -6,7 +6,7 @@ import kvorum
 from kvorum.client.sync_client import Client
 from tests.support.command_line import kvorum as typed
 from tests.support.processes.cluster import up
-from tests.support.processes.ports import free_row
+from tests.support.processes.ports import free_port_range
 from tests.support.waiting import wait_until
 
 KEYS = [f"k{number}" for number in range(40)]
@@ -25,7 +25,7 @@ def tags(client: Client) -> list[set[str]]:
 
 
 def test_both_regions_write_in_a_cut_are_equal_after_it_and_one_can_leave(tmp_path: Path) -> None:
-    port = free_row(4)
+    port = free_port_range(4)
     options = ("--regions", "eu,us", "--nodes", "2", "--partitions", "16", "--engine", "memory")
     with up(tmp_path, port, *options) as (_, ready):
         eu_node, us_node = (ready["nodes"][name]["address"] for name in "ac")

@@ -23,7 +23,7 @@ from kvorum.protocol.replicas import record_store
 from kvorum.protocol.replicas.record_store import RecordStore
 from tests.simulation.mistakes.core import Mistake, Patch
 from tests.simulation.regions.test_histories import SIX, SPLIT_REGIONS
-from tests.support.scripts import Stage, ends_as
+from tests.support.scripts import Stage, scenario_failures
 
 SIZE = 1_000
 LONG = "x" * SIZE
@@ -122,7 +122,7 @@ HISTORIES: list[tuple[Callable[[Stage], None], Mistake, str]] = [
     "told", [renewed_in_the_other_region, expired_everywhere, only_some_values_expire]
 )
 def test_expiry_scenario_violates_no_invariant(told: Callable[[Stage], None]) -> None:
-    assert ends_as(told) == set()
+    assert scenario_failures(told) == set()
 
 
 @pytest.mark.parametrize(("told", "broken", "convicted"), HISTORIES)
@@ -130,4 +130,4 @@ def test_expiry_scenario_catches_its_deliberate_mistake(
     told: Callable[[Stage], None], broken: Mistake, convicted: str, monkeypatch: Patch
 ) -> None:
     broken(monkeypatch)
-    assert convicted in ends_as(told)
+    assert convicted in scenario_failures(told)

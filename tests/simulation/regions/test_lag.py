@@ -172,7 +172,7 @@ def test_checker_catches_mistake(
     mistake(monkeypatch)
     stage = Stage()
     history(stage)
-    assert checker in stage.convicted
+    assert checker in stage.failed_checkers
 
 
 def test_surviving_region_keeps_the_last_known_lag() -> None:

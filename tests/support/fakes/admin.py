@@ -16,12 +16,12 @@ from kvorum.server.net.fd_limits import OpenFiles
 from kvorum.server.process import RunningNode
 from tests.support.fakes.http_node import FakeTransport, FakeTurns, parse_replies
 from tests.support.fakes.recording import OneNode
-from tests.support.processes.http import Answer
+from tests.support.processes.http import HttpResponse
 
 ADDRESS: Final = Address("127.0.0.1", 7490)
 
 
-def standing_node(
+def idle_node(
     one: OneNode, *, path: str = "", stopping: bool = False, events: tuple[Event, ...] = ()
 ) -> RunningNode:
     """Return the admin port's view of a node, with stubs for the event loop and the connections."""
@@ -49,16 +49,16 @@ def ask(
     headers: dict[str, str] | None = None,
     body: bytes = b"",
     version: str = "1.1",
-) -> Answer:
+) -> HttpResponse:
     """Send one request and return the response.
 
     ``Host`` defaults to ``127.0.0.1:7490``. A header with an empty value is omitted.
     """
-    given = {"host": "127.0.0.1:7490", **(headers or {})}
+    all_headers = {"host": "127.0.0.1:7490", **(headers or {})}
     if body:
-        given.setdefault("content-length", str(len(body)))
+        all_headers.setdefault("content-length", str(len(body)))
     lines = [f"{method} {target} HTTP/{version}"]
-    lines += [f"{name}: {value}" for name, value in given.items() if value]
+    lines += [f"{name}: {value}" for name, value in all_headers.items() if value]
     sent = "\r\n".join([*lines, "", ""]).encode("latin-1") + body
     transport = FakeTransport()
 
@@ -73,4 +73,4 @@ def ask(
 
     asyncio.run(run())
     (reply,), _ = parse_replies(transport.written, method == "HEAD")
-    return Answer(*reply)
+    return HttpResponse(*reply)

@@ -26,8 +26,8 @@ class FakePeers(PeerConnections):
     def wait(self, duration: int) -> None:
         """Advance the clock by ``duration`` microseconds, and fire the timers that become due."""
         end = self.env.now + duration
-        while due := [each for each in self._alarms if each[0] <= end]:
-            alarm = min(due, key=lambda each: each[0])
+        while due := [timer for timer in self._alarms if timer[0] <= end]:
+            alarm = min(due, key=lambda timer: timer[0])
             self._alarms.remove(alarm)
             self.env.now = max(alarm[0], self.env.now)
             alarm[1]()

@@ -27,11 +27,11 @@ from kvorum.model.records.stored_record import record_of
 from kvorum.server.node_driver import NodeDriver
 from tests.support.fakes.http_node import Client, HttpNode, request
 from tests.support.fakes.recording import OneNode
-from tests.support.processes.http import Answer
+from tests.support.processes.http import HttpResponse
 
 # The maximum number of event loop iterations to wait for a response. A slow machine needs more
 # iterations than a fast one.
-ROUNDS = 1000
+ITERATIONS_MAX = 1000
 
 
 def keys(*names: str) -> list[dict[str, str]]:
@@ -44,8 +44,8 @@ def keys(*names: str) -> list[dict[str, str]]:
 
 def defined(attributes: str) -> list[dict[str, str]]:
     """Return AttributeDefinitions for a text such as ``id at:N``. The default type is string."""
-    parted = [each.partition(":") for each in attributes.split()]
-    return [{"AttributeName": name, "AttributeType": kind or "S"} for name, _, kind in parted]
+    definitions = [attribute.partition(":") for attribute in attributes.split()]
+    return [{"AttributeName": name, "AttributeType": kind or "S"} for name, _, kind in definitions]
 
 
 def index(name: str, *names: str, **projection: Any) -> dict[str, Any]:
@@ -58,7 +58,7 @@ def index(name: str, *names: str, **projection: Any) -> dict[str, Any]:
 
 def table(name: str, key: str, others: str = "", **options: Any) -> dict[str, Any]:
     """Return a CreateTable request. ``others`` lists the key attributes of indexes."""
-    names = [each["AttributeName"] for each in defined(key)]
+    names = [definition["AttributeName"] for definition in defined(key)]
     return {
         "TableName": name,
         "KeySchema": keys(*names),
@@ -89,11 +89,11 @@ def stored_values(node: "DynamoNode", name: str, index_number: int = 0) -> list[
     """Return the stored items of a table, or the entries of one of its indexes."""
     pattern = rf"dynamodb\.{name}\.[0-9a-f]+" + (rf"\.{index_number}" if index_number else "")
     tables = node.one.node.registry.tables()
-    (table_id,) = [each.id for each in tables if re.fullmatch(pattern, each.name)]
+    (table_id,) = [settings.id for settings in tables if re.fullmatch(pattern, settings.name)]
     return [
-        Value(record_of(copy)[HEAD_BYTES:]).data
-        for key, copy in node.one.store.scan(SPACE_RECORDS, SPACE_HINTS, 100_000)
-        if key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] == table_id and is_alive(record_of(copy))
+        Value(record_of(stored)[HEAD_BYTES:]).data
+        for key, stored in node.one.store.scan(SPACE_RECORDS, SPACE_HINTS, 100_000)
+        if key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] == table_id and is_alive(record_of(stored))
     ]
 
 
@@ -137,20 +137,20 @@ class DynamoNode(HttpNode):
         self.api: Any = cast(Any, DynamoApi(cast(NodeDriver, self.turns), self.one.config, True))
         self.api._threads = cast(Any, SimpleNamespace(submit=_Work))
 
-    def call(self, operation: str, body: bytes, **headers: str) -> Answer:
+    def call(self, operation: str, body: bytes, **headers: str) -> HttpResponse:
         """Send a raw request and return the response."""
         return self.answer_to(self.sent(operation, body, **headers))
 
-    def call_twice(self, operation: str, body: bytes, **headers: str) -> list[Answer]:
+    def call_twice(self, operation: str, body: bytes, **headers: str) -> list[HttpResponse]:
         """Send a request twice, interleave the steps of the two calls, and return
         both responses.
         """
-        go_on, waiting = ApiCall._run_next_step, deque[ApiCall]()
+        run_step, waiting = ApiCall._run_next_step, deque[ApiCall]()
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(ApiCall, "_run_next_step", lambda call: waiting.append(call))
             clients = [self.sent(operation, body, **headers) for _ in range(2)]
             while waiting:
-                go_on(waiting.popleft())
+                run_step(waiting.popleft())
                 self.turns.end()
         return [self.answer_to(client) for client in clients]
 
@@ -163,8 +163,8 @@ class DynamoNode(HttpNode):
         client.send(request("POST", "/", body, **headers))
         return client
 
-    def answer_to(self, client: Client) -> Answer:
-        for _ in range(ROUNDS):
+    def answer_to(self, client: Client) -> HttpResponse:
+        for _ in range(ITERATIONS_MAX):
             # The response is complete.
             if client.transport.written and not client.connection.queue:
                 (reply,) = client.take()
@@ -235,7 +235,7 @@ def suspended(
 
     Returns its connection, and a list with the suspended call, which is empty if the call finished.
     """
-    go_on, waiting = ApiCall._run_next_step, list[ApiCall]()
+    run_step, waiting = ApiCall._run_next_step, list[ApiCall]()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(ApiCall, "_run_next_step", lambda call: waiting.append(call))
         # A call pauses after slow work, which would make its steps depend on the machine.
@@ -243,7 +243,7 @@ def suspended(
         client = node.sent(operation, json.dumps(body).encode(), **headers)
         for _ in range(steps):
             if waiting:
-                go_on(waiting.pop())
+                run_step(waiting.pop())
             node.turns.end()
             if not waiting:
                 node.step()  # The call has paused, and its timer must not resume it later.

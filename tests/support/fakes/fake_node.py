@@ -18,10 +18,10 @@ from kvorum.wire.client_frames import FOUND, get_ok_frame, pack_ack, put_ok_fram
 from kvorum.wire.codec import decode_control, encode
 from kvorum.wire.framing import CONTROL, HELLO, PUT, FrameReader
 from kvorum.wire.messages import ControlRefused, StoreStart, TopologyAnswer, TopologyQuery, Welcome
-from tests.support.fakes.scripted_session import Asked
+from tests.support.fakes.scripted_session import DecodedRequest
 from tests.support.members import ENTROPY
 
-Answer = Callable[[Asked], bytes | None]
+Answer = Callable[[DecodedRequest], bytes | None]
 
 
 class FakeNode:
@@ -35,14 +35,14 @@ class FakeNode:
     def __init__(self, host: str = "127.0.0.1", port: int = 0) -> None:
         self.values: dict[bytes, bytes] = {}
         self.put_ids: dict[bytes, bytes] = {}  # The id of the put that wrote each key's value.
-        self.asked: list[Asked] = []
+        self.asked: list[DecodedRequest] = []
         self.answer: Answer = self.honest
         self.nonce = b"nonce"
         self._listener = socket.create_server((host, port))
         self.port: int = self._listener.getsockname()[1]
         self._threads: list[threading.Thread] = []
         self._sockets: list[socket.socket] = []
-        self._deaf: set[socket.socket] = set()
+        self._ignored: set[socket.socket] = set()
         self._start(self._accept)
 
     @property
@@ -59,24 +59,24 @@ class FakeNode:
         """The number of accepted connections that the test has not broken."""
         return len(self._sockets)
 
-    def honest(self, asked: Asked) -> bytes:
-        if asked.kind == PUT:
-            self.keep(asked)
-            return put_ok_frame(asked.number, 1, 1, pack_ack(1, 1, 0), b"context")
-        value = self.values.get(asked.key)
+    def honest(self, request: DecodedRequest) -> bytes:
+        if request.kind == PUT:
+            self.keep(request)
+            return put_ok_frame(request.number, 1, 1, pack_ack(1, 1, 0), b"context")
+        value = self.values.get(request.key)
         if value is None:
-            return get_ok_frame(asked.number, 0, 1, b"\1\0", b"context", 0, b"")
-        put_id = self.put_ids.get(asked.key, b"p" * 16)
+            return get_ok_frame(request.number, 0, 1, b"\1\0", b"context", 0, b"")
+        put_id = self.put_ids.get(request.key, b"p" * 16)
         encoded = pack_value(b"d" * 16, 1, 0, put_id, False, b"", value)
-        return get_ok_frame(asked.number, FOUND, 1, b"\1\0", b"context", 1, encoded)
+        return get_ok_frame(request.number, FOUND, 1, b"\1\0", b"context", 1, encoded)
 
-    def keep(self, put: Asked) -> None:
+    def keep(self, put: DecodedRequest) -> None:
         self.values[put.key] = put.value
         self.put_ids[put.key] = put.client + put.counter.to_bytes(8, "little")
 
     def go_deaf(self) -> None:
         """Stop responding on existing connections. New connections still work."""
-        self._deaf.update(self._sockets)
+        self._ignored.update(self._sockets)
 
     def break_connections(self) -> None:
         for connection in self._sockets:
@@ -101,8 +101,8 @@ class FakeNode:
         for thread in self._threads:
             thread.join()
 
-    def _start(self, target: Callable[..., None], *given: object) -> None:
-        thread = threading.Thread(target=target, args=given, name="fake-node")
+    def _start(self, target: Callable[..., None], *args: object) -> None:
+        thread = threading.Thread(target=target, args=args, name="fake-node")
         self._threads.append(thread)
         thread.start()
 
@@ -121,7 +121,7 @@ class FakeNode:
         with connection:
             try:
                 while data := connection.recv(1 << 16):
-                    if connection in self._deaf:
+                    if connection in self._ignored:
                         continue
                     for payload in reader.feed(data):
                         reply = self._reply(payload)
@@ -137,15 +137,15 @@ class FakeNode:
                 Welcome(1, self.topology.cluster_id, 1, "fake", start, 0, topology_epoch=1)
             )
         if payload[0] == CONTROL:
-            question = decode_control(payload)
-            if isinstance(question, TopologyQuery):
-                return encode(TopologyAnswer(question.request, encode_topology(self.topology)))
-            number = getattr(question, "request", 0)
+            query = decode_control(payload)
+            if isinstance(query, TopologyQuery):
+                return encode(TopologyAnswer(query.request, encode_topology(self.topology)))
+            number = getattr(query, "request", 0)
             return encode(ControlRefused(number, UNKNOWN_TABLE, "a fake node has no tables"))
-        asked = Asked(payload)
-        assert asked.table == DEFAULT_TABLE_ID
-        self.asked.append(asked)
-        return self.answer(asked)
+        request = DecodedRequest(payload)
+        assert request.table == DEFAULT_TABLE_ID
+        self.asked.append(request)
+        return self.answer(request)
 
 
 def _shut(connection: socket.socket) -> None:

@@ -7,7 +7,7 @@ from tests.support.fakes.recording import OneNode
 from tests.support.records import BOOK
 
 
-class Keeper(OneNode):
+class HintHolder(OneNode):
     """Member 1 of four, with hints for member 2. ``hinted`` lists the keys of the hints."""
 
     def __init__(

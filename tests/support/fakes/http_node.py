@@ -11,7 +11,7 @@ from kvorum.rest.api import RestApi
 from kvorum.server.net.connection import Connection
 from kvorum.server.node_driver import NodeDriver
 from tests.support.fakes.recording import OneNode
-from tests.support.processes.http import Answer
+from tests.support.processes.http import HttpResponse
 
 # List-valued headers, which may be repeated with one item per line.
 REPEATED = ("vary", "x-kvorum-trace")
@@ -75,16 +75,16 @@ class FakeLoop:
         self.timers: list[FakeTimer] = []
         self.handed_over: list[Callable[[], None]] = []
 
-    def call_later(self, seconds: float, call: Callable[..., None], *given: Any) -> FakeTimer:
-        timer = FakeTimer(seconds, partial(call, *given))
+    def call_later(self, seconds: float, call: Callable[..., None], *args: Any) -> FakeTimer:
+        timer = FakeTimer(seconds, partial(call, *args))
         self.timers.append(timer)
         return timer
 
     def call_soon(self, call: Callable[[], None]) -> None:
         self.handed_over.append(call)
 
-    def call_soon_threadsafe(self, call: Callable[..., None], *given: Any) -> None:
-        self.handed_over.append(partial(call, *given))
+    def call_soon_threadsafe(self, call: Callable[..., None], *args: Any) -> None:
+        self.handed_over.append(partial(call, *args))
 
     def ring(self, seconds: float) -> None:
         """Fire the timers that were set to ``seconds`` and have not been cancelled."""
@@ -144,25 +144,27 @@ class Client:
         self.http.turns.end()
         return self
 
-    def take(self) -> list[Answer]:
+    def take(self) -> list[HttpResponse]:
         """Return and clear the responses received so far."""
         replies, rest = parse_replies(self.transport.written)
         assert not rest, rest
         self.transport.written = b""
         return replies
 
-    def ask(self, method: str, path: str, body: bytes | None = None, **headers: str) -> Answer:
+    def ask(
+        self, method: str, path: str, body: bytes | None = None, **headers: str
+    ) -> HttpResponse:
         self.send(request(method, path, body, **headers))
         (reply,) = self.take_for(method)
         return reply
 
-    def take_for(self, method: str) -> list[Answer]:
+    def take_for(self, method: str) -> list[HttpResponse]:
         replies, rest = parse_replies(self.transport.written, method == "HEAD")
         assert not rest, rest
         self.transport.written = b""
         return replies
 
-    def take_now(self) -> list[Answer]:
+    def take_now(self) -> list[HttpResponse]:
         """Finish the event loop iteration, then return and clear the responses."""
         self.http.turns.end()
         return self.take()
@@ -202,9 +204,9 @@ def request(method: str, path: str, body: bytes | None = None, **headers: str) -
     return "\r\n".join([*lines, "", ""]).encode("latin-1") + (body or b"")
 
 
-def parse_replies(data: bytes, head_only: bool = False) -> tuple[list[Answer], bytes]:
+def parse_replies(data: bytes, head_only: bool = False) -> tuple[list[HttpResponse], bytes]:
     """Return the complete responses in ``data``, and the remaining bytes."""
-    replies: list[Answer] = []
+    replies: list[HttpResponse] = []
     while b"\r\n\r\n" in data:
         head, _, rest = data.partition(b"\r\n\r\n")
         first, *lines = head.decode("latin-1").split("\r\n")
@@ -212,8 +214,8 @@ def parse_replies(data: bytes, head_only: bool = False) -> tuple[list[Answer], b
         assert version == "HTTP/1.1"
         headers: dict[str, str] = {}
         for line in lines:
-            name, found, value = line.partition(": ")
-            assert found, line
+            name, separator, value = line.partition(": ")
+            assert separator, line
             key = name.lower()
             assert key not in headers or key in REPEATED, f"duplicate header {name}"
             headers[key] = f"{headers[key]}, {value}" if key in headers else value
@@ -225,7 +227,7 @@ def parse_replies(data: bytes, head_only: bool = False) -> tuple[list[Answer], b
             length = int(headers["content-length"])
             body, rest = rest[:length], rest[length:]
             assert len(body) == length
-        replies.append(Answer(int(status), headers, body))
+        replies.append(HttpResponse(int(status), headers, body))
         data = rest
     return replies, data
 
@@ -242,7 +244,7 @@ def _unchunked(data: bytes) -> tuple[bytes, bytes]:
         body += chunk
 
 
-def problem(reply: Answer) -> dict[str, Any]:
+def problem(reply: HttpResponse) -> dict[str, Any]:
     """Check that an error response has a complete problem document, and return the document."""
     assert reply.headers["content-type"] == "application/problem+json"
     document: dict[str, Any] = reply.json()
@@ -253,7 +255,7 @@ def problem(reply: Answer) -> dict[str, Any]:
     return document
 
 
-def code_of(reply: Answer) -> str:
+def code_of(reply: HttpResponse) -> str:
     """Return the ``code`` field of an error response."""
     return str(problem(reply)["code"])
 

@@ -24,7 +24,7 @@ VERSION = 7
 EPOCH = 3
 
 
-class SomeDocuments:
+class FakeComponents:
     """Stands in for the topology, table and handshake components, and records the calls to them."""
 
     def __init__(self) -> None:
@@ -64,10 +64,10 @@ class SomeDocuments:
         self.heard.append((member, nonce))
 
     def own_belief(self) -> MemberStatus:
-        return word_of(1)
+        return initial_belief(1)
 
 
-def word_of(
+def initial_belief(
     member: int, incarnation: int = 1, state: MemberState = MemberState.ALIVE, by: int = 0
 ) -> MemberStatus:
     """Return a membership status for ``member``, with the store id and nonce of its first start."""
@@ -77,7 +77,7 @@ def word_of(
 
 
 def news_of(member: int, *beliefs: MemberStatus, own: MemberStatus | None = None) -> GossipPayload:
-    return GossipPayload(own or word_of(member), EPOCH, VERSION, list(beliefs))
+    return GossipPayload(own or initial_belief(member), EPOCH, VERSION, list(beliefs))
 
 
 class OneMember:
@@ -88,7 +88,7 @@ class OneMember:
         ids = tuple(range(1, members + 1))
         self.env = RecordingEnvironment(1, ids, self.config, count(1))
         self.timers = Timers()
-        self.documents = SomeDocuments()
+        self.documents = FakeComponents()
         self.members = MemberStatusTable(ids[1:], self.env.now)
         core: Any = SimpleNamespace(
             members=self.members,
@@ -139,9 +139,9 @@ class OneMember:
 
     def sent(self, kind: type[M]) -> list[tuple[int, M]]:
         """Return the sent messages of one type, and clear the sent messages of all types."""
-        found = [(to, each) for to, each in self.env.sent if isinstance(each, kind)]
+        messages = [(to, message) for to, message in self.env.sent if isinstance(message, kind)]
         self.env.sent.clear()
-        return found
+        return messages
 
     def next_probe(self) -> tuple[int, Probe]:
         """Advance to the next probe round, and return the probe's target and the probe."""

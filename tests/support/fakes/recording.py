@@ -113,7 +113,9 @@ class RecordingPort(ClientChannel):
 
     def outcomes(self) -> list[tuple[int, Outcome]]:
         """Return and clear all responses, as pairs of request number and outcome."""
-        return [(unpack_request_number(each, 4)[0], outcome_of(each)) for each in self.take()]
+        return [
+            (unpack_request_number(payload, 4)[0], outcome_of(payload)) for payload in self.take()
+        ]
 
     def outcome(self) -> Outcome:
         """Take the only pending response and return its outcome."""
@@ -196,7 +198,7 @@ class RecordingEnvironment(Environment):
 
     def on_topology(self, others: Sequence[Member], on_call: dict[int, None] | None = None) -> None:
         # There is no connection to new members yet.
-        self.unreachable |= {each.id: None for each in others if each.id not in self.links}
+        self.unreachable |= {member.id: None for member in others if member.id not in self.links}
         super().on_topology(others, on_call)
 
     def drop_peer(self, target: int) -> None:
@@ -241,32 +243,32 @@ def record_store_on(core: Core) -> RecordStore:
 class RecordingHandler(ReplyHandler):
     """A reply handler that belongs to no request, and records its callbacks."""
 
-    __slots__ = ("told",)
+    __slots__ = ("calls",)
 
     def __init__(self, wants_disk: bool = False) -> None:
         self.wants_disk = wants_disk
-        self.told: list[tuple[Any, ...]] = []
+        self.calls: list[tuple[Any, ...]] = []
 
     def on_ok(self, peer: int) -> None:
-        self.told.append(("ok", peer))
+        self.calls.append(("ok", peer))
 
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
-        self.told.append(("record", peer, generation, record))
+        self.calls.append(("record", peer, generation, record))
 
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
-        self.told.append(("refusal", peer, status, payload))
+        self.calls.append(("refusal", peer, status, payload))
 
     def on_disk(self, peer: int) -> None:
-        self.told.append(("disk", peer))
+        self.calls.append(("disk", peer))
 
     def on_slow(self, peer: int) -> None:
-        self.told.append(("slow", peer))
+        self.calls.append(("slow", peer))
 
     def on_overdue(self, peer: int) -> None:
-        self.told.append(("silence", peer))
+        self.calls.append(("silence", peer))
 
     def on_lost(self, peer: int) -> None:
-        self.told.append(("lost", peer))
+        self.calls.append(("lost", peer))
 
 
 class Entry(NamedTuple):
@@ -280,16 +282,16 @@ class Entry(NamedTuple):
 
 def entries_of(batch: bytes) -> list[Entry]:
     _, _, count, _ = unpack_head(batch, 0)
-    found: list[Entry] = []
+    entries: list[Entry] = []
     position = HEAD_BYTES
     for _ in range(count):
         op, _, key_length, body_length, _, generation = unpack_op_header(batch, position)
         body = position + OP_HEADER_BYTES + key_length
         end = body + body_length
         key = batch[position + OP_HEADER_BYTES : body]
-        found.append(Entry(op, key, batch[body:end], generation))
+        entries.append(Entry(op, key, batch[body:end], generation))
         position = end
-    return found
+    return entries
 
 
 def number_of(payload: bytes) -> int:
@@ -299,11 +301,11 @@ def number_of(payload: bytes) -> int:
 
 def answers_payload(number: int, answers: list[Answer]) -> bytes:
     """Encode a peer's response to a batch."""
-    statuses = bytes(each if isinstance(each, int) else each[0] for each in answers)
+    statuses = bytes(response if isinstance(response, int) else response[0] for response in answers)
     extras: list[bytes] = []
-    for each in answers:
-        if each != OK:
-            extra = b"" if isinstance(each, int) else each[1]
+    for response in answers:
+        if response != OK:
+            extra = b"" if isinstance(response, int) else response[1]
             extras += (len(extra).to_bytes(4, "little"), bytes(8), extra)
     return b"".join([pack_head(BATCH_RESPONSE, 0, len(statuses), number), statuses, *extras])
 
@@ -597,7 +599,9 @@ class OneNode:
     def accepts(self, member: int, large: bool = False) -> None:
         """Respond with OK to all operations that are pending at the member."""
         while self.asked(member, large):
-            batch = next(each for each in self.unanswered[(member, large)] if entries_of(each))
+            batch = next(
+                pending for pending in self.unanswered[(member, large)] if entries_of(pending)
+            )
             self.answers(member, *[OK for _ in entries_of(batch)], large=large)
 
     def marks(self, member: int, large: bool = False) -> None:

@@ -261,22 +261,22 @@ def histories(draw: st.DrawFn) -> list[bytes]:
     tape: list[int] = []
     replicas = [OneReplica(tape) for _ in range(3)]
     contexts = [b""]
-    held: list[bytes] = []
-    for action, here, there, which in draw(
+    records: list[bytes] = []
+    for action, target, source, which in draw(
         st.lists(
             st.tuples(st.integers(0, 3), st.integers(0, 2), st.integers(0, 2), st.integers(0, 9)),
             min_size=1,
             max_size=16,
         )
     ):
-        replica = replicas[here]
+        replica = replicas[target]
         if action == 0:
-            replica.receive(replicas[there].record)
+            replica.receive(replicas[source].record)
         elif action == 1:
             contexts.append(replica.read())
         else:
             context = contexts[which % len(contexts)] if action == 2 else replica.read()
-            contexts.append(replica.put(b"%d" % len(held), context, tombstone=which == 0)[1])
+            contexts.append(replica.put(b"%d" % len(records), context, tombstone=which == 0)[1])
         if replica.record is not None:
-            held.append(replica.record)
-    return held or [first_record(value(dot(1, 1)))]
+            records.append(replica.record)
+    return records or [first_record(value(dot(1, 1)))]

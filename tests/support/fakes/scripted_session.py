@@ -47,7 +47,7 @@ CLIENT_ID = b"client-1"
 SECOND = 1_000_000
 
 
-class Asked:
+class DecodedRequest:
     """A get or put request, decoded as a node would decode it."""
 
     def __init__(self, payload: bytes) -> None:
@@ -90,7 +90,7 @@ class Asked:
         self.value = payload[at + type_length :]
 
 
-class ScriptedShell(IoAdapter):
+class ScriptedIoAdapter(IoAdapter):
     """Three nodes, a, b and c, at ports 7401 to 7403, played by the test.
 
     The session starts with the addresses of the first ``given`` nodes.
@@ -203,10 +203,10 @@ class ScriptedShell(IoAdapter):
 
     def one_question(self) -> tuple[int, Any]:
         """Take the only pending control message, and return its recipient and the message."""
-        open_ones = [member for member in (1, 2, 3) if self.is_open(member)]
-        found = [(member, each) for member in open_ones for each in self.questions(member)]
-        assert len(found) == 1, f"expected one control message, but there are {len(found)}"
-        return found[0]
+        connected = [member for member in (1, 2, 3) if self.is_open(member)]
+        messages = [(member, message) for member in connected for message in self.questions(member)]
+        assert len(messages) == 1, f"expected one control message, but there are {len(messages)}"
+        return messages[0]
 
     def tell_table(self, table: TableSettings) -> None:
         """Respond to the session's request for a table's settings."""
@@ -214,16 +214,16 @@ class ScriptedShell(IoAdapter):
         assert isinstance(question, TableQuery)
         self.reply(member, TableAnswer(question.request, [table]))
 
-    def asked(self, member: int) -> list[Asked]:
+    def asked(self, member: int) -> list[DecodedRequest]:
         """Return and clear the gets and puts that were sent to a member."""
         if not self.is_open(member):
             return []
         unread = self.unread[self.channel(member)]
-        taken = [Asked(payload) for payload in unread if payload[0] in (GET, PUT)]
+        taken = [DecodedRequest(payload) for payload in unread if payload[0] in (GET, PUT)]
         unread[:] = [payload for payload in unread if payload[0] not in (GET, PUT)]
         return taken
 
-    def one_asked(self, member: int) -> Asked:
+    def one_asked(self, member: int) -> DecodedRequest:
         taken = self.asked(member)
         assert len(taken) == 1, f"{len(taken)} requests have arrived at member {member}"
         return taken[0]
@@ -244,25 +244,25 @@ class ScriptedShell(IoAdapter):
         return self.ring.owners_of_engine_key(engine_key(self.ring.hash_key, table, key, b""))
 
     def get(self, key: str = "alice", table: str = "default") -> Get:
-        made = make_get(table, key, b"", None, None)
-        self.session.submit(made)
-        return made
+        request = make_get(table, key, b"", None, None)
+        self.session.submit(request)
+        return request
 
     def put(self, key: str = "alice", value: bytes = b"book", retry: bool = False) -> Put:
-        made = make_put("default", key, value, options=PutOptions(retry=retry))
-        self.session.submit(made)
-        return made
+        request = make_put("default", key, value, options=PutOptions(retry=retry))
+        self.session.submit(request)
+        return request
 
     def submitted(self, request: Any) -> Any:
         self.session.submit(request)
         return request
 
-    def confirm(self, member: int, asked: Asked, context: bytes = b"context") -> None:
+    def confirm(self, member: int, asked: DecodedRequest, context: bytes = b"context") -> None:
         acks = pack_ack(member, 2, 0)
         self.deliver(member, put_ok_frame(asked.number, member, 2, acks, context))
 
     def show(
-        self, member: int, asked: Asked, values: list[bytes], put_id: bytes = b"p" * 16
+        self, member: int, asked: DecodedRequest, values: list[bytes], put_id: bytes = b"p" * 16
     ) -> None:
         encoded = [
             pack_value(bytes([index + 1]) * 16, 7, 0, put_id, False, b"", value)
@@ -295,11 +295,11 @@ def error_of(request: Request[Any]) -> BaseException:
     return request.error
 
 
-def everywhere(world: ScriptedShell) -> list[tuple[int, Asked]]:
+def everywhere(world: ScriptedIoAdapter) -> list[tuple[int, DecodedRequest]]:
     return [(member, asked) for member in (1, 2, 3) for asked in world.asked(member)]
 
 
-def only(world: ScriptedShell) -> tuple[int, Asked]:
-    found = everywhere(world)
-    assert len(found) == 1, f"expected one pending request, but there are {len(found)}"
-    return found[0]
+def only(world: ScriptedIoAdapter) -> tuple[int, DecodedRequest]:
+    requests = everywhere(world)
+    assert len(requests) == 1, f"expected one pending request, but there are {len(requests)}"
+    return requests[0]

@@ -8,8 +8,8 @@ from kvorum.storage.store import Store, open_store
 
 
 def store_on(
-    files: Any, engine: Engine, draw: Callable[[int], bytes] = bytes, **given: Any
+    files: Any, engine: Engine, draw: Callable[[int], bytes] = bytes, **overrides: Any
 ) -> Store:
     """Open a store for node a. Keyword arguments override those of ``open_store``."""
-    whose = {"cluster_id": b"cluster1", "member_id": 1, "member_name": "a"}
-    return open_store(files, engine, draw=draw, **(whose | given))
+    identity = {"cluster_id": b"cluster1", "member_id": 1, "member_name": "a"}
+    return open_store(files, engine, draw=draw, **(identity | overrides))

@@ -8,7 +8,7 @@ from tests.support.fakes.dynamodb import DynamoNode, table
 BOTH = "NEW_AND_OLD_IMAGES"
 
 
-class Streamed:
+class StreamedTable:
     """A table with a stream, on a node of its own."""
 
     def __init__(self, view: str = BOTH) -> None:
@@ -16,15 +16,15 @@ class Streamed:
         self.client = self.node.boto3()
         self.streams = self.node.boto3("dynamodbstreams", checked=False)
         specification = {"StreamEnabled": True, "StreamViewType": view} if view else None
-        made = self.create("things", specification)
-        self.arn = made.get("LatestStreamArn", "")
+        description = self.create("things", specification)
+        self.arn = description.get("LatestStreamArn", "")
 
     def create(self, name: str, specification: dict[str, Any] | None = None) -> dict[str, Any]:
-        wish = {} if specification is None else {"StreamSpecification": specification}
-        made: dict[str, Any] = self.client.create_table(**table(name, "Id:N", **wish))[
+        options = {} if specification is None else {"StreamSpecification": specification}
+        description: dict[str, Any] = self.client.create_table(**table(name, "Id:N", **options))[
             "TableDescription"
         ]
-        return made
+        return description
 
     def put(self, number: int, **values: str) -> None:
         item = {"Id": {"N": str(number)}} | {name: {"S": text} for name, text in values.items()}
@@ -34,18 +34,18 @@ class Streamed:
         self.client.delete_item(TableName="things", Key={"Id": {"N": str(number)}})
 
     def set_stream(self, enabled: bool, **view: str) -> None:
-        wish = {"StreamEnabled": enabled} | view
-        told = self.client.update_table(TableName="things", StreamSpecification=wish)
-        self.arn = told["TableDescription"]["LatestStreamArn"]
+        specification = {"StreamEnabled": enabled} | view
+        response = self.client.update_table(TableName="things", StreamSpecification=specification)
+        self.arn = response["TableDescription"]["LatestStreamArn"]
 
     @property
     def shards(self) -> list[dict[str, Any]]:
-        found = self.streams.describe_stream(StreamArn=self.arn)["StreamDescription"]["Shards"]
-        return list(found)
+        shards = self.streams.describe_stream(StreamArn=self.arn)["StreamDescription"]["Shards"]
+        return list(shards)
 
-    def iterator(self, shard: dict[str, Any], kind: str = "TRIM_HORIZON", **place: Any) -> str:
+    def iterator(self, shard: dict[str, Any], kind: str = "TRIM_HORIZON", **position: Any) -> str:
         text: str = self.streams.get_shard_iterator(
-            StreamArn=self.arn, ShardId=shard["ShardId"], ShardIteratorType=kind, **place
+            StreamArn=self.arn, ShardId=shard["ShardId"], ShardIteratorType=kind, **position
         )["ShardIterator"]
         return text
 
@@ -55,14 +55,14 @@ class Streamed:
     def follow(self, iterators: list[str], **limit: int) -> Iterator[dict[str, Any]]:
         """Yield the records of shards until there are no more."""
         for iterator in iterators:
-            answer = self.streams.get_records(ShardIterator=iterator, **limit)
-            while answer["Records"]:
-                yield from answer["Records"]
-                if "NextShardIterator" not in answer:
+            response = self.streams.get_records(ShardIterator=iterator, **limit)
+            while response["Records"]:
+                yield from response["Records"]
+                if "NextShardIterator" not in response:
                     break
-                iterator = answer["NextShardIterator"]
-                answer = self.streams.get_records(ShardIterator=iterator, **limit)
+                iterator = response["NextShardIterator"]
+                response = self.streams.get_records(ShardIterator=iterator, **limit)
 
 
-def told(records: Iterator[dict[str, Any]]) -> list[tuple[str, str]]:
-    return [(each["eventName"], each["dynamodb"]["Keys"]["Id"]["N"]) for each in records]
+def event_names_and_keys(records: Iterator[dict[str, Any]]) -> list[tuple[str, str]]:
+    return [(record["eventName"], record["dynamodb"]["Keys"]["Id"]["N"]) for record in records]

@@ -155,15 +155,15 @@ class Cluster:
             if here in self._cut or there in self._cut:
                 one.env.sent.append((there, message))
                 continue
-            answer = self.nodes[there].node.on_control(here, cast(Control, message))
-            if answer is not None:
-                one.node.on_control(there, cast(Control, answer))
+            response = self.nodes[there].node.on_control(here, cast(Control, message))
+            if response is not None:
+                one.node.on_control(there, cast(Control, response))
             moved = True
         return moved
 
     def _relayed(self, here: int) -> bool:
-        waiting = [each for each in self.relayed if each[0] == here]
-        self.relayed = [each for each in self.relayed if each[0] != here]
+        waiting = [item for item in self.relayed if item[0] == here]
+        self.relayed = [item for item in self.relayed if item[0] != here]
         moved = False
         for _, there, back, payload in waiting:
             if here in self._cut or there in self._cut:
@@ -226,7 +226,7 @@ class Cluster:
     def values(self, member: int, partition_key: bytes = b"alice") -> list[bytes]:
         """Return the values in the member's own replica of a key."""
         one = self.nodes[member]
-        held = one.store.get(one.key(partition_key))
-        if not held:
+        stored = one.store.get(one.key(partition_key))
+        if not stored:
             return []
-        return [Value(each).data for each in split_values(record_of(held))]
+        return [Value(encoded).data for encoded in split_values(record_of(stored))]

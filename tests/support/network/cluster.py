@@ -66,9 +66,9 @@ class Probes(Program):
         """
         self.look()
         return {
-            each.key: None if each.error else [each.key]
-            for each in self.requests
-            if each.kind == "put"
+            request.key: None if request.error else [request.key]
+            for request in self.requests
+            if request.kind == "put"
         }
 
     def during(self, start: float, end: float) -> list[Request]:
@@ -78,15 +78,15 @@ class Probes(Program):
         all.
         """
         return [
-            each._replace(began=began, seconds=self.clock.at(each.ended) - began)
-            for each in self.requests
-            if start <= each.began < end
-            for began in (self.clock.at(each.began),)
+            request._replace(began=began, seconds=self.clock.at(request.ended) - began)
+            for request in self.requests
+            if start <= request.began < end
+            for began in (self.clock.at(request.began),)
         ]
 
     def longest_gap(self, start: float, end: float) -> float:
         """Return the longest ``FairClock`` time without a successful request between two times."""
-        times = sorted(each.ended for each in self.requests if not each.error)
+        times = sorted(request.ended for request in self.requests if not request.error)
         within = [start, *(time for time in times if start < time < end), end]
         moments = map(self.clock.at, within)
         return max(later - earlier for earlier, later in pairwise(moments))
@@ -94,8 +94,8 @@ class Probes(Program):
 
 def share_within(operations: list[Request], seconds: float) -> float:
     """Return the share of the operations that succeeded within ``seconds``."""
-    good = sum(not each.error and each.seconds <= seconds for each in operations)
-    return good / len(operations)
+    successes = sum(not request.error and request.seconds <= seconds for request in operations)
+    return successes / len(operations)
 
 
 class NetworkCluster(LocalCluster):
@@ -173,10 +173,10 @@ class NetworkCluster(LocalCluster):
 
     def get(self, keys: Iterable[str], host: str = CLIENT) -> dict[str, list[str]]:
         """Get the values of these keys, with the table's read quorum."""
-        found: dict[str, list[str]] = json.loads(
+        values: dict[str, list[str]] = json.loads(
             self.ask("get", about=dict.fromkeys(keys), host=host)
         )
-        return found
+        return values
 
     def delete(self, seen: dict[str, list[str]], host: str = CLIENT) -> None:
         """Delete keys, using the contexts returned by ``contexts``."""
@@ -184,8 +184,8 @@ class NetworkCluster(LocalCluster):
 
     def contexts(self, keys: Iterable[str]) -> dict[str, list[str]]:
         """Return the current context of each key, which is needed to delete it."""
-        found: dict[str, list[str]] = json.loads(self.ask("contexts", about=dict.fromkeys(keys)))
-        return found
+        contexts: dict[str, list[str]] = json.loads(self.ask("contexts", about=dict.fromkeys(keys)))
+        return contexts
 
     def hints(self, host: str = CLIENT) -> int:
         """Return the number of hints on the nodes that this host can reach."""
@@ -201,8 +201,8 @@ class NetworkCluster(LocalCluster):
         """Wait until every owner has the expected values, and return the wall-clock time of
         convergence.
         """
-        said = self.ask("alike", str(patience_seconds), about=wanted)
-        at, unlike, problem = json.loads(said)
+        output = self.ask("alike", str(patience_seconds), about=wanted)
+        at, unlike, problem = json.loads(output)
         assert not problem, problem
         assert not unlike, (
             f"{len(unlike)} of {len(wanted)} keys have not converged after {patience_seconds} s, "
@@ -226,14 +226,14 @@ def network_cluster(
     ):
         members = tuple(
             Member(
-                place + 1,
+                index + 1,
                 name,
                 hosts.address[name],
                 PORT,
-                zones[place % len(zones)],
-                region=regions[place % len(regions)],
+                zones[index % len(zones)],
+                region=regions[index % len(regions)],
             )
-            for place, name in enumerate(names)
+            for index, name in enumerate(names)
         )
         topology = make_topology(
             members, n, 64, os.urandom(ENTROPY_BYTES), default_durability=Durability.ONE

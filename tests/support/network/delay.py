@@ -27,7 +27,7 @@ PACKET_HEADER, VERDICT_HEADER = 1, 2  # The attribute types of packet messages a
 # The attribute types of configuration messages.
 COMMAND, PARAMETERS, LENGTH_MAX, MASK, FLAGS = 1, 2, 3, 4, 5
 # NFQA_CFG_F_GSO, which keeps the kernel from segmenting large packets.
-UNCUT = (4).to_bytes(4, "big")
+NO_SEGMENTATION = (4).to_bytes(4, "big")
 WAITING_MAX = 100_000
 
 _header = Struct("=IHHII")
@@ -47,7 +47,7 @@ def message(kind: int, attributes: dict[int, bytes]) -> bytes:
 
 def packet_ids(data: bytes) -> list[bytes]:
     """Return the packet ids in data received from the kernel."""
-    found: list[bytes] = []
+    ids: list[bytes] = []
     position = 0
     while position + _header.size <= len(data):
         length, kind, _, _, _ = _header.unpack_from(data, position)
@@ -57,10 +57,10 @@ def packet_ids(data: bytes) -> list[bytes]:
                 size, attribute = _attribute.unpack_from(data, at)
                 if attribute & 0x7FFF == PACKET_HEADER:
                     start = at + _attribute.size
-                    found.append(data[start : start + _packet_id.size])
+                    ids.append(data[start : start + _packet_id.size])
                 at += (size + 3) & ~3
         position += (length + 3) & ~3
-    return found
+    return ids
 
 
 def main(seconds: float) -> None:
@@ -72,7 +72,7 @@ def main(seconds: float) -> None:
     netlink.send(message(CONFIG, {COMMAND: bytes((BIND, 0, 0, socket.AF_INET))}))
     netlink.send(message(CONFIG, {PARAMETERS: b"\0\0\0\0" + bytes((COPY_META,))}))
     netlink.send(message(CONFIG, {LENGTH_MAX: WAITING_MAX.to_bytes(4, "big")}))
-    netlink.send(message(CONFIG, {MASK: UNCUT, FLAGS: UNCUT}))
+    netlink.send(message(CONFIG, {MASK: NO_SEGMENTATION, FLAGS: NO_SEGMENTATION}))
     sys.stdout.write("ready\n")
     sys.stdout.flush()
     waiting: deque[tuple[float, bytes]] = deque()
@@ -81,7 +81,7 @@ def main(seconds: float) -> None:
         readable, _, _ = select.select([netlink], [], [], pause)
         if readable:
             due = time.monotonic() + seconds
-            waiting.extend((due, each) for each in packet_ids(netlink.recv(1 << 20)))
+            waiting.extend((due, packet_id) for packet_id in packet_ids(netlink.recv(1 << 20)))
         last = b""
         while waiting and waiting[0][0] <= time.monotonic():
             _, last = waiting.popleft()

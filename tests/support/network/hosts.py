@@ -35,7 +35,7 @@ class Hosts:
         self.address = {name: ADDRESS.format(FIRST + i) for i, name in enumerate(names)}
 
     def __enter__(self) -> Self:
-        hub = self._space("hub")
+        hub = self._namespace("hub")
         try:
             _run("ip", "netns", "add", hub)
             _run("ip", "-n", hub, "link", "add", "bridge", "type", "bridge")
@@ -50,11 +50,11 @@ class Hosts:
     def __exit__(self, *_: object) -> None:
         self._remove()
 
-    def _space(self, name: str) -> str:
+    def _namespace(self, name: str) -> str:
         return self._prefix + name
 
     def _add(self, name: str, hub: str) -> None:
-        space = self._space(name)
+        space = self._namespace(name)
         _run("ip", "netns", "add", space)
         link = f"to-{name}"
         _run(
@@ -82,7 +82,7 @@ class Hosts:
             _end(process)
         for name in [*self._names, "hub"]:
             subprocess.run(
-                ["ip", "netns", "del", self._space(name)], capture_output=True, check=False
+                ["ip", "netns", "del", self._namespace(name)], capture_output=True, check=False
             )
 
     def enter(self, name: str) -> list[str]:
@@ -91,7 +91,7 @@ class Hosts:
         ``ip netns exec`` is not used, because its mount namespace would keep file systems alive
         that other tests have unmounted.
         """
-        return ["nsenter", f"--net=/run/netns/{self._space(name)}", "--"]
+        return ["nsenter", f"--net=/run/netns/{self._namespace(name)}", "--"]
 
     # Network faults.
 
@@ -175,7 +175,7 @@ class Hosts:
         self._delays[name] = process
         assert process.stdout is not None
         assert process.stdout.readline(), "the delaying process has ended"
-        which = ["-s", ",".join(self.address[each] for each in senders)] if senders else []
+        which = ["-s", ",".join(self.address[sender] for sender in senders)] if senders else []
         _run(
             *self.enter(name),
             "iptables",
@@ -192,9 +192,11 @@ class Hosts:
 
 def _between(sides: Sequence[list[str]]) -> list[tuple[str, str]]:
     """Return all ordered pairs of hosts that are on different sides."""
-    side_of = {name: place for place, side in enumerate(sides) for name in side}
+    side_of = {name: index for index, side in enumerate(sides) for name in side}
     return [
-        (one, other) for one, other in permutations(side_of, 2) if side_of[one] != side_of[other]
+        (sender, target)
+        for sender, target in permutations(side_of, 2)
+        if side_of[sender] != side_of[target]
     ]
 
 

@@ -28,7 +28,7 @@ from kvorum.client.sync_client import Client
 from kvorum.errors import KvorumError
 from kvorum.wire.messages import StatusAnswer
 from tests.support.replica_comparison import wait_until_alike, wait_until_equal
-from tests.support.waiting import PATIENCE_SECONDS, Stopwatch
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, Stopwatch
 
 BATCH = 2_000
 
@@ -60,32 +60,32 @@ def put(addresses: list[str], wanted: dict[str, list[str]]) -> None:
 
 def get(addresses: list[str], keys: list[str]) -> dict[str, list[str]]:
     with Client(addresses) as client:
-        found = client.table("default").get_many(keys)
+        results = client.table("default").get_many(keys)
     return {
-        key: sorted(value.decode() for value in one.values)
-        for key, one in zip(keys, found, strict=True)
+        key: sorted(value.decode() for value in result.values)
+        for key, result in zip(keys, results, strict=True)
     }
 
 
 def read(
     addresses: list[str], keys: list[str], here: str, zone: str, r: int
 ) -> tuple[float, float]:
-    taken, within = [], 0
+    latencies, within = [], 0
     with Client(addresses, zone=zone) as client:
         client.statuses()  # Connect to all nodes first, so that the client can choose any of them.
         near = {member.id for member in client.topology.members if member.zone == here}
         for key in keys:
             began = time.perf_counter()
-            found = client.table("default").get(key, r=r)
-            taken.append(time.perf_counter() - began)
-            within += {found.coordinator, *found.replicas} <= near
-    return median(taken), within / len(keys)
+            results = client.table("default").get(key, r=r)
+            latencies.append(time.perf_counter() - began)
+            within += {results.coordinator, *results.replicas} <= near
+    return median(latencies), within / len(keys)
 
 
 def contexts(addresses: list[str], keys: list[str]) -> dict[str, list[str]]:
     with Client(addresses) as client:
-        found = client.table("default").get_many(keys)
-    return {key: [one.context.hex()] for key, one in zip(keys, found, strict=True)}
+        results = client.table("default").get_many(keys)
+    return {key: [result.context.hex()] for key, result in zip(keys, results, strict=True)}
 
 
 def delete(addresses: list[str], seen: dict[str, list[str]]) -> None:
@@ -98,20 +98,20 @@ def delete(addresses: list[str], seen: dict[str, list[str]]) -> None:
                     client.table("default").delete(key, bytes.fromhex(context), retry=True)
                     break
                 except KvorumError:
-                    if watch.is_past(PATIENCE_SECONDS):
+                    if watch.is_past(DEFAULT_TIMEOUT_SECONDS):
                         raise
                     time.sleep(0.1)
 
 
 def hints(addresses: list[str]) -> int:
     with Client(addresses, timeout_seconds=1.0) as client:
-        answers = client.statuses().values()
-    return sum(one.hints for one in answers if isinstance(one, StatusAnswer))
+        statuses = client.statuses().values()
+    return sum(status.hints for status in statuses if isinstance(status, StatusAnswer))
 
 
 def main() -> None:
-    question, *rest = sys.argv[1:]
-    match question:
+    query, *rest = sys.argv[1:]
+    match query:
         case "problem":
             sys.stdout.write(problem(rest))
         case "put":
@@ -136,7 +136,7 @@ def main() -> None:
             seconds, *addresses = rest
             json.dump(wait_until_alike(addresses, json.load(sys.stdin), float(seconds)), sys.stdout)
         case _:
-            raise SystemExit(f"unknown query: {question}")
+            raise SystemExit(f"unknown query: {query}")
 
 
 if __name__ == "__main__":

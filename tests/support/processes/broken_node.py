@@ -36,17 +36,17 @@ def never_fills_up() -> None:
 
 def owes_nothing() -> None:
     """Make a node with an empty store consider itself caught up."""
-    honest = Partitions.await_members
-    Partitions.await_members = lambda self, partition, members: honest(self, partition, ())
+    original = Partitions.await_members
+    Partitions.await_members = lambda self, partition, members: original(self, partition, ())
 
 
 def never_syncs_its_log() -> None:
     """Report writes as synced to disk as soon as the kernel has them."""
-    honest = WalSyncTicket.run
+    original = WalSyncTicket.run
 
     def run(self: WalSyncTicket) -> None:
         self._files.clear()
-        honest(self)
+        original(self)
 
     WalSyncTicket.run = run
 
@@ -58,13 +58,13 @@ def hears_no_acks() -> None:
 
 def stumbles_over_two_keys() -> None:
     """Raise an unexpected exception for one key, and violate an assertion for another."""
-    honest = Node.on_client
+    original = Node.on_client
 
     def on_client(self: Node, client: ClientChannel, payload: bytes) -> None:
         if b"key of a fault" in payload:
             raise RuntimeError("a fault\nin two lines")
         assert b"key of the end" not in payload
-        honest(self, client, payload)
+        original(self, client, payload)
 
     Node.on_client = on_client
 

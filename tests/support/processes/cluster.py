@@ -77,10 +77,10 @@ class RunningCluster(LocalCluster):
 
 
 def _believed_alive(client: Client) -> bool:
-    answers = client.statuses().values()
+    statuses = client.statuses().values()
     return all(
-        isinstance(each, StatusAnswer) and all(peer.belief == "alive" for peer in each.peers)
-        for each in answers
+        isinstance(status, StatusAnswer) and all(peer.belief == "alive" for peer in status.peers)
+        for status in statuses
     )
 
 

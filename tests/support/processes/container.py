@@ -24,7 +24,7 @@ def instructions() -> list[Instruction]:
 
 
 def texts_of(name: str) -> list[str]:
-    return [one.text for one in instructions() if one.name == name]
+    return [instruction.text for instruction in instructions() if instruction.name == name]
 
 
 def documented_run() -> list[str]:

@@ -46,16 +46,16 @@ def change(table: Any, kind: str, key: str, value: str, found: Any) -> Any:
             return table.delete(key)
 
 
-class Rivals:
+class ContendingClients:
     """Runs the clients, each in its own thread and with its own connection."""
 
     def __init__(self, addresses: list[str]) -> None:
         self._addresses = addresses
-        self._over = threading.Event()
-        self._telling = threading.Lock()
+        self._stopped = threading.Event()
+        self._output_lock = threading.Lock()
 
-    def _tell(self, **line: Any) -> None:
-        with self._telling:
+    def _report(self, **line: Any) -> None:
+        with self._output_lock:
             sys.stdout.write(json.dumps(line) + "\n")
             sys.stdout.flush()
 
@@ -66,7 +66,7 @@ class Rivals:
         with kvorum.connect(self._addresses, timeout_seconds=TIMEOUT_SECONDS) as client:
             table = client.table(TABLE, values=kvorum.TEXT)
             known: dict[str, Any] = {}  # The most recently read state of each key.
-            while not self._over.wait(PAUSE_SECONDS):
+            while not self._stopped.wait(PAUSE_SECONDS):
                 count += 1
                 if random.random() < 0.5:
                     self._do(number, "add", SUM, partial(table.add, SUM), given="1")
@@ -84,34 +84,34 @@ class Rivals:
 
     def _do(self, client: int, kind: str, key: str, work: Callable[[], Any], **line: str) -> Any:
         """Perform one operation, print its outcome, and return its result."""
-        answer: Any = None
+        result: Any = None
         ended, refused, error = 0, False, ""
         began = time.monotonic_ns()
         try:
-            answer = work()
+            result = work()
             ended = time.monotonic_ns()
         except kvorum.Conflict as conflict:
-            answer, refused, ended = conflict.found, True, time.monotonic_ns()
+            result, refused, ended = conflict.found, True, time.monotonic_ns()
         except kvorum.OutcomeUnknown as failure:
             error = str(failure)
         except kvorum.KvorumError as failure:
-            self._tell(kind="failed", key=key, began=began, error=str(failure))
+            self._report(kind="failed", key=key, began=began, error=str(failure))
             return None
-        is_shown = answer is not None and (kind in ("get", "add") or refused)
-        self._tell(
+        is_shown = result is not None and (kind in ("get", "add") or refused)
+        self._report(
             client=client,
             kind=kind,
             key=key,
             began=began,
             ended=ended,
-            seen=answer.value or "" if is_shown else "",
+            seen=result.value or "" if is_shown else "",
             refused=refused,
             error=error,
-            row=context_clock(answer.context) if answer else 0,
-            leader=answer.coordinator if answer else 0,
+            row=context_clock(result.context) if result else 0,
+            leader=result.coordinator if result else 0,
             **line,
         )
-        return answer
+        return result
 
     def run(self, clients: int) -> None:
         """Run ``clients`` clients until standard input is closed, then print the table's change
@@ -120,18 +120,18 @@ class Rivals:
         with kvorum.connect(self._addresses, timeout_seconds=TIMEOUT_SECONDS) as client:
             client.create_table(TABLE, resolution="atomic")
             threads = [
-                threading.Thread(target=self.compete, args=(each,)) for each in range(clients)
+                threading.Thread(target=self.compete, args=(number,)) for number in range(clients)
             ]
             for thread in threads:
                 thread.start()
             sys.stdin.read()
-            self._over.set()
+            self._stopped.set()
             for thread in threads:
                 thread.join()
             table = client.table(TABLE, values=kvorum.TEXT)
             last = {key: table.put(key, "0").index for key in (SUM, *KEYS)}
             for change in table.changes(name="judge"):
-                self._tell(
+                self._report(
                     kind="change", key=change.key, row=change.index, given=change.value or ""
                 )
                 if last.get(change.key) == change.index:
@@ -141,4 +141,4 @@ class Rivals:
 
 
 if __name__ == "__main__":
-    Rivals(sys.argv[1].split(",")).run(int(sys.argv[2]))
+    ContendingClients(sys.argv[1].split(",")).run(int(sys.argv[2]))

@@ -58,28 +58,36 @@ def fill(name: str, place: str) -> None:
 
 def flip_a_bit(folder: Path, random: Random) -> str:
     """Flip one random bit in the engine's data files, and return its location."""
-    files = [one for one in sorted(folder.rglob("*")) if one.is_file() and one.stat().st_size]
-    files = [one for one in files if not one.name.endswith(NOT_DATA) and "LOG" not in one.name]
+    files = [
+        candidate
+        for candidate in sorted(folder.rglob("*"))
+        if candidate.is_file() and candidate.stat().st_size
+    ]
+    files = [
+        candidate
+        for candidate in files
+        if not candidate.name.endswith(NOT_DATA) and "LOG" not in candidate.name
+    ]
     path = random.choice(files)
     content = path.read_bytes()
     # Skip trailing zeros, which are space that was never written.
     used = len(content.rstrip(b"\0"))
-    place = random.randrange(used)
-    while not content[place]:
-        place = random.randrange(used)
+    offset = random.randrange(used)
+    while not content[offset]:
+        offset = random.randrange(used)
     with path.open("r+b") as file:
-        file.seek(place)
-        file.write(bytes([content[place] ^ 1 << random.randrange(8)]))
-    return f"{path.name}:{place}"
+        file.seek(offset)
+        file.write(bytes([content[offset] ^ 1 << random.randrange(8)]))
+    return f"{path.name}:{offset}"
 
 
-def judge(name: str, place: str) -> Counter[str]:
+def classify_records(name: str, place: str) -> Counter[str]:
     """Count the records that are intact, detected as corrupt, missing, or silently wrong."""
     try:
         engine = open_engine(name, place, place)
     except StorageError:
         return Counter(refused=1)
-    found: Counter[str] = Counter()
+    counts: Counter[str] = Counter()
     try:
         if flushed_up_to(engine) != (1, len(RECORDS)):
             # A store would refuse to open, because its write-ahead log starts at a later position.
@@ -88,15 +96,15 @@ def judge(name: str, place: str) -> Counter[str]:
         for key, entry in RECORDS.items():
             got = buffer.get(key)
             kind = {entry: "right", b"": "noticed", None: "missing"}.get(got, "wrong")
-            found[kind] += 1
+            counts[kind] += 1
         with suppress(EngineFailed):
             rows = dict(buffer.scan(b"\x01", b"\x02", 1000))
-            found["wrong"] += sum(RECORDS.get(key) != entry for key, entry in rows.items())
+            counts["wrong"] += sum(RECORDS.get(key) != entry for key, entry in rows.items())
     except EngineFailed:
         return Counter(refused=1)
     finally:
         engine.close()
-    return found
+    return counts
 
 
 def damage(name: str, folder: Path, seed: int, count: int) -> None:
@@ -105,8 +113,8 @@ def damage(name: str, folder: Path, seed: int, count: int) -> None:
         shutil.rmtree(copy, ignore_errors=True)
         shutil.copytree(folder / "engine", copy)
         where = flip_a_bit(copy, Random(number))
-        found = judge(name, str(copy))
-        kinds = " ".join(f"{kind}={count}" for kind, count in sorted(found.items()) if count)
+        counts = classify_records(name, str(copy))
+        kinds = " ".join(f"{kind}={count}" for kind, count in sorted(counts.items()) if count)
         sys.stdout.write(f"{number} {where} {kinds}\n")
         sys.stdout.flush()
 

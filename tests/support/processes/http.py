@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 from kvorum.client.net.addresses import Address
 
 
-class Answer(NamedTuple):
+class HttpResponse(NamedTuple):
     """An HTTP response."""
 
     status: int
@@ -25,14 +25,14 @@ def ask(
     method: str = "GET",
     body: bytes | None = None,
     headers: dict[str, str] | None = None,
-) -> Answer:
+) -> HttpResponse:
     """Send one request on a new connection, and return the response."""
     assert address is not None, "the node has no administration port"
     connection = http.client.HTTPConnection(address.host, address.port, timeout=20)
     try:
         connection.request(method, path, body, headers or {})
-        answer = connection.getresponse()
-        named = {name.lower(): value for name, value in answer.getheaders()}
-        return Answer(answer.status, named, answer.read())
+        response = connection.getresponse()
+        response_headers = {name.lower(): value for name, value in response.getheaders()}
+        return HttpResponse(response.status, response_headers, response.read())
     finally:
         connection.close()

@@ -45,9 +45,9 @@ class MariaDb:
 
     def start(self) -> None:
         self._process = self._run()
-        wait_until(self._answers, "MariaDB does not answer")
+        wait_until(self._accepts_connections, "MariaDB does not answer")
 
-    def _answers(self) -> bool:
+    def _accepts_connections(self) -> bool:
         assert self._process.poll() is None, (self._folder / "log").read_text()
         with socket.socket(socket.AF_UNIX) as probe:
             return probe.connect_ex(str(self._socket)) == 0

@@ -5,14 +5,14 @@ import socket
 from itertools import count
 from pathlib import Path
 
-_turn = count()
+_searches = count()
 
 
-def free_row(length: int) -> int:
+def free_port_range(length: int) -> int:
     """Return the first of ``length`` consecutive free ports below the kernel's ephemeral range."""
-    end = _lent_from()
+    end = _first_ephemeral_port()
     # Concurrent test processes start their search at different ports.
-    start = 10_240 + (os.getpid() * 512 + next(_turn) * 8) % (end - 11_264)
+    start = 10_240 + (os.getpid() * 512 + next(_searches) * 8) % (end - 11_264)
     candidates: list[int] = [*range(start, end - length, 8), *range(10_240, start, 8)]
     for first in candidates:
         if all(_is_free(first + offset) for offset in range(length)):
@@ -20,7 +20,7 @@ def free_row(length: int) -> int:
     raise AssertionError("no free ports")
 
 
-def _lent_from() -> int:
+def _first_ephemeral_port() -> int:
     """Return the first port of the ephemeral range, which the kernel uses for
     outgoing connections.
     """

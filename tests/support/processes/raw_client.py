@@ -8,16 +8,16 @@ from kvorum.wire.codec import decode_reply, encode
 from kvorum.wire.framing import FrameReader
 from kvorum.wire.messages import ROLE_CLIENT, Hello, Reject, StoreStart, Welcome
 
-PATIENCE_SECONDS = 30.0  # The maximum time to wait for the next byte.
+READ_TIMEOUT_SECONDS = 30.0  # The maximum time to wait for the next byte.
 START = StoreStart(b"stranger", 1, b"no nonce")
 
 
-class Stranger:
+class RawClient:
     """A raw connection to a node, which splits the received data into frames."""
 
     def __init__(self, address: str) -> None:
         host, _, port = address.rpartition(":")
-        self.socket = socket.create_connection((host, int(port)), timeout=PATIENCE_SECONDS)
+        self.socket = socket.create_connection((host, int(port)), timeout=READ_TIMEOUT_SECONDS)
         self._reader = FrameReader(1 << 30)
         self._payloads: list[bytes] = []
 

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Final, Self
 
 import kvorum
-from tests.support.processes.ports import free_row
+from tests.support.processes.ports import free_port_range
 from tests.support.waiting import wait_until
 
 PAGES: Final = Path(__file__).parents[3] / "docs" / "operate"
@@ -70,7 +70,7 @@ class Site:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.nodes: dict[str, subprocess.Popen[bytes]] = {}
-        self._first_port = free_row(NETWORKS * MACHINES + 1)
+        self._first_port = free_port_range(NETWORKS * MACHINES + 1)
         self.spare_port = self._first_port + NETWORKS * MACHINES
         self._units: dict[str, tuple[str, str]] = {}  # The command and address of each service.
         for directory in ("opt", "etc/kvorum", "var/lib/kvorum"):

@@ -50,12 +50,12 @@ class Shim:
 
         ``disk`` is the directory whose files are affected.
         """
-        ours = {"LD_PRELOAD": str(self._library), "KVORUM_TEST_SHIM": str(self._file)}
+        variables = {"LD_PRELOAD": str(self._library), "KVORUM_TEST_SHIM": str(self._file)}
         if disk is not None:
-            ours["KVORUM_TEST_DISK"] = str(disk.resolve())
-        os.environ.update(ours)
+            variables["KVORUM_TEST_DISK"] = str(disk.resolve())
+        os.environ.update(variables)
         try:
             yield
         finally:
-            for name in ours:
+            for name in variables:
                 del os.environ[name]

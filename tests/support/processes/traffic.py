@@ -32,7 +32,7 @@ ROOT = Path(__file__).parents[3]
 PAUSE_SECONDS = 0.05
 PROBE_SECONDS = 3.0  # The request timeout of a probing client.
 # After this many keys, the client also tests a new connection in addition to its existing one.
-ANEW_EVERY = 10
+RECONNECT_EVERY = 10
 NOT_CONNECTED = (7, 35)  # The exit codes of curl which mean that no request was sent.
 STOPPING = '"code":"stopping"'
 CURL_PAUSE_SECONDS = 0.2  # The pause is longer for curl, because each request starts a process.
@@ -78,12 +78,14 @@ class Traffic(ABC):
 
     @property
     def failed(self) -> list[Request]:
-        return [each for each in self.requests if each.error]
+        return [request for request in self.requests if request.error]
 
     @property
     def written(self) -> list[str]:
         """The keys whose writes were acknowledged."""
-        return [each.key for each in self.requests if each.kind == "put" and not each.error]
+        return [
+            request.key for request in self.requests if request.kind == "put" and not request.error
+        ]
 
     def __enter__(self) -> Self:
         return self
@@ -100,22 +102,22 @@ class Program(Traffic):
     ) -> None:
         super().__init__()
         # The file is opened twice, because reading must not move the other process's write offset.
-        with file.open("w") as telling:
+        with file.open("w") as output:
             self._process = subprocess.Popen(
-                command, cwd=ROOT, stdin=subprocess.PIPE, stdout=telling, env=environment
+                command, cwd=ROOT, stdin=subprocess.PIPE, stdout=output, env=environment
             )
-        self._told = file.open()
+        self._output = file.open()
         self._rest = ""
 
     def look(self) -> None:
-        *lines, self._rest = (self._rest + self._told.read()).split("\n")
+        *lines, self._rest = (self._rest + self._output.read()).split("\n")
         self.requests += [Request(*json.loads(line)) for line in lines]
 
     def end(self) -> None:
-        if not self._told.closed:
+        if not self._output.closed:
             self._process.communicate()
             self.look()
-            self._told.close()
+            self._output.close()
             assert (self._process.returncode, self._rest) == (0, ""), "a client has failed"
 
 
@@ -124,10 +126,12 @@ class Native(Program):
 
     def __init__(self, folder: Path, name: str, addresses: str, source: Path | None = None) -> None:
         """``source`` is the directory with the release's code."""
-        own = {name: text for name, text in os.environ.items() if not name.startswith("KVORUM_")}
-        own["PYTHONPATH"] = str(source or ROOT / "src")
+        environment = {
+            name: text for name, text in os.environ.items() if not name.startswith("KVORUM_")
+        }
+        environment["PYTHONPATH"] = str(source or ROOT / "src")
         command = [sys.executable, "-m", __name__, addresses, name]
-        super().__init__(command, folder / f"{name}.told", own)
+        super().__init__(command, folder / f"{name}.told", environment)
 
 
 def curl(*words: str) -> "subprocess.CompletedProcess[str]":
@@ -142,7 +146,7 @@ class Curl(Traffic):
         self._name = name
         self._urls = urls
         self._options = options
-        self._over = threading.Event()
+        self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._work, name=f"curl {name}")
         self._thread.start()
 
@@ -153,13 +157,13 @@ class Curl(Traffic):
                 began = time.time()
                 error = self._ask(number, key if kind == "get" else "", key, data)
                 self.requests.append(Request(began, time.time() - began, kind, key, error))
-            if self._over.wait(CURL_PAUSE_SECONDS):
+            if self._stopped.wait(CURL_PAUSE_SECONDS):
                 return
 
     def _ask(self, number: int, expected: str, key: str, data: list[str]) -> str:
         """Send one request, and return its error, or an empty string if it succeeded."""
-        for turn in range(len(self._urls)):
-            url = self._urls[(number + turn) % len(self._urls)]
+        for attempt in range(len(self._urls)):
+            url = self._urls[(number + attempt) % len(self._urls)]
             done = curl(*self._options, *data, f"{url}/tables/default/keys/{key}")
             if done.returncode not in NOT_CONNECTED and STOPPING not in done.stdout:
                 break
@@ -168,16 +172,16 @@ class Curl(Traffic):
         return ""
 
     def end(self) -> None:
-        self._over.set()
+        self._stopped.set()
         self._thread.join()
 
 
 # The code that runs in the process of the native clients.
 
-_telling = threading.Lock()
+_output_lock = threading.Lock()
 
 
-def tell(kind: str, key: str, ask: Callable[[], object]) -> None:
+def run_and_report(kind: str, key: str, ask: Callable[[], object]) -> None:
     began, start = time.time(), time.monotonic()
     error = ""
     try:
@@ -185,7 +189,7 @@ def tell(kind: str, key: str, ask: Callable[[], object]) -> None:
     except kvorum.KvorumError as failure:
         error = f"{type(failure).__name__}: {failure}"
     line = json.dumps([began, time.monotonic() - start, kind, key, error])
-    with _telling:
+    with _output_lock:
         sys.stdout.write(line + "\n")
         sys.stdout.flush()
 
@@ -197,25 +201,27 @@ def is_over() -> bool:
 
 def work(addresses: str, prefix: str) -> None:
     """Put and get keys until standard input is closed."""
-    with ExitStack() as ended:
-        standing: list[kvorum.Client] = []
+    with ExitStack() as stack:
+        clients: list[kvorum.Client] = []
 
         def connect() -> None:
-            standing.append(ended.enter_context(kvorum.connect(addresses)))
+            clients.append(stack.enter_context(kvorum.connect(addresses)))
 
         for number in count():
             key = f"{prefix}-{number}"
-            if not standing:
-                tell("connect", key, connect)
+            if not clients:
+                run_and_report("connect", key, connect)
             else:
-                put_and_get(standing[0], key)
-                if number % ANEW_EVERY == 0:
-                    tell("connect", key, partial(put_and_get_anew, addresses, f"{key}-anew"))
+                put_and_get(clients[0], key)
+                if number % RECONNECT_EVERY == 0:
+                    run_and_report(
+                        "connect", key, partial(put_and_get_on_new_client, addresses, f"{key}-anew")
+                    )
             if is_over():
                 return
 
 
-def put_and_get_anew(addresses: str, key: str) -> None:
+def put_and_get_on_new_client(addresses: str, key: str) -> None:
     with kvorum.connect(addresses) as client:
         put_and_get(client, key)
 
@@ -225,12 +231,12 @@ def put_and_get(client: kvorum.Client, key: str) -> None:
     value = key.encode()
 
     def get() -> None:
-        found = table.get(key).values
-        if found != (value,):
-            raise kvorum.KvorumError(f"the get returned {found}")
+        values = table.get(key).values
+        if values != (value,):
+            raise kvorum.KvorumError(f"the get returned {values}")
 
-    tell("put", key, lambda: table.put(key, value))
-    tell("get", key, get)
+    run_and_report("put", key, lambda: table.put(key, value))
+    run_and_report("get", key, get)
 
 
 def probe(addresses: str, prefix: str) -> None:
@@ -239,8 +245,8 @@ def probe(addresses: str, prefix: str) -> None:
         table = client.table("default")
         for number in count(1):
             key, earlier = f"{prefix}-{number}", f"{prefix}-{number // 2 + 1}"
-            tell("put", key, partial(table.put, key, key.encode(), retry=True))
-            tell("get", earlier, partial(table.get, earlier))
+            run_and_report("put", key, partial(table.put, key, key.encode(), retry=True))
+            run_and_report("get", earlier, partial(table.get, earlier))
             if is_over():
                 return
 

@@ -15,7 +15,7 @@ from select import select
 
 import kvorum
 from tests.support.network.cluster import NetworkCluster
-from tests.support.processes.traffic import Program, tell
+from tests.support.processes.traffic import Program, run_and_report
 from tests.support.replica_comparison import Wanted
 
 THREADS = 8  # Each thread has its own keys, so that a process never conflicts with itself.
@@ -31,9 +31,9 @@ def joined(base: Wanted, *sides: Wanted) -> Wanted:
     """Return the expected values after all ``sides`` have concurrently overwritten ``base``."""
     result = dict(base)
     for key in dict.fromkeys(key for side in sides for key in side):
-        found = [side[key] for side in sides if key in side]
-        known = [each for each in found if each is not None]
-        result[key] = [value for each in known for value in each] if known == found else None
+        outcomes = [side[key] for side in sides if key in side]
+        known = [values for values in outcomes if values is not None]
+        result[key] = [value for values in known for value in values] if known == outcomes else None
     return result
 
 
@@ -57,18 +57,18 @@ class Updates(Program):
         failed.
         """
         left: Wanted = {}
-        for each in self.requests:
-            key, _, mark = each.key.partition(" ")
-            if each.kind == "get" or (key in left and left[key] is None):
+        for request in self.requests:
+            key, _, mark = request.key.partition(" ")
+            if request.kind == "get" or (key in left and left[key] is None):
                 continue
             value = [value_of(mark, self._size)] if mark else []
-            left[key] = None if each.error else value
+            left[key] = None if request.error else value
         return left
 
 
-def work(addresses: str, name: str, place: int, keys: int, pause: float, size: int) -> None:
+def work(addresses: str, name: str, thread_index: int, keys: int, pause: float, size: int) -> None:
     """Update one thread's keys until standard input is closed."""
-    random = Random(f"{name} {place}")
+    random = Random(f"{name} {thread_index}")
     # Stagger the threads, so that they do not all send at once.
     due = time.monotonic() + pause * random.random()
     number = 0
@@ -78,23 +78,25 @@ def work(addresses: str, name: str, place: int, keys: int, pause: float, size: i
             # After a stall, catch up by at most one second.
             due = max(due + pause, time.monotonic() - 1.0)
             number += 1
-            key = f"key-{random.randrange(keys // THREADS) * THREADS + place}"
+            key = f"key-{random.randrange(keys // THREADS) * THREADS + thread_index}"
             seen: list[bytes] = []
-            tell("get", key, lambda key=key, seen=seen: seen.append(table.get(key).context))
+            run_and_report(
+                "get", key, lambda key=key, seen=seen: seen.append(table.get(key).context)
+            )
             if not seen:
                 continue
             if random.random() < DELETED_SHARE:
-                tell("delete", key, partial(table.delete, key, seen[0]))
+                run_and_report("delete", key, partial(table.delete, key, seen[0]))
                 continue
-            mark = f"{name}-{place}-{number}"
+            mark = f"{name}-{thread_index}-{number}"
             value = value_of(mark, size).encode()
-            tell("put", f"{key} {mark}", partial(table.put, key, value, context=seen[0]))
+            run_and_report("put", f"{key} {mark}", partial(table.put, key, value, context=seen[0]))
 
 
 def main(addresses: str, name: str, keys: str, writes: str, size: str) -> None:
-    for place in range(THREADS):
+    for thread_index in range(THREADS):
         pause = THREADS / float(writes)
-        arguments = (addresses, name, place, int(keys), pause, int(size))
+        arguments = (addresses, name, thread_index, int(keys), pause, int(size))
         threading.Thread(target=work, args=arguments).start()
 
 

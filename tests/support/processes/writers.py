@@ -38,7 +38,7 @@ class Writers:
         self._durability: DurabilityName = durability
         self._timeout_seconds = timeout_seconds
         self._prefix = f"key-{next(_numbers)}"
-        self._over = threading.Event()
+        self._stopped = threading.Event()
         self._threads = [
             threading.Thread(target=self._write, args=(number,), name=f"writer-{number}")
             for number in range(count)
@@ -50,7 +50,7 @@ class Writers:
         with self._cluster.connect(timeout_seconds=self._timeout_seconds) as client:
             table = client.table("default")
             number = 0
-            while not self._over.is_set():
+            while not self._stopped.is_set():
                 number += 1
                 key = f"{self._prefix}-{writer}-{number}"
                 try:
@@ -59,7 +59,7 @@ class Writers:
                     )
                 except kvorum.KvorumError as error:
                     self.failed.append(error)
-                self._over.wait(PAUSE_SECONDS)
+                self._stopped.wait(PAUSE_SECONDS)
 
     def __enter__(self) -> Self:
         for thread in self._threads:
@@ -67,7 +67,7 @@ class Writers:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._over.set()
+        self._stopped.set()
         for thread in self._threads:
             thread.join()
 
@@ -99,16 +99,16 @@ class Writers:
                     for ack in stored.acks
                     if ack.member == node.member.id and ack.level in enough and not ack.fallback
                 ]
-                for some in _batched(promised, LOCAL_READ_KEYS):
-                    copies = client.local_get_many("default", some, node=name)
-                    for key, copy in zip(some, copies, strict=True):
+                for batch in _batched(promised, LOCAL_READ_KEYS):
+                    copies = client.local_get_many("default", batch, node=name)
+                    for key, copy in zip(batch, copies, strict=True):
                         text = f"{name} acknowledged {key}, but does not have it"
                         # A retried put that two nodes coordinated may appear as two identical
                         # siblings.
                         assert {*copy.values} == {value_of(key)}, f"{text}: {self.written[key]}"
             keys = list(self.written)
-            for key, found in zip(keys, client.table("default").get_many(keys), strict=True):
-                assert found.values == (value_of(key),), f"{key} is lost: {self.written[key]}"
+            for key, result in zip(keys, client.table("default").get_many(keys), strict=True):
+                assert result.values == (value_of(key),), f"{key} is lost: {self.written[key]}"
 
 
 def _batched(keys: list[str], size: int) -> list[list[str]]:

@@ -16,9 +16,9 @@ from kvorum.model.records.record import Value, pack_value
 from kvorum.model.records.version_vector import make_actor, make_dot
 from kvorum.server.environment import Event
 from kvorum.wire.client_frames import FOUND
-from tests.support.fakes.admin import ADDRESS, ask, standing_node
+from tests.support.fakes.admin import ADDRESS, ask, idle_node
 from tests.support.fakes.recording import WALL, OneNode
-from tests.support.processes.http import Answer
+from tests.support.processes.http import HttpResponse
 
 PUT = {"table": "default", "key": "alice", "context": "AQID", "value": "book, pen"}
 JSON = {"content-type": "application/json"}
@@ -76,9 +76,9 @@ def asked(
     stopping: bool = False,
     events: tuple[Event, ...] = (),
     **request: Any,
-) -> Answer:
+) -> HttpResponse:
     one = one or OneNode().connect()
-    node = standing_node(one, stopping=stopping, events=events)
+    node = idle_node(one, stopping=stopping, events=events)
     cluster = cast(Cluster, PlayedCluster(one, table or PlayedTable()))
     return ask(AdminPort(node, ADDRESS, cluster), target, **request)
 
@@ -299,6 +299,6 @@ def test_options_names_the_methods() -> None:
 
 def test_who_asks_for_health_stands_behind_nobody_else() -> None:
     """A liveness probe that waits for hundreds of requests for metrics gets nodes killed."""
-    port = AdminPort(standing_node(OneNode().connect()), ADDRESS, cast(Cluster, object()))
+    port = AdminPort(idle_node(OneNode().connect()), ADDRESS, cast(Cluster, object()))
     asyncio.run(port._start_lock.acquire())
     assert ask(port, "/health/live").status == 200

@@ -22,7 +22,7 @@ from kvorum.storage.engine import EngineFailed, EngineStats
 from kvorum.storage.engines.memory import MemoryEngine
 from kvorum.wire.batch_client import OK
 from kvorum.wire.messages import PeerStatus, StatusAnswer
-from tests.support.fakes.admin import standing_node
+from tests.support.fakes.admin import idle_node
 from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology
 
@@ -41,7 +41,7 @@ NO_PEER_FIGURES = ("member", "name", "belief", "equal_for")
 
 def samples(one: OneNode, path: str = "") -> dict[str, dict[tuple[tuple[str, str], ...], float]]:
     """What a scrape brings: name -> labels -> value."""
-    text = generate_latest(make_registry(standing_node(one, path=path))).decode()
+    text = generate_latest(make_registry(idle_node(one, path=path))).decode()
     found: dict[str, dict[tuple[tuple[str, str], ...], float]] = {}
     for family in text_string_to_metric_families(text):
         for sample in family.samples:

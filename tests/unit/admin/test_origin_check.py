@@ -11,16 +11,16 @@ from kvorum.admin.server import AdminPort
 from kvorum.client.net.addresses import Address
 from kvorum.model.users import EVERYTHING, MONITOR, AccessLevel
 from kvorum.protocol.request_handlers import RequiredRight
-from tests.support.fakes.admin import ask, standing_node
+from tests.support.fakes.admin import ask, idle_node
 from tests.support.fakes.recording import OneNode
-from tests.support.processes.http import Answer
+from tests.support.processes.http import HttpResponse
 
 PORT = AdminPort(
-    standing_node(OneNode().connect()), Address("db-1.internal", 7490), cast(Cluster, object())
+    idle_node(OneNode().connect()), Address("db-1.internal", 7490), cast(Cluster, object())
 )
 
 
-def asked(path: str = "/health", method: str = "GET", **headers: str) -> Answer:
+def asked(path: str = "/health", method: str = "GET", **headers: str) -> HttpResponse:
     named = {name.replace("_", "-"): value for name, value in headers.items()}
     return ask(PORT, path, method=method, headers=named)
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from kvorum.testing import Cluster
-from tests.support.command_line import Terminal, lead_commands_to
+from tests.support.command_line import Terminal, connect_commands_to
 
 
 @pytest.fixture(scope="module")
@@ -31,7 +31,7 @@ def _simulated() -> Iterator[Cluster]:
 @pytest.fixture
 def cluster(_simulated: Cluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
     """Three simulated nodes that tests share. Faults are undone after each test, but data stays."""
-    lead_commands_to(_simulated, monkeypatch)
+    connect_commands_to(_simulated, monkeypatch)
     yield _simulated
     _simulated.heal()
     _simulated.start("abc")

@@ -11,7 +11,7 @@ import pytest
 import kvorum
 from kvorum.testing import Cluster
 from kvorum.testing.clients import SimulatedClient
-from tests.support.command_line import Terminal, lead_commands_to
+from tests.support.command_line import Terminal, connect_commands_to
 
 
 def test_get_wait_returns_first_value_and_then_changed_value(
@@ -22,94 +22,94 @@ def test_get_wait_returns_first_value_and_then_changed_value(
         with kvorum.connect(cluster.addresses) as other:
             other.table("default").set("job", value)
 
-    assert terminal.types("get", "job", "--wait", "0.1") == 3
+    assert terminal.run("get", "job", "--wait", "0.1") == 3
     newest: list[str] = []
     for value in (b"10 %", b"20 %"):
         writing = Thread(target=write, args=(value,))
         writing.start()
-        assert terminal.types("get", "job", "--wait", "60", "--json", *newest) == 0
+        assert terminal.run("get", "job", "--wait", "60", "--json", *newest) == 0
         document = terminal.document()
         assert document["values"] == [{"text": value.decode()}]
         newest = ["--context", str(document["context"])]
         writing.join()
-    assert terminal.types("get", "job", *newest) == 2
-    assert "--wait" in terminal.noted
+    assert terminal.run("get", "job", *newest) == 2
+    assert "--wait" in terminal.stderr
 
 
 def test_get_shows_all_siblings_and_put_replaces_them(terminal: Terminal) -> None:
-    assert terminal.types("put", "cart", "book", "--blind") == 0
-    assert terminal.types("put", "cart", "pen", "--blind") == 0
-    assert terminal.types("get", "cart") == 0
-    assert sorted(terminal.said.split()) == [b"book", b"pen"]
-    assert "2 siblings" in terminal.noted
-    assert terminal.types("get", "cart", "--one") == 5
-    assert terminal.types("get", "cart", "--raw") == 5
-    assert terminal.types("put", "cart", "book,pen") == 0
-    assert "replaced 2 siblings" in terminal.noted
-    assert terminal.types("get", "cart", "--one") == 0
-    assert terminal.said == b"book,pen\n"
+    assert terminal.run("put", "cart", "book", "--blind") == 0
+    assert terminal.run("put", "cart", "pen", "--blind") == 0
+    assert terminal.run("get", "cart") == 0
+    assert sorted(terminal.stdout.split()) == [b"book", b"pen"]
+    assert "2 siblings" in terminal.stderr
+    assert terminal.run("get", "cart", "--one") == 5
+    assert terminal.run("get", "cart", "--raw") == 5
+    assert terminal.run("put", "cart", "book,pen") == 0
+    assert "replaced 2 siblings" in terminal.stderr
+    assert terminal.run("get", "cart", "--one") == 0
+    assert terminal.stdout == b"book,pen\n"
 
 
 def test_context_from_json_output_is_accepted_by_put_and_delete(terminal: Terminal) -> None:
-    terminal.types("put", "note", "1")
-    assert terminal.types("get", "note", "--json") == 0
+    terminal.run("put", "note", "1")
+    assert terminal.run("get", "note", "--json") == 0
     context = str(terminal.document()["context"])
-    terminal.types("put", "note", "2", "--blind")
-    assert terminal.types("put", "note", "3", "--context", context) == 0
-    terminal.types("get", "note")
-    assert sorted(terminal.said.split()) == [b"2", b"3"]
-    assert terminal.types("get", "other", "--json") == 3
-    assert terminal.types("put", "other", "x", "--context", context) == 1
-    assert "context" in terminal.noted
-    assert terminal.types("delete", "note", "--context", context) == 0
+    terminal.run("put", "note", "2", "--blind")
+    assert terminal.run("put", "note", "3", "--context", context) == 0
+    terminal.run("get", "note")
+    assert sorted(terminal.stdout.split()) == [b"2", b"3"]
+    assert terminal.run("get", "other", "--json") == 3
+    assert terminal.run("put", "other", "x", "--context", context) == 1
+    assert "context" in terminal.stderr
+    assert terminal.run("delete", "note", "--context", context) == 0
 
 
 def test_malformed_context_is_rejected(terminal: Terminal) -> None:
-    assert terminal.types("put", "k", "v", "--context", "AAAA") == 1
-    assert terminal.types("put", "k", "v", "--context", "not base64") == 2
+    assert terminal.run("put", "k", "v", "--context", "AAAA") == 1
+    assert terminal.run("put", "k", "v", "--context", "not base64") == 2
 
 
 def test_empty_context_is_rejected_instead_of_writing_blindly(terminal: Terminal) -> None:
-    terminal.types("put", "precious", "1")
+    terminal.run("put", "precious", "1")
     for command in (
         ["put", "precious", "2"],
         ["delete", "precious"],
         ["trace", "put", "precious", "2"],
     ):
-        assert terminal.types(*command, "--context", "") == 2
-        assert "--blind" in terminal.noted
-    terminal.types("get", "precious")
-    assert terminal.said == b"1\n"
+        assert terminal.run(*command, "--context", "") == 2
+        assert "--blind" in terminal.stderr
+    terminal.run("get", "precious")
+    assert terminal.stdout == b"1\n"
 
 
 def test_binary_values_and_hex_keys_round_trip(terminal: Terminal, tmp_path: Path) -> None:
     file = tmp_path / "value"
     file.write_bytes(bytes(range(256)))
-    assert terminal.types("put", "blob", "--file", str(file)) == 0
-    assert terminal.types("get", "blob", "--raw") == 0
-    assert terminal.said == bytes(range(256))
-    assert terminal.types("get", "blob", "--json") == 0
+    assert terminal.run("put", "blob", "--file", str(file)) == 0
+    assert terminal.run("get", "blob", "--raw") == 0
+    assert terminal.stdout == bytes(range(256))
+    assert terminal.run("get", "blob", "--json") == 0
     assert terminal.document()["values"] != []
-    assert terminal.types("put", "00ff", "x", "--hex-key", "--sort-key", "01") == 0
-    assert terminal.types("get", "00ff", "--hex-key", "--sort-key", "01") == 0
-    assert terminal.types("get", "00ff", "--hex-key") == 3
+    assert terminal.run("put", "00ff", "x", "--hex-key", "--sort-key", "01") == 0
+    assert terminal.run("get", "00ff", "--hex-key", "--sort-key", "01") == 0
+    assert terminal.run("get", "00ff", "--hex-key") == 3
 
 
 def test_blind_delete_keeps_existing_values(terminal: Terminal) -> None:
-    terminal.types("put", "seen by nobody", "book")
-    assert terminal.types("delete", "seen by nobody", "--blind") == 0
-    assert terminal.types("get", "seen by nobody", "--json") == 0
+    terminal.run("put", "seen by nobody", "book")
+    assert terminal.run("delete", "seen by nobody", "--blind") == 0
+    assert terminal.run("get", "seen by nobody", "--json") == 0
     document = terminal.document()
     assert document["values"] == [{"text": "book"}]
     assert document["deleted"] is False
-    assert terminal.types("delete", "never was", "--blind") == 0, "nothing is read first"
-    assert terminal.types("delete", "never was", "--blind", "--context", "AA") == 2
+    assert terminal.run("delete", "never was", "--blind") == 0, "nothing is read first"
+    assert terminal.run("delete", "never was", "--blind", "--context", "AA") == 2
 
 
 def test_put_stores_content_type_and_ttl(terminal: Terminal) -> None:
     options = ("--content-type", "text/plain", "--ttl", "3600")
-    assert terminal.types("put", "dated", "v", *options) == 0
-    terminal.types("get", "dated", "--json")
+    assert terminal.run("put", "dated", "v", *options) == 0
+    terminal.run("get", "dated", "--json")
     (sibling,) = terminal.document()["siblings"]
     assert sibling["content_type"] == "text/plain"
     written, expires = (
@@ -120,20 +120,20 @@ def test_put_stores_content_type_and_ttl(terminal: Terminal) -> None:
 
 def test_write_and_table_commands_print_json(terminal: Terminal) -> None:
     for command in (["put", "told", "v", "--w", "3"], ["delete", "told", "--w", "3"]):
-        assert terminal.types(*command, "--json") == 0
+        assert terminal.run(*command, "--json") == 0
         document = terminal.document()
         assert (document["outcome"], document["key"], document["w"]) == ("ok", "told", 3)
         acks = document["acks"]
         assert sorted(str(ack["node"]) for ack in acks) == ["a", "b", "c"]
         assert document["context"]
         assert len(str(document["put_id"])) == 32
-        assert terminal.noted == ""
-    assert terminal.types("table", "create", "brief", "--r", "1", "--json") == 0
+        assert terminal.stderr == ""
+    assert terminal.run("table", "create", "brief", "--r", "1", "--json") == 0
     created = terminal.document()
-    assert terminal.types("table", "show", "brief", "--json") == 0
+    assert terminal.run("table", "show", "brief", "--json") == 0
     assert terminal.document() == created
     assert (created["name"], created["r"], created["unreached"]) == ("brief", 1, [])
-    assert terminal.types("table", "drop", "brief", "--yes", "--json") == 0
+    assert terminal.run("table", "drop", "brief", "--yes", "--json") == 0
     assert terminal.document() == {"outcome": "ok", "dropped": "brief"}
 
 
@@ -147,67 +147,67 @@ def test_bad_requests_are_refused_with_the_reason(terminal: Terminal) -> None:
         (("put", "k", "v", "--durability", "one"), "disk"),
         (("get", "k", "--table", "none", "--json"), '"kind": "UnknownTable"'),
     ):
-        assert terminal.types(*arguments) == 1, arguments
-        assert expected in terminal.noted, arguments
+        assert terminal.run(*arguments) == 1, arguments
+        assert expected in terminal.stderr, arguments
 
 
 def test_table_can_be_created_listed_changed_and_dropped(terminal: Terminal) -> None:
     create = ("table", "create", "logs", "--resolution", "lww", "--r", "1", "--ttl", "60")
-    assert terminal.types(*create) == 0
-    assert terminal.types(*create) == 0
-    assert terminal.types("table", "create", "logs", "--r", "2") == 1
-    assert terminal.types("table", "list") == 0
-    assert b"logs\t1\t2\tlww\tnone\tyes\t60\t\t\t0\t0 B\n" in terminal.said
-    assert terminal.types("table", "set", "logs", "--w", "3", "--strict", "--json") == 0
+    assert terminal.run(*create) == 0
+    assert terminal.run(*create) == 0
+    assert terminal.run("table", "create", "logs", "--r", "2") == 1
+    assert terminal.run("table", "list") == 0
+    assert b"logs\t1\t2\tlww\tnone\tyes\t60\t\t\t0\t0 B\n" in terminal.stdout
+    assert terminal.run("table", "set", "logs", "--w", "3", "--strict", "--json") == 0
     described = terminal.document()
     assert (described["r"], described["w"], described["sloppy"]) == (1, 3, False)
-    assert terminal.types("put", "k", "v", "--table", "logs") == 0
-    assert terminal.types("table", "show", "logs") == 0
-    assert b"r, w\t1, 3 of n=3" in terminal.said
-    assert terminal.types("table", "drop", "logs", "--yes") == 0
-    assert terminal.types("table", "show", "logs") == 1
-    assert terminal.types("get", "k", "--table", "logs") == 1
-    assert terminal.types("table", "drop", "default", "--yes") == 1
+    assert terminal.run("put", "k", "v", "--table", "logs") == 0
+    assert terminal.run("table", "show", "logs") == 0
+    assert b"r, w\t1, 3 of n=3" in terminal.stdout
+    assert terminal.run("table", "drop", "logs", "--yes") == 0
+    assert terminal.run("table", "show", "logs") == 1
+    assert terminal.run("get", "k", "--table", "logs") == 1
+    assert terminal.run("table", "drop", "default", "--yes") == 1
 
 
 def test_table_rate_limit_applies_until_removed(terminal: Terminal, cluster: Cluster) -> None:
-    assert terminal.types("table", "create", "busy", "--limit", "9000/s", "--limit", "1B/s") == 0
-    assert b"limits\t9000/s and 1B/s at each node\n" in terminal.said
+    assert terminal.run("table", "create", "busy", "--limit", "9000/s", "--limit", "1B/s") == 0
+    assert b"limits\t9000/s and 1B/s at each node\n" in terminal.stdout
     at_one_node = ("--table", "busy", "--via", "--nodes", cluster.addresses[0])
-    assert terminal.types("get", "k", *at_one_node) == 3
-    assert terminal.types("get", "k", *at_one_node) == 1
-    assert "table busy is over its limit of 1B/s at this node; retry in" in terminal.noted
-    assert terminal.types("table", "set", "busy", "--limit", "0B/s", "--json") == 0
+    assert terminal.run("get", "k", *at_one_node) == 3
+    assert terminal.run("get", "k", *at_one_node) == 1
+    assert "table busy is over its limit of 1B/s at this node; retry in" in terminal.stderr
+    assert terminal.run("table", "set", "busy", "--limit", "0B/s", "--json") == 0
     assert terminal.document()["limits"] == {"requests": 9000}
-    assert terminal.types("put", "k", "v", *at_one_node) == 0
-    assert terminal.types("table", "drop", "busy", "--yes") == 0
+    assert terminal.run("put", "k", "v", *at_one_node) == 0
+    assert terminal.run("table", "drop", "busy", "--yes") == 0
 
 
 def test_explain_shows_what_each_owner_holds(terminal: Terminal) -> None:
-    terminal.types("put", "where", "here", "--w", "3")
-    assert terminal.types("explain", "where") == 0
-    text = terminal.said.decode()
+    terminal.run("put", "where", "here", "--w", "3")
+    assert terminal.run("explain", "where") == 0
+    text = terminal.stdout.decode()
     assert text.count("\tcurrent\t") == 3 or text.count("\tcurrent") == 3
     assert "all owners are up to date" in text
-    assert terminal.types("explain", "where", "--json") == 0
+    assert terminal.run("explain", "where", "--json") == 0
     document = terminal.document()
     assert sorted(str(owner) for owner in document["owners"]) == ["a", "b", "c"]
-    assert terminal.types("explain", "nothing here") == 0
-    assert b"none of the replicas that responded has this key" in terminal.said
+    assert terminal.run("explain", "nothing here") == 0
+    assert b"none of the replicas that responded has this key" in terminal.stdout
 
 
 def test_status_names_nodes_and_partitions(terminal: Terminal) -> None:
-    assert terminal.types("status", "--counters") == 0
-    text = terminal.said.decode()
+    assert terminal.run("status", "--counters") == 0
+    text = terminal.stdout.decode()
     assert "16 partitions: 16 with all of 3 owners up" in text
     assert "puts and deletes that this node coordinated" in text
-    assert terminal.types("status", "--json") == 0
+    assert terminal.run("status", "--json") == 0
     assert terminal.document()["partitions_by_owners_up"] == [0, 0, 0, 16]
 
 
 def test_status_members_shows_each_nodes_view_of_its_peers(terminal: Terminal) -> None:
-    assert terminal.types("status", "--members") == 0
-    lines = terminal.said.decode().splitlines()
+    assert terminal.run("status", "--members") == 0
+    lines = terminal.stdout.decode().splitlines()
     believed = [line.split("\t")[:3] for line in lines if "\talive\t" in line]
     assert believed == [[one, two, "alive"] for one in "abc" for two in "abc" if one != two]
 
@@ -217,8 +217,8 @@ def test_put_without_write_quorum_reports_unknown_outcome(
 ) -> None:
     cluster.partition("a", "bc", at_once=True)
     at_a = ("--via", "--nodes", cluster.address("a"))
-    assert terminal.types("put", "k", "2", "--blind", "--json", *at_a) == 4
-    said = json.loads(terminal.noted)
+    assert terminal.run("put", "k", "2", "--blind", "--json", *at_a) == 4
+    said = json.loads(terminal.stderr)
     assert said["error"] == "outcome unknown"
     assert len(said["put_id"]) == 32
 
@@ -226,7 +226,7 @@ def test_put_without_write_quorum_reports_unknown_outcome(
 def test_table_create_reports_unreachable_nodes(terminal: Terminal, cluster: Cluster) -> None:
     cluster.pause("bc")
     at_a = ("--nodes", cluster.address("a"))
-    assert terminal.types("table", "create", "carts", "--json", *at_a) == 0
+    assert terminal.run("table", "create", "carts", "--json", *at_a) == 0
     assert terminal.document()["unreached"] == ["b", "c"]
 
 
@@ -234,36 +234,36 @@ def test_write_explains_failure_of_its_preceding_read(terminal: Terminal, cluste
     cluster.kill("bc")
     at_a = ("--nodes", cluster.address("a"))
     for command in (["put", "k", "v"], ["trace", "put", "k", "v"]):
-        assert terminal.types(*command, "--w", "1", *at_a) == 1
-        assert "the read before the write failed: too few" in terminal.noted
-        assert "--blind to write without reading first" in terminal.noted
-    assert terminal.types("delete", "k", *at_a) == 1
-    assert "--context CONTEXT to delete without reading first" in terminal.noted
-    assert terminal.types("put", "k", "v", "--w", "1", "--blind", *at_a) == 0
-    assert terminal.types("put", "k", "v2", "--w", "1", "--r", "1", *at_a) == 0
-    assert terminal.types("delete", "k", "--w", "1", "--r", "1", *at_a) == 0
-    assert terminal.types("status", *at_a) == 0
-    told = terminal.said.decode().splitlines()
+        assert terminal.run(*command, "--w", "1", *at_a) == 1
+        assert "the read before the write failed: too few" in terminal.stderr
+        assert "--blind to write without reading first" in terminal.stderr
+    assert terminal.run("delete", "k", *at_a) == 1
+    assert "--context CONTEXT to delete without reading first" in terminal.stderr
+    assert terminal.run("put", "k", "v", "--w", "1", "--blind", *at_a) == 0
+    assert terminal.run("put", "k", "v2", "--w", "1", "--r", "1", *at_a) == 0
+    assert terminal.run("delete", "k", "--w", "1", "--r", "1", *at_a) == 0
+    assert terminal.run("status", *at_a) == 0
+    told = terminal.stdout.decode().splitlines()
     assert "up, see below" in told[1]
     assert any(line.startswith("a: ") for line in told), "below is where the pipe ends too"
 
 
 def test_status_and_explain_name_unreachable_node(terminal: Terminal, cluster: Cluster) -> None:
     cluster.kill("b")
-    assert terminal.types("put", "k", "v") == 0
-    assert terminal.types("status") == 0
-    assert f"b\t{cluster.address('b')}\tno answer" in terminal.said.decode()
-    assert terminal.types("explain", "k") == 0
-    assert b"no response: b" in terminal.said
+    assert terminal.run("put", "k", "v") == 0
+    assert terminal.run("status") == 0
+    assert f"b\t{cluster.address('b')}\tno answer" in terminal.stdout.decode()
+    assert terminal.run("explain", "k") == 0
+    assert b"no response: b" in terminal.stdout
 
 
 def test_fallback_nodes_count_with_sloppy_but_not_with_strict(
     terminal: Terminal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with Cluster(4, engine="memory") as larger:
-        lead_commands_to(larger, monkeypatch)
+        connect_commands_to(larger, monkeypatch)
         at_a = ("--nodes", larger.address("a"), "--json")
-        assert terminal.types("explain", "k", *at_a) == 0
+        assert terminal.run("explain", "k", *at_a) == 0
         owners = terminal.document()["owners"]
         larger.kill(next(name for name in owners if name != "a"))
         for command in (
@@ -271,17 +271,17 @@ def test_fallback_nodes_count_with_sloppy_but_not_with_strict(
             ["get", "k", "--r", "3"],
             ["delete", "k", "--blind", "--w", "3"],
         ):
-            assert terminal.types(*command, "--sloppy", *at_a) == 0
-            assert terminal.types(*command, "--strict", *at_a) == 1
-            assert json.loads(terminal.noted)["kind"] == "QuorumNotMet"
+            assert terminal.run(*command, "--sloppy", *at_a) == 0
+            assert terminal.run(*command, "--strict", *at_a) == 1
+            assert json.loads(terminal.stderr)["kind"] == "QuorumNotMet"
 
 
 def test_trace_shows_steps_of_put_and_get_on_replicas(
     terminal: Terminal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with Cluster() as durable:
-        lead_commands_to(durable, monkeypatch)
-        assert terminal.types("trace", "put", "alice", "book", "--json") == 0
+        connect_commands_to(durable, monkeypatch)
+        assert terminal.run("trace", "put", "alice", "book", "--json") == 0
         put = terminal.document()
         assert put["outcome"]["outcome"] == "ok"
         coordinator = put["coordinator"]
@@ -293,12 +293,12 @@ def test_trace_shows_steps_of_put_and_get_on_replicas(
         times = [event["at_us"] for event in put["events"]]
         assert times == sorted(times)
 
-        assert terminal.types("trace", "get", "alice", "--json") == 0
+        assert terminal.run("trace", "get", "alice", "--json") == 0
         get = terminal.document()
         assert get["outcome"]["values"] == [{"text": "book"}]
         assert "record" in [event["what"] for event in get["events"]]
-        assert terminal.types("trace", "get", "alice") == 0
-        assert b"responded after" in terminal.said
+        assert terminal.run("trace", "get", "alice") == 0
+        assert b"responded after" in terminal.stdout
 
 
 def test_bench_drops_its_table_if_interrupted_during_creation(
@@ -311,5 +311,5 @@ def test_bench_drops_its_table_if_interrupted_during_creation(
         raise KeyboardInterrupt
 
     monkeypatch.setattr(SimulatedClient, "create_table", create_and_interrupt)
-    assert terminal.types("bench") == 130
-    assert terminal.types("table", "show", "bench") == 1
+    assert terminal.run("bench") == 130
+    assert terminal.run("table", "show", "bench") == 1

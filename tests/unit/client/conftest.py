@@ -2,11 +2,11 @@
 
 import pytest
 
-from tests.support.fakes.scripted_session import ScriptedShell
+from tests.support.fakes.scripted_session import ScriptedIoAdapter
 
 
 @pytest.fixture
-def world() -> ScriptedShell:
-    shell = ScriptedShell()
+def world() -> ScriptedIoAdapter:
+    shell = ScriptedIoAdapter()
     shell.connect_all()
     return shell

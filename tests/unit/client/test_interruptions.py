@@ -8,7 +8,7 @@ import pytest
 from kvorum.client.net.driver import BlockingCall
 from kvorum.client.ops.requests import Get, make_get
 from kvorum.model.tables import TableSettings
-from tests.support.fakes.scripted_session import SECOND, ScriptedShell, only
+from tests.support.fakes.scripted_session import SECOND, ScriptedIoAdapter, only
 
 CARTS = TableSettings("carts", b"carts-id", 2, 2)
 
@@ -29,7 +29,7 @@ class InterruptedLock:
 
 
 def test_a_request_whose_answer_was_cut_short_is_asked_again(
-    world: ScriptedShell, monkeypatch: pytest.MonkeyPatch
+    world: ScriptedIoAdapter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     get = world.get()
     member, asked = only(world)
@@ -44,7 +44,9 @@ def test_a_request_whose_answer_was_cut_short_is_asked_again(
     assert get.outcome().value == b"book"
 
 
-def test_a_put_that_is_done_is_struck_off_however_it_was_cut_short(world: ScriptedShell) -> None:
+def test_a_put_that_is_done_is_struck_off_however_it_was_cut_short(
+    world: ScriptedIoAdapter,
+) -> None:
     put = world.put()
     put.on_done = interrupt
     member, asked = only(world)
@@ -58,7 +60,7 @@ def test_a_put_that_is_done_is_struck_off_however_it_was_cut_short(world: Script
     assert world.one_asked(member).lowest_open == 2
 
 
-def test_nothing_is_sent_on_where_a_frame_may_have_been_cut_short(world: ScriptedShell) -> None:
+def test_nothing_is_sent_on_where_a_frame_may_have_been_cut_short(world: ScriptedIoAdapter) -> None:
     """The node would take what comes next for the rest of it, as a part of the value."""
     put = world.put()
     member, first = only(world)
@@ -74,7 +76,7 @@ def test_nothing_is_sent_on_where_a_frame_may_have_been_cut_short(world: Scripte
 
 
 def test_connecting_begins_anew_without_having_failed() -> None:
-    world = ScriptedShell()
+    world = ScriptedIoAdapter()
     world.session.start()
     get = world.get()
     world.session.reconnect_and_resend()
@@ -86,7 +88,7 @@ def test_connecting_begins_anew_without_having_failed() -> None:
 
 
 def test_a_table_is_looked_up_though_the_first_to_want_it_was_cut_short(
-    world: ScriptedShell, monkeypatch: pytest.MonkeyPatch
+    world: ScriptedIoAdapter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """All others wait for the answer to a question that may never have been sent."""
     first = make_get("carts", "alice", b"", None, None)

@@ -8,10 +8,10 @@ from kvorum.client.arguments import BYTES
 from kvorum.client.listing import KeyWalk, RecordWalk
 from kvorum.errors import BadRequest, UnknownTable
 from kvorum.wire.messages.listing import KeysAnswer, KeysQuery
-from tests.support.fakes.scripted_session import SECOND, ScriptedShell
+from tests.support.fakes.scripted_session import SECOND, ScriptedIoAdapter
 
 
-def asked(world: ScriptedShell) -> list[tuple[int, KeysQuery]]:
+def asked(world: ScriptedIoAdapter) -> list[tuple[int, KeysQuery]]:
     """The pages that nodes have been asked for."""
     return [
         (member, question)
@@ -22,7 +22,7 @@ def asked(world: ScriptedShell) -> list[tuple[int, KeysQuery]]:
     ]
 
 
-def test_a_slow_node_is_waited_for_and_a_lost_one_is_not(world: ScriptedShell) -> None:
+def test_a_slow_node_is_waited_for_and_a_lost_one_is_not(world: ScriptedIoAdapter) -> None:
     walk = KeyWalk("default", "a", BYTES)
     page = world.submitted(walk.next_page())
     [(member, question)] = asked(world)

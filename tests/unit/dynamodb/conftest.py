@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.support.fakes.streams import Streamed
+from tests.support.fakes.streams import StreamedTable
 
 
 @pytest.fixture
-def table() -> Streamed:
+def table() -> StreamedTable:
     """A table with a stream, at a node of its own."""
-    return Streamed()
+    return StreamedTable()

@@ -8,14 +8,14 @@ import pytest
 from kvorum.dynamodb import api_call
 from tests.support.fakes.dynamodb import DynamoNode
 from tests.support.fakes.http_node import request
-from tests.support.processes.http import Answer
+from tests.support.processes.http import HttpResponse
 
 PAGE = "http://localhost:3000"
 CORS = "access-control-allow-origin"
 ZIPPED = {"Content_Encoding": "gzip"}
 
 
-def ask(node: DynamoNode, method: str, host: str = "localhost", **headers: str) -> Answer:
+def ask(node: DynamoNode, method: str, host: str = "localhost", **headers: str) -> HttpResponse:
     client = node.client()
     sent = request(method, "/", b"", **headers)
     client.send(sent.replace(b"Host: localhost", f"Host: {host}".encode()))

@@ -6,7 +6,7 @@ from typing import Any
 from kvorum.features.atomic.change_feed import POLL_INTERVAL_US, READ_BYTES
 from kvorum.rest.change_stream import encode_position
 from tests.support.fakes.http_node import Client, HttpNode, problem, request
-from tests.support.processes.http import Answer
+from tests.support.processes.http import HttpResponse
 
 CHANGES = "/tables/seats/changes"
 SECOND = 1_000_000
@@ -28,7 +28,7 @@ def put(http: HttpNode, client: Client, key: str, value: bytes, table: str = "se
     assert reply.status == 204
 
 
-def events_of(reply: Answer) -> tuple[list[Any], str]:
+def events_of(reply: HttpResponse) -> tuple[list[Any], str]:
     """Return the changes in an answer, and the id of the last event."""
     assert (reply.status, reply.headers["content-type"]) == (200, "text/event-stream")
     lines = reply.body.decode().splitlines()

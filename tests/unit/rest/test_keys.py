@@ -13,7 +13,7 @@ from kvorum.rest.headers import PutId
 from kvorum.wire.batch_client import OK, PEER_WAIT_US
 from tests.support.fakes.http_node import Client, HttpNode, problem, request
 from tests.support.fakes.recording import OneNode
-from tests.support.processes.http import Answer
+from tests.support.processes.http import HttpResponse
 
 KEY = "/tables/default/keys/alice"
 NONE = "?durability=none"
@@ -33,7 +33,7 @@ def add_tables(one: OneNode) -> None:
         one.node.tables.learn([settings])
 
 
-def put(client: Client, value: bytes, **headers: str) -> Answer:
+def put(client: Client, value: bytes, **headers: str) -> HttpResponse:
     reply = client.ask("PUT", KEY + NONE, value, **headers)
     assert reply.status == 204, reply
     return reply
@@ -53,7 +53,7 @@ def test_a_value_comes_back_with_its_type_and_what_is_known_of_it(client: Client
     assert reply.headers["etag"].startswith('W/"')
     assert reply.headers["date"] == "Tue, 14 Nov 2023 22:13:20 GMT"
     head = client.ask("HEAD", KEY)
-    assert head == Answer(200, reply.headers, b"")
+    assert head == HttpResponse(200, reply.headers, b"")
     never = client.ask("GET", f"{KEY}/sorted")
     assert (problem(never)["code"], "x-kvorum-context" in never.headers) == ("not_found", False)
 

@@ -5,7 +5,7 @@ import pytest
 from kvorum.features.ranges.watch import POLL_INTERVAL_US, WATCH_MAX_US
 from kvorum.protocol.connections.inbound import CleanShutdown, InboundSessions
 from tests.support.fakes.http_node import Client, HttpNode, problem, request
-from tests.support.processes.http import Answer
+from tests.support.processes.http import HttpResponse
 
 KEY = "/tables/default/keys/alice"
 SECOND = 1_000_000
@@ -16,7 +16,7 @@ def wait(client: Client, etag: str = "", seconds: int = 30) -> None:
     client.send(request("GET", f"{KEY}?wait={seconds}", None, **headers))
 
 
-def later(client: Client, microseconds: int = POLL_INTERVAL_US) -> list[Answer]:
+def later(client: Client, microseconds: int = POLL_INTERVAL_US) -> list[HttpResponse]:
     client.http.one.advance(microseconds)
     return client.take_now()
 

@@ -8,10 +8,10 @@ import pytest
 from kvorum.rest.routes import openapi
 from tests.support.fakes.http_node import Client, HttpNode, code_of
 from tests.support.fakes.recording import OneNode
-from tests.support.processes.http import Answer
+from tests.support.processes.http import HttpResponse
 
 
-def ask(client: Client, method: str, path: str, document: Any = None) -> Answer:
+def ask(client: Client, method: str, path: str, document: Any = None) -> HttpResponse:
     if document is None:
         return client.ask(method, path)
     return client.ask(method, path, json.dumps(document).encode(), Content_Type="application/json")

@@ -2,17 +2,17 @@
 
 import kvorum
 from kvorum.testing import Cluster
-from tests.support.replica_comparison import unlike
+from tests.support.replica_comparison import mismatched_keys
 
 
 def test_owners_that_agree_on_something_else_or_on_nothing_are_noticed() -> None:
     with Cluster(), kvorum.connect() as client:
         table = client.table("default")
         table.put_many([("twice", b"one"), ("twice", b"two"), ("once", b"one")], w=3)
-        assert unlike(client, {"twice": ["two", "one"], "once": ["one"]}) == []
-        assert unlike(client, {"twice": ["one"], "once": ["two"], "never": ["one"]}) == [
+        assert mismatched_keys(client, {"twice": ["two", "one"], "once": ["one"]}) == []
+        assert mismatched_keys(client, {"twice": ["one"], "once": ["two"], "never": ["one"]}) == [
             "twice",
             "once",
             "never",
         ]
-        assert unlike(client, {"twice": None, "once": None, "never": None}) == []
+        assert mismatched_keys(client, {"twice": None, "once": None, "never": None}) == []

@@ -72,9 +72,9 @@ def test_numbers_wrap() -> None:
         asking.link.on_responses(answers_payload(numbers[-1], [OK]), 10)
     assert numbers == [0xFFFFFFFF, 0]
     asking.link.on_sync_ack(mark_payload(0xFFFFFFFF))
-    assert [handler.told[-1][0] for handler in handlers] == ["disk", "ok"]
+    assert [handler.calls[-1][0] for handler in handlers] == ["disk", "ok"]
     asking.link.on_sync_ack(mark_payload(0))
-    assert handlers[1].told[-1] == ("disk", PEER)
+    assert handlers[1].calls[-1] == ("disk", PEER)
 
 
 def test_a_batch_is_closed_at_as_many_entries_as_it_can_count(
@@ -99,7 +99,7 @@ def test_what_is_owed_is_bounded(ask: Callable[..., bool]) -> None:
     assert not asking.put(refused), "sent is owed until it is answered"
     asking.link.on_responses(answers_payload(1, [OK, OK]), 10)
     assert asking.put(refused)
-    assert refused.told == []
+    assert refused.calls == []
 
 
 def test_nobody_can_be_asked_without_a_connection() -> None:
@@ -121,16 +121,16 @@ def test_slowness_silence_and_muteness_come_one_after_the_other_and_once() -> No
     asking.take(1_000)
     hedge, timeout = link.latency.hedge_after, link.latency.timeout
     link.sweep(1_000 + hedge - 1)
-    assert handler.told == []
+    assert handler.calls == []
     asking.get(other)
     asking.take(1_000 + hedge)
     for now in (hedge, hedge + 1, timeout - 1):
         link.sweep(1_000 + now)
-    assert handler.told == [("slow", PEER)]
+    assert handler.calls == [("slow", PEER)]
     assert not link.silent
     for now in (timeout, timeout + 1):
         link.sweep(1_000 + now)
-    assert handler.told == [("slow", PEER), ("silence", PEER)]
+    assert handler.calls == [("slow", PEER), ("silence", PEER)]
     assert link.silent
     assert link.alive
     link.sweep(1_000 + UNRESPONSIVE_AFTER_US)
@@ -167,14 +167,14 @@ def test_who_waits_for_a_peer_is_told_once_when_it_is_back_or_the_time_is_up() -
     assert link in asking.dirty, "the driver tries to connect"
     assert asking.take() == []
     link.sweep(PEER_WAIT_US - 1)
-    assert early.told == []
+    assert early.calls == []
     assert link in asking.dirty, "and goes on"
     link.sweep(PEER_WAIT_US)
-    assert (early.told, late.told) == ([("lost", PEER)], [])
+    assert (early.calls, late.calls) == ([("lost", PEER)], [])
     link.open(PEER_WAIT_US)
     link.sweep(PEER_WAIT_US)
     link.sweep(2 * PEER_WAIT_US)
-    assert (early.told, late.told) == ([("lost", PEER)], [("refusal", PEER, LATER, b"")])
+    assert (early.calls, late.calls) == ([("lost", PEER)], [("refusal", PEER, LATER, b"")])
 
 
 def test_a_link_rests_when_nobody_waits_for_anything() -> None:
@@ -216,7 +216,7 @@ def test_answers_to_something_else_end_the_connection_and_answer_nobody(payload:
     with pytest.raises(FrameInvalid):
         asking.link.on_responses(payload, 10)
     asking.link.close()
-    assert [handler.told for handler in handlers] == [[("lost", PEER)]] * 2
+    assert [handler.calls for handler in handlers] == [[("lost", PEER)]] * 2
 
 
 CUT = {
@@ -246,7 +246,7 @@ def test_answers_that_are_cut_short_are_lost_from_there_on(
     asking.link.close()
     acked = [("ok", PEER)]
     lost = [("lost", PEER)]
-    assert [handler.told for handler in handlers] == [
+    assert [handler.calls for handler in handlers] == [
         acked,
         acked + lost if wants_disk else acked,
         lost,
@@ -307,20 +307,20 @@ def test_records_that_do_not_fit_into_one_frame_are_asked_for_again() -> None:
     for handler in handlers:
         asking.get(handler)
     frames = []
-    while waiting := [handler for handler in handlers if not handler.told]:
+    while waiting := [handler for handler in handlers if not handler.calls]:
         (batch,) = asking.take()
         frame = server.on_batch(batch)
         frames.append(len(frame))
         asking.link.on_responses(frame[LENGTH_BYTES:], 10)
         asking.link.sweep(20)
         for handler in waiting:
-            if handler.told == [("refusal", PEER, LATER, b"")]:
-                handler.told.clear()
+            if handler.calls == [("refusal", PEER, LATER, b"")]:
+                handler.calls.clear()
                 asking.get(handler)
     assert len(frames) == 3
     assert max(frames) < RESPONSE_BYTES_MAX + (3 << 20) + 1000
     assert len(answers.asked) == 8, "what is put off is not read before its time"
-    assert {handler.told[0][0] for handler in handlers} == {"record"}
+    assert {handler.calls[0][0] for handler in handlers} == {"record"}
 
 
 @pytest.mark.parametrize("numbers", [(2,), (0,), (1, 1), (1, 3), (1, 2, 1)], ids=str)

@@ -17,7 +17,7 @@ from kvorum.errors import BadRequest
 from kvorum.model.cluster.lost_regions import GIVEN_UP
 from kvorum.testing import Cluster
 from kvorum.testing.clients import SimulatedClient
-from tests.support.command_line import kvorum, lead_commands_to
+from tests.support.command_line import connect_commands_to, kvorum
 
 StartCluster = Callable[..., Cluster]
 
@@ -29,7 +29,7 @@ def start_cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[StartCluster]:
 
         def start(*regions: str) -> Cluster:
             cluster = stack.enter_context(Cluster(regions=regions))
-            lead_commands_to(cluster, monkeypatch)
+            connect_commands_to(cluster, monkeypatch)
             virtual_time = SimpleNamespace(sleep=cluster.sleep, monotonic=lambda: cluster.now / 1e6)
             monkeypatch.setattr(members, "time", virtual_time)
             monkeypatch.setattr(remove_region, "time", virtual_time)

@@ -45,19 +45,19 @@ def aside_at(cluster: Cluster, node: str) -> int:
 
 
 def test_stale_copies_are_listed_and_exported(terminal: Terminal, tmp_path: Path) -> None:
-    assert terminal.types("aside", "list") == 0
-    lines = [line.split("\t") for line in terminal.said.decode().splitlines()]
+    assert terminal.run("aside", "list") == 0
+    lines = [line.split("\t") for line in terminal.stdout.decode().splitlines()]
     assert lines[0] == ["node", "table", "key", "sort key", "values", "written at", "kept for"]
     listed = {(line[0], line[1], line[2], line[4]) for line in lines[1:]}
     assert listed == {("c", table, key, "1") for table in TABLES for key in DELETED_KEYS}
-    assert terminal.types("aside", "list", "--limit", "5") == 0
-    assert len(terminal.said.splitlines()) == 6
-    assert "more than 5" in terminal.noted
-    assert terminal.types("aside", "list", "--node", "a", "--json") == 0
+    assert terminal.run("aside", "list", "--limit", "5") == 0
+    assert len(terminal.stdout.splitlines()) == 6
+    assert "more than 5" in terminal.stderr
+    assert terminal.run("aside", "list", "--node", "a", "--json") == 0
     assert terminal.document() == {"copies": [], "more": False, "unanswered": {}}
     file = tmp_path / "copies.jsonl"
-    assert terminal.types("aside", "export", str(file)) == 0
-    assert terminal.said.startswith(b"%d copies written" % (2 * len(DELETED_KEYS)))
+    assert terminal.run("aside", "export", str(file)) == 0
+    assert terminal.stdout.startswith(b"%d copies written" % (2 * len(DELETED_KEYS)))
     documents = [json.loads(line) for line in file.read_text().splitlines()]
     values = {
         (document["table"], document["siblings"][0]["value"]["text"]) for document in documents
@@ -73,11 +73,11 @@ def test_restore_adds_stale_value_as_sibling_only_once(
     assert table.get(key, r=3).values == (), "a copy that was set aside is served"
     table.put(key, b"new", w=3)
     for options, expected in ((["--keep"], "1 values restored, 0"), ([], "0 values restored, 1")):
-        assert terminal.types("aside", "restore", key, *options) == 0
-        assert terminal.said.decode() == f"ok: {expected} copies discarded\n"
+        assert terminal.run("aside", "restore", key, *options) == 0
+        assert terminal.stdout.decode() == f"ok: {expected} copies discarded\n"
         assert sorted(table.get(key, r=3).values) == [f"default {key}".encode(), b"new"]
-    assert terminal.types("aside", "restore", key) == 3
-    assert "no node has a stale copy" in terminal.noted
+    assert terminal.run("aside", "restore", key) == 3
+    assert "no node has a stale copy" in terminal.stderr
     assert aside_at(cluster, "c") == 2 * len(DELETED_KEYS) - 1
 
 
@@ -87,19 +87,19 @@ def test_restore_does_not_overwrite_value_in_lww_table(
     first, second = DELETED_KEYS[:2]
     table = cluster.client().table("latest")
     table.put(first, b"new", w=3)
-    assert terminal.types("aside", "restore", first, "--table", "latest") == 1
-    assert "the last write wins" in terminal.noted
+    assert terminal.run("aside", "restore", first, "--table", "latest") == 1
+    assert "the last write wins" in terminal.stderr
     assert table.get(first, r=3).values == (b"new",)
-    assert terminal.types("aside", "restore", second, "-t", "latest") == 0
+    assert terminal.run("aside", "restore", second, "-t", "latest") == 0
     assert table.get(second, r=3).values == (f"latest {second}".encode(),)
 
 
 def test_unreachable_node_is_reported(terminal: Terminal, cluster: Cluster, tmp_path: Path) -> None:
     cluster.kill("b")
     for words in (["list"], ["export", str(tmp_path / "copies")]):
-        assert terminal.types("aside", *words, "--json") == 0
+        assert terminal.run("aside", *words, "--json") == 0
         assert list(terminal.document()["unanswered"]) == ["b"]
-    assert terminal.types("aside", "list", "--node", "b") == 1
+    assert terminal.run("aside", "list", "--node", "b") == 1
 
 
 def test_export_leaves_no_partial_file_and_never_overwrites(
@@ -108,25 +108,25 @@ def test_export_leaves_no_partial_file_and_never_overwrites(
     """A partial file would block the next export, and could be mistaken for a complete one."""
     cluster.kill("b")
     file = tmp_path / "copies"
-    assert terminal.types("aside", "export", str(file), "--node", "b") == 1
+    assert terminal.run("aside", "export", str(file), "--node", "b") == 1
     assert not file.exists()
     file.write_text("precious")
-    assert terminal.types("aside", "export", str(file)) == 2
-    assert "exists" in terminal.noted
+    assert terminal.run("aside", "export", str(file)) == 2
+    assert "exists" in terminal.stderr
     assert file.read_text() == "precious"
 
 
 def test_discard_deletes_stale_copies_permanently(terminal: Terminal, cluster: Cluster) -> None:
     before = aside_at(cluster, "c")
-    assert terminal.types("aside", "discard", DELETED_KEYS[5], "--yes") == 0
-    assert terminal.said == b"ok: 1 copies discarded\n"
-    assert terminal.types("aside", "list") == 0
-    assert DELETED_KEYS[5].encode() in terminal.said, "that of the other table"
+    assert terminal.run("aside", "discard", DELETED_KEYS[5], "--yes") == 0
+    assert terminal.stdout == b"ok: 1 copies discarded\n"
+    assert terminal.run("aside", "list") == 0
+    assert DELETED_KEYS[5].encode() in terminal.stdout, "that of the other table"
     # Without a terminal, the command cannot ask for confirmation.
     for words in ([DELETED_KEYS[6]], [], [DELETED_KEYS[6], "--all"]):
-        assert terminal.types("aside", "discard", *words) == 2
-    assert terminal.types("aside", "discard", "--all", "--yes", "--json") == 0
+        assert terminal.run("aside", "discard", *words) == 2
+    assert terminal.run("aside", "discard", "--all", "--yes", "--json") == 0
     assert terminal.document()["discarded"] == before - 1
-    assert terminal.types("aside", "list") == 0
-    assert terminal.said == b"no stale copies are set aside\n"
+    assert terminal.run("aside", "list") == 0
+    assert terminal.stdout == b"no stale copies are set aside\n"
     assert aside_at(cluster, "c") == 0

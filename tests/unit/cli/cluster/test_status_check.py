@@ -7,7 +7,7 @@ import pytest
 
 from kvorum.cli.cluster import status
 from kvorum.testing import Cluster
-from tests.support.command_line import kvorum, lead_commands_to
+from tests.support.command_line import connect_commands_to, kvorum
 
 SAFE = (0, "ok: it is safe to restart one node\n", "")
 
@@ -16,7 +16,7 @@ SAFE = (0, "ok: it is safe to restart one node\n", "")
 def regions(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
     """Two regions (a, b, c and d, e, f) with data in a plain and an atomic table."""
     with Cluster(regions=("eu", "us")) as cluster:
-        lead_commands_to(cluster, monkeypatch)
+        connect_commands_to(cluster, monkeypatch)
         monkeypatch.setattr(status, "sleep", cluster.sleep)
         monkeypatch.setattr(status, "monotonic", lambda: cluster.now / 1_000_000)
         client = cluster.client()

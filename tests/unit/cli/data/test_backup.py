@@ -14,7 +14,7 @@ from kvorum.client.sync_client import Client
 from kvorum.errors import Conflict
 from kvorum.model.records.causal_context import context_clock, context_dots
 from kvorum.testing import Cluster
-from tests.support.command_line import Terminal, lead_commands_to
+from tests.support.command_line import Terminal, connect_commands_to
 
 KEYS = 100
 TABLES = ("default", "carts", "latest")
@@ -104,20 +104,20 @@ def test_a_restored_cluster_holds_what_was_there(
     told = []
     with writing(cluster):
         for _ in range(2):
-            assert terminal.types("backup", folder, "--json") == 0
+            assert terminal.run("backup", folder, "--json") == 0
             told.append(terminal.document())
     assert [each["partitions_short"] for each in told] == [0, 0]
     assert told[1]["copied_bytes"] < told[1]["bytes"] / 2, "only what has changed is copied again"
 
     monkeypatch.setattr("kvorum.testing.cluster.DEFAULT_N", 2)
     with Cluster(2) as smaller:
-        lead_commands_to(smaller, monkeypatch)
+        connect_commands_to(smaller, monkeypatch)
         client = smaller.client()
         client.set_table("default", max_siblings=9)
         with pytest.raises(KeyboardInterrupt), closing(Backup(find_backup(Path(folder)))) as backup:
             Restore(client, backup, interrupt).run()
         assert "carts" not in [table.name for table in client.tables()], "half of it is there"
-        assert terminal.types("restore", folder) == 0
+        assert terminal.run("restore", folder) == 0
         for name in TABLES:
             assert contents(client, name) == wanted[name]
             assert not client.table(name).get("gone")
@@ -128,8 +128,8 @@ def test_a_restored_cluster_holds_what_was_there(
         assert (there["carts"].w, there["carts"].max_siblings) == (2, 7)
         for name in ("carts", "seats"):
             options = ("--table", name, "--as", f"{name}-old")
-            assert terminal.types("restore", folder, *options) == 0
+            assert terminal.run("restore", folder, *options) == 0
         assert contents(client, "carts-old") == wanted["carts"]
         check_seats(client, "seats-old", expires_at)
         for options in ((), ("--table", "carts")):
-            assert terminal.types("restore", folder, *options) == 2
+            assert terminal.run("restore", folder, *options) == 2

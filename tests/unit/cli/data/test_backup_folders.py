@@ -45,13 +45,13 @@ def back_up(cluster, tmp_path):
 @pytest.mark.parametrize("keep", ["6m", "6M"])
 def test_ambiguous_keep_makes_the_backup_and_removes_nothing(terminal, back_up, tmp_path, keep):
     back_up(-10)
-    assert terminal.types("backup", str(tmp_path), "--keep", keep) == 0
+    assert terminal.run("backup", str(tmp_path), "--keep", keep) == 0
     assert len(backups_in(tmp_path)) == 2
     assert "6min" in terminal.noted
     assert "180d" in terminal.noted
-    assert terminal.types("backup", str(tmp_path), "--every", "1h", "--keep", keep) == 2
+    assert terminal.run("backup", str(tmp_path), "--every", "1h", "--keep", keep) == 2
     assert "180d" in terminal.noted
-    assert terminal.types("backup", str(tmp_path), "--keep", "6min") == 0
+    assert terminal.run("backup", str(tmp_path), "--keep", "6min") == 0
     assert "1 older backup removed" in terminal.noted
 
 
@@ -65,16 +65,16 @@ def test_foreign_files_are_neither_read_nor_removed(terminal, back_up, tmp_path)
     foreign = [tmp_path / name for name in (*names, "older/.DS_Store", "older/notes")]
     for path in foreign:
         path.write_text("mine")
-    assert terminal.types("backup", str(tmp_path), "--keep", "1d") == 0
+    assert terminal.run("backup", str(tmp_path), "--keep", "1d") == 0
     assert not first.exists()
-    assert terminal.types("backup", "verify", str(tmp_path)) == 0
+    assert terminal.run("backup", "verify", str(tmp_path)) == 0
     assert {path.read_text() for path in foreign} == {"mine"}
 
 
 def test_folder_with_only_file_server_entries_counts_as_empty(terminal, tmp_path):
     for name in (".snapshot", "@eaDir", "#recycle", "System Volume Information"):
         (tmp_path / name).mkdir()
-    assert terminal.types("backup", str(tmp_path)) == 0
+    assert terminal.run("backup", str(tmp_path)) == 0
 
 
 def test_folder_without_marker_still_works_and_still_belongs_to_its_cluster(
@@ -82,10 +82,10 @@ def test_folder_without_marker_still_works_and_still_belongs_to_its_cluster(
 ):
     back_up(-1)
     (tmp_path / MARKER).unlink()
-    assert terminal.types("backup", "verify", str(tmp_path)) == 0
+    assert terminal.run("backup", "verify", str(tmp_path)) == 0
     with pytest.raises(SettingsInvalid, match="another cluster"):
         BackupRepository(tmp_path, "another")
-    assert terminal.types("backup", str(tmp_path)) == 0
+    assert terminal.run("backup", str(tmp_path)) == 0
     assert len(backups_in(tmp_path)) == 2
 
 
@@ -103,14 +103,14 @@ def test_service_recreates_a_deleted_claim_file(back_up, tmp_path):
 
 def test_backup_dated_in_the_future_does_not_stop_pruning(terminal, back_up, tmp_path):
     future, old, young = back_up(365), back_up(-10), back_up(-1)
-    assert terminal.types("backup", str(tmp_path), "--keep", "5d") == 0
+    assert terminal.run("backup", str(tmp_path), "--keep", "5d") == 0
     assert [path.exists() for path in (future, old, young)] == [False, False, True]
 
 
 def test_backup_dated_in_the_past_does_not_age_its_predecessors(terminal, back_up, tmp_path):
     young = back_up(-1)
     back_up(-365)
-    assert terminal.types("backup", str(tmp_path), "--keep", "5d") == 0
+    assert terminal.run("backup", str(tmp_path), "--keep", "5d") == 0
     assert young.exists()
 
 
@@ -119,7 +119,7 @@ def test_clock_that_is_ahead_of_the_cluster_removes_no_young_backup(
 ):
     old, young = back_up(-10), back_up(-1)
     monkeypatch.setattr("kvorum.cli.data.backup.now_in_utc", lambda: datetime.now(UTC) + 365 * DAY)
-    assert terminal.types("backup", str(tmp_path), "--keep", "5d") == 0
+    assert terminal.run("backup", str(tmp_path), "--keep", "5d") == 0
     assert (old.exists(), young.exists()) == (False, True)
     assert "clock" in terminal.noted
 
@@ -130,8 +130,8 @@ def test_pruning_many_backups_needs_few_open_files(terminal, back_up, tmp_path):
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (len(os.listdir("/dev/fd")) + 16, limits[1]))
     try:
-        assert terminal.types("backup", str(tmp_path), "--keep", "1d") == 0
-        assert terminal.types("backup", "verify", str(tmp_path)) == 0
+        assert terminal.run("backup", str(tmp_path), "--keep", "1d") == 0
+        assert terminal.run("backup", "verify", str(tmp_path)) == 0
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, limits)
     assert len(backups_in(tmp_path)) == 1
@@ -142,11 +142,11 @@ def test_reader_finds_contents_that_pruning_moves_to_another_file(
 ):
     for number in range(8):
         back_up(-10, f"moved-{number}")
-    assert terminal.types("backup", str(tmp_path), "--keep", "1d") == 0
+    assert terminal.run("backup", str(tmp_path), "--keep", "1d") == 0
     with closing(Backup(backups_in(tmp_path)[-1])) as reader:
         before = check_backup(reader)
         monkeypatch.setattr("kvorum.backup.retention.MIN_LIVE_FRACTION", 2.0)
-        assert terminal.types("backup", str(tmp_path), "--keep", "1d") == 0
+        assert terminal.run("backup", str(tmp_path), "--keep", "1d") == 0
         assert check_backup(reader) == before == (before.records, 0, [])
 
 
@@ -161,7 +161,7 @@ def test_backup_being_read_is_kept_with_nfs_locks(terminal, back_up, tmp_path, m
     monkeypatch.setattr(fcntl, "flock", as_on_nfs)
     unread, read = back_up(-11), back_up(-10)
     with closing(Backup(read)):
-        assert terminal.types("backup", str(tmp_path), "--keep", "1d") == 0
+        assert terminal.run("backup", str(tmp_path), "--keep", "1d") == 0
     assert (unread.exists(), read.exists()) == (False, True)
 
 
@@ -188,7 +188,7 @@ def test_share_without_locks_and_folder_sync_takes_one_backup_at_a_time(
         back_up(-9)
     (tmp_path / LOCK).touch()  # A killed backup left it long ago.
     os.utime(tmp_path / LOCK, (0, datetime.now(UTC).timestamp() - 2 * locks.ABANDONED_SECONDS))
-    assert terminal.types("backup", str(tmp_path), "--keep", "1d") == 0
+    assert terminal.run("backup", str(tmp_path), "--keep", "1d") == 0
     assert not old.exists()
     assert not (tmp_path / LOCK).exists()
 
@@ -206,10 +206,10 @@ def test_unreadable_backup_is_named_and_does_not_prevent_new_ones(
 
     monkeypatch.setattr(Path, "open", open_unless_forbidden)
     monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
-    assert terminal.types("backup", str(tmp_path), "--keep", "1d") == 1
+    assert terminal.run("backup", str(tmp_path), "--keep", "1d") == 1
     assert f"{forbidden}: Permission denied. It belongs to the user" in terminal.noted
-    assert terminal.types("backup", "verify", str(tmp_path)) == 0
-    assert terminal.types("backup", "list", str(tmp_path), "--json") == 0
+    assert terminal.run("backup", "verify", str(tmp_path)) == 0
+    assert terminal.run("backup", "list", str(tmp_path), "--json") == 0
     assert ["unreadable" in each for each in terminal.document()] == [True, False]
 
 
@@ -220,7 +220,7 @@ def test_root_gives_new_files_to_the_owner_of_the_folder(terminal, back_up, tmp_
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     monkeypatch.setattr(os, "fchown", lambda file, uid, _: given.update({os.fstat(file)[1]: uid}))
     back_up(-10)
-    assert terminal.types("backup", str(tmp_path), "--keep", "1d") == 0
+    assert terminal.run("backup", str(tmp_path), "--keep", "1d") == 0
     assert {given.get(path.stat().st_ino) for path in tmp_path.iterdir()} == {owner}
 
 
@@ -228,7 +228,7 @@ def test_root_gives_new_files_to_the_owner_of_the_folder(terminal, back_up, tmp_
 def test_restore_at_a_name_takes_that_backup(terminal, back_up, cluster, tmp_path, form):
     _, second, _ = back_up(-3), back_up(-2), back_up(-1)
     command = ("restore", str(tmp_path), "--table", "default", "--as", f"by-{form}", "--at")
-    assert terminal.types(*command, "20200101T000000.000Z") == 2
+    assert terminal.run(*command, "20200101T000000.000Z") == 2
     assert "no backup named" in terminal.noted
-    assert terminal.types(*command, getattr(second, form)) == 0
+    assert terminal.run(*command, getattr(second, form)) == 0
     assert cluster.client().table(f"by-{form}").get("key").value == b"-2"

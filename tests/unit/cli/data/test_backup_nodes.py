@@ -7,7 +7,7 @@ from kvorum.cli.data.backup_nodes import ClusterTracker
 from kvorum.client.net.credentials import format_connection_url, read_connection_config
 from kvorum.errors import NoNodeReachable
 from kvorum.testing import Cluster
-from tests.support.command_line import lead_commands_to
+from tests.support.command_line import connect_commands_to
 
 KEY = "k" * 27
 
@@ -46,6 +46,6 @@ def test_another_cluster_at_the_old_addresses_is_not_backed_up(cluster, monkeypa
     following = ClusterTracker(cluster.address("a"))
     following.connect().close()
     with Cluster(seed=2) as other:
-        lead_commands_to(other, monkeypatch)
+        connect_commands_to(other, monkeypatch)
         with pytest.raises(backup_nodes.SettingsInvalid, match="a different cluster"):
             following.connect()

@@ -14,7 +14,7 @@ from kvorum.model.records.record import first_record
 from kvorum.testing import Cluster
 from kvorum.wire.messages.backup import CopyQuery
 from tests.support.cluster_time import set_cluster_time
-from tests.support.command_line import lead_commands_to
+from tests.support.command_line import connect_commands_to
 from tests.support.records import dot, value
 from tests.unit.backup.test_backups import receive, records_in
 
@@ -23,7 +23,7 @@ from tests.unit.backup.test_backups import receive, records_in
 def cluster(monkeypatch):
     monkeypatch.setattr(partition_copier, "PAUSE_SECONDS", 0)
     with Cluster(regions=("eu", "us")) as cluster:
-        lead_commands_to(cluster, monkeypatch)
+        connect_commands_to(cluster, monkeypatch)
         monkeypatch.setenv("KVORUM_NODES", cluster.address("a"))
         set_cluster_time(cluster, datetime.now(UTC))
         yield cluster
@@ -70,7 +70,7 @@ def test_backup_during_a_network_partition_is_shown_as_incomplete_everywhere(
     terminal, cluster, tmp_path
 ):
     folder = str(tmp_path)
-    assert terminal.types("backup", folder) == 0
+    assert terminal.run("backup", folder) == 0
     complete = find_backup(tmp_path)
     cluster.cut("us")
     for command in (
@@ -78,17 +78,17 @@ def test_backup_during_a_network_partition_is_shown_as_incomplete_everywhere(
         ("backup", "verify", folder),
         ("restore", folder, "--table", "default", "--as", "old"),
     ):
-        assert terminal.types(*command) == 0
+        assert terminal.run(*command) == 0
         assert terminal.said.startswith(b"incomplete: ")
         assert "region us" in terminal.noted
         assert complete.name in terminal.noted
-    assert terminal.types("backup", "verify", folder, "--json") == 0
+    assert terminal.run("backup", "verify", folder, "--json") == 0
     assert terminal.document()["missing_regions"] == ["us"]
-    assert terminal.types("backup", "list", folder) == 0
+    assert terminal.run("backup", "list", folder) == 0
     assert terminal.said.count(b"(incomplete: region us)") == 1
-    assert terminal.types("backup", "list", folder, "--json") == 0
+    assert terminal.run("backup", "list", folder, "--json") == 0
     assert [each["complete"] for each in terminal.document()] == [True, False]
-    terminal.types("status")
+    terminal.run("status")
     assert b"incomplete (may lack writes from us); last complete backup: " in terminal.said
 
     with closing(Backup(complete)) as backup:
@@ -99,10 +99,10 @@ def test_backup_during_a_network_partition_is_shown_as_incomplete_everywhere(
 
     cluster.heal()
     assert cluster.client("d").status("d").backup_missing_regions == ["us"]
-    assert terminal.types("backup", folder) == 0
+    assert terminal.run("backup", folder) == 0
     assert terminal.said.startswith(b"ok: ")
     assert len(backups_in(tmp_path)) == 3
-    assert terminal.types("status") == 0
+    assert terminal.run("status") == 0
     assert b"incomplete" not in terminal.said
 
 

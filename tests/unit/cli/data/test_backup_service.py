@@ -14,7 +14,7 @@ from kvorum.backup.data_file import DataFile
 from kvorum.backup.repository import backups_in
 from kvorum.testing import Cluster
 from tests.support.cluster_time import set_cluster_time
-from tests.support.command_line import Terminal, lead_commands_to
+from tests.support.command_line import Terminal, connect_commands_to
 
 
 @pytest.fixture(autouse=True)
@@ -49,19 +49,19 @@ def test_it_keeps_what_it_should_until_a_signal_ends_it(
     terminal: Terminal, hours: Callable[[float], None], tmp_path: Path
 ) -> None:
     hours(9.5)
-    assert terminal.types("backup", str(tmp_path), "--every", "1h", "--keep", "4h") == 0
-    assert len(terminal.said.splitlines()) == 10
-    assert "stopped" in terminal.noted
+    assert terminal.run("backup", str(tmp_path), "--every", "1h", "--keep", "4h") == 0
+    assert len(terminal.stdout.splitlines()) == 10
+    assert "stopped" in terminal.stderr
     assert len(backups_in(tmp_path)) == 4
-    assert terminal.types("backup", "verify", str(tmp_path)) == 0
+    assert terminal.run("backup", "verify", str(tmp_path)) == 0
 
 
 def test_service_reads_m_as_minutes(
     terminal: Terminal, hours: Callable[[float], None], tmp_path: Path
 ) -> None:
     hours(5.5 / 60)
-    assert terminal.types("backup", str(tmp_path), "--every", "1m", "--keep", "3m") == 0
-    assert len(terminal.said.splitlines()) == 6
+    assert terminal.run("backup", str(tmp_path), "--every", "1m", "--keep", "3m") == 0
+    assert len(terminal.stdout.splitlines()) == 6
     assert len(backups_in(tmp_path)) == 3
 
 
@@ -76,12 +76,12 @@ def test_one_that_is_interrupted_in_a_backup_is_gone_on_with(
     hours(0.5)
     with monkeypatch.context() as patched:
         patched.setattr(DataFile, "sync", lambda file: signal.raise_signal(signal.SIGTERM))
-        assert terminal.types("backup", str(tmp_path), "--every", "1h") == 0
+        assert terminal.run("backup", str(tmp_path), "--every", "1h") == 0
     assert not backups_in(tmp_path)
     monkeypatch.setattr(
         partition_copier.PartitionCopier, "_copy_leaves", None
     )  # Nothing is read again.
-    assert terminal.types("backup", str(tmp_path), "--every", "1h") == 0
+    assert terminal.run("backup", str(tmp_path), "--every", "1h") == 0
     assert len(backups_in(tmp_path)) == 1
 
 
@@ -102,25 +102,25 @@ def test_a_full_disk_is_said_and_tried_again(
         finish(file)
 
     monkeypatch.setattr(DataFile, "sync", sync)
-    assert terminal.types("backup", str(tmp_path), "--every", "1h", "--keep", "2h", "--json") == 0
-    told = [json.loads(line) for line in terminal.said.splitlines()]
+    assert terminal.run("backup", str(tmp_path), "--every", "1h", "--keep", "2h", "--json") == 0
+    told = [json.loads(line) for line in terminal.stdout.splitlines()]
     assert ["failed" in each for each in told] == [False, True, True, False]
     assert "No space left" in told[1]["failed"]
     assert told[1]["again_at"] == "2026-12-01T01:00:10+00:00"
-    assert terminal.types("backup", "verify", told[0]["backup"]) == 0
+    assert terminal.run("backup", "verify", told[0]["backup"]) == 0
 
 
 def test_a_backup_that_cannot_be_removed_delays_no_other(
     terminal: Terminal, hours: Callable[[float], None], tmp_path: Path
 ) -> None:
     hours(0.5)
-    assert terminal.types("backup", str(tmp_path)) == 0
+    assert terminal.run("backup", str(tmp_path)) == 0
     [first] = backups_in(tmp_path)
     first.write_text(first.read_text().replace("kvorum 0", "kvorum 1"))
     hours(3.5)
-    assert terminal.types("backup", str(tmp_path), "--every", "1h", "--keep", "1h") == 0
+    assert terminal.run("backup", str(tmp_path), "--every", "1h", "--keep", "1h") == 0
     assert len(backups_in(tmp_path)) == 5
-    assert terminal.said.count(b"no older backup was removed") == 4
+    assert terminal.stdout.count(b"no older backup was removed") == 4
 
 
 def test_the_nodes_know_how_old_the_last_backup_is(
@@ -132,17 +132,17 @@ def test_the_nodes_know_how_old_the_last_backup_is(
 ) -> None:
     def status_after(passed: float) -> str:
         monkeypatch.setattr("kvorum.cli.cluster.status.time", lambda: first + passed * 3600)
-        assert terminal.types("status") == 0
-        return terminal.said.decode()
+        assert terminal.run("status") == 0
+        return terminal.stdout.decode()
 
     hours(0.5)
     first = datetime(2026, 12, 1, tzinfo=UTC).timestamp()
     with Cluster() as new:
-        lead_commands_to(new, monkeypatch)
+        connect_commands_to(new, monkeypatch)
         assert "backup" not in status_after(0)
-    lead_commands_to(cluster, monkeypatch)
+    connect_commands_to(cluster, monkeypatch)
     cluster.kill("a")
-    assert terminal.types("backup", str(tmp_path), "--every", "1h") == 0
+    assert terminal.run("backup", str(tmp_path), "--every", "1h") == 0
     cluster.start("a")
     assert "last backup: 1 h 30 min ago\n" in status_after(1.5)
     assert "last backup: 3 h 0 min ago, and the next one is overdue" in status_after(3)
@@ -159,6 +159,6 @@ def test_the_nodes_know_how_old_the_last_backup_is(
 def test_what_cannot_be_meant_is_refused(
     terminal: Terminal, tmp_path: Path, options: tuple[str, ...], text: str
 ) -> None:
-    assert terminal.types("backup", str(tmp_path / "new"), *options) == 2
-    assert text in terminal.noted
+    assert terminal.run("backup", str(tmp_path / "new"), *options) == 2
+    assert text in terminal.stderr
     assert not (tmp_path / "new").exists()

@@ -50,10 +50,10 @@ def test_the_newest_backup_that_had_ended_comes_back(
 ) -> None:
     name = "then-" + "".join(letter for letter in at if letter.isalnum())
     options = ("--at", at, "--table", "default", "--as", name)
-    assert terminal.types("restore", str(folder), *options) == 0
+    assert terminal.run("restore", str(folder), *options) == 0
     assert cluster.client().table(name).get("alice").value == value
     manifest = sorted(folder.glob("2*.json"))[int(value)]
-    assert manifest.name in terminal.noted
+    assert manifest.name in terminal.stderr
 
 
 @pytest.mark.parametrize(
@@ -69,29 +69,29 @@ def test_the_newest_backup_that_had_ended_comes_back(
 def test_another_time_is_refused_with_what_there_is(
     terminal: Terminal, folder: Path, at: str, text: str
 ) -> None:
-    assert terminal.types("restore", str(folder), "--at", at, "--table", "default") == 2
-    assert text in terminal.noted
+    assert terminal.run("restore", str(folder), "--at", at, "--table", "default") == 2
+    assert text in terminal.stderr
 
 
 def test_a_list_has_the_times_that_a_restore_takes(terminal: Terminal, folder: Path) -> None:
     damaged = sorted(folder.glob("2*.json"))[1]
     damaged.write_text(damaged.read_text().replace("a test", "a text"))
-    assert terminal.types("backup", "list", str(folder)) == 0
-    _, first, second, third = terminal.said.decode().splitlines()
+    assert terminal.run("backup", "list", str(folder)) == 0
+    _, first, second, third = terminal.stdout.decode().splitlines()
     assert second.split("\t")[:2] == [damaged.name, "damaged"]
     for line, value in ((first, b"0"), (third, b"2")):
         name, ended, *_ = line.split("\t")
         options = ("--at", ended, "--table", "default", "--as", f"as-listed-{value.decode()}")
-        assert terminal.types("restore", str(folder), *options) == 0
-        assert name in terminal.noted
-    assert terminal.types("backup", "list", str(folder), "--json") == 0
+        assert terminal.run("restore", str(folder), *options) == 0
+        assert name in terminal.stderr
+    assert terminal.run("backup", "list", str(folder), "--json") == 0
     assert [("damaged" in each) for each in terminal.document()] == [False, True, False]
 
 
 def test_a_single_backup_has_no_other_times(terminal: Terminal, folder: Path) -> None:
     manifest = next(folder.glob("2*.json"))
-    assert terminal.types("restore", str(manifest), "--at", "2026-10-26") == 2
-    assert terminal.types("backup", "list", str(manifest)) == 2
+    assert terminal.run("restore", str(manifest), "--at", "2026-10-26") == 2
+    assert terminal.run("backup", "list", str(manifest)) == 2
 
 
 def test_durations_have_their_unit() -> None:
@@ -106,8 +106,8 @@ def test_older_backups_are_removed_if_that_is_wanted(
     terminal: Terminal, cluster: Cluster, folder: Path
 ) -> None:
     set_cluster_time(cluster, datetime.now().astimezone())
-    assert terminal.types("backup", str(folder), "--keep", "4w") == 0
-    assert "3 older backups removed" in terminal.noted
+    assert terminal.run("backup", str(folder), "--keep", "4w") == 0
+    assert "3 older backups removed" in terminal.stderr
     [left] = folder.glob("2*.json")
-    assert left.name in terminal.said.decode()
-    assert terminal.types("backup", "verify", str(folder)) == 0
+    assert left.name in terminal.stdout.decode()
+    assert terminal.run("backup", "verify", str(folder)) == 0

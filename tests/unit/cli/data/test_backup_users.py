@@ -12,7 +12,7 @@ from kvorum.protocol.connections.authorization import Access
 from kvorum.protocol.tables.users import Accounts
 from kvorum.testing import Cluster
 from kvorum.wire.messages.users import UserChange, UserList
-from tests.support.command_line import kvorum, lead_commands_to
+from tests.support.command_line import connect_commands_to, kvorum
 
 SECRET = b"secret"
 
@@ -24,7 +24,7 @@ def new_cluster(monkeypatch):
     @contextmanager
     def start(secret=SECRET, seed=2):
         with Cluster(seed=seed) as cluster:
-            lead_commands_to(cluster, monkeypatch)
+            connect_commands_to(cluster, monkeypatch)
             for name in "abc" if secret else "":
                 node = cluster._machine(name).process.node
                 accounts = Accounts(node.tables, secret, b"")

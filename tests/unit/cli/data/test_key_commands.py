@@ -35,7 +35,7 @@ def test_a_write_may_be_sent_again_only_if_somebody_says_so(
     command: list[str], terminal: Terminal, asked: Asked
 ) -> None:
     for more in ([], ["--retry"], ["--sloppy"], ["--strict"]):
-        assert terminal.types(*command, "--blind", *more) == 1
+        assert terminal.run(*command, "--blind", *more) == 1
     assert [options["retry"] for _, options in asked] == [False, True, False, False]
     assert [options["sloppy"] for _, options in asked] == [None, None, True, False]
 
@@ -64,7 +64,7 @@ def test_data_of_the_command_line_is_taken_as_it_stands(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("sys.stdin", TextIOWrapper(BytesIO(STANDARD_INPUT)))
-    assert terminal.types("put", "--blind", *arguments) == 1
+    assert terminal.run("put", "--blind", *arguments) == 1
     assert [given for given, _ in asked] == [(key, value)]
 
 
@@ -85,13 +85,13 @@ def test_nothing_found_without_the_owners_is_not_told_as_nothing_there(
 ) -> None:
     found = Found([], b"", known | MAY_MISS | FALLBACK_READ, 4, (4, 5))
     monkeypatch.setattr(kvorum.Table, "get", lambda *_, **__: found)
-    assert terminal.types(command, "k") == 3
-    assert "a fallback node was read instead" in terminal.noted
-    assert "included a replica that is still catching up" in terminal.noted
-    assert "on the nodes that responded, but too few of the key's owners" in terminal.noted
+    assert terminal.run(command, "k") == 3
+    assert "a fallback node was read instead" in terminal.stderr
+    assert "included a replica that is still catching up" in terminal.stderr
+    assert "on the nodes that responded, but too few of the key's owners" in terminal.stderr
 
 
 @pytest.mark.parametrize("command", ["get", "delete"])
 def test_what_has_no_value_is_named_whole(command: str, terminal: Terminal) -> None:
-    assert terminal.types(command, "alice", "--sort-key", "2026") == 3
-    assert "'alice' with sort key '2026' has no value" in terminal.noted
+    assert terminal.run(command, "alice", "--sort-key", "2026") == 3
+    assert "'alice' with sort key '2026' has no value" in terminal.stderr

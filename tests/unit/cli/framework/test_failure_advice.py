@@ -5,11 +5,11 @@ from kvorum.errors import NoNodeReachable
 
 
 def test_put_advises_a_smaller_read_quorum_only_where_it_can_be_chosen(terminal, cluster):
-    assert terminal.types("table", "create", "advice-atomic", "--resolution", "atomic") == 0
-    assert terminal.types("table", "create", "advice-plain", "--strict") == 0
+    assert terminal.run("table", "create", "advice-atomic", "--resolution", "atomic") == 0
+    assert terminal.run("table", "create", "advice-plain", "--strict") == 0
     cluster.kill("bc")
     for table, can_help in (("advice-plain", True), ("advice-atomic", False)):
-        assert terminal.types("put", "alice", "book", "--table", table) == 1
+        assert terminal.run("put", "alice", "book", "--table", table) == 1
         assert "the read before the write" in terminal.noted
         assert ("--r 1" in terminal.noted, "--blind" in terminal.noted) == (can_help, can_help)
 
@@ -19,7 +19,7 @@ def test_timeout_in_a_running_cluster_does_not_advise_starting_one(terminal, mon
         raise NoNodeReachable("no answer from a within 10 s")
 
     monkeypatch.setattr(key_commands, "show_stored", time_out)
-    assert terminal.types("put", "advice", "book") == 1
+    assert terminal.run("put", "advice", "book") == 1
     assert "kvorum status" in terminal.noted
     assert "kvorum up" not in terminal.noted
 
@@ -27,7 +27,7 @@ def test_timeout_in_a_running_cluster_does_not_advise_starting_one(terminal, mon
 def test_import_does_not_claim_that_refused_rows_are_written(terminal, tmp_path):
     file = tmp_path / "stock.csv"
     file.write_text("sku;price\nadvice-book;12,5\nadvice-pen;2\n")
-    assert terminal.types("import", str(file), "--key", "sku", "--numbers", "price") == 1
+    assert terminal.run("import", str(file), "--key", "sku", "--numbers", "price") == 1
     assert "a spreadsheet has reformatted" in terminal.noted
     assert "These rows were imported unchanged." not in terminal.noted
     assert "except for those that are listed as rejected" in terminal.noted

@@ -9,25 +9,25 @@ from kvorum.client.ops.control_requests import make_status_request
 from kvorum.client.ops.requests import FIRST_ATTEMPT_TIMEOUT_US, Put
 from kvorum.errors import NoNodeReachable
 from kvorum.wire.messages import LocalQuery, StatusQuery, TableAnswer
-from tests.support.fakes.scripted_session import ScriptedShell, error_of, everywhere
+from tests.support.fakes.scripted_session import ScriptedIoAdapter, error_of, everywhere
 
 GIVEN_UP = PROBE_TIMEOUT_US + 100 * UPLOAD_US_PER_BYTE  # after a probe, with little on its way
 
 
 @pytest.fixture
-def alone() -> ScriptedShell:
+def alone() -> ScriptedIoAdapter:
     """A client of which all but one of the nodes are out of reach."""
-    world = ScriptedShell(given=1)
+    world = ScriptedIoAdapter(given=1)
     world.connect_alone()
     return world
 
 
-def put_after_a_pause(world: ScriptedShell) -> Put:
+def put_after_a_pause(world: ScriptedIoAdapter) -> Put:
     world.pass_time(IDLE_AFTER_US)
     return world.put()
 
 
-def test_after_a_pause_a_put_waits_for_a_sign_of_life(alone: ScriptedShell) -> None:
+def test_after_a_pause_a_put_waits_for_a_sign_of_life(alone: ScriptedIoAdapter) -> None:
     first, second = put_after_a_pause(alone), alone.put()
     (probe,) = alone.questions(1)
     assert isinstance(probe, LocalQuery)
@@ -40,7 +40,7 @@ def test_after_a_pause_a_put_waits_for_a_sign_of_life(alone: ScriptedShell) -> N
 
 
 def test_a_put_that_never_left_is_written_at_a_node_that_was_restarted(
-    alone: ScriptedShell,
+    alone: ScriptedIoAdapter,
 ) -> None:
     """A laptop wakes up, and the cluster was upgraded meanwhile: nothing is in doubt."""
     put = put_after_a_pause(alone)
@@ -52,7 +52,9 @@ def test_a_put_that_never_left_is_written_at_a_node_that_was_restarted(
     assert put.outcome()
 
 
-def test_a_put_under_way_is_settled_on_a_new_connection_under_its_id(alone: ScriptedShell) -> None:
+def test_a_put_under_way_is_settled_on_a_new_connection_under_its_id(
+    alone: ScriptedIoAdapter,
+) -> None:
     put = alone.put()
     lost = alone.one_asked(1)
     alone.pass_time(FIRST_ATTEMPT_TIMEOUT_US + GIVEN_UP)
@@ -65,7 +67,7 @@ def test_a_put_under_way_is_settled_on_a_new_connection_under_its_id(alone: Scri
 
 
 def test_a_get_after_a_pause_is_asked_at_once_and_again_on_a_new_connection(
-    alone: ScriptedShell,
+    alone: ScriptedIoAdapter,
 ) -> None:
     alone.pass_time(IDLE_AFTER_US)
     get = alone.get()
@@ -77,7 +79,7 @@ def test_a_get_after_a_pause_is_asked_at_once_and_again_on_a_new_connection(
 
 
 def test_a_put_goes_to_another_owner_while_the_first_one_proves_nothing(
-    world: ScriptedShell,
+    world: ScriptedIoAdapter,
 ) -> None:
     put = put_after_a_pause(world)
     first, second = world.owners_of(b"alice")[:2]
@@ -89,7 +91,7 @@ def test_a_put_goes_to_another_owner_while_the_first_one_proves_nothing(
     assert put.outcome()
 
 
-def test_a_cluster_that_was_made_anew_is_to_be_connected_to_anew(alone: ScriptedShell) -> None:
+def test_a_cluster_that_was_made_anew_is_to_be_connected_to_anew(alone: ScriptedIoAdapter) -> None:
     """What this client knows, and its user's contexts, are of the one that is gone."""
     alone.lose(1)
     put = alone.put()
@@ -100,7 +102,7 @@ def test_a_cluster_that_was_made_anew_is_to_be_connected_to_anew(alone: Scripted
 
 
 def test_a_names_next_address_is_tried_when_the_first_one_is_slow() -> None:
-    world = ScriptedShell()
+    world = ScriptedIoAdapter()
     world.session.start()
     world.pass_time(NEXT_ADDRESS_DELAY_US)
     assert world.hurried == [world.channel(member) for member in (1, 2, 3)]
@@ -111,7 +113,7 @@ def test_a_names_next_address_is_tried_when_the_first_one_is_slow() -> None:
 
 
 def test_a_member_is_found_at_the_address_that_it_has_moved_to() -> None:
-    world = ScriptedShell()
+    world = ScriptedIoAdapter()
     world.connect_all()
     world.lose(3)
     *stayed, moved = world.topology.members
@@ -130,7 +132,7 @@ def test_a_member_is_awaited_at_a_given_address_that_the_topology_does_not_have(
     is_there: bool,
 ) -> None:
     """It has just moved, or its port is mapped to another one; and another node greets first."""
-    world = ScriptedShell()
+    world = ScriptedIoAdapter()
     *stayed, moved = world.topology.members
     members = (*stayed, msgspec.structs.replace(moved, port=7409))
     world.topology = msgspec.structs.replace(world.topology, members=members)

@@ -9,7 +9,7 @@ from kvorum.model.cluster.lost_regions import GIVEN_UP, lineage_id
 from kvorum.model.cluster.topology import REGIONS_FORMAT, Topology, encode_topology
 from kvorum.wire.codec import decode_hello
 from kvorum.wire.messages import TopologyAnswer
-from tests.support.fakes.scripted_session import CLUSTER_ID, SECOND, ScriptedShell, only
+from tests.support.fakes.scripted_session import CLUSTER_ID, SECOND, ScriptedIoAdapter, only
 from tests.support.members import some_topology
 
 TWO = some_topology(3, 3, partitions=8, regions=("eu", "us"))  # a and c in eu, b in us
@@ -24,15 +24,15 @@ def without(region: str) -> Topology:
     return successor_of(TWO, 1, members) if region == "us" else recovered(TWO, 2, members)
 
 
-def connected() -> ScriptedShell:
+def connected() -> ScriptedIoAdapter:
     """A client of all three nodes, which knows the topology before anybody was given up."""
-    world = ScriptedShell(3)
+    world = ScriptedIoAdapter(3)
     world.topology = TWO
     world.connect_all()
     return world
 
 
-def hear(world: ScriptedShell, topology: Topology) -> None:
+def hear(world: ScriptedIoAdapter, topology: Topology) -> None:
     """Have the client ask for the topology, and a node answer with this one."""
     world.session.submit(make_topology_request())
     member, question = world.one_question()
@@ -52,7 +52,7 @@ def test_a_client_leaves_a_region_that_was_given_up() -> None:
 
 def test_a_node_that_greets_after_the_first_topology_is_not_taken_for_outdated() -> None:
     """The client's Hello left before the client knew that a region was declared lost."""
-    world = ScriptedShell(3)
+    world = ScriptedIoAdapter(3)
     world.topology = without("us")
     world.session.start()
     world.session.on_opened(world.channel(3))

@@ -8,11 +8,11 @@ from kvorum.wire.client_frames import FOUND, get_ok_frame
 from kvorum.wire.codec import encode
 from kvorum.wire.messages.ranges import RangeAnswer, RangeQuery
 from kvorum.wire.messages.read_your_writes import AfterQuery
-from tests.support.fakes.scripted_session import SECOND, ScriptedShell
+from tests.support.fakes.scripted_session import SECOND, ScriptedIoAdapter
 
 
 def test_a_range_goes_to_a_node_that_knows_ranges_or_is_refused() -> None:
-    shell = ScriptedShell()
+    shell = ScriptedIoAdapter()
     shell.session.start()
     shell.welcome(1)
     shell.tell_topology(1)
@@ -35,7 +35,7 @@ def test_a_range_goes_to_a_node_that_knows_ranges_or_is_refused() -> None:
 
 
 def test_a_limit_is_refused_by_who_would_leave_it_out() -> None:
-    shell = ScriptedShell()
+    shell = ScriptedIoAdapter()
     shell.session.start()
     shell.welcome(1)
     shell.tell_topology(1)
@@ -47,7 +47,7 @@ def test_a_limit_is_refused_by_who_would_leave_it_out() -> None:
 
 
 def test_a_read_after_a_write_goes_to_a_node_that_heeds_it_or_is_refused() -> None:
-    shell = ScriptedShell()
+    shell = ScriptedIoAdapter()
     shell.session.start()
     shell.welcome(1)
     shell.tell_topology(1)

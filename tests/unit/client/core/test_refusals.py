@@ -13,10 +13,10 @@ from kvorum.errors import (
     Overloaded,
 )
 from kvorum.wire.messages import STOPPING, Reject, TableCreate
-from tests.support.fakes.scripted_session import SECOND, ScriptedShell, error_of, only
+from tests.support.fakes.scripted_session import SECOND, ScriptedIoAdapter, error_of, only
 
 
-def test_a_put_refused_by_one_owner_goes_to_another_as_a_new_one(world: ScriptedShell) -> None:
+def test_a_put_refused_by_one_owner_goes_to_another_as_a_new_one(world: ScriptedIoAdapter) -> None:
     """So the next node drops it if it finds it only after everybody has given up."""
     put = world.put()
     first, second, _ = world.owners_of(b"alice")
@@ -31,7 +31,7 @@ def test_a_put_refused_by_one_owner_goes_to_another_as_a_new_one(world: Scripted
 
 
 def test_a_node_that_reaches_too_few_others_is_asked_last_for_a_second(
-    world: ScriptedShell,
+    world: ScriptedIoAdapter,
 ) -> None:
     """In a cut each request would else wait there for connections to come back."""
     first, second, _ = world.owners_of(b"alice")
@@ -45,9 +45,9 @@ def test_a_node_that_reaches_too_few_others_is_asked_last_for_a_second(
     world.one_asked(first)
 
 
-def just_begun_and_refused_by(member: int) -> tuple[ScriptedShell, Put]:
+def just_begun_and_refused_by(member: int) -> tuple[ScriptedIoAdapter, Put]:
     """A client that has reached one node of three, and was refused by it."""
-    world = ScriptedShell()
+    world = ScriptedIoAdapter()
     world.session.start()
     put = world.put()
     world.welcome(member)
@@ -66,7 +66,7 @@ def test_a_refused_put_waits_for_nodes_that_are_about_to_be_there() -> None:
     assert not any(world.asked(member) for member in (1, 2, 3))
 
 
-def test_who_could_not_be_reached_is_not_waited_for(world: ScriptedShell) -> None:
+def test_who_could_not_be_reached_is_not_waited_for(world: ScriptedIoAdapter) -> None:
     first, second, third = world.owners_of(b"alice")
     world.lose(third)
     world.pass_time(0)
@@ -77,14 +77,14 @@ def test_who_could_not_be_reached_is_not_waited_for(world: ScriptedShell) -> Non
     assert isinstance(error_of(put), Overloaded)
 
 
-def test_a_node_that_ends_a_connection_says_why(world: ScriptedShell) -> None:
+def test_a_node_that_ends_a_connection_says_why(world: ScriptedIoAdapter) -> None:
     (contact,) = [one for one in world.session.routes.connections if one.member == 2]
     world.reply(2, Reject("malformed", "a frame of kind 127 came"))
     assert not contact.ready
     assert contact.cause == "rejected: a frame of kind 127 came"
 
 
-def test_a_refusal_that_others_would_repeat_is_final(world: ScriptedShell) -> None:
+def test_a_refusal_that_others_would_repeat_is_final(world: ScriptedIoAdapter) -> None:
     put = world.put()
     member = world.owners_of(b"alice")[0]
     asked = world.one_asked(member)
@@ -96,7 +96,7 @@ def test_a_refusal_that_others_would_repeat_is_final(world: ScriptedShell) -> No
 # Nodes that are stopped cleanly.
 
 
-def test_a_put_that_a_stopping_node_has_not_begun_goes_elsewhere(world: ScriptedShell) -> None:
+def test_a_put_that_a_stopping_node_has_not_begun_goes_elsewhere(world: ScriptedIoAdapter) -> None:
     put = world.put()
     member, first = only(world)
     world.reply(member, Reject(STOPPING, "this node is stopping"))
@@ -108,7 +108,7 @@ def test_a_put_that_a_stopping_node_has_not_begun_goes_elsewhere(world: Scripted
 
 
 def test_a_table_that_a_stopping_node_has_not_begun_to_create_is_created_elsewhere(
-    world: ScriptedShell,
+    world: ScriptedIoAdapter,
 ) -> None:
     """A node that stops says of all that it has begun what came of it."""
     world.submitted(make_create_table("carts", {}))
@@ -118,7 +118,7 @@ def test_a_table_that_a_stopping_node_has_not_begun_to_create_is_created_elsewhe
     assert (other != member, type(question)) == (True, TableCreate)
 
 
-def test_a_put_in_doubt_at_a_node_that_stops_stays_in_doubt(world: ScriptedShell) -> None:
+def test_a_put_in_doubt_at_a_node_that_stops_stays_in_doubt(world: ScriptedIoAdapter) -> None:
     put = world.put()
     member, _ = only(world)
     world.lose(member)
@@ -134,7 +134,7 @@ def test_a_put_in_doubt_at_a_node_that_stops_stays_in_doubt(world: ScriptedShell
 
 
 def test_a_put_that_never_arrived_goes_elsewhere_and_one_before_it_stays_in_doubt(
-    world: ScriptedShell,
+    world: ScriptedIoAdapter,
 ) -> None:
     puts = [world.put() for _ in range(3)]
     member = next(each for each in (1, 2, 3) if len(world.unread[world.channel(each)]) == 3)
@@ -148,7 +148,9 @@ def test_a_put_that_never_arrived_goes_elsewhere_and_one_before_it_stays_in_doub
     assert went_on == [2, 3]
 
 
-def test_where_something_else_was_sent_behind_a_put_it_stays_in_doubt(world: ScriptedShell) -> None:
+def test_where_something_else_was_sent_behind_a_put_it_stays_in_doubt(
+    world: ScriptedIoAdapter,
+) -> None:
     put, later = world.put(), world.put()
     member = next(each for each in (1, 2, 3) if len(world.unread[world.channel(each)]) == 2)
     world.session.abandon(later)

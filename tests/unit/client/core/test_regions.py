@@ -15,7 +15,7 @@ from kvorum.wire.messages import ControlRefused, TopologyAnswer
 from tests.support.fakes.scripted_session import (
     CLIENT_ID,
     SECOND,
-    ScriptedShell,
+    ScriptedIoAdapter,
     error_of,
     everywhere,
     only,
@@ -26,9 +26,9 @@ KEYS = "abcdefgh"
 NEAR, FAR = (1, 3), 2  # Members are in eu and us in turn.
 
 
-def in_two_regions(first: int = 1, given: int = 3) -> ScriptedShell:
+def in_two_regions(first: int = 1, given: int = 3) -> ScriptedIoAdapter:
     """A client that member ``first`` has greeted first."""
-    world = ScriptedShell(given)
+    world = ScriptedIoAdapter(given)
     world.topology = some_topology(3, 3, partitions=8, regions=("eu", "us"))
     world.ring = Ring(world.topology, first)
     world.session.start()
@@ -40,9 +40,9 @@ def in_two_regions(first: int = 1, given: int = 3) -> ScriptedShell:
     return world
 
 
-def started(addresses: list[Address], first: int, region: str = "") -> ScriptedShell:
+def started(addresses: list[Address], first: int, region: str = "") -> ScriptedIoAdapter:
     """A client of these addresses that only member ``first`` has greeted so far."""
-    world = ScriptedShell()
+    world = ScriptedIoAdapter()
     world.topology = some_topology(3, 3, partitions=8, regions=("eu", "us"))
     world.session = ClientSession(world, addresses, CLIENT_ID)
     world.session.routes.wanted_region = region
@@ -124,7 +124,7 @@ def test_an_unknown_region_is_refused_with_the_known_ones() -> None:
 def test_the_session_of_a_forked_process_keeps_the_region_of_an_alias() -> None:
     addresses = [alias(FAR), listed(1)]
     parent = started(addresses, first=FAR)
-    child = ClientSession(ScriptedShell(), addresses, b"client-2")
+    child = ClientSession(ScriptedIoAdapter(), addresses, b"client-2")
     child.inherit_from(parent.session)
     assert child.routes.region == "us"
 

@@ -22,13 +22,13 @@ from kvorum.wire.messages import (
     TopologyQuery,
 )
 from kvorum.wire.messages.membership_changes import JoinAnswer, MemberChanged
-from tests.support.fakes.scripted_session import SECOND, ScriptedShell, error_of, only
+from tests.support.fakes.scripted_session import SECOND, ScriptedIoAdapter, error_of, only
 from tests.support.members import some_topology
 
 ZONES = ("north", "south", "west")
 
 
-def test_a_request_goes_to_the_first_owner_of_its_key(world: ScriptedShell) -> None:
+def test_a_request_goes_to_the_first_owner_of_its_key(world: ScriptedIoAdapter) -> None:
     for key in (b"alice", b"bob", b"carol", b"dave", b"erin"):
         world.get(key.decode())
         member, asked = only(world)
@@ -37,7 +37,7 @@ def test_a_request_goes_to_the_first_owner_of_its_key(world: ScriptedShell) -> N
 
 
 def test_a_request_for_an_atomic_table_goes_to_whoever_leads_its_partition(
-    world: ScriptedShell,
+    world: ScriptedIoAdapter,
 ) -> None:
     seats = TableSettings("seats", b"seats-id", 1, 1, resolution=Resolution.ATOMIC)
     world.session.tables.learn_from(TableAnswer(0, [seats]))
@@ -57,9 +57,9 @@ def test_a_request_for_an_atomic_table_goes_to_whoever_leads_its_partition(
     get(first, first)
 
 
-def in_zone(zone: str) -> ScriptedShell:
+def in_zone(zone: str) -> ScriptedIoAdapter:
     """A client in a zone, connected to three nodes, which are in those zones in turn."""
-    world = ScriptedShell()
+    world = ScriptedIoAdapter()
     world.topology = some_topology(3, 3, partitions=8, zones=ZONES)
     world.ring = Ring(world.topology)
     world.session.routes.zone = zone
@@ -116,7 +116,7 @@ def test_a_zone_without_nodes_is_told_with_those_that_there_are() -> None:
     assert only(world)[0] == world.owners_of(b"alice")[0]
 
 
-def test_requests_are_answered_by_their_numbers_in_any_order(world: ScriptedShell) -> None:
+def test_requests_are_answered_by_their_numbers_in_any_order(world: ScriptedIoAdapter) -> None:
     first, second = world.get("alice"), world.get("alice")
     member = world.owners_of(b"alice")[0]
     one, two = world.asked(member)
@@ -128,7 +128,7 @@ def test_requests_are_answered_by_their_numbers_in_any_order(world: ScriptedShel
 
 
 def test_the_topology_is_asked_for_once_a_second_however_often_it_changes(
-    world: ScriptedShell,
+    world: ScriptedIoAdapter,
 ) -> None:
     asked = []
     for epoch in range(2, 42):
@@ -148,7 +148,7 @@ def test_the_topology_is_asked_for_once_a_second_however_often_it_changes(
     assert any(world.questions(member) for member in (1, 2, 3)), "the last one is never learned"
 
 
-def test_who_lets_a_node_join_or_changes_one_knows_of_it(world: ScriptedShell) -> None:
+def test_who_lets_a_node_join_or_changes_one_knows_of_it(world: ScriptedIoAdapter) -> None:
     newcomer = Member(4, "d", "127.0.0.1", 7404)
     members = (*world.topology.members, newcomer)
     world.topology = msgspec.structs.replace(world.topology, epoch=2, members=members)
@@ -166,7 +166,7 @@ def test_who_lets_a_node_join_or_changes_one_knows_of_it(world: ScriptedShell) -
     assert any(isinstance(question, TopologyQuery) for question in asked), "no node has told of it"
 
 
-def test_a_lost_connection_is_opened_again_ever_more_slowly(world: ScriptedShell) -> None:
+def test_a_lost_connection_is_opened_again_ever_more_slowly(world: ScriptedIoAdapter) -> None:
     world.lose(1)
     world.pass_time(0)
     assert world.is_open(1)
@@ -184,7 +184,7 @@ def test_a_lost_connection_is_opened_again_ever_more_slowly(world: ScriptedShell
     assert only(world)[0] == member
 
 
-def test_contexts_are_passed_on_and_never_added(world: ScriptedShell) -> None:
+def test_contexts_are_passed_on_and_never_added(world: ScriptedIoAdapter) -> None:
     get = world.get()
     member, asked = only(world)
     world.show(member, asked, [b"x"])
@@ -193,7 +193,7 @@ def test_contexts_are_passed_on_and_never_added(world: ScriptedShell) -> None:
     assert only(world)[1].context == b""
 
 
-def test_a_status_is_asked_of_its_member_alone(world: ScriptedShell) -> None:
+def test_a_status_is_asked_of_its_member_alone(world: ScriptedIoAdapter) -> None:
     ask = world.submitted(make_status_request(3))
     (question,) = world.questions(3)
     assert isinstance(question, StatusQuery)

@@ -30,7 +30,7 @@ from kvorum.wire.messages import ControlRefused, StatusQuery, TableAnswer, Table
 from tests.support.fakes.scripted_session import (
     CLIENT_ID,
     SECOND,
-    ScriptedShell,
+    ScriptedIoAdapter,
     error_of,
     everywhere,
     only,
@@ -43,7 +43,7 @@ NEW_CARTS = TableSettings("carts", b"newcarts", 2, 2, durability=Durability.ONE)
 # Put ids.
 
 
-def test_put_ids_count_up_and_the_lowest_open_one_is_told(world: ScriptedShell) -> None:
+def test_put_ids_count_up_and_the_lowest_open_one_is_told(world: ScriptedIoAdapter) -> None:
     puts = [world.put(f"key-{number}") for number in range(4)]
     asked = sorted(everywhere(world), key=lambda pair: pair[1].counter)
     assert [one.counter for _, one in asked] == [1, 2, 3, 4]
@@ -64,7 +64,7 @@ def test_put_ids_count_up_and_the_lowest_open_one_is_told(world: ScriptedShell) 
 
 @pytest.mark.parametrize("kind", ["too old", "of the future"])
 def test_a_put_is_sent_anew_when_the_nodes_clock_has_parted_from_ours(
-    world: ScriptedShell, kind: str
+    world: ScriptedIoAdapter, kind: str
 ) -> None:
     """One machine was suspended: what the Welcome said of its clock holds no more."""
     member, *others = world.owners_of(b"alice")
@@ -87,7 +87,7 @@ def test_a_put_is_sent_anew_when_the_nodes_clock_has_parted_from_ours(
 
 
 def test_a_node_that_nobody_watched_has_time_to_greet() -> None:
-    world = ScriptedShell()
+    world = ScriptedIoAdapter()
     world.connect_all()
     world.lose(1)
     world.pass_time(0)
@@ -101,7 +101,7 @@ def test_a_node_that_nobody_watched_has_time_to_greet() -> None:
     assert world.channel(1) != attempt
 
 
-def test_a_client_that_was_late_itself_does_not_blame_the_node(world: ScriptedShell) -> None:
+def test_a_client_that_was_late_itself_does_not_blame_the_node(world: ScriptedIoAdapter) -> None:
     get = world.get()
     member, asked = only(world)
     for _ in range(2):
@@ -114,7 +114,7 @@ def test_a_client_that_was_late_itself_does_not_blame_the_node(world: ScriptedSh
 
 @pytest.mark.parametrize("late", [STALL_THRESHOLD_US + 1, SECOND])
 def test_a_client_that_is_always_late_gives_up_all_the_same(
-    world: ScriptedShell, late: int
+    world: ScriptedIoAdapter, late: int
 ) -> None:
     begun = world.now
     get = world.get()
@@ -128,7 +128,7 @@ def test_a_client_that_is_always_late_gives_up_all_the_same(
 
 
 def test_the_first_sending_is_told_on_the_coordinators_clock() -> None:
-    world = ScriptedShell()
+    world = ScriptedIoAdapter()
     world.connect_all()
     for member in (1, 2, 3):
         world.lose(member)
@@ -143,7 +143,7 @@ def test_the_first_sending_is_told_on_the_coordinators_clock() -> None:
 # Failing over.
 
 
-def test_a_get_goes_on_elsewhere_when_its_connection_is_lost(world: ScriptedShell) -> None:
+def test_a_get_goes_on_elsewhere_when_its_connection_is_lost(world: ScriptedIoAdapter) -> None:
     get = world.get()
     first, second = world.owners_of(b"alice")[:2]
     world.one_asked(first)
@@ -153,7 +153,7 @@ def test_a_get_goes_on_elsewhere_when_its_connection_is_lost(world: ScriptedShel
 
 
 def test_all_nodes_unreachable_names_addresses_and_causes() -> None:
-    world = ScriptedShell()
+    world = ScriptedIoAdapter()
     world.session.start()
     get = world.get()
     put = world.put()
@@ -169,7 +169,7 @@ def test_all_nodes_unreachable_names_addresses_and_causes() -> None:
 
 
 def test_a_node_that_accepts_and_never_greets_is_given_up() -> None:
-    world = ScriptedShell()
+    world = ScriptedIoAdapter()
     world.session.start()
     get = world.get()
     for member in (1, 2, 3):
@@ -181,7 +181,7 @@ def test_a_node_that_accepts_and_never_greets_is_given_up() -> None:
 # Puts in doubt.
 
 
-def test_a_put_in_doubt_is_not_sent_to_another_start(world: ScriptedShell) -> None:
+def test_a_put_in_doubt_is_not_sent_to_another_start(world: ScriptedIoAdapter) -> None:
     put = world.put()
     member, asked = only(world)
     world.lose(member)
@@ -192,7 +192,7 @@ def test_a_put_in_doubt_is_not_sent_to_another_start(world: ScriptedShell) -> No
     assert error.put_id == CLIENT_ID + asked.counter.to_bytes(8, "little")
 
 
-def test_an_unknown_outcome_is_asked_for_again_at_the_same_node(world: ScriptedShell) -> None:
+def test_an_unknown_outcome_is_asked_for_again_at_the_same_node(world: ScriptedIoAdapter) -> None:
     put = world.put()
     member, asked = only(world)
     world.doubt(member, asked.number)
@@ -206,7 +206,7 @@ def test_an_unknown_outcome_is_asked_for_again_at_the_same_node(world: ScriptedS
 
 def test_a_put_that_others_forward_is_not_sent_again() -> None:
     """A node that is no owner might forward it to another owner the second time."""
-    world = ScriptedShell()
+    world = ScriptedIoAdapter()
     world.session.start()
     world.welcome(1)
     world.questions(1)
@@ -215,7 +215,9 @@ def test_a_put_that_others_forward_is_not_sent_again() -> None:
     assert isinstance(error_of(put), OutcomeUnknown)
 
 
-def test_with_retry_a_put_in_doubt_goes_to_another_node_under_its_id(world: ScriptedShell) -> None:
+def test_with_retry_a_put_in_doubt_goes_to_another_node_under_its_id(
+    world: ScriptedIoAdapter,
+) -> None:
     put = world.put(retry=True)
     first, second, third = world.owners_of(b"alice")
     asked = world.one_asked(first)
@@ -229,7 +231,7 @@ def test_with_retry_a_put_in_doubt_goes_to_another_node_under_its_id(world: Scri
     assert put.outcome().coordinator == third
 
 
-def test_closing_leaves_puts_in_doubt_unknown_and_gets_refused(world: ScriptedShell) -> None:
+def test_closing_leaves_puts_in_doubt_unknown_and_gets_refused(world: ScriptedIoAdapter) -> None:
     put, get = world.put(), world.get()
     world.session.close()
     assert isinstance(error_of(put), OutcomeUnknown)
@@ -238,7 +240,7 @@ def test_closing_leaves_puts_in_doubt_unknown_and_gets_refused(world: ScriptedSh
     assert "closed" in str(error_of(late))
 
 
-def test_what_its_caller_abandons_is_answered_to_nobody(world: ScriptedShell) -> None:
+def test_what_its_caller_abandons_is_answered_to_nobody(world: ScriptedIoAdapter) -> None:
     put = world.put()
     member, asked = only(world)
     world.session.abandon(put)
@@ -250,7 +252,7 @@ def test_what_its_caller_abandons_is_answered_to_nobody(world: ScriptedShell) ->
 # Tables.
 
 
-def test_a_table_is_looked_up_once_for_all_that_wait(world: ScriptedShell) -> None:
+def test_a_table_is_looked_up_once_for_all_that_wait(world: ScriptedIoAdapter) -> None:
     gets = [world.get("alice", "carts"), world.get("bob", "carts")]
     world.tell_table(CARTS)
     for member, asked in everywhere(world):
@@ -261,7 +263,7 @@ def test_a_table_is_looked_up_once_for_all_that_wait(world: ScriptedShell) -> No
 
 
 def test_a_table_that_one_node_does_not_know_yet_is_dropped_at_another(
-    world: ScriptedShell,
+    world: ScriptedIoAdapter,
 ) -> None:
     """As where it is created while that node restarts."""
     ask = world.submitted(make_drop_table("carts", None))
@@ -274,7 +276,7 @@ def test_a_table_that_one_node_does_not_know_yet_is_dropped_at_another(
     assert ask.outcome().tables == [CARTS]
 
 
-def test_a_table_dropped_and_created_again_is_found(world: ScriptedShell) -> None:
+def test_a_table_dropped_and_created_again_is_found(world: ScriptedIoAdapter) -> None:
     first = world.get("alice", "carts")
     world.tell_table(CARTS)
     member, asked = only(world)
@@ -286,7 +288,7 @@ def test_a_table_dropped_and_created_again_is_found(world: ScriptedShell) -> Non
     assert isinstance(error_of(first), UnknownTable)
 
 
-def test_creating_a_table_is_never_repeated(world: ScriptedShell) -> None:
+def test_creating_a_table_is_never_repeated(world: ScriptedIoAdapter) -> None:
     """Two nodes that do not hear each other would make two tables of one name."""
     ask = world.submitted(make_create_table("carts", {"r": 2, "w": 2}))
     member, question = world.one_question()
@@ -310,7 +312,7 @@ def test_creating_a_table_is_never_repeated(world: ScriptedShell) -> None:
     ],
     ids=["short", "unasked", "no message", "reject", "unknown kind"],
 )
-def test_what_is_no_answer_ends_the_connection(world: ScriptedShell, payload: bytes) -> None:
+def test_what_is_no_answer_ends_the_connection(world: ScriptedIoAdapter, payload: bytes) -> None:
     get = world.get()
     first, second = world.owners_of(b"alice")[:2]
     world.one_asked(first)
@@ -321,7 +323,7 @@ def test_what_is_no_answer_ends_the_connection(world: ScriptedShell, payload: by
     assert get.outcome().value == b"x"
 
 
-def test_an_answer_that_is_cut_short_anywhere_ends_the_connection(world: ScriptedShell) -> None:
+def test_an_answer_that_is_cut_short_anywhere_ends_the_connection(world: ScriptedIoAdapter) -> None:
     get = world.get()
     member, asked = only(world)
     whole: list[bytes] = []
@@ -330,7 +332,7 @@ def test_an_answer_that_is_cut_short_anywhere_ends_the_connection(world: Scripte
     world.deliver = deliver
     payload = whole[0][4:]
     for end in range(8, len(payload)):
-        fresh = ScriptedShell()
+        fresh = ScriptedIoAdapter()
         fresh.connect_all()
         get = fresh.get()
         member, _ = only(fresh)
@@ -341,7 +343,7 @@ def test_an_answer_that_is_cut_short_anywhere_ends_the_connection(world: Scripte
 
 
 def test_a_node_of_another_cluster_is_not_used() -> None:
-    world = ScriptedShell()
+    world = ScriptedIoAdapter()
     world.session.start()
     world.welcome(1)
     world.welcome(2, cluster_id=b"cluster2")
@@ -359,7 +361,7 @@ def test_a_node_of_another_cluster_is_not_used() -> None:
 
 def test_what_is_meant_for_one_member_goes_to_no_other_at_its_address() -> None:
     """Behind the address of a load balancer answers one member today, another tomorrow."""
-    world = ScriptedShell(given=1)
+    world = ScriptedIoAdapter(given=1)
     world.session.start()
     world.welcome(1, member=2)
     world.tell_topology(1)
@@ -374,7 +376,7 @@ def test_what_is_meant_for_one_member_goes_to_no_other_at_its_address() -> None:
     assert isinstance(question, StatusQuery)
 
 
-def test_a_frame_larger_than_the_node_takes_is_refused(world: ScriptedShell) -> None:
+def test_a_frame_larger_than_the_node_takes_is_refused(world: ScriptedIoAdapter) -> None:
     put = world.put(value=bytes(2 << 20))
     assert isinstance(error_of(put), TooLarge)
     assert everywhere(world) == []

@@ -30,10 +30,16 @@ from kvorum.wire.messages import (
 )
 from kvorum.wire.messages.membership_changes import MemberChange
 from kvorum.wire.messages.union import Control
-from tests.support.fakes.scripted_session import SECOND, Asked, ScriptedShell, error_of, only
+from tests.support.fakes.scripted_session import (
+    SECOND,
+    DecodedRequest,
+    ScriptedIoAdapter,
+    error_of,
+    only,
+)
 
 
-def test_a_get_goes_on_elsewhere_when_it_waits_too_long(world: ScriptedShell) -> None:
+def test_a_get_goes_on_elsewhere_when_it_waits_too_long(world: ScriptedIoAdapter) -> None:
     get = world.get()
     first, second = world.owners_of(b"alice")[:2]
     late = world.one_asked(first)
@@ -46,7 +52,7 @@ def test_a_get_goes_on_elsewhere_when_it_waits_too_long(world: ScriptedShell) ->
 
 def test_a_late_refusal_counts_where_only_that_node_is_in_reach() -> None:
     """As on the smaller side of a cut, where a node waits for the others before it refuses."""
-    world = ScriptedShell()
+    world = ScriptedIoAdapter()
     world.connect_all()
     for gone in (2, 3):
         world.lose(gone)
@@ -60,7 +66,7 @@ def test_a_late_refusal_counts_where_only_that_node_is_in_reach() -> None:
     assert isinstance(error_of(get), QuorumNotMet)
 
 
-def test_an_unknown_table_is_told_where_every_answer_is_late(world: ScriptedShell) -> None:
+def test_an_unknown_table_is_told_where_every_answer_is_late(world: ScriptedIoAdapter) -> None:
     """From far away, each comes when another node has been asked."""
     get = world.get("alice", "carts")
     asked: list[tuple[int, int]] = []
@@ -76,7 +82,7 @@ def test_an_unknown_table_is_told_where_every_answer_is_late(world: ScriptedShel
     assert isinstance(error_of(get), UnknownTable)
 
 
-def test_a_node_that_owes_answers_is_avoided_until_it_is_heard(world: ScriptedShell) -> None:
+def test_a_node_that_owes_answers_is_avoided_until_it_is_heard(world: ScriptedIoAdapter) -> None:
     world.get()
     first, second = world.owners_of(b"alice")[:2]
     late = world.one_asked(first)
@@ -92,7 +98,7 @@ def test_a_node_that_owes_answers_is_avoided_until_it_is_heard(world: ScriptedSh
 
 
 def test_a_question_is_left_longer_with_a_node_that_is_heard_and_a_get_is_not(
-    world: ScriptedShell,
+    world: ScriptedIoAdapter,
 ) -> None:
     """In a cut a node may be heard that reaches no other one; a question may be much work."""
     first, second = world.owners_of(b"alice")[:2]
@@ -114,7 +120,7 @@ def test_a_question_is_left_longer_with_a_node_that_is_heard_and_a_get_is_not(
 
 def test_a_get_goes_round_among_those_that_live() -> None:
     """In a cut the nodes on this side may need a moment to notice who is beyond."""
-    world = ScriptedShell()
+    world = ScriptedIoAdapter()
     world.connect_all()
     first, *others = world.owners_of(b"alice")
     get = world.get()
@@ -132,10 +138,10 @@ def test_a_get_goes_round_among_those_that_live() -> None:
     assert not get.done
 
 
-def test_busy_nodes_are_not_asked_more_than_before(world: ScriptedShell) -> None:
+def test_busy_nodes_are_not_asked_more_than_before(world: ScriptedIoAdapter) -> None:
     """Else a moment of too much work would bring ten times as much, and never end."""
     gets = [world.get(f"key-{number}") for number in range(2000)]
-    queues: dict[int, list[Asked]] = {1: [], 2: [], 3: []}
+    queues: dict[int, list[DecodedRequest]] = {1: [], 2: [], 3: []}
     sent = 0
     while any(not get.done for get in gets):
         world.pass_time(RETRY_ATTEMPT_TIMEOUT_US)
@@ -149,7 +155,7 @@ def test_busy_nodes_are_not_asked_more_than_before(world: ScriptedShell) -> None
     assert sent < 2 * len(gets)
 
 
-def test_a_late_answer_to_a_question_is_an_answer(world: ScriptedShell) -> None:
+def test_a_late_answer_to_a_question_is_an_answer(world: ScriptedIoAdapter) -> None:
     """A node may take longer for it than any is waited for."""
     ask = world.submitted(make_explain_request("default", "alice", b""))
     member = world.owners_of(b"alice")[0]
@@ -163,7 +169,9 @@ def test_a_late_answer_to_a_question_is_an_answer(world: ScriptedShell) -> None:
     assert ask.outcome() == answer
 
 
-def test_a_node_that_shows_signs_of_life_has_time_to_decide_a_change(world: ScriptedShell) -> None:
+def test_a_node_that_shows_signs_of_life_has_time_to_decide_a_change(
+    world: ScriptedIoAdapter,
+) -> None:
     world.submitted(make_member_change("b", "leave", "", None, None, False))
     asked = next(one for one in (1, 2, 3) if world.questions(one))
     others = [one for one in (1, 2, 3) if one != asked]
@@ -180,7 +188,7 @@ def is_change(question: Control) -> bool:
     return isinstance(question, MemberChange)
 
 
-def test_with_retry_a_put_takes_whichever_node_confirms_it(world: ScriptedShell) -> None:
+def test_with_retry_a_put_takes_whichever_node_confirms_it(world: ScriptedIoAdapter) -> None:
     put = world.put(retry=True)
     first = world.owners_of(b"alice")[0]
     late = world.one_asked(first)
@@ -193,7 +201,7 @@ def test_with_retry_a_put_takes_whichever_node_confirms_it(world: ScriptedShell)
 
 
 def test_puts_that_wait_for_a_mute_node_are_only_looked_at_when_they_are_due(
-    world: ScriptedShell, monkeypatch: pytest.MonkeyPatch
+    world: ScriptedIoAdapter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     looks: Counter[int] = Counter()
     attend = ClientSession._check_request

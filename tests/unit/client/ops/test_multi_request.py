@@ -19,7 +19,7 @@ from kvorum.client.ops.requests import Put, Request, make_get
 from kvorum.client.results import Found, Stored
 from kvorum.errors import OVERLOADED, BadRequest, KvorumError, OutcomeUnknown, Overloaded
 from kvorum.wire.client_frames import READ_FIRST
-from tests.support.fakes.scripted_session import SECOND, ScriptedShell, error_of
+from tests.support.fakes.scripted_session import SECOND, ScriptedIoAdapter, error_of
 
 T = TypeVar("T")
 
@@ -27,7 +27,7 @@ T = TypeVar("T")
 class Story:
     """An update that the test leads through its requests."""
 
-    def __init__(self, world: ScriptedShell, attempts: int = 5) -> None:
+    def __init__(self, world: ScriptedIoAdapter, attempts: int = 5) -> None:
         self.world = world
         self.merged: list[tuple[bytes, ...]] = []
         options = PutOptions(retry=True)
@@ -74,7 +74,7 @@ class Story:
                 self.world.welcome(member)
 
 
-def test_a_write_in_doubt_that_is_seen_is_asked_for_again(world: ScriptedShell) -> None:
+def test_a_write_in_doubt_that_is_seen_is_asked_for_again(world: ScriptedIoAdapter) -> None:
     story = Story(world)
     put_id = story.leave_the_first_in_doubt()
     story.go_on()
@@ -91,7 +91,7 @@ def test_a_write_in_doubt_that_is_seen_is_asked_for_again(world: ScriptedShell) 
     assert story.merged == [(b"old",)]
 
 
-def test_a_write_in_doubt_that_is_not_seen_is_merged_anew(world: ScriptedShell) -> None:
+def test_a_write_in_doubt_that_is_not_seen_is_merged_anew(world: ScriptedIoAdapter) -> None:
     story = Story(world)
     story.leave_the_first_in_doubt()
     story.go_on()
@@ -110,13 +110,13 @@ def test_a_write_in_doubt_that_is_not_seen_is_merged_anew(world: ScriptedShell) 
     assert world.one_asked(member).lowest_open == 3
 
 
-def test_an_update_needs_an_attempt(world: ScriptedShell) -> None:
+def test_an_update_needs_an_attempt(world: ScriptedIoAdapter) -> None:
     with pytest.raises(BadRequest, match="attempts=0"):
         Story(world, attempts=0)
 
 
 def test_an_update_whose_second_put_is_refused_stays_in_doubt_over_the_first(
-    world: ScriptedShell,
+    world: ScriptedIoAdapter,
 ) -> None:
     """The first may turn up yet, so that nothing was written cannot be said."""
     story = Story(world)
@@ -136,7 +136,7 @@ def test_an_update_whose_second_put_is_refused_stays_in_doubt_over_the_first(
     assert caught.value.put_id == put_id
 
 
-def test_an_update_finds_each_of_its_puts_again(world: ScriptedShell) -> None:
+def test_an_update_finds_each_of_its_puts_again(world: ScriptedIoAdapter) -> None:
     """The first turns up when the second is in doubt as well: its effect is there, once."""
     story = Story(world)
     first = story.leave_the_first_in_doubt()

@@ -15,11 +15,11 @@ from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.leader_scan import LeaderScanResult
 from kvorum.features.atomic.raft.entry import log_key
 from tests.support.fakes.dynamodb import refused
-from tests.support.fakes.streams import Streamed, told
+from tests.support.fakes.streams import StreamedTable, event_names_and_keys
 
 
 def test_who_misses_changes_that_are_gone_is_told_so_or_begins_with_the_oldest(
-    table: Streamed,
+    table: StreamedTable,
 ) -> None:
     for number in range(3):
         table.put(1, a=str(number))
@@ -41,7 +41,7 @@ def test_who_misses_changes_that_are_gone_is_told_so_or_begins_with_the_oldest(
 
 
 def test_changes_of_many_partitions_come_in_their_order_from_any_of_them_on(
-    table: Streamed,
+    table: StreamedTable,
 ) -> None:
     random = Random(1)
     for _ in range(600):
@@ -66,7 +66,7 @@ def test_changes_of_many_partitions_come_in_their_order_from_any_of_them_on(
 
 @pytest.mark.parametrize("limit", [1, 3, 10])
 def test_who_goes_on_from_changes_of_one_moment_gets_the_others(
-    table: Streamed, limit: int
+    table: StreamedTable, limit: int
 ) -> None:
     for first in (0, 25):
         puts = [{"PutRequest": {"Item": {"Id": {"N": str(first + each)}}}} for each in range(25)]
@@ -88,7 +88,7 @@ def test_changes_of_other_tables_do_not_hide_those_of_a_stream(
 ) -> None:
     for module in ("dynamodb.streams.log_merger", "features.atomic.leader_scan"):
         monkeypatch.setattr(f"kvorum.{module}.LOG_SCAN_ENTRIES", 8)
-    table = Streamed()
+    table = StreamedTable()
     table.create("others")
     for number in range(20):
         table.put(number)
@@ -97,7 +97,7 @@ def test_changes_of_other_tables_do_not_hide_those_of_a_stream(
         table.client.put_item(TableName="others", Item={"Id": {"N": str(number)}})
     (shard,) = table.shards
     records = list(table.follow([table.iterator(shard)]))
-    assert told(iter(records)) == [("INSERT", str(number)) for number in range(20)]
+    assert event_names_and_keys(iter(records)) == [("INSERT", str(number)) for number in range(20)]
     for place in (0, 10, 18):
         number = records[place]["dynamodb"]["SequenceNumber"]
         iterator = table.iterator(shard, "AFTER_SEQUENCE_NUMBER", SequenceNumber=number)
@@ -105,7 +105,7 @@ def test_changes_of_other_tables_do_not_hide_those_of_a_stream(
 
 
 def test_a_table_that_is_always_written_to_does_not_hold_up_the_stream_of_another(
-    table: Streamed, monkeypatch: pytest.MonkeyPatch
+    table: StreamedTable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     table.create("others")
     node = table.node
@@ -171,7 +171,9 @@ def test_rows_that_a_leader_lacks_come_from_an_owner_that_has_them() -> None:
         assert read.start == log_key(0, first)  # The rest is gone.
 
 
-def test_a_program_that_follows_misses_nothing_whatever_the_clock_says(table: Streamed) -> None:
+def test_a_program_that_follows_misses_nothing_whatever_the_clock_says(
+    table: StreamedTable,
+) -> None:
     random = Random(2)
     (iterator,) = table.iterators()
     items: dict[str, Any] = {}
@@ -197,7 +199,7 @@ def test_who_goes_on_from_a_sequence_number_misses_nothing_that_is_written_meanw
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("kvorum.dynamodb.api_call.REQUESTS_PER_YIELD", 1)
-    table = Streamed()
+    table = StreamedTable()
     node, random = table.node, Random(3)
     (shard,) = table.shards
     go_on, waiting, written = ApiCall._run_next_step, list[ApiCall](), 0

@@ -13,12 +13,12 @@ from kvorum.dynamodb.store.catalog import CATALOG, Catalog, TableRecord
 from kvorum.dynamodb.store.writes import write_one
 from kvorum.dynamodb.streams.records import parse_sequence_number, sequence_number
 from tests.support.fakes.dynamodb import DynamoNode, refused
-from tests.support.fakes.streams import BOTH, Streamed, told
+from tests.support.fakes.streams import BOTH, StreamedTable, event_names_and_keys
 
 DAY = 86_400_000_000
 
 
-def test_a_record_has_what_the_documentation_shows(table: Streamed) -> None:
+def test_a_record_has_what_the_documentation_shows(table: StreamedTable) -> None:
     table.put(101, Message="New item!")
     table.put(101, Message="This item has changed")
     table.put(101, Message="This item has changed")
@@ -48,14 +48,14 @@ def test_a_record_has_what_the_documentation_shows(table: Streamed) -> None:
     [("KEYS_ONLY", ""), ("NEW_IMAGE", "NewImage"), ("OLD_IMAGE", "OldImage")],
 )
 def test_a_stream_shows_what_its_view_names(view: str, images: str) -> None:
-    table = Streamed(view)
+    table = StreamedTable(view)
     table.put(1, a="x")
     table.put(1, a="y")
     record = list(table.follow(table.iterators()))[1]["dynamodb"]
     assert {name for name in record if name.endswith("Image")} == ({images} if images else set())
 
 
-def test_batches_and_transactions_are_told_item_by_item(table: Streamed) -> None:
+def test_batches_and_transactions_are_told_item_by_item(table: StreamedTable) -> None:
     items = [{"Id": {"N": str(number)}} for number in range(5)]
     table.client.batch_write_item(
         RequestItems={"things": [{"PutRequest": {"Item": item}} for item in items]}
@@ -65,12 +65,12 @@ def test_batches_and_transactions_are_told_item_by_item(table: Streamed) -> None
     check = {"ConditionExpression": "attribute_exists(Id)"}
     writes = [{"Put": put}, {"Delete": gone}, {"ConditionCheck": gone | {"Key": items[2]} | check}]
     table.client.transact_write_items(TransactItems=writes)
-    found = sorted(told(table.follow(table.iterators())))
+    found = sorted(event_names_and_keys(table.follow(table.iterators())))
     inserted = [("INSERT", str(number)) for number in range(5)]
     assert found == [*inserted, ("MODIFY", "0"), ("REMOVE", "1")]
 
 
-def test_iterators_begin_where_they_are_told_to(table: Streamed) -> None:
+def test_iterators_begin_where_they_are_told_to(table: StreamedTable) -> None:
     for number in range(6):
         table.put(1, a=str(number))
         table.node.pass_time(2_000_000)
@@ -91,10 +91,10 @@ def test_iterators_begin_where_they_are_told_to(table: Streamed) -> None:
     first = shard["SequenceNumberRange"]["StartingSequenceNumber"]
     assert values("AT_SEQUENCE_NUMBER", SequenceNumber=first) == "012345"
     table.put(1, a="later")
-    assert told(table.follow(latest)) == [("MODIFY", "1")]
+    assert event_names_and_keys(table.follow(latest)) == [("MODIFY", "1")]
 
 
-def test_an_answer_has_as_many_records_as_are_wanted(table: Streamed) -> None:
+def test_an_answer_has_as_many_records_as_are_wanted(table: StreamedTable) -> None:
     for number in range(5):
         table.put(1, a=str(number))
     sizes = []
@@ -115,7 +115,7 @@ def test_an_answer_has_as_many_records_as_are_wanted(table: Streamed) -> None:
 
 
 def test_a_stream_has_the_changes_while_it_is_enabled() -> None:
-    table = Streamed("")
+    table = StreamedTable("")
     table.put(1)
     table.set_stream(True, StreamViewType="KEYS_ONLY")
     first = table.arn
@@ -141,21 +141,21 @@ def test_a_stream_has_the_changes_while_it_is_enabled() -> None:
     end = table.iterator(shard, "AFTER_SEQUENCE_NUMBER", SequenceNumber=last)
     answer = table.streams.get_records(ShardIterator=end)
     assert (answer["Records"], "NextShardIterator" in answer) == ([], False)
-    assert told(table.follow(open_ones)) == [("INSERT", "2")]
+    assert event_names_and_keys(table.follow(open_ones)) == [("INSERT", "2")]
     for iterator in open_ones:
         while iterator:
             iterator = table.streams.get_records(ShardIterator=iterator).get("NextShardIterator")
     table.node.pass_time(1000)
     table.set_stream(True, StreamViewType="KEYS_ONLY")
     table.put(4)
-    assert told(table.follow(table.iterators())) == [("INSERT", "4")]
+    assert event_names_and_keys(table.follow(table.iterators())) == [("INSERT", "4")]
     assert len(table.streams.list_streams(TableName="things")["Streams"]) == 2
     table.node.pass_time(DAY)
     streams = table.streams.list_streams(TableName="things")["Streams"]
     assert [each["StreamArn"] for each in streams] == [table.arn]
 
 
-def test_streams_of_a_deleted_table_can_be_read_for_a_day(table: Streamed) -> None:
+def test_streams_of_a_deleted_table_can_be_read_for_a_day(table: StreamedTable) -> None:
     table.put(1)
     open_ones = table.iterators("LATEST")
     table.put(2)
@@ -164,8 +164,11 @@ def test_streams_of_a_deleted_table_can_be_read_for_a_day(table: Streamed) -> No
     second = table.create("things", {"StreamEnabled": True, "StreamViewType": BOTH})
     table.put(3)
     for _ in range(2):
-        assert sorted(told(table.follow(table.iterators()))) == [("INSERT", "1"), ("INSERT", "2")]
-        assert told(table.follow(open_ones)) == [("INSERT", "2")]
+        assert sorted(event_names_and_keys(table.follow(table.iterators()))) == [
+            ("INSERT", "1"),
+            ("INSERT", "2"),
+        ]
+        assert event_names_and_keys(table.follow(open_ones)) == [("INSERT", "2")]
         described = table.streams.describe_stream(StreamArn=table.arn)["StreamDescription"]
         assert described["StreamStatus"] == "DISABLED"
         listed = table.streams.list_streams()["Streams"]
@@ -182,7 +185,7 @@ def test_streams_of_a_deleted_table_can_be_read_for_a_day(table: Streamed) -> No
 
 @pytest.mark.parametrize("fails", [False, True])
 def test_the_stream_of_a_deleted_table_is_whole(
-    table: Streamed, monkeypatch: pytest.MonkeyPatch, fails: bool
+    table: StreamedTable, monkeypatch: pytest.MonkeyPatch, fails: bool
 ) -> None:
     table.put(1)
     drop = Catalog.drop
@@ -202,12 +205,12 @@ def test_the_stream_of_a_deleted_table_is_whole(
     else:
         table.client.delete_table(TableName="things")
     assert table.client.list_tables()["TableNames"] == []
-    records = sorted(told(table.follow(table.iterators())))
+    records = sorted(event_names_and_keys(table.follow(table.iterators())))
     assert records == [("INSERT", "1"), ("INSERT", "2")][: 2 - fails]
 
 
 def test_the_stream_of_a_table_that_could_not_be_deleted_is_listed_once(
-    table: Streamed, monkeypatch: pytest.MonkeyPatch
+    table: StreamedTable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
 
     def fail(*_: Any) -> Steps[None]:
@@ -219,7 +222,7 @@ def test_the_stream_of_a_table_that_could_not_be_deleted_is_listed_once(
     assert [each["StreamArn"] for each in table.streams.list_streams()["Streams"]] == [table.arn]
     table.put(1)
     table.client.delete_table(TableName="things")
-    assert told(table.follow(table.iterators())) == [("INSERT", "1")]
+    assert event_names_and_keys(table.follow(table.iterators())) == [("INSERT", "1")]
 
 
 def test_who_looks_for_streams_creates_no_table() -> None:
@@ -233,7 +236,7 @@ def test_who_looks_for_streams_creates_no_table() -> None:
 
 def test_streams_and_shards_are_listed_page_by_page(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvorum.dynamodb.streams.shard_order.SHARD_PARTITIONS", 2)
-    table = Streamed()
+    table = StreamedTable()
     for name in ("also", "then"):
         table.create(name, {"StreamEnabled": True, "StreamViewType": "KEYS_ONLY"})
     table.create("without")
@@ -259,12 +262,12 @@ def test_streams_and_shards_are_listed_page_by_page(monkeypatch: pytest.MonkeyPa
     assert len(shards) == table.node.one.ring.partitions / 2
     for number in range(20):
         table.put(number)
-    assert sorted(told(table.follow(table.iterators()))) == sorted(
+    assert sorted(event_names_and_keys(table.follow(table.iterators()))) == sorted(
         ("INSERT", str(number)) for number in range(20)
     )
 
 
-def test_the_service_deletes_what_expires_within_seconds(table: Streamed) -> None:
+def test_the_service_deletes_what_expires_within_seconds(table: StreamedTable) -> None:
     wanted = {"Enabled": True, "AttributeName": "until"}
     table.client.update_time_to_live(TableName="things", TimeToLiveSpecification=wanted)
     until = {"N": str(table.node.one.env.wall // 1_000_000 + 10)}
@@ -279,7 +282,7 @@ def test_the_service_deletes_what_expires_within_seconds(table: Streamed) -> Non
     assert gone["userIdentity"] == {"Type": "Service", "PrincipalId": "dynamodb.amazonaws.com"}
 
 
-def test_what_no_stream_has_is_refused(table: Streamed) -> None:
+def test_what_no_stream_has_is_refused(table: StreamedTable) -> None:
     streams = table.streams
     iterator = table.iterators()[0]
     assert iterator.startswith(f"{table.arn}|")

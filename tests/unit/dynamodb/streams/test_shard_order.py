@@ -22,7 +22,7 @@ from kvorum.model.keyspace import SPACE_LOG
 from kvorum.model.records.stored_record import record_of
 from tests.support.fakes.dynamodb import refused
 from tests.support.fakes.http_node import Client
-from tests.support.fakes.streams import Streamed, told
+from tests.support.fakes.streams import StreamedTable, event_names_and_keys
 
 GET_RECORDS = "DynamoDBStreams_20120810.GetRecords"
 A_MINUTE = 60_000_000
@@ -32,18 +32,18 @@ DAY = 86_400_000_000
 class Follower:
     """A program that drops what is not above its last sequence number, as AWS's libraries do."""
 
-    def __init__(self, table: Streamed, kind: str, since: int) -> None:
+    def __init__(self, table: StreamedTable, kind: str, since: int) -> None:
         self.since = since  # so many changes were made before
         self.iterator = table.iterator(table.shards[0], kind)
         self.last = ""
         self.told: list[tuple[str, str]] = []  # sequence numbers, with what was written
         self.asked: Client | None = None
 
-    def ask(self, table: Streamed, limit: int) -> None:
+    def ask(self, table: StreamedTable, limit: int) -> None:
         body = json.dumps({"ShardIterator": self.iterator, "Limit": limit}).encode()
         self.asked = table.node.sent("", body, X_Amz_Target=GET_RECORDS)
 
-    def take(self, table: Streamed) -> int:
+    def take(self, table: StreamedTable) -> int:
         assert self.asked is not None
         answer = table.node.answer_to(self.asked).json()
         self.asked = None
@@ -54,7 +54,7 @@ class Follower:
         self.iterator = answer["NextShardIterator"]
         return len(answer["Records"])
 
-    def begin_again(self, table: Streamed) -> None:
+    def begin_again(self, table: StreamedTable) -> None:
         """Go on from the last sequence number, as after a restart."""
         if self.last:
             place = {"SequenceNumber": self.last}
@@ -77,7 +77,7 @@ def wrong_clocks(monkeypatch: pytest.MonkeyPatch) -> Random:
 def test_everybody_is_told_every_change_once_and_under_the_same_number(
     wrong_clocks: Random, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    table, random = Streamed(), Random(seed)
+    table, random = StreamedTable(), Random(seed)
     go_on, waiting = ApiCall._run_next_step, list[ApiCall]()
     followers = [Follower(table, "TRIM_HORIZON", 0)]
     written = 0
@@ -109,16 +109,16 @@ def test_everybody_is_told_every_change_once_and_under_the_same_number(
         assert each.told == [one for one in first if int(one[1]) >= each.since]
 
 
-def numbers_of(table: Streamed, iterator: str, **limit: int) -> list[str]:
+def numbers_of(table: StreamedTable, iterator: str, **limit: int) -> list[str]:
     return [each["dynamodb"]["SequenceNumber"] for each in table.follow([iterator], **limit)]
 
 
-def after(table: Streamed, number: str) -> str:
+def after(table: StreamedTable, number: str) -> str:
     place = {"SequenceNumber": number}
     return table.iterator(table.shards[0], "AFTER_SEQUENCE_NUMBER", **place)
 
 
-def describe_anew(table: Streamed, monkeypatch: pytest.MonkeyPatch, **changes: Any) -> None:
+def describe_anew(table: StreamedTable, monkeypatch: pytest.MonkeyPatch, **changes: Any) -> None:
     """Store other facts of the table's stream, as another cluster or release would have."""
 
     def changed(_: Any, record: TableRecord, *__: Any) -> TableRecord:
@@ -131,7 +131,7 @@ def describe_anew(table: Streamed, monkeypatch: pytest.MonkeyPatch, **changes: A
 
 
 def test_changes_keep_the_numbers_that_an_earlier_release_gave_them(
-    table: Streamed, monkeypatch: pytest.MonkeyPatch
+    table: StreamedTable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for number in range(12):
         table.put(number)
@@ -159,7 +159,7 @@ def test_changes_keep_the_numbers_that_an_earlier_release_gave_them(
 
 @pytest.mark.parametrize("starts", [[1], [1 << 52] * 8, [1] * 8])
 def test_the_stream_of_a_restored_table_tells_what_is_written_from_then_on(
-    table: Streamed, monkeypatch: pytest.MonkeyPatch, starts: list[int]
+    table: StreamedTable, monkeypatch: pytest.MonkeyPatch, starts: list[int]
 ) -> None:
     table.put(1)
     answer = table.streams.get_records(ShardIterator=table.iterators()[0])
@@ -170,11 +170,11 @@ def test_the_stream_of_a_restored_table_tells_what_is_written_from_then_on(
     before = {"ShardIterator": answer["NextShardIterator"]}
     assert "ExpiredIteratorException" in refused(table.streams.get_records, **before)
     for place in (*table.iterators(), after(table, last)):
-        assert told(table.follow([place])) == [("INSERT", "2")]
+        assert event_names_and_keys(table.follow([place])) == [("INSERT", "2")]
 
 
 def test_who_begins_with_the_latest_changes_need_not_wait_for_the_order_of_all_others(
-    table: Streamed, monkeypatch: pytest.MonkeyPatch
+    table: StreamedTable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for number in range(400):
         table.put(number % 7, a=str(number))
@@ -183,7 +183,7 @@ def test_who_begins_with_the_latest_changes_need_not_wait_for_the_order_of_all_o
         patch.setattr("kvorum.dynamodb.streams.shard_reader.RECORDS_MAX", 3)
         (latest,) = table.iterators("LATEST")
     table.put(1, a="400")
-    assert told(table.follow([latest])) == [("MODIFY", "1")]
+    assert event_names_and_keys(table.follow([latest])) == [("MODIFY", "1")]
     (first,) = table.iterators()
     records = [each["dynamodb"] for each in table.follow([first], Limit=90)]
     numbers = [each["SequenceNumber"] for each in records]
@@ -199,7 +199,7 @@ def test_who_begins_with_the_latest_changes_need_not_wait_for_the_order_of_all_o
 
 
 def test_who_begins_at_a_time_is_spared_the_pages_of_long_before(
-    table: Streamed, monkeypatch: pytest.MonkeyPatch
+    table: StreamedTable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for number in range(40):
         table.put(number % 5, a=str(number))
@@ -220,7 +220,7 @@ def test_who_begins_at_a_time_is_spared_the_pages_of_long_before(
     assert sum(pages) < 20
 
 
-def test_who_comes_back_after_days_without_changes_has_missed_nothing(table: Streamed) -> None:
+def test_who_comes_back_after_days_without_changes_has_missed_nothing(table: StreamedTable) -> None:
     for number in range(20):
         table.put(number)
     (shard,) = table.shards
@@ -230,12 +230,12 @@ def test_who_comes_back_after_days_without_changes_has_missed_nothing(table: Str
     assert numbers_of(table, after(table, last)) == []
     table.put(30)
     for iterator in (after(table, last), table.iterator(shard)):
-        assert told(table.follow([iterator])) == [("INSERT", "30")]
+        assert event_names_and_keys(table.follow([iterator])) == [("INSERT", "30")]
 
 
 @pytest.mark.parametrize("is_deleted", [False, True])
 def test_nothing_is_left_of_the_order_of_a_stream_that_has_ended(
-    table: Streamed, is_deleted: bool
+    table: StreamedTable, is_deleted: bool
 ) -> None:
     table.put(1)
     assert numbers_of(table, table.iterators()[0])
@@ -254,7 +254,7 @@ def test_nothing_is_left_of_the_order_of_a_stream_that_has_ended(
     assert not orders_in(table)
 
 
-def orders_in(table: Streamed) -> list[bytes]:
+def orders_in(table: StreamedTable) -> list[bytes]:
     """Return the keys that have the order of a shard."""
     found = table.node.one.store.scan(SPACE_RECORDS, SPACE_LOG, 10_000)
     return [key for key, copy in found if b"order " in copy and is_alive(record_of(copy))]
@@ -266,7 +266,7 @@ def test_beside_nodes_of_an_earlier_release_streams_are_told_as_there(
     with monkeypatch.context() as patch:
         patch.setattr(RaftGroups, "support_any_start_index", lambda *_: False)
         patch.setattr(Catalog, "_is_upgraded", False)
-        table = Streamed()
+        table = StreamedTable()
         for number in range(20):
             table.put(number)
         (latest,) = table.iterators("LATEST")
@@ -281,10 +281,10 @@ def test_beside_nodes_of_an_earlier_release_streams_are_told_as_there(
         )
         assert numbers_of(table, after(table, numbers[7])) == numbers[8:]
         table.put(30)
-        assert told(table.follow([latest])) == [("INSERT", "30")]
+        assert event_names_and_keys(table.follow([latest])) == [("INSERT", "30")]
     table.node.pass_time(2_000_000)
     table.put(31)
-    assert told(table.follow([latest])) == [("INSERT", "30"), ("INSERT", "31")]
+    assert event_names_and_keys(table.follow([latest])) == [("INSERT", "30"), ("INSERT", "31")]
     everything = numbers_of(table, table.iterators()[0])
     assert everything[:20] == numbers
     assert everything == sorted(set(everything))

@@ -312,11 +312,11 @@ def test_data_connection_carries_only_batches_and_their_responses(role: str) -> 
     (batch,) = link.take_frames(env.now)
     accepted.session.handle_frames([batch[LENGTH_BYTES:]])
     opened.session.handle_frames(accepted.take())
-    assert handler.told == [("ok", 2)]
+    assert handler.calls == [("ok", 2)]
     acceptor.one.sync()
     acceptor.sessions.on_durable()
     opened.session.handle_frames(accepted.take())
-    assert handler.told == [("ok", 2), ("disk", 2)]
+    assert handler.calls == [("ok", 2), ("disk", 2)]
     for end in (opened, accepted):
         with pytest.raises(FrameInvalid, match="unexpected frame of kind"):
             end.session.handle_frames([bytes((GET,)) * 8])

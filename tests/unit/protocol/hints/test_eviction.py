@@ -9,7 +9,7 @@ from kvorum.protocol.hints.eviction import SKIP_OWNER_US, is_covered, version_me
 from kvorum.wire.batch_client import OK, OVERLOADED
 from kvorum.wire.messages.handoff import CoverageQuery, CoverageResponse
 from tests.support.fakes import recording
-from tests.support.fakes.hints import Keeper
+from tests.support.fakes.hints import HintHolder
 from tests.support.fakes.recording import OneNode
 from tests.support.fakes.wired_nodes import Cluster
 from tests.support.records import BOOK, dot, value
@@ -26,7 +26,7 @@ def record_of_bytes(size: int, actor: int = 8) -> bytes:
 LARGE_RECORD = record_of_bytes(300)
 
 
-class EvictionScenario(Keeper):
+class EvictionScenario(HintHolder):
     """A node with hints of 300 bytes each, and a limit of 1,000 bytes for all hints."""
 
     def __init__(

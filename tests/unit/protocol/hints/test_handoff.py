@@ -11,7 +11,7 @@ from kvorum.protocol.background_scheduler import RECORD_RECEIVED
 from kvorum.protocol.hints import handoff
 from kvorum.wire.batch_client import NOT_ASSIGNED, OK, UNRESPONSIVE_AFTER_US, UNWRITABLE
 from kvorum.wire.messages.handoff import HandoffCredit, HandoffOffer
-from tests.support.fakes.hints import Keeper
+from tests.support.fakes.hints import HintHolder
 from tests.support.fakes.recording import OneNode, answers_payload, entries_of, number_of
 from tests.support.members import with_entry
 from tests.support.records import BOOK, PEN
@@ -19,7 +19,7 @@ from tests.support.records import BOOK, PEN
 STEP_US = 20_000
 
 
-class HandoffScenario(Keeper):
+class HandoffScenario(HintHolder):
     """A node with hints for member 2, which is initially unavailable."""
 
     @property

@@ -27,7 +27,7 @@ from kvorum.wire.batch_client import (
     UNWRITABLE,
     pack_hint,
 )
-from tests.support.fakes.hints import Keeper
+from tests.support.fakes.hints import HintHolder
 from tests.support.members import with_entry
 from tests.support.records import BOOK, PEN, value
 
@@ -35,7 +35,7 @@ OUTAGE_ERROR = "the server is gone"
 
 
 def test_hint_is_rejected_unless_it_is_for_an_owner_and_node_is_a_fallback() -> None:
-    keeper = Keeper(hints=0)
+    keeper = HintHolder(hints=0)
     assert keeper.keep(keeper.owned_key(False), owner=1) == NOT_ASSIGNED
     assert "member 1 does not own" in keeper.hints.refusal
     assert keeper.keep(keeper.owned_key(), owner=2) == NOT_ASSIGNED
@@ -44,7 +44,7 @@ def test_hint_is_rejected_unless_it_is_for_an_owner_and_node_is_a_fallback() -> 
 
 
 def test_reap_generation_of_a_hint_is_checked_like_that_of_a_record() -> None:
-    keeper = Keeper()
+    keeper = HintHolder()
     (name,) = keeper.hinted
     key, partition = keeper.key(name), keeper.partition_of(name)
 
@@ -64,7 +64,7 @@ def test_reap_generation_of_a_hint_is_checked_like_that_of_a_record() -> None:
 
 
 def test_hint_index_is_rebuilt_incrementally_in_age_order_after_restart() -> None:
-    keeper = Keeper(hints=0)
+    keeper = HintHolder(hints=0)
     names = keeper.owned_keys(2 * HINTS_PER_LOAD_STEP, owned=False)
     for name in names:
         assert keeper.keep(name) == OK
@@ -86,7 +86,7 @@ def test_hint_index_is_rebuilt_incrementally_in_age_order_after_restart() -> Non
     assert sorted(keeper.hints.keys_of(partition)) == partition_keys
 
 
-def damage(keeper: Keeper) -> bytes:
+def damage(keeper: HintHolder) -> bytes:
     """Flip a bit of the first hint in the engine, and return the hint's key."""
     key = keeper.key(keeper.hinted[0])
     damaged = bytearray(keeper.engine.records[SPACE_HINTS + key[1:]])
@@ -96,7 +96,7 @@ def damage(keeper: Keeper) -> bytes:
 
 
 def test_corrupt_hint_is_not_served_and_its_replacement_keeps_its_owners() -> None:
-    keeper = Keeper()
+    keeper = HintHolder()
     keeper.sync()
     keeper.restart()
     key = damage(keeper)
@@ -109,7 +109,7 @@ def test_corrupt_hint_is_not_served_and_its_replacement_keeps_its_owners() -> No
 
 def test_corrupt_hint_is_discarded_only_when_the_disk_is_writable() -> None:
     """Otherwise the hint would reappear at the next start, without being in any index."""
-    keeper = Keeper(hints=2)
+    keeper = HintHolder(hints=2)
     keeper.sync()
     keeper.restart()
     key = damage(keeper)
@@ -131,7 +131,7 @@ def test_corrupt_hint_is_discarded_only_when_the_disk_is_writable() -> None:
 
 def test_hint_with_unknown_dot_of_this_node_renews_the_store_id() -> None:
     """Rule 4 of ``version_writer.py`` also applies to hints, which have their own local actor."""
-    keeper = Keeper(hints=0)
+    keeper = HintHolder(hints=0)
     for owner in (3, 4):
         keeper.disconnect(owner)
     name = keeper.owned_key(False)
@@ -147,7 +147,7 @@ def test_hint_with_unknown_dot_of_this_node_renews_the_store_id() -> None:
 # If the engine's server becomes unavailable during a read, no hint is lost or treated as corrupt.
 
 
-class EngineOutageScenario(Keeper):
+class EngineOutageScenario(HintHolder):
     """A node with a hint that has been flushed to the engine, which can become unavailable."""
 
     def __init__(self, n: int = 3) -> None:

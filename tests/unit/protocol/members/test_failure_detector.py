@@ -5,7 +5,7 @@ import pytest
 from kvorum.model.cluster.member_status import MemberState
 from kvorum.protocol.members.failure_detector import CONFIRMATIONS, HEALTH_MAX
 from kvorum.wire.messages.gossip import Probe, ProbeAck, ProbeNack, ProbeRelayed, ProbeRequest
-from tests.support.fakes.membership import OneMember, news_of, word_of
+from tests.support.fakes.membership import OneMember, initial_belief, news_of
 
 SECOND = 1_000_000
 
@@ -26,7 +26,7 @@ def test_failed_probe_does_not_suspect_member_that_refuted_during_the_round() ->
     one = OneMember()
     target, _ = one.next_probe()
     other = 2 if target != 2 else 3
-    one.learn(word_of(target, incarnation=2), teller=other)
+    one.learn(initial_belief(target, incarnation=2), teller=other)
     one.advance(one.round)
     assert one.env.counters.probes_failed == 1
     assert one.state(target) == MemberState.ALIVE
@@ -64,10 +64,10 @@ def test_confirmations_by_other_members_shorten_the_suspicion_timeout() -> None:
     timeouts = [one.detector.suspicion_timeout(count) for count in range(CONFIRMATIONS + 1)]
     assert timeouts == sorted(timeouts, reverse=True)
     assert timeouts[0] == one.config.suspicion_max_factor * timeouts[-1]
-    one.learn(word_of(3, state=MemberState.SUSPECT, by=2))
+    one.learn(initial_belief(3, state=MemberState.SUSPECT, by=2))
     began = one.env.now
     for by in (4, 5, 5, 2, 6, 7):
-        one.learn(word_of(3, state=MemberState.SUSPECT, by=by))
+        one.learn(initial_belief(3, state=MemberState.SUSPECT, by=by))
     while one.state(3) == MemberState.SUSPECT and one.env.now < began + timeouts[0]:
         one.advance(10_000)
         one.learn(teller=2)
@@ -136,7 +136,7 @@ def test_indirect_probe_sends_nack_on_timeout_and_still_relays_a_late_ack() -> N
 
 def test_dead_members_are_probed_outside_the_regular_rounds() -> None:
     one = OneMember()
-    one.learn(word_of(3, state=MemberState.DEAD), word_of(4, state=MemberState.LEFT))
+    one.learn(initial_belief(3, state=MemberState.DEAD), initial_belief(4, state=MemberState.LEFT))
     one.env.sent.clear()
     probed_dead: list[int] = []
     for _ in range(4):

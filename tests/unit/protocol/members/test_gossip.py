@@ -4,7 +4,7 @@ from kvorum.model.cluster.member_status import INCARNATION_MAX, MemberState, Mem
 from kvorum.model.tables import TableSettings
 from kvorum.protocol.broadcast_queue import RETRANSMIT_FACTOR, UPDATES_PER_MESSAGE_MAX
 from kvorum.wire.messages.gossip import Probe, ProbeAck, PushPull, PushPullResponse, TopologyPush
-from tests.support.fakes.membership import EPOCH, VERSION, OneMember, news_of, word_of
+from tests.support.fakes.membership import EPOCH, VERSION, OneMember, initial_belief, news_of
 
 MINUTE = 60_000_000
 
@@ -16,25 +16,27 @@ def updates_for(one: OneMember, member: int) -> list[MemberStatus]:
 def test_newer_incarnation_is_rebroadcast_even_if_member_was_unknown() -> None:
     """Otherwise most updates would stop spreading when a thousand nodes have just started."""
     one = OneMember()
-    one.learn(word_of(3, incarnation=2))
-    assert updates_for(one, 5) == [word_of(3, incarnation=2)]
+    one.learn(initial_belief(3, incarnation=2))
+    assert updates_for(one, 5) == [initial_belief(3, incarnation=2)]
 
 
 def test_new_node_does_not_rebroadcast_states_from_its_first_push_pull() -> None:
     one = OneMember()
-    dead = word_of(4, incarnation=3, state=MemberState.DEAD)
-    one.hear(2, PushPullResponse(5, news_of(2, word_of(3, incarnation=6), dead)))
+    dead = initial_belief(4, incarnation=3, state=MemberState.DEAD)
+    one.hear(2, PushPullResponse(5, news_of(2, initial_belief(3, incarnation=6), dead)))
     assert one.state(4) == MemberState.DEAD
     assert updates_for(one, 5) == []
-    one.hear(2, PushPullResponse(6, news_of(2, word_of(3, incarnation=7))))
-    assert updates_for(one, 5) == [word_of(3, incarnation=7)], "but what was different it does"
+    one.hear(2, PushPullResponse(6, news_of(2, initial_belief(3, incarnation=7))))
+    assert updates_for(one, 5) == [initial_belief(3, incarnation=7)], (
+        "but what was different it does"
+    )
 
 
 def test_update_is_sent_4_log_n_times_and_a_suspicion_half_as_often() -> None:
     for members in (5, 100):
         for state, share in ((MemberState.DEAD, 1), (MemberState.SUSPECT, 2)):
             one = OneMember(members)
-            one.learn(word_of(3, state=state, by=4))
+            one.learn(initial_belief(3, state=state, by=4))
             times = 1  # The update was already sent once, in the response to its sender.
             while updates_for(one, 5):
                 times += 1
@@ -43,27 +45,27 @@ def test_update_is_sent_4_log_n_times_and_a_suspicion_half_as_often() -> None:
 
 def test_refutations_are_sent_before_suspicions() -> None:
     one = OneMember(members=60)
-    one.learn(*(word_of(member, state=MemberState.SUSPECT, by=2) for member in range(3, 23)))
-    one.learn(word_of(40, incarnation=2))
-    assert updates_for(one, 50)[0] == word_of(40, incarnation=2)
+    one.learn(*(initial_belief(member, state=MemberState.SUSPECT, by=2) for member in range(3, 23)))
+    one.learn(initial_belief(40, incarnation=2))
+    assert updates_for(one, 50)[0] == initial_belief(40, incarnation=2)
 
 
 def test_message_carries_a_limited_number_of_updates_starting_with_the_least_sent() -> None:
     one = OneMember(members=60)
-    one.learn(*(word_of(member, state=MemberState.SUSPECT, by=2) for member in range(3, 23)))
+    one.learn(*(initial_belief(member, state=MemberState.SUSPECT, by=2) for member in range(3, 23)))
     second, third = updates_for(one, 50), updates_for(one, 50)
     assert len(second) == len(third) == UPDATES_PER_MESSAGE_MAX
     # The response carried eight of the 20 updates. The second message carries eight others, and the
     # third starts with the remaining four.
     members = {belief.member for belief in [*second, *third[:4]]}
     assert len(members) == 12
-    one.learn(word_of(40, state=MemberState.DEAD, by=2))
+    one.learn(initial_belief(40, state=MemberState.DEAD, by=2))
     assert 40 in {belief.member for _ in range(2) for belief in updates_for(one, 50)}
 
 
 def test_every_message_to_a_suspected_member_includes_the_suspicion() -> None:
     one = OneMember()
-    suspicion = word_of(3, state=MemberState.SUSPECT, by=4)
+    suspicion = initial_belief(3, state=MemberState.SUSPECT, by=4)
     one.learn(suspicion)
     for _ in range(100):
         assert updates_for(one, 3).count(suspicion) == 1
@@ -73,17 +75,17 @@ def test_every_message_to_a_suspected_member_includes_the_suspicion() -> None:
 
 def test_sender_of_outdated_state_receives_newer_state_in_the_response() -> None:
     one = OneMember()
-    one.hear(2, PushPullResponse(1, news_of(2, word_of(3, incarnation=4))))
-    stale = word_of(3, incarnation=3, state=MemberState.DEAD)
+    one.hear(2, PushPullResponse(1, news_of(2, initial_belief(3, incarnation=4))))
+    stale = initial_belief(3, incarnation=3, state=MemberState.DEAD)
     response = one.hear(2, Probe(1, 0, news_of(2, stale)))
     assert isinstance(response, ProbeAck)
-    assert word_of(3, incarnation=4) in response.gossip.statuses
+    assert initial_belief(3, incarnation=4) in response.gossip.statuses
     assert updates_for(one, 2) == [], "once"
 
 
 def test_sender_state_that_names_another_member_is_ignored() -> None:
     one = OneMember()
-    one.hear(2, Probe(1, 0, news_of(2, own=word_of(3, incarnation=9))))
+    one.hear(2, Probe(1, 0, news_of(2, own=initial_belief(3, incarnation=9))))
     belief = one.members.of(3)
     assert belief.incarnation == 0
 
@@ -91,12 +93,12 @@ def test_sender_state_that_names_another_member_is_ignored() -> None:
 def test_member_states_with_out_of_range_fields_are_ignored() -> None:
     one = OneMember()
     one.learn(
-        word_of(3, incarnation=INCARNATION_MAX + 1),
-        word_of(3, incarnation=-1),
+        initial_belief(3, incarnation=INCARNATION_MAX + 1),
+        initial_belief(3, incarnation=-1),
         MemberStatus(3, MemberState.ALIVE, 2, b"x" * 17),
         MemberStatus(3, MemberState.ALIVE, 2, b"", 0, b"x" * 17),
         MemberStatus(3, MemberState.SUSPECT, 2, by=1 << 16),
-        word_of(1, incarnation=INCARNATION_MAX + 1),
+        initial_belief(1, incarnation=INCARNATION_MAX + 1),
     )
     assert one.members.of(3) == MemberStatus(3)
     assert one.gossip.own.incarnation == 1

@@ -7,15 +7,15 @@ from kvorum.model.cluster.topology import encode_topology
 from kvorum.protocol.members.membership import SHUTDOWN_NOTICES_MAX
 from kvorum.wire.batch_client import UNRESPONSIVE_AFTER_US
 from kvorum.wire.messages.gossip import Probe, TopologyPush
-from tests.support.fakes.membership import OneMember, word_of
+from tests.support.fakes.membership import OneMember, initial_belief
 from tests.support.fakes.recording import OneNode
 
 
 def test_connections_to_a_dead_member_are_reset_once() -> None:
     one = OneMember()
-    one.learn(word_of(3, state=MemberState.DEAD, by=2))
+    one.learn(initial_belief(3, state=MemberState.DEAD, by=2))
     assert one.env.dropped == [3]
-    one.learn(word_of(3, state=MemberState.LEFT))
+    one.learn(initial_belief(3, state=MemberState.LEFT))
     assert one.env.dropped == [3], "once"
 
 
@@ -24,15 +24,15 @@ def test_responsive_member_reported_dead_stays_connected_and_is_notified() -> No
     link = one.env.links[3]
     link.open(one.env.now)
     one.env.now += UNRESPONSIVE_AFTER_US - 1
-    one.learn(word_of(3, state=MemberState.DEAD, by=2))
+    one.learn(initial_belief(3, state=MemberState.DEAD, by=2))
     assert one.env.dropped == []
     (sent_probe,) = [probe for to, probe in one.sent(Probe) if to == 3]
-    assert word_of(3, state=MemberState.DEAD, by=2) in sent_probe.gossip.statuses
+    assert initial_belief(3, state=MemberState.DEAD, by=2) in sent_probe.gossip.statuses
 
 
 def test_reconnecting_member_is_told_immediately_that_it_was_declared_dead() -> None:
     one = OneMember()
-    dead = word_of(3, state=MemberState.DEAD, by=2)
+    dead = initial_belief(3, state=MemberState.DEAD, by=2)
     one.learn(dead)
     one.env.sent.clear()
     one.membership.on_control_open(3)

@@ -26,7 +26,7 @@ from kvorum.wire.client_frames import get_frame, get_ok_frame, put_frame, unpack
 from kvorum.wire.codec import decode_control, decode_reply, encode
 from kvorum.wire.framing import GET_OK, PUT_OK, REFUSED, WELCOME, FrameReader, frame
 from kvorum.wire.messages import ROLE_FORWARD, STOPPING, Hello, Reject, TableAnswer, TableCreate
-from tests.support.fakes.admin import ADDRESS, standing_node
+from tests.support.fakes.admin import ADDRESS, idle_node
 from tests.support.fakes.http_node import FakeTransport, FakeTurns, HttpNode, request
 from tests.support.fakes.recording import OneNode, a_record
 from tests.support.processes.raw_client import client_hello
@@ -358,7 +358,7 @@ def test_a_node_stops_only_when_what_it_has_answered_over_http_is_out() -> None:
         http.one.put(value=VALUE, w=1, durability=0)
         client = http.client()
         client.send(request("GET", "/tables/default/keys/alice", Accept_Encoding="gzip"))
-        administration = AdminPort(standing_node(OneNode()), ADDRESS, cast(Cluster, object()))
+        administration = AdminPort(idle_node(OneNode()), ADDRESS, cast(Cluster, object()))
         administration.accept().connection_made(cast(Any, FakeTransport()))
         end = finishing(Caller(http.one), administration, http.api)
         assert not (await asyncio.wait([end], timeout=0.05))[0]
