@@ -38,8 +38,9 @@ from kvorum.server.process import RunningNode
 WRONG_PORT_FOR_DYNAMODB: Final = HttpResponse(
     400,
     JSON_FIELDS,
-    b'{"__type":"UnknownOperationException","message":"This is the port of kvorum\'s own HTTP API. '
-    b"DynamoDB's API has another one: 8000, or what --dynamodb says\"}\n",
+    b'{"__type":"UnknownOperationException","message":"This port serves the REST API of kvorum, '
+    b"not the DynamoDB API. Set your endpoint to the DynamoDB port, which is 8000 unless the node "
+    b'was started with another port in --dynamodb."}\n',
 )
 
 

@@ -39,8 +39,8 @@ from kvorum.wire.messages.union import Control
 FIELDS: Final = b"Content-Type: text/event-stream\r\nCache-Control: no-cache\r\n"
 RETRY: Final = b"retry: 100\n\n"  # Tells an ``EventSource`` to reconnect after 100 ms.
 RESTART_EVENT: Final = (
-    b'event: anew\ndata: {"detail":"changes behind Last-Event-ID are gone, or it is of another '
-    b'cluster: all changes that there are follow, the oldest first"}\n\n'
+    b'event: anew\ndata: {"detail":"the changes after Last-Event-ID are no longer retained, or '
+    b'the id is from another cluster; the feed restarts with the oldest retained change"}\n\n'
 )
 TRANSIENT_STATUSES: Final = (429, 503)
 # Enough for the log indexes of 65,536 partitions in decimal notation.

@@ -257,7 +257,7 @@ def _answer_several(
     etag = etag_of(context, dots)
     if wants_json:
         document = Siblings(
-            [sibling_document(each) for each in siblings],
+            [sibling_document(sibling) for sibling in siblings],
             to_base64url(context).decode(),
             etag.decode(),
             MERGE_ADVICE,

@@ -139,9 +139,9 @@ _AFTER: Final = _header(
 _PUT_ID_HEADER: Final = _header(
     "X-Kvorum-Put-Id",
     schema_of(PutIdText),
-    "Idempotency key: a write that is retried with the same id is applied only once. The id "
-    "consists of the time of the first attempt in milliseconds since the Unix epoch, a dash, "
-    "and 32 random hexadecimal digits.",
+    "The id of this write, for safe retries: a node that receives the same id again within "
+    "retry_window_ms applies the write only once. The id consists of the time of the first "
+    "attempt in milliseconds since the Unix epoch, a dash, and 32 random hexadecimal digits.",
 )
 _TRACE: Final = _header(
     "X-Kvorum-Trace",
@@ -203,22 +203,34 @@ def _described(
 
 
 _READ_HEADERS: Final[Document] = {
-    "X-Kvorum-Context": {"schema": schema_of(Context)},
-    "X-Kvorum-Replicas": {"schema": {"type": "string"}},
-    "X-Kvorum-Coordinator": {"schema": {"type": "string"}},
+    "X-Kvorum-Context": {
+        "description": "Send this context with the next write to replace the values read.",
+        "schema": schema_of(Context),
+    },
+    "X-Kvorum-Replicas": {"description": "The nodes that were read.", "schema": {"type": "string"}},
+    "X-Kvorum-Coordinator": {
+        "description": "The node that coordinated the request.",
+        "schema": {"type": "string"},
+    },
     "X-Kvorum-Expires": {
-        "description": "The time at which the value expires, in ISO 8601 format.", "schema": {"type": "string"},
+        "description": "The time at which the value expires, in ISO 8601 format.",
+        "schema": {"type": "string"},
     },
     "X-Kvorum-Fallback-Read": {
-        "description": ("Present if a fallback node was read in place of an owner. The response may lack "
-        "acknowledged writes."), "schema": {"enum": ["true"]},
-    },
-    "X-Kvorum-May-Miss-Acknowledged": {
-        "description": ("Present if an owner that is still catching up counted toward the read quorum. "
-        "The response may lack acknowledged writes."),
+        "description": (
+            "Present if a fallback node was read in place of an owner. The response may lack "
+            "acknowledged writes."
+        ),
         "schema": {"enum": ["true"]},
     },
-}  # fmt: skip
+    "X-Kvorum-May-Miss-Acknowledged": {
+        "description": (
+            "Present if an owner that is still catching up counted toward the read quorum. "
+            "The response may lack acknowledged writes."
+        ),
+        "schema": {"enum": ["true"]},
+    },
+}
 _TRACE_HEADERS: Final[Document] = {
     "X-Kvorum-Trace": {
         "description": "One step of a traced request. The header is repeated for each step.",
@@ -229,8 +241,16 @@ _ETAG: Final[Document] = {"ETag": {"required": True, "schema": {"type": "string"
 _WRITE_HEADERS: Final[Document] = {
     "X-Kvorum-Context": {"required": True, "schema": schema_of(Context)},
     "X-Kvorum-Put-Id": {"required": True, "schema": schema_of(PutIdText)},
-    "X-Kvorum-Acks": {"required": True, "schema": {"type": "string"}},
-    "X-Kvorum-W": {"required": True, "schema": {"type": "integer"}},
+    "X-Kvorum-Acks": {
+        "description": "The nodes that acknowledged the write, with their durability levels.",
+        "required": True,
+        "schema": {"type": "string"},
+    },
+    "X-Kvorum-W": {
+        "description": "The number of acknowledgments that the write required.",
+        "required": True,
+        "schema": {"type": "integer"},
+    },
     "X-Kvorum-Sibling-Count": {
         "description": (
             "The number of other values that the key has as siblings of this write. Absent "
@@ -249,7 +269,7 @@ _FOUND: Final[Document] = {
         ),
         (
             "300",
-            "siblings",
+            "The key has several concurrent values (siblings). The body contains all of them.",
             {
                 "content": {
                     "multipart/mixed": {"schema": {}},
@@ -257,11 +277,19 @@ _FOUND: Final[Document] = {
                 }
             },
         ),
-        ("304", "unchanged", {}),
+        ("304", "The key still has the ETag that was sent in If-None-Match.", {}),
     )
 }
+_FEED_DESCRIPTION: Final = (
+    "A stream of events. The data of each change event is a `Changed` document. An event named "
+    "`anew` means that the feed could not continue at Last-Event-ID, and restarts with the oldest "
+    "retained change."
+)
 _STORED: Final[Document] = {
-    "204": {"description": "written", "headers": _WRITE_HEADERS | _TRACE_HEADERS},
+    "204": {
+        "description": "The write was acknowledged by a write quorum.",
+        "headers": _WRITE_HEADERS | _TRACE_HEADERS,
+    },
 }
 _READ_CODES: Final = (
     "bad_path", "bad_request", "bad_context", "not_found", "deleted", "unknown_table", "too_large",
@@ -283,23 +311,37 @@ _READS: Final = (*_options(*READ_OPTIONS), _AFTER, _IF_NONE_MATCH, _TRACE)
 _CONDITIONS: Final = (_CONTEXT, _PUT_ID_HEADER, _TRACE, _IF_MATCH, _IF_ABSENT)
 _TOUCHES: Final = (*_options(*TOUCH_OPTIONS), _PUT_ID_HEADER, _TRACE)
 _LISTING_PARAMETERS: Final = (
-    query("prefix", schema_of(str), "List only keys that start with this prefix. The node still scans all keys of the "
-    "table."),
-    query("after", schema_of(str), "The cursor from an earlier response. The listing continues where that response "
-    "ended."),
+    query(
+        "prefix",
+        schema_of(str),
+        "List only keys that start with this prefix. The node still scans all keys of the table.",
+    ),
+    query(
+        "after",
+        schema_of(str),
+        "The cursor from an earlier response. The listing continues where that response ended.",
+    ),
     query(
         "limit",
         {"type": "integer", "minimum": 1, "maximum": LIMIT_MAX, "default": LIMIT_DEFAULT},
         "The maximum number of rows to return.",
     ),
-    query("key", {"type": "string", "minLength": 1}, "List the records of this key in sort key order, instead of the keys of the table. "
-    "The parameters start, end, reverse, values, r and sloppy require this parameter."),
+    query(
+        "key",
+        {"type": "string", "minLength": 1},
+        "List the records of this key in sort key order, instead of the keys of the table. "
+        "The parameters start, end, reverse, values, r and sloppy require this parameter.",
+    ),
     query("start", schema_of(str), "The lower bound of the sort keys (inclusive)."),
     query("end", schema_of(str), "The upper bound of the sort keys (exclusive)."),
     query("reverse", schema_of(bool), "List the records in descending order of their sort keys."),
-    query("values", schema_of(bool), "Include the value and metadata of each record, as a read would return them."),
+    query(
+        "values",
+        schema_of(bool),
+        "Include the value and metadata of each record, as a read would return them.",
+    ),
     *_options("r", "sloppy"),
-)  # fmt: skip
+)
 _FEED_PARAMETERS: Final = (
     query(
         "wait",
@@ -364,87 +406,206 @@ def _refuse(head: RequestHead) -> HttpExchange:
 
 
 ROUTES: Final = {
-    INDEX: Route({
-        b"GET": RestOperation(_fixed, _described("index", "Show the node's name and software version", {"200": answer(dict)})),
-    }, AccessLevel.NONE, AccessLevel.NONE),
-    OPENAPI: Route({
-        b"GET": RestOperation(_fixed, _described("openapi", "Get this OpenAPI document", {"200": answer(dict)})),
-    }, AccessLevel.NONE, AccessLevel.NONE),
-    TABLES: Route({
-        b"GET": RestOperation(ListTablesRequest, _described(
-            "list_tables", "List the tables", {"200": answer(Tables)},
-        )),
-    }, AccessLevel.READ, AccessLevel.READ),
-    TABLE: Route({
-        b"GET": RestOperation(GetTableRequest, _described(
-            "get_table", "Show a table's settings and size", {"200": answer(Table)}, ("bad_path", "unknown_table"),
-        )),
-        b"PUT": RestOperation(TableChange, _described(
-            "create_table", "Create a table, or confirm that it exists with these settings",
-            {"200": answer(Table), "201": answer(Table)}, (*_TABLE_CODES, "table_exists"), (),
-            _settings_body("TableWish"),
-        )),
-        b"PATCH": RestOperation(TableChange, _described(
-            "set_table", "Change a table's settings", {"200": answer(Table)}, _TABLE_CODES, (),
-            _settings_body("TableChange"),
-        )),
-        b"DELETE": RestOperation(DropTableRequest, _described(
-            "drop_table", "Drop a table and permanently delete all its data",
-            {"204": {"description": "dropped"}}, _TABLE_CODES, [_TABLE_ID],
-        )),
-    }, AccessLevel.READ),
-    KEYS: Route({
-        b"GET": RestOperation(KeyListing, _described(
-            "list_keys", "List the keys that have a value in ring order, or the records of one key", {"200": answer(Keys)},
-            ("bad_path", "bad_request", "unknown_table", "throttled"), _LISTING_PARAMETERS,
-        )),
-    }, AccessLevel.READ),
-    KEY: Route({
-        b"GET": RestOperation(_get_key, _described("get", "Read a key", _FOUND, _READ_CODES, _READS)),
-        b"POST": RestOperation(KeyChange, _described(
-            "change", "Update a set, map or counter", _STORED,
-            (*_WRITE_CODES, "bad_body", "unsupported_media_type"), _TOUCHES, body_of(Change),
-        )),
-        b"PUT": RestOperation(KeyPut, _described(
-            "put", "Write a value", _STORED,
-            (*_WRITE_CODES, "length_required", "unsupported_media_type"),
-            (*_options(*PUT_OPTIONS), *_CONDITIONS), _VALUE,
-        )),
-        b"PATCH": RestOperation(KeyPut, _described(
-            "touch", "Change the time to live of a key's value", _STORED,
-            (*_WRITE_CODES, "not_found", "bad_body"), (*_TOUCHES, _IF_MATCH),
-        )),
-        b"DELETE": RestOperation(KeyPut, _described(
-            "delete", "Delete the values that the context covers, or all current values if there "
-            "is no context", _STORED,
-            (*_WRITE_CODES, "bad_body"), (*_options(*DELETE_OPTIONS), *_CONDITIONS),
-        )),
-    }, AccessLevel.READ, AccessLevel.WRITE),
+    INDEX: Route(
+        {
+            b"GET": RestOperation(
+                _fixed,
+                _described(
+                    "index", "Show the node's name and software version", {"200": answer(dict)}
+                ),
+            ),
+        },
+        AccessLevel.NONE,
+        AccessLevel.NONE,
+    ),
+    OPENAPI: Route(
+        {
+            b"GET": RestOperation(
+                _fixed, _described("openapi", "Get this OpenAPI document", {"200": answer(dict)})
+            ),
+        },
+        AccessLevel.NONE,
+        AccessLevel.NONE,
+    ),
+    TABLES: Route(
+        {
+            b"GET": RestOperation(
+                ListTablesRequest,
+                _described(
+                    "list_tables",
+                    "List the tables",
+                    {"200": answer(Tables)},
+                ),
+            ),
+        },
+        AccessLevel.READ,
+        AccessLevel.READ,
+    ),
+    TABLE: Route(
+        {
+            b"GET": RestOperation(
+                GetTableRequest,
+                _described(
+                    "get_table",
+                    "Show a table's settings and size",
+                    {"200": answer(Table)},
+                    ("bad_path", "unknown_table"),
+                ),
+            ),
+            b"PUT": RestOperation(
+                TableChange,
+                _described(
+                    "create_table",
+                    "Create a table, or confirm that it exists with these settings",
+                    {"200": answer(Table), "201": answer(Table)},
+                    (*_TABLE_CODES, "table_exists"),
+                    (),
+                    _settings_body("TableWish"),
+                ),
+            ),
+            b"PATCH": RestOperation(
+                TableChange,
+                _described(
+                    "set_table",
+                    "Change a table's settings",
+                    {"200": answer(Table)},
+                    _TABLE_CODES,
+                    (),
+                    _settings_body("TableChange"),
+                ),
+            ),
+            b"DELETE": RestOperation(
+                DropTableRequest,
+                _described(
+                    "drop_table",
+                    "Drop a table and permanently delete all its data",
+                    {"204": {"description": "The table was dropped."}},
+                    _TABLE_CODES,
+                    [_TABLE_ID],
+                ),
+            ),
+        },
+        AccessLevel.READ,
+    ),
+    KEYS: Route(
+        {
+            b"GET": RestOperation(
+                KeyListing,
+                _described(
+                    "list_keys",
+                    "List the keys of a table in ring order, or the records of one key",
+                    {"200": answer(Keys)},
+                    ("bad_path", "bad_request", "unknown_table", "throttled"),
+                    _LISTING_PARAMETERS,
+                ),
+            ),
+        },
+        AccessLevel.READ,
+    ),
+    KEY: Route(
+        {
+            b"GET": RestOperation(
+                _get_key, _described("get", "Read a key", _FOUND, _READ_CODES, _READS)
+            ),
+            b"POST": RestOperation(
+                KeyChange,
+                _described(
+                    "change",
+                    "Update a set, map or counter",
+                    _STORED,
+                    (*_WRITE_CODES, "bad_body", "unsupported_media_type"),
+                    _TOUCHES,
+                    body_of(Change),
+                ),
+            ),
+            b"PUT": RestOperation(
+                KeyPut,
+                _described(
+                    "put",
+                    "Write a value",
+                    _STORED,
+                    (*_WRITE_CODES, "length_required", "unsupported_media_type"),
+                    (*_options(*PUT_OPTIONS), *_CONDITIONS),
+                    _VALUE,
+                ),
+            ),
+            b"PATCH": RestOperation(
+                KeyPut,
+                _described(
+                    "touch",
+                    "Change the time to live of a key's value",
+                    _STORED,
+                    (*_WRITE_CODES, "not_found", "bad_body"),
+                    (*_TOUCHES, _IF_MATCH),
+                ),
+            ),
+            b"DELETE": RestOperation(
+                KeyPut,
+                _described(
+                    "delete",
+                    "Delete the values that the context covers, or else all current values",
+                    _STORED,
+                    (*_WRITE_CODES, "bad_body"),
+                    (*_options(*DELETE_OPTIONS), *_CONDITIONS),
+                ),
+            ),
+        },
+        AccessLevel.READ,
+        AccessLevel.WRITE,
+    ),
     # Write permission is checked separately for each write in the batch.
-    BATCH: Route({
-        b"POST": RestOperation(Batch, _described(
-            "batch", "Run several independent reads and writes in one request", {"200": answer(Results)},
-            ("bad_path", "bad_body", "unknown_table", "too_large", "unsupported_media_type"),
-            _options("timeout_ms"), body_of(request_schemas.Batch),
-        )),
-    }, AccessLevel.READ, AccessLevel.READ),
-    CHANGES: Route({
-        b"GET": RestOperation(TableChanges, _described(
-            "changes", "Read the change feed of an atomic table as server-sent events",
-            {"200": answer(str, "text/event-stream")
-             | {"description": ("A stream of events. The data of each change event is a `Changed` document. "
-             "An event named `anew` means that the feed could not continue at "
-             "Last-Event-ID and restarts with the oldest retained change.")}},
-            ("bad_path", "bad_header", "bad_request", "unknown_table", "quorum_not_met",
-             "throttled"),
-            _FEED_PARAMETERS,
-        )),
-    }, AccessLevel.READ, AccessLevel.READ),
+    BATCH: Route(
+        {
+            b"POST": RestOperation(
+                Batch,
+                _described(
+                    "batch",
+                    "Run several independent reads and writes in one request",
+                    {"200": answer(Results)},
+                    (
+                        "bad_path",
+                        "bad_body",
+                        "unknown_table",
+                        "too_large",
+                        "unsupported_media_type",
+                    ),
+                    _options("timeout_ms"),
+                    body_of(request_schemas.Batch),
+                ),
+            ),
+        },
+        AccessLevel.READ,
+        AccessLevel.READ,
+    ),
+    CHANGES: Route(
+        {
+            b"GET": RestOperation(
+                TableChanges,
+                _described(
+                    "changes",
+                    "Read the change feed of an atomic table as server-sent events",
+                    {"200": answer(str, "text/event-stream") | {"description": _FEED_DESCRIPTION}},
+                    (
+                        "bad_path",
+                        "bad_header",
+                        "bad_request",
+                        "unknown_table",
+                        "quorum_not_met",
+                        "throttled",
+                    ),
+                    _FEED_PARAMETERS,
+                ),
+            ),
+        },
+        AccessLevel.READ,
+        AccessLevel.READ,
+    ),
     SERVER: Route(
         dict.fromkeys((b"GET", b"POST", b"PUT", b"PATCH", b"DELETE"), RestOperation(_refuse)),
-        AccessLevel.NONE, AccessLevel.NONE,
+        AccessLevel.NONE,
+        AccessLevel.NONE,
     ),
-}  # fmt: skip
+}
 
 
 def need_of(head: RequestHead) -> RequiredRight:

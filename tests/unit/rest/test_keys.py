@@ -261,7 +261,7 @@ def test_an_answer_that_a_fallback_had_a_part_in_says_so(puts: int, status: int)
     assert (reply.status, reply.headers["x-kvorum-fallback-read"]) == (status, "true")
     assert "x-kvorum-may-miss-acknowledged" not in reply.headers
     if status == 404:
-        assert "too few of the key's owners could be asked" in problem(reply)["detail"]
+        assert "too few of the key's owners were reachable" in problem(reply)["detail"]
 
 
 def test_an_answer_that_counts_an_owner_that_catches_up_says_so_without_a_value_too(

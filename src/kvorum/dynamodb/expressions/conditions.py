@@ -35,7 +35,7 @@ class Condition:
     def attributes(self) -> list[str]:
         """The names of the top-level attributes that the condition refers to."""
         operands = [operand for call in self.calls for operand in call.operands]
-        return list(dict.fromkeys(str(each[0]) for each in operands if isinstance(each, tuple)))
+        return list(dict.fromkeys(str(path[0]) for path in operands if isinstance(path, tuple)))
 
     def holds(self, item: Item) -> bool:
         """Return whether an item meets the condition. Pass an empty item for a missing one."""
