@@ -157,7 +157,7 @@ class HttpServer(ABC):
             for connection in self._open
             if not connection.queue and connection.active_at <= since
         ]
-        idle = [connection for each in quiet if connection.idle]
+        idle = [connection for connection in quiet if connection.idle]
         unread = [connection for connection in self._open if connection.paused]
         candidates = idle or quiet or unread or list(self._open)
         oldest = min(candidates, key=lambda connection: connection.active_at)
