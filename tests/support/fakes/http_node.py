@@ -102,7 +102,7 @@ class FakeTurns:
         self.accepted = SimpleNamespace(access=None)  # Authentication is off.
         self.under_way = False
         self.arrived: list[tuple[Connection, bytes]] = []
-        self.put_off: list[Connection] = []
+        self.deferred: list[Connection] = []
         self.dirty: list[Connection] = []
 
     def begin(self) -> None:
@@ -113,9 +113,9 @@ class FakeTurns:
         for connection, data in arrived:
             if not connection.closed:
                 connection.process_input(data)
-        while self.put_off:
-            put_off, self.put_off = self.put_off, []
-            for connection in put_off:
+        while self.deferred:
+            deferred, self.deferred = self.deferred, []
+            for connection in deferred:
                 connection.run_deferred()
         while self.dirty:
             dirty, self.dirty = self.dirty, []
