@@ -1,4 +1,4 @@
-"""The background budget: small slices, a share that follows clients' latency, and a floor."""
+"""Tests the background budget: small steps, and a time share that adapts to client latency."""
 
 from kvorum.config import NodeConfig
 from kvorum.protocol.background_scheduler import (
@@ -13,14 +13,14 @@ from tests.support.fakes.recording import RecordingEnvironment, core_on
 
 SECOND = 1_000_000
 LIMIT = NodeConfig().background_latency_limit_ms * 1000
-AIM = LIMIT // 2  # a node sees little more than half of what clients meet
+AIM = LIMIT // 2  # A node measures only a little more than half of the latency that clients see.
 LOW = AIM // 2
 FLOOR = NodeConfig().background_share_min_percent * FULL_SHARE // 100
 MOST = NodeConfig().background_share_max_percent * FULL_SHARE // 100
 
 
 class Counted(Task):
-    """Work of a known size, done in steps of one cost."""
+    """A task with a fixed amount of work, whose steps all have the same cost."""
 
     def __init__(self, left: int, step_cost: int = 10) -> None:
         self.left = left
@@ -36,7 +36,7 @@ class Counted(Task):
 
 
 class World:
-    """A background with its clock."""
+    """A background scheduler with a simulated clock."""
 
     def __init__(self, config: NodeConfig | None = None) -> None:
         self.config = config or NodeConfig()
@@ -44,10 +44,10 @@ class World:
         core = core_on(env=self.env, config=self.config)
         self.timers = core.timers
         self.background = BackgroundScheduler(core)
-        self.slices: list[int] = []  # units spent in each turn
+        self.slices: list[int] = []  # The units spent in each event loop iteration.
 
     def run(self, duration: int, latency: int = -1) -> None:
-        """Let time pass; every millisecond a client is answered after ``latency``."""
+        """Advance the clock, recording a client request with ``latency`` every millisecond."""
         end = self.env.now + duration
         while self.env.now < end:
             if latency >= 0:
@@ -122,11 +122,11 @@ def test_the_share_rises_by_quarters_and_by_sixteenths_once_latencies_have_risen
 
 
 def test_a_share_that_is_not_taken_does_not_grow():
-    """It has not been tried: nobody knows what clients would meet if it were taken."""
+    """The effect of an unused share on client latency is unknown, so raising it is not safe."""
     world = World()
 
     class Rare(Task):
-        """A step now and then that costs next to nothing."""
+        """A task that occasionally runs a very cheap step."""
 
         done = False
 
@@ -145,7 +145,7 @@ def test_a_share_that_is_not_taken_does_not_grow():
 
 
 def test_what_work_causes_besides_is_earned_and_taken_too():
-    """Two nodes that keep to their shares would drown the one that asks."""
+    """Otherwise two nodes that each stay within their share could overload the requesting node."""
     world = World()
     caused = 50
 

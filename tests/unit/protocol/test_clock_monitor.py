@@ -1,4 +1,4 @@
-"""Whose clock is off, by what peers tell of theirs, and what is still judged by it then."""
+"""Tests the detection of clock skew from peers' reports, and its effect on expiry times."""
 
 import pytest
 
@@ -45,7 +45,7 @@ def test_an_answer_tells_a_clock_to_within_half_its_round_trip(
 def test_what_came_unasked_tells_the_least_that_a_clock_shows(
     env: RecordingEnvironment, clocks: PeerClocks
 ) -> None:
-    """A node that was paused reads what others sent it long ago, and its own clock is right."""
+    """A node that was paused reads old messages, which must not make its own clock look skewed."""
     clocks.on_unsolicited(2, env.wall - SKEW - 1)
     assert clocks.offsets == {}
     clocks.on_unsolicited(2, env.wall + SKEW + 1)
@@ -68,7 +68,7 @@ def test_no_value_lives_for_ever_because_its_end_is_now(
 
 
 def test_a_value_does_not_end_early_because_the_only_peer_there_is_behind() -> None:
-    """Else it goes as soon as that peer's clock is set right."""
+    """Otherwise the value would expire as soon as the peer's clock is corrected."""
     one = OneNode().connect(2)
     one.node.clocks.on_response(2, one.env.now, one.env.wall - HOUR)
     assert one.node.clocks.ours_is_skewed

@@ -1,4 +1,4 @@
-"""Every control message has somebody who takes it, or is refused; and a sample for the codec."""
+"""Tests that every control message has a codec sample, and is accepted only from its senders."""
 
 import typing
 
@@ -32,7 +32,7 @@ FROM_MEMBERS = {
     "RequestVote", "RequestVoteResponse", "RaftWakeUp", "RaftTerms", "ChangesQuery",
     "ChangesAnswer",
     "LagProbe", "LagReport",
-    "ControlRefused",  # to a node that asks for one of its programs
+    "ControlRefused",  # Received by a node that sent a request on behalf of one of its clients.
 }  # fmt: skip
 TO_CLIENTS = {
     "ControlRefused", "TopologyAnswer", "TableAnswer", "StatusAnswer", "ExplainAnswer",
@@ -40,7 +40,7 @@ TO_CLIENTS = {
     "TopologyNews", "JoinAnswer", "MemberChanged", "HashesAnswer",
     "CopyAnswer", "RangeAnswer", "BulkTaken", "UserAnswer", "WaitAnswer", "DynamoAnswer",
 }  # fmt: skip
-# Taken by a part that only real nodes have, because it needs the event loop.
+# Handled by a feature that only real server processes have, because it needs the event loop.
 TO_REAL_NODES = {"DynamoQuery"}
 NAMES = sorted(message.__name__ for message in typing.get_args(Control))
 

@@ -1,4 +1,4 @@
-"""One member as a whole: what arrives goes to whom it concerns, duties recur, and the lease."""
+"""Tests a whole node: message dispatch, periodic checks, and the clock lease."""
 
 import pytest
 
@@ -155,7 +155,7 @@ def test_clocks_go_on_above_the_lease_after_a_crash_and_above_the_last_after_a_c
 def test_a_machine_that_boots_hours_ahead_does_not_write_at_those_times_after_a_crash(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The others would refuse to write the keys that it has written."""
+    """Otherwise the other nodes would refuse to write the keys that this node has written."""
     hours = 8 * 3_600_000_000
     one = with_lease()
     with monkeypatch.context() as booting:
@@ -163,7 +163,7 @@ def test_a_machine_that_boots_hours_ahead_does_not_write_at_those_times_after_a_
         one.restart()
     one.sync()
     assert one.node.clock.lease > WALL + hours
-    one.env.wall -= hours  # The time has come from the network.
+    one.env.wall -= hours  # Time synchronization corrects the clock.
     one.connect().advance(PROBE_INTERVAL)
     one.sync()
     one.restart(clean=False).connect()
@@ -193,7 +193,7 @@ def test_status_tells_unequal_from_not_compared() -> None:
 
 
 def test_a_node_owes_an_answer_to_whoever_changes_a_table_by_whatever_port() -> None:
-    """A node that stops owes it over HTTP too."""
+    """A shutdown waits for pending requests, including those that arrived over HTTP."""
     one = OneNode(durable=False).connect()
     assert not one.node.has_pending_requests
     one.question(TableCreate(1, "carts", durability="none"))

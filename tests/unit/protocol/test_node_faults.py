@@ -1,4 +1,4 @@
-"""What a node does when its log is refused, and when its clock steps."""
+"""Tests a node whose write-ahead log cannot be written, or whose wall clock jumps."""
 
 import pytest
 
@@ -13,13 +13,14 @@ SECOND = 1_000_000
 
 
 def with_full_disk() -> OneNode:
-    """A node whose log has just refused a put that it minted."""
+    """Return a node that has just failed to append a put to its write-ahead log."""
     one = OneNode().connect()
     one.put()
     one.disk.free_bytes = 0
     assert not one.store.end_turn()
     one.node.when_durable.on_log_refused()
-    one.disk.free_bytes = 1 << 30  # So that the support can end turns; nothing is synced.
+    # Free the space so that the harness can end iterations. Nothing is synced yet.
+    one.disk.free_bytes = 1 << 30
     return one
 
 
@@ -50,7 +51,7 @@ def test_what_was_logged_before_a_refusal_goes_on_counting() -> None:
 
 
 def with_newest_table() -> tuple[OneNode, bytes]:
-    """A node with a last-write-wins table, whose peers have told it their clocks."""
+    """Return a node that knows its peers' clocks, and the id of a last-write-wins table."""
     one = OneNode()
     for member in (2, 3):
         one.node.clocks.on_response(member, one.env.now, one.env.wall)
@@ -76,7 +77,8 @@ def test_a_clock_that_steps_is_not_used_until_it_is_set_right(step: int) -> None
     assert "clock differs too much from its peers" in refusal.text
     assert one.env.counters.clock_refusals == 1
     last = one.node.clock.last
-    one.put(b"carol", durability=0, w=1)  # Where clocks decide nothing it goes on,
+    # Tables that do not resolve conflicts by timestamp still accept puts.
+    one.put(b"carol", durability=0, w=1)
     one.client.stored()
     assert one.node.clock.last == last, "and draws the clock nowhere."
     one.env.wall -= step
@@ -86,7 +88,7 @@ def test_a_clock_that_steps_is_not_used_until_it_is_set_right(step: int) -> None
 
 
 def test_a_key_can_be_written_again_after_a_clock_was_ahead_and_set_right() -> None:
-    """Every key would take one put, at the time that was reached, and refuse the next."""
+    """Otherwise each key would accept one put with the future timestamp and refuse the next."""
     one = OneNode(count=1, n=1, durable=False)
     table = one.create("clocked", resolution="lww")
     one.env.wall += HOUR

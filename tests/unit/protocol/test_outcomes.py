@@ -1,4 +1,4 @@
-"""A refusal means that nothing was written, and every request is counted exactly once."""
+"""Tests that a refusal means that nothing was written, and that each request is counted once."""
 
 from collections import Counter
 

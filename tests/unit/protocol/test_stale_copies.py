@@ -1,4 +1,4 @@
-"""Stale copies: set aside piece by piece, kept whole, and forgotten only when told to."""
+"""Tests that records of stale replicas are set aside gradually, and kept until discarded."""
 
 import pytest
 
@@ -35,7 +35,7 @@ def values_of(record: bytes) -> list[bytes]:
 
 
 class Keeping:
-    """A node that has set aside what its partition held."""
+    """A node with helpers to set records aside, list them and discard them."""
 
     def __init__(self) -> None:
         self.one = OneNode()
@@ -140,7 +140,7 @@ def filled(count: int) -> OneNode:
 
 
 def test_all_copies_that_have_missed_a_drop_go_a_few_records_at_a_time() -> None:
-    """As after a disk was put back from a backup."""
+    """This happens, for example, after a disk is restored from a snapshot."""
     one = filled(40 * ROWS_MAX)
     everything = [(partition, SIXTH, FIFTH) for partition in range(one.ring.partitions)]
     one.node.on_control(2, GenerationStates(everything))
@@ -178,7 +178,7 @@ def test_while_the_engine_fails_it_is_asked_now_and_then_however_many_copies_wai
 
 
 def rolled_back(full: bool) -> tuple[OneNode, int]:
-    """A node that starts with what others have reaped since, after an unclean stop."""
+    """Return a crashed and restarted node with a record that the other owners have reaped."""
     one = OneNode()
     one.put(value=b"deleted since", w=1)
     one.sync()
@@ -192,7 +192,7 @@ def rolled_back(full: bool) -> tuple[OneNode, int]:
 
 
 def test_a_copy_that_has_to_go_is_not_served_while_the_disk_is_full() -> None:
-    """Nothing can be entered, which does not make the copy a confirmed one."""
+    """The node cannot store the new generation, but must not treat the replica as verified."""
     one, partition = rolled_back(full=True)
     one.node.on_control(2, GenerationStates([(partition, SIXTH, FIFTH)]))
     assert generation_of(one.node, one.key()) == NOT_READY

@@ -1,4 +1,4 @@
-"""A node of a cluster with two regions: who counts, who helps, and who is waited for."""
+"""Tests a node in a cluster with two regions: quorums, remote reads and catching up."""
 
 from msgspec.structs import replace
 
@@ -20,13 +20,13 @@ from tests.support.fakes.recording import OneNode, a_record
 from tests.support.members import some_members, some_topology
 from tests.support.records import dot, record_of_dots
 
-TWO = some_topology(6, 3, regions=("eu", "us"))  # The others of member 1 are 3 and 5.
+TWO = some_topology(6, 3, regions=("eu", "us"))  # Members 1, 3 and 5 are in the region eu.
 HERE, THERE = (3, 5), (2, 4, 6)
 RECORD = record_of_dots([dot(1, 1)], [dot(1, 1)])
 
 
 def a_node(is_whole: bool = True) -> OneNode:
-    """Member 1, which has compared its copies with all others here."""
+    """Return member 1, connected to all members. Its replicas are complete if ``is_whole``."""
     one = OneNode(topology=TWO)
     if is_whole:
         partitions = range(one.ring.partitions)
@@ -35,7 +35,7 @@ def a_node(is_whole: bool = True) -> OneNode:
 
 
 def test_new_copies_wait_for_somebody_in_the_other_region_that_knows_the_generation() -> None:
-    """In a cut they would begin at the first one, and be set aside afterwards."""
+    """Otherwise, during a network partition, they would start at generation one and be stale."""
     one = OneNode(topology=TWO, adopts=False)
     nothing = one.node.partitions.bitmap(range(one.ring.partitions))
     for member in HERE:
@@ -69,14 +69,14 @@ def test_a_new_copy_is_behind_until_it_has_met_one_that_is_complete() -> None:
     one = a_node(is_whole=False)
     number = one.partition_of()
     assert one.node.partitions.get(number).awaited == (ANY_COMPLETE_REPLICA,)
-    one.node.catch_up.on_synced(4, [number])  # That one is new, too.
+    one.node.catch_up.on_synced(4, [number])  # The replica of member 4 is also incomplete.
     assert one.node.partitions.behind[number]
     one.node.catch_up.on_synced(4, [number], whole=[number])
     assert not one.node.partitions.behind[number]
 
 
 def test_new_disks_that_hear_later_of_the_other_region_wait_for_a_complete_copy_too() -> None:
-    """They begin with the founders' topology, when there was one region."""
+    """The nodes start with the initial topology, which had only one region."""
     one = OneNode(adopts=False)
     joined = some_members(4, regions=("", "", "", "us"))[3]
     one.learn(successor_of(one.topology, 1, [*one.topology.members, joined]))
@@ -104,7 +104,7 @@ def test_owners_of_the_other_region_do_not_count_for_a_put() -> None:
 
 
 def are_behind(one: OneNode) -> None:
-    """The others here have new copies, too."""
+    """Let the other local owners respond that they have no record and are still catching up."""
     for member in HERE:
         if one.asked(member):
             one.answers(member, NO_RECORD_CATCHING_UP)
@@ -132,7 +132,9 @@ def test_such_a_get_is_refused_in_a_cut() -> None:
 
 
 def test_who_stands_in_for_their_owners_refuses_it_too() -> None:
-    """It was asked since the owners have refused, and cannot know why they are behind."""
+    """The owners have refused the get, and the fallback node cannot know why they
+    are incomplete.
+    """
     one = OneNode(topology=some_topology(8, 2, regions=("eu", "us"))).connect()
     for member in (2, 4, 6, 8):
         one.disconnect(member)
@@ -155,7 +157,7 @@ def test_copies_are_compared_with_the_owner_that_has_the_same_place_there() -> N
 
 
 def test_a_node_that_is_left_alone_begins_with_new_copies() -> None:
-    """All others were given up before it could learn any generation."""
+    """All other members were declared lost before the node could learn any reap generation."""
     one = OneNode(topology=some_topology(2, 1, regions=("eu", "us")), adopts=False)
     assert one.node.partitions.not_ready
     lost = [replace(each, state="lost" * (each.id == 2)) for each in one.topology.members]
@@ -171,7 +173,7 @@ def test_a_node_that_starts_alone_after_a_crash_begins_with_new_copies() -> None
     one.sync()
     one.ring = Ring(
         successor_of(one.topology, 1, lost)
-    )  # It was on the disk, and not in force yet.
+    )  # The new topology was stored on disk but not yet applied.
     one.restart(clean=False).advance(1)
     assert not one.node.partitions.not_ready
 
@@ -187,7 +189,7 @@ def test_a_region_of_which_nobody_answers_is_cut_off_and_not_dead() -> None:
 def test_a_cut_off_region_is_not_dead_though_nobody_here_would_notice_that_some_are_silent() -> (
     None
 ):
-    """As in a large cluster, where members that have nothing yet may have no neighbours here."""
+    """In a large cluster, remote members without data may have no neighbor in this region."""
     one = OneNode(topology=TWO, config=NodeConfig(replace_after_s=1))
     one.advance(2_000_000)
     one.env.on_demand = {6: None}
@@ -196,7 +198,7 @@ def test_a_cut_off_region_is_not_dead_though_nobody_here_would_notice_that_some_
 
 
 def test_nodes_with_new_disks_go_on_without_a_lost_region() -> None:
-    """None of them may vote, so nothing is waited for."""
+    """Nodes with new disks may not vote, so the recovery does not wait for any votes."""
     named = [replace(each, disk="01") for each in TWO.members]
     one = OneNode(topology=successor_of(TWO, 1, named)).connect()
     for member in THERE:
@@ -205,9 +207,9 @@ def test_nodes_with_new_disks_go_on_without_a_lost_region() -> None:
     one.question(RecoverQuery(1, [], ["us"]))
     for member in HERE:
         one.node.on_control(member, MoveProgressReport(Word(2, [], [], "02")))
-    one.sync()  # It is decided,
+    one.sync()  # The first sync stores the decision.
     one.advance(1)
-    one.sync()  # and in force.
+    one.sync()  # The second sync lets the new topology take effect.
     assert one.node.ring.topology.regions == ("eu",)
     assert one.node.ring.epoch == 2 + RECOVERY_EPOCH_JUMP + one.me
 

@@ -1,6 +1,6 @@
-"""A node without parts is Dynamo as in the paper: it offers no more, and refuses what it lacks.
+"""Tests that a node without optional features neither advertises nor accepts them.
 
-``tests/scripts`` tells the same stories with it.
+Such a node is Dynamo as in the paper. ``tests/scripts`` also runs its scenarios against one.
 """
 
 import msgspec
@@ -33,7 +33,7 @@ def test_it_promises_clients_only_what_it_takes(spine: OneNode) -> None:
 def test_it_refuses_tables_that_a_part_serves(spine: OneNode) -> None:
     refused = spine.answer_to(TableCreate(1, "seats", resolution="atomic"), ControlRefused)
     assert "does not support" in refused.text
-    spine.node.registry.merge(SEATS)  # Another member has made one.
+    spine.node.registry.merge(SEATS)  # Another member has created an atomic table.
     for ask in (spine.put, spine.get):
         ask(table=SEATS.id)
         assert spine.client.refused() == Refusal(BAD_REQUEST, UNSUPPORTED_KIND)

@@ -1,7 +1,7 @@
-"""What a mint refuses, which clocks it draws, and when it takes a new actor.
+"""Tests the creation of versions: refusals, timestamps, and when a new actor is started.
 
-Also of contexts that no get or put ever gave out, and of puts that HTTP clients and proxies may
-repeat: a repeat adds no value, and takes none away.
+It also covers forged or corrupt contexts, and puts that HTTP clients and proxies may repeat. A
+repeated put neither adds nor removes a value.
 """
 
 import pytest
@@ -126,7 +126,7 @@ def test_no_clock_is_issued_beyond_the_lease() -> None:
 def test_a_loss_that_no_new_store_id_can_follow_refuses_every_put_until_one_can(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The context shows a later write of this store's own, and the disk takes no new id."""
+    """The context shows a write that this store has lost, and a new store id cannot be saved."""
     replica = OneReplica([])
     assert mint(replica) == MINTED
     earlier = replica.copy
@@ -149,7 +149,10 @@ def test_a_loss_that_no_new_store_id_can_follow_refuses_every_put_until_one_can(
 
 @pytest.mark.parametrize("table", [SIBLINGS, LWW], ids=["siblings", "lww"])
 def test_a_put_sent_again_where_its_value_is_is_not_written_again(table: TableSettings) -> None:
-    """Rule 5: the coordinator's answer was lost, its record has arrived, and it is sent here."""
+    """The first coordinator's response was lost, and the client retries on another replica.
+
+    That replica has already received the record (rule 5 in ``version_writer.py``).
+    """
     tape: list[int] = []
     a, b = OneReplica(tape, table=table), OneReplica(tape, table=table)
     put_id = b"a client" + (7).to_bytes(8, "little")
@@ -170,7 +173,7 @@ def test_a_put_sent_again_where_its_value_is_is_not_written_again(table: TableSe
 
 
 def forged(store: int, runs: int) -> bytes:
-    """A context with a checksum that fits and this many gaps."""
+    """Return a context with a valid checksum and ``runs`` gaps."""
     seen = DotSet()
     seen.runs[actor(store)] = [(2 * each, 2 * each) for each in range(1, runs + 1)]
     return context_of_dots(KEY, seen, 0)
@@ -190,7 +193,7 @@ def test_forged_contexts_are_refused_before_a_record_is_full() -> None:
 
 
 def test_a_damaged_context_does_not_pass_for_having_read_what_is_here() -> None:
-    """One flipped bit makes "seen up to 2" of "seen up to 3", which is what the record says."""
+    """One flipped bit turns "seen up to 2" into "seen up to 3", which matches the record."""
     replica = OneReplica([])
     replica.put(b"one")
     _, context = replica.put(b"two", replica.read())
@@ -245,7 +248,7 @@ FIRST, AGAIN, OTHER = ids(1), ids(2), ids(3)
 
 
 def shown(*replicas: OneReplica, now: int = 0) -> list[bytes]:
-    """What a reader of all these replicas gets."""
+    """Return the values that a read of all ``replicas`` would return."""
     together = b""
     for record in filter(None, [replica.record for replica in replicas]):
         together = merge(together, record) if together else record

@@ -1,4 +1,4 @@
-"""Every limit of a client's request, before anything is written or begun."""
+"""Tests the limits that a client request must satisfy before anything is written."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""What a coordinator remembers of puts, and for how long."""
+"""Tests which put ids a coordinator remembers to detect retries, and for how long."""
 
 from kvorum.protocol.requests.deduplication import SETTLED, SWEEP_SHIFT, SWEEP_STEPS, PutIds
 
@@ -47,7 +47,7 @@ def test_what_is_older_than_two_windows_is_forgotten_and_its_client_with_it():
 
 
 def test_what_a_client_has_settled_is_known_though_nothing_of_it_is_left():
-    """The client may have gone to another node, and a late twin may arrive here."""
+    """A delayed duplicate may arrive here after the client has switched to another node."""
     put_ids = PutIds(WINDOW, 10)
     put_ids.add(b"client-a", 41, object(), now=10)
     assert put_ids.recall(b"client-a", 43, lowest_open=42) is None

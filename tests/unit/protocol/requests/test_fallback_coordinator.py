@@ -1,4 +1,4 @@
-"""When no owner answers a fallback coordinates, and mints in the hint that it keeps for them."""
+"""Tests a fallback node that coordinates because no owner responds, and stores puts as hints."""
 
 from struct import pack
 
@@ -20,7 +20,7 @@ SIXTH = make_generation(6, 3)
 
 
 class Story:
-    """Member 1 of five is a fallback of a key; so is ``other``, and the rest own it."""
+    """Five nodes: member 1 and ``other`` are the key's fallback nodes, and the rest own it."""
 
     def __init__(self, first: bool = True, config: NodeConfig | None = None) -> None:
         self.one = OneNode(count=5, config=config)

@@ -1,4 +1,4 @@
-"""Requests for keys that this node does not own: relayed, answered, asked elsewhere, given up."""
+"""Tests the forwarding of requests for keys that this node does not own, including retries."""
 
 import pytest
 
@@ -24,7 +24,7 @@ DEADLINE = 5_000_000
 
 
 def foreign_key(one: OneNode) -> bytes:
-    """A partition key that this node owns no copy of."""
+    """Return a partition key that this node does not own."""
     for number in range(1000):
         key = b"%d" % number
         if one.me not in one.ring.owners_of_engine_key(one.key(key)):
@@ -33,14 +33,14 @@ def foreign_key(one: OneNode) -> bytes:
 
 
 def unserved(one: OneNode, state: ReplicaState) -> Partition:
-    """Have an owner not serve the key yet; return its partition."""
+    """Put the default key's partition into ``state``, in which it is not served, and return it."""
     partition = one.node.partitions.get(one.ring.partition_of_engine_key(one.key()))
     one.node.partitions.set_state(partition, state)
     return partition
 
 
 class Outsider:
-    """A node of four that owns no copy of one key, and the three that do."""
+    """A node in a cluster of four, with a key that only the other three nodes own."""
 
     def __init__(self, config: NodeConfig | None = None) -> None:
         self.one = OneNode(count=4, config=config).connect()
@@ -50,7 +50,7 @@ class Outsider:
 
     @property
     def wanted(self) -> int:
-        """The owner whose connection was asked for last."""
+        """The owner to which the node most recently requested a forwarding connection."""
         return self.one.env.forward_wanted[-1]
 
     def open(self, member: int, clock_offset: int = 0) -> RecordingPort:
@@ -60,12 +60,12 @@ class Outsider:
         return port
 
     def open_all(self, clock_offset: int = 0) -> None:
-        """Have a connection to each owner."""
+        """Open a forwarding connection to each owner."""
         for member in (2, 3, 4):
             self.open(member, clock_offset)
 
     def close(self, member: int) -> None:
-        """End the connection to a member, or the attempt to open one."""
+        """Close the connection to ``member``, or fail the attempt to open it."""
         if self.one.env.forward_ports.pop(member, None) is None:
             self.forwarder.on_not_opened(member)
         else:
@@ -140,7 +140,7 @@ def test_a_put_whose_owner_is_lost_is_unknown_and_a_get_goes_to_the_next() -> No
 
 @pytest.mark.parametrize("flags", [0, REPEATABLE], ids=["not begun", "repeatable"])
 def test_a_put_that_is_not_unknown_when_its_owner_ends_goes_to_the_next(flags: int) -> None:
-    """Nobody has looked at it, or it does no harm twice."""
+    """A retry is safe if the owner has not started the put, or if the put is repeatable."""
     outsider = Outsider()
     outsider.open_all()
     outsider.one.put(key=outsider.key, flags=flags)
@@ -153,7 +153,7 @@ def test_a_put_that_is_not_unknown_when_its_owner_ends_goes_to_the_next(flags: i
 
 
 def test_a_put_that_was_asked_for_twice_is_not_written_again_when_its_owner_stops() -> None:
-    """The first request has begun though only the second one is answered."""
+    """The owner has started the first attempt, although it responds only to the second."""
     cluster = Cluster(count=4)
     one = cluster[1]
     key = foreign_key(one)
@@ -218,7 +218,7 @@ def test_a_puts_age_is_told_on_the_clock_of_its_coordinator() -> None:
 
 
 def test_a_put_that_an_owner_has_passed_on_is_not_written_by_it_when_it_comes_again() -> None:
-    """An owner that has just started does not serve the key yet; clients ask one again."""
+    """A newly started owner forwards the put, and the client later retries on the same node."""
     cluster = Cluster()
     one = cluster[1]
     partition = unserved(one, ReplicaState.VERIFYING)
@@ -240,7 +240,7 @@ def test_a_put_that_an_owner_has_passed_on_is_not_written_by_it_when_it_comes_ag
 
 
 def test_a_put_that_an_owner_has_tried_itself_first_is_passed_on_all_the_same() -> None:
-    """Its copy is new, and the other owners are overdue with answers."""
+    """The local replica is still initializing, and the other owners' responses are overdue."""
     one = OneNode().connect()
     partition = unserved(one, ReplicaState.INITIALIZING)
     port = RecordingPort()
@@ -258,7 +258,7 @@ def test_a_put_that_an_owner_has_tried_itself_first_is_passed_on_all_the_same() 
 
 
 def test_a_put_does_not_go_where_answers_are_overdue() -> None:
-    """A cut may have left the connection for forwarded requests, and not that for batches."""
+    """A network partition may have stalled the forwarding connection but not the data link."""
     outsider = Outsider()
     outsider.open_all()
     outsider.one.put(key=outsider.key)
@@ -273,7 +273,7 @@ def test_a_put_does_not_go_where_answers_are_overdue() -> None:
 
 
 def test_an_owner_that_has_just_started_serves_what_no_other_can() -> None:
-    """Its copies are confirmed within a second, which the client may wait."""
+    """The node's replicas are verified within a second, which the client can wait for."""
     one = OneNode()
     partition = unserved(one, ReplicaState.VERIFYING)
     one.put(durability=0, w=1)
@@ -287,7 +287,7 @@ def test_an_owner_that_has_just_started_serves_what_no_other_can() -> None:
 
 
 def test_a_put_that_was_refused_where_an_owner_had_passed_it_on_may_come_again() -> None:
-    """Nothing was written, so under this id nothing is unknown."""
+    """A refused put wrote nothing, so a retry with the same id is a first attempt."""
     one = OneNode().connect()
     partition = unserved(one, ReplicaState.VERIFYING)
     port = RecordingPort()
@@ -313,7 +313,7 @@ def test_a_put_that_was_refused_where_an_owner_had_passed_it_on_may_come_again()
     ids=["number", "bytes"],
 )
 def test_what_is_passed_on_is_bounded_whoever_asks(config: NodeConfig) -> None:
-    """An owner that is slow must not cost as much memory as comes in."""
+    """Otherwise a slow owner would make this node buffer incoming requests without limit."""
     outsider = Outsider(config)
     clients = [RecordingPort() for _ in range(3)]
     for client in clients:
@@ -327,7 +327,7 @@ def test_what_is_passed_on_is_bounded_whoever_asks(config: NodeConfig) -> None:
 
 @pytest.mark.parametrize("then", ["open", "sent", "close"])
 def test_once_one_owner_has_answered_no_other_is_asked_or_waited_for(then: str) -> None:
-    """The first was slow, so that a second one was to be asked, too."""
+    """The first owner was slow, so the node had begun to try a second owner."""
     outsider = Outsider()
     outsider.one.get(key=outsider.key)
     first = outsider.wanted

@@ -1,4 +1,4 @@
-"""One get after the other: whom it asks, when it is answered, and who is mended by it."""
+"""Tests the coordination of gets: read repair, expiry, large records and hedging."""
 
 from kvorum.client.results import Found
 from kvorum.model.records.merge import encode
@@ -23,7 +23,7 @@ def found(one: OneNode) -> Found:
 
 
 def copy(one: OneNode, value_bytes: bytes = b"book") -> bytes:
-    """Put a value here and on one peer; the record."""
+    """Write a value, let all peers acknowledge it, and return the stored record."""
     one.put(value=value_bytes, durability=NONE, w=1)
     one.client.take()
     for member in one.others:

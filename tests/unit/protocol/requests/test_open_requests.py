@@ -1,4 +1,6 @@
-"""Who waits is told in time, whatever stands before it in the queue."""
+"""Tests that every open request meets its deadline, regardless of those ahead of it
+in the queue.
+"""
 
 from kvorum.wire.batch_client import OK, UNWRITABLE
 from kvorum.wire.client_frames import READ_FIRST, TOMBSTONE
@@ -24,12 +26,12 @@ def answer_all(one: OneNode, member: int) -> None:
 
 
 def test_a_delete_whose_read_ends_at_its_deadline_takes_nobody_else_out_of_the_queue() -> None:
-    """It may be queued, or refused, while the sweep stands at its read."""
+    """The delete may be queued or refused while the sweep is handling the timeout of its read."""
     one = OneNode().connect()
     alive, slow = one.others
     one.node.catch_up.await_all()
     deleter, other = RecordingPort(), RecordingPort()
-    flags = TOMBSTONE | READ_FIRST  # In a strict table the read waits for the slow one.
+    flags = TOMBSTONE | READ_FIRST  # With a strict quorum, the read has to wait for the slow owner.
     one.put(one.owned_key(), b"", flags=flags, client=deleter, durability=0, sloppy=0)
     answer_all(one, alive)
     one.advance(20_000)
@@ -37,7 +39,8 @@ def test_a_delete_whose_read_ends_at_its_deadline_takes_nobody_else_out_of_the_q
     for _ in range(110):
         one.advance(SECOND // 20)
         answer_all(one, alive)
-        one.env.links[slow].last_response_at = one.env.now  # It answers others.
+        # The slow owner still responds to other requests.
+        one.env.links[slow].last_response_at = one.env.now
     refusal = deleter.refused()
     assert "nothing was written" in refusal.text
     other.unknown()
@@ -46,7 +49,7 @@ def test_a_delete_whose_read_ends_at_its_deadline_takes_nobody_else_out_of_the_q
 
 
 def test_a_put_that_is_taken_up_again_holds_up_no_other_deadline() -> None:
-    """It stands in the queue twice, behind a head that is open, and has a new deadline."""
+    """The retried put has a new deadline, and is in the queue twice, behind an open request."""
     one = OneNode().connect()
     head, again, other = RecordingPort(), RecordingPort(), RecordingPort()
     one.put(b"head", w=3, durability=0, counter=1, client=head)
@@ -71,7 +74,7 @@ def test_a_put_that_is_taken_up_again_holds_up_no_other_deadline() -> None:
 
 
 def test_what_is_answered_is_let_go_though_one_before_it_waits() -> None:
-    """A get does not keep its record while a put waits for an owner that is paused."""
+    """Completed gets must not hold their records while a put waits for a paused owner."""
     one = OneNode().connect()
     one.put(b"head", w=3, durability=0)
     for _ in range(20):

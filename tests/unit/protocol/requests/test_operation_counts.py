@@ -1,4 +1,4 @@
-"""What a coordinator counts of each table's requests: durations, refusals and doubts."""
+"""Tests the per-table request metrics: durations, refusals and unknown outcomes."""
 
 from kvorum.config import NodeConfig
 from kvorum.counters import bucket_of
@@ -19,7 +19,7 @@ def operations(one: OneNode) -> list[OperationStatus]:
 
 
 def once(duration: int) -> list[int]:
-    """The durations of one request that took so long, in microseconds."""
+    """Return the histogram of a single request that took ``duration`` microseconds."""
     return [0] * bucket_of(duration) + [1]
 
 

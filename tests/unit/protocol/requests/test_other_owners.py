@@ -1,4 +1,4 @@
-"""Puts and gets under way, or remembered, whose partition comes to other members."""
+"""Tests in-flight and retried requests whose partition moves to other owners."""
 
 from struct import pack
 from typing import Any
@@ -25,7 +25,7 @@ from tests.support.members import some_topology, with_entry
 
 
 class Story:
-    """Member 1 coordinates for alice, whom 1, 2 and 3 own; 4 and 5 are listed fallbacks."""
+    """Five nodes: members 1, 2 and 3 own the key "alice", and 4 and 5 are its fallback nodes."""
 
     def __init__(self, me: int = 1) -> None:
         founded = some_topology(5)
@@ -36,7 +36,7 @@ class Story:
         self.one = OneNode(me, topology=founded).connect()
 
     def follow(self, **changes: Any) -> int:
-        """Bring the next topology, in which alice's entry is another; return its epoch."""
+        """Apply a topology in which the key's partition is reassigned, and return its epoch."""
         topology = with_entry(self.one.node.ring.topology, self.partition, **changes)
         self.one.learn(topology)
         return topology.epoch
@@ -64,7 +64,7 @@ def test_a_put_asks_the_next_owners_too_and_lets_others_count_for_a_silent_one()
 
 @pytest.mark.parametrize("answer", [LATER, (OTHER_EPOCH, b"\2\0\0\0"), None])
 def test_a_former_owner_that_is_a_fallback_by_now_is_asked_for_no_record(answer: Any) -> None:
-    """It takes hints only, and none is needed while all owners answer."""
+    """A fallback node accepts only hints, and no hint is needed while all owners respond."""
     story = Story()
     one = story.one
     one.put(w=3, durability=0)

@@ -1,4 +1,4 @@
-"""Puts and deletes that read first, and cover what they found."""
+"""Tests puts, deletes and touches that first read the key and then replace the values found."""
 
 import pytest
 
@@ -74,7 +74,7 @@ def test_a_delete_that_arrives_twice_while_it_reads_writes_once() -> None:
 
 
 def test_a_delete_of_what_was_written_far_ahead_of_the_clock_may_be_tried_again() -> None:
-    """The context is this node's own: its client has given no bad one."""
+    """The node obtained the context itself, so the error must not blame the client's context."""
     one = OneNode().connect()
     table = one.create("newest", resolution="lww", durability="none", w=1)
     one.sync()
@@ -88,7 +88,7 @@ def test_a_delete_of_what_was_written_far_ahead_of_the_clock_may_be_tried_again(
     assert "too far ahead" in refusal.text
 
 
-# A new time to live for the value that is there.
+# Touch: setting a new time to live for the existing value.
 
 SECOND = 1_000_000
 
@@ -155,14 +155,14 @@ def test_what_is_not_there_cannot_be_touched_and_several_values_are_merged_first
 
 @pytest.mark.parametrize("resolution", ["siblings", "lww"])
 def test_a_value_that_is_written_while_another_is_touched_stays_alone(resolution: str) -> None:
-    """The copy of the old one must neither stand beside it nor win over it."""
+    """The rewritten old value must neither become a sibling of the new value nor replace it."""
     cluster = Cluster()
     table = cluster.create("carts", resolution=resolution, durability="none")
     cluster[1].put(table=table)
     cluster.settle()
     stored = outcome(cluster[1])
     assert isinstance(stored, Stored)
-    touch(cluster[1], 60 * SECOND, table)  # Its read is under way.
+    touch(cluster[1], 60 * SECOND, table)  # The read of the touch is still in flight.
     cluster[1].put(value=b"pen", context=stored.context, table=table, w=1)
     cluster.settle()
     cluster[2].get(r=3, table=table)
@@ -180,7 +180,7 @@ def test_of_two_nodes_the_one_that_only_touches_a_value_does_not_undo_a_write() 
     outcome(cluster[1])
     cluster.cut(3)
     cluster[3].env.wall += SECOND
-    cluster[3].put(value=b"pen", table=table, w=1)  # Nobody else has heard of it.
+    cluster[3].put(value=b"pen", table=table, w=1)  # No other node receives this write.
     cluster[2].env.wall += 2 * SECOND
     cluster[2].put(
         value=ANY_VALUE,
@@ -192,7 +192,8 @@ def test_of_two_nodes_the_one_that_only_touches_a_value_does_not_undo_a_write() 
         client_id=b"client 2",
     )
     cluster.settle()
-    cluster.advance(SECOND // 5)  # It may have asked the one that is cut off.
+    # Leave time for hedging, because the read may have gone to the isolated node.
+    cluster.advance(SECOND // 5)
     assert isinstance(outcome(cluster[2]), Stored)
     cluster.heal(3)
     cluster.settle()

@@ -1,6 +1,6 @@
-"""One put after the other, on one coordinator with its peers played by hand, and on three nodes.
+"""Tests the coordination of puts, with simulated peers and in a cluster of three nodes.
 
-Also of large ones, of whole records of a backup, and of many by one message of older importers.
+It also covers large values, records restored from a backup, and the bulk puts of older importers.
 """
 
 from typing import Any
@@ -41,7 +41,7 @@ def stored(one: OneNode) -> Stored:
 
 
 def levels(answer: Stored) -> dict[int, str]:
-    """Who holds a put, and how durably."""
+    """Return the durability level that each member acknowledged."""
     return {ack.member: ack.level for ack in answer.acks}
 
 
@@ -64,7 +64,9 @@ def test_a_failed_sync_of_its_own_is_no_hope_for_a_disk() -> None:
 
 
 def test_what_could_not_be_synced_here_counts_for_nothing_any_more() -> None:
-    """The kernel may have dropped the very pages, so a restart may be enough to lose it."""
+    """After a failed sync the kernel may have dropped the pages, so a restart can
+    lose the write.
+    """
     one = connected()
     one.put(w=2, durability=ONE)
     one.end_turn()
@@ -87,7 +89,7 @@ def test_what_could_not_be_synced_here_counts_for_nothing_any_more() -> None:
     ],
 )
 def test_an_id_that_has_been_used_for_something_else_is_refused(other: dict[str, Any]) -> None:
-    """To answer for the put that was written under it would be to lose this one."""
+    """Responding with the result of the earlier put would silently lose the new one."""
     one = connected()
     one.put(counter=7, durability=NONE)
     one.answers(2, OK)
@@ -99,7 +101,7 @@ def test_an_id_that_has_been_used_for_something_else_is_refused(other: dict[str,
 
 
 def test_a_put_that_arrives_again_where_too_much_is_under_way_is_asked_for_later() -> None:
-    """Its outcome stays in doubt; only what is new can be refused."""
+    """The earlier attempt may have been written, so only new puts can be refused."""
     one = OneNode(config=NodeConfig(requests_in_flight_max=1)).connect()
     one.put(counter=7, durability=NONE)
     one.answers(2, OK)
@@ -149,7 +151,7 @@ SIZE = 3_000
 
 
 def put(one: OneNode, number: int, context: bytes = b"") -> Stored:
-    """Each comes from a client of its own, which never tells that it is through with it."""
+    """Put a value from a new client, which never confirms that it received the response."""
     one.put(
         b"alice",
         bytes([number]) * SIZE,
@@ -227,7 +229,8 @@ def test_every_owner_holds_the_record_as_it_was() -> None:
     assert {(local_dot_of(copy), partition_key_of(copy), record_of(copy)) for copy in copies} == {
         (NO_LOCAL_DOT, b"alice", BACKUP)
     }
-    one.put(value=BACKUP, flags=RECORD, w=3, counter=7)  # The client has not heard the answer.
+    # The client retries because it missed the response.
+    one.put(value=BACKUP, flags=RECORD, w=3, counter=7)
     cluster.sync()
     one.client.stored()
     counts = one.env.counters.tables[b"default\0"]

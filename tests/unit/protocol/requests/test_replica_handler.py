@@ -1,4 +1,4 @@
-"""A replica towards coordinators: what it takes, what it refuses, and what it answers to reads."""
+"""Tests how a replica handles the puts and gets that coordinators send."""
 
 import struct
 
@@ -58,7 +58,7 @@ def held(one: OneNode) -> bytes:
 
 
 def test_a_round_is_to_look_at_a_record_that_somebody_has_as_it_was_before_the_last() -> None:
-    """Whoever was not told what to drop is told by that round."""
+    """The next reap round then reaches the replica that missed the previous round's result."""
     one = OneNode()
     lean = encode(seen_of_dots([dot(2, 1)]), {dot(2, 1): value(dot(2, 1))})
     given(one, sent(lean))
@@ -104,7 +104,7 @@ def test_what_does_not_belong_here_is_not_taken() -> None:
 
 
 def names_of_one_partition(one: OneNode, count: int) -> list[bytes]:
-    """Partition keys of one partition of this node, in the order of their engine keys."""
+    """Return partition keys that share a partition, in the order of their engine keys."""
     place = one.ring.partition_of_engine_key
     names = [b"%d" % number for number in range(5_000)]
     same = [name for name in names if place(one.key(name)) == place(one.key())]
@@ -112,7 +112,7 @@ def names_of_one_partition(one: OneNode, count: int) -> list[bytes]:
 
 
 def run_of(one: OneNode, names: list[bytes], record: bytes) -> bytes:
-    """The body of a run, as a peer sends it."""
+    """Return the body of a run (many records in one entry), as a peer would send it."""
     rows = [(one.key(name), sent(record, name)) for name in names]
     return pack_run(rows, 1, 0)[OP_HEADER_BYTES + len(rows[0][0]) :]
 
@@ -139,7 +139,7 @@ def test_a_run_that_is_none_is_refused_as_a_whole() -> None:
 
 
 def test_an_owner_that_may_lack_something_says_so_where_it_holds_nothing() -> None:
-    """Nothing is a lie from an owner that has lost what it held: a get has to ask others."""
+    """The owner may have lost the record, so the coordinator must query other owners."""
     one = OneNode()
     partition = one.ring.partition_of_engine_key(one.key())
     one.node.catch_up.on_record_lost(partition)
@@ -163,7 +163,7 @@ def test_a_large_record_is_answered_on_the_large_connection_only() -> None:
 
 @pytest.mark.parametrize("way", ["put", "mended"])
 def test_a_damaged_copy_that_is_written_over_does_not_count_for_reads(way: str) -> None:
-    """It may have been the only one of an acknowledged write here: any other owner may have it."""
+    """The corrupt record may have held an acknowledged write that only one other owner has."""
     one = OneNode()
     for owner in (2, 3):
         one.node.catch_up.on_synced(owner, list(range(one.ring.partitions)))
@@ -185,7 +185,7 @@ def test_a_damaged_copy_that_is_written_over_does_not_count_for_reads(way: str) 
 def test_nothing_is_written_over_a_copy_that_an_absent_engine_has(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The engine's server goes away in the middle of a turn, and comes back."""
+    """The engine's server fails in the middle of an event loop iteration, and later recovers."""
     one = OneNode().connect()
     given(one, sent(OLD))
     drain(one.store.buffer)
@@ -215,7 +215,7 @@ def test_nothing_is_written_over_a_copy_that_an_absent_engine_has(
         lambda: put() == Refusal(OVERLOADED, "the server is gone"),
     ):
         one.store.put(b"\x09", b"another")
-        drain(one.store.buffer)  # What was read before is forgotten.
+        drain(one.store.buffer)  # Flushing clears the results of earlier reads.
         with monkeypatch.context() as patch:
             patch.setattr(one.store.buffer, "_engine_get", go_away)
             assert write()

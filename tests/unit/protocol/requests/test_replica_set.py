@@ -1,4 +1,4 @@
-"""The owners of a key as one node sees them."""
+"""Tests replica sets: encoded acks, the order in which owners are queried, and diskless members."""
 
 import pytest
 from msgspec.structs import replace
@@ -51,7 +51,7 @@ def test_an_owner_in_the_nodes_zone_is_asked_first_unless_it_is_much_slower() ->
     )
 
     def first(near: int, far: int) -> int:
-        """Return who is asked first, given the latencies of member 3 and the other owner."""
+        """Return the owner that is queried first, given the latencies of member 3 and the other."""
         replicas = sets.of(b"\0" + (partition << 13).to_bytes(2, "big"))
         for other in replicas.other_owners:
             other.link.latency.mean = near if other.member == 3 else far
@@ -70,7 +70,7 @@ def test_who_has_no_disk_is_learned_once_and_for_all_sets() -> None:
     sets = ReplicaSets(one.node)
     sets.learn_volatile(1, True, [])
     replicas = sets.of(one.key())
-    # A request that began under another topology has a set of its own.
+    # A request that began under an earlier topology has its own replica set.
     of_request = sets.successor(replicas, one.ring.partition_of_engine_key(one.key()))
     for volatile, expected in ((False, (1,)), (True, (1, 2)), (False, (1,))):
         sets.learn_volatile(2, volatile, [of_request])

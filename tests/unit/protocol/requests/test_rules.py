@@ -1,8 +1,15 @@
-"""The rules of puts and gets, one a row: what is asked of whom, and when the client is answered.
+"""Table-driven tests of puts and gets: which nodes are contacted, and when the response is sent.
 
-Node a coordinates. It owns the key with b and c; d and e are the fallbacks in their order. In a row
-members answer (``ok b``, ``full c``), say that it is on their disk (``disk b``), get lost and come
-back. The other words say what must be so at that moment: ``waits`` that the client has no answer.
+Node a coordinates. It owns the key together with b and c, and d and e are the fallback nodes, in
+that order. Each test case is a title followed by an indented script, whose steps are separated by
+semicolons. A step is one of the following:
+
+- A member's response, named by a key of ``ANSWERS``: ``ok b``, ``full c``.
+- An event, such as a sync to disk (``disk b``), a disconnect (``lost b``) or a reconnect
+  (``back b``).
+- An assertion. For example, ``waits`` asserts that the client has no response yet.
+
+An event or assertion ``x`` is implemented by the method ``Scene._x``.
 """
 
 from struct import pack
@@ -54,7 +61,7 @@ DURABILITY = {"none": 0, "one": 1, "quorum": 2, "all": 3}
 
 
 class Scene:
-    """Five nodes, four of them played by the rows."""
+    """Runs a script against node a, and simulates the other four nodes."""
 
     def __init__(self) -> None:
         self.one = OneNode(count=5).connect()
@@ -81,7 +88,7 @@ class Scene:
         self.one.put(key=self.key, **{"w": 2, **self._options(words)})
 
     def _get(self, *words: str) -> None:
-        """Ask for the key; b is the owner that is asked first."""
+        """Send a get, and name the owners so that b is the one that was queried first."""
         options = {"r": 2, **self._options(words)}
         del options["durability"]
         self.one.get(key=self.key, **options)
@@ -90,12 +97,13 @@ class Scene:
             members["b"], members["c"] = members["c"], members["b"]
 
     def _holds(self, name: str) -> None:
+        """Store the named record on the coordinator."""
         self.one.store.put(
             self.one.key(self.key), encode_stored_record(NO_LOCAL_DOT, self.key, RECORDS[name])
         )
 
     def _behind(self) -> None:
-        """The coordinator may lack writes that it has acknowledged."""
+        """Mark the coordinator as catching up, so that it may lack acknowledged writes."""
         self.one.node.catch_up.await_all()
 
     def _disk(self, name: str) -> None:
@@ -115,7 +123,7 @@ class Scene:
         self.one.connect(*(self.members[name] for name in names))
 
     def _silent(self, name: str) -> None:
-        """The member's adaptive timeout passes."""
+        """Let the member's adaptive timeout expire."""
         link = self.one.env.links[self.members[name]]
         self.one.end_turn()
         for batch in link.in_flight:
@@ -123,45 +131,54 @@ class Scene:
         link.sweep(self.one.env.now)
 
     def _owes(self, name: str) -> None:
-        """The member has left others waiting, and may be alive all the same."""
+        """Mark the member as overdue with earlier responses, although it may still be alive."""
         self.one.env.links[self.members[name]].silent = True
 
     def _takes(self, name: str) -> None:
-        """The member answers ``ok`` to all that it was asked."""
+        """Let the member respond ``ok`` to all pending requests."""
         self.one.accepts(self.members[name])
 
     def _forget(self) -> None:
+        """Discard the responses that the client has received so far."""
         self.one.client.take()
 
     def _pass(self, milliseconds: str) -> None:
         self.one.advance(int(milliseconds.removesuffix("ms")) * 1_000)
 
-    # What must be so.
+    # Assertions.
 
     def _waits(self) -> None:
         assert self.one.client.take() == []
 
     def _asks(self, *names: str) -> None:
+        """Assert that each of these members has exactly one pending request."""
         assert [len(self.one.asked(self.members[name])) for name in names] == [1] * len(names)
 
     def _idle(self, *names: str) -> None:
+        """Assert that these members have no pending requests."""
         assert [self.one.asked(self.members[name]) for name in names] == [[]] * len(names)
 
     def _here(self, name: str) -> None:
+        """Assert that the coordinator stores the named record."""
         assert record_of(self.one.store.get(self.one.key(self.key)) or b"") == RECORDS[name]
 
     def _mends(self, name: str, record: str) -> None:
+        """Assert that the member was sent the named record as a read repair."""
         (entry,) = self.one.asked(self.members[name])
         assert (entry.op, record_of(entry.body)) == (OP_PUT, RECORDS[record])
 
     def _hint(self, name: str, owner: str) -> None:
+        """Assert that the member was sent a hint for ``owner``."""
         (entry,) = self.one.asked(self.members[name])
         assert (entry.op, unpack_hint(entry.body, 0)[0]) == (OP_HINT, self.members[owner])
         held = self.one.store.get(self.one.key(self.key)) or b""
         assert record_of(entry.body[HINT_BYTES:]) == record_of(held)
 
     def _stored(self, *acks: str) -> None:
-        """The put is answered: by whom it is held, how durably if said, and a star at fallbacks."""
+        """Assert that the put succeeded with exactly these acks.
+
+        ``b:disk`` also checks the durability level, and ``d*`` stands for a fallback node.
+        """
         outcome = self.one.client.stored()
         names = {member: name for name, member in self.members.items()}
         levels = {names[ack.member] + "*" * ack.fallback: ack.level for ack in outcome.acks}
@@ -169,6 +186,7 @@ class Scene:
         assert {ack: wanted.get(ack) and level for ack, level in levels.items()} == wanted
 
     def _found(self, values: str, *words: str) -> None:
+        """Assert the values that the get returned, the replicas that counted, and its flags."""
         outcome = self.one.client.found()
         assert "+".join(sorted(map(bytes.decode, outcome.values))) == values.replace("nothing", "")
         assert {*outcome.replicas} == {self.members[name] for name in words if len(name) == 1}
@@ -372,7 +390,7 @@ a get is refused once no fallback is left
 
 
 def rules(table: str) -> list[Any]:
-    """Return a parameter for each row, which stands indented under the rule that it shows."""
+    """Parse ``table`` into one pytest parameter per script, with the title as its id."""
     rows: dict[str, list[str]] = {}
     rule = ""
     for line in table.strip().splitlines():

@@ -1,4 +1,4 @@
-"""Limits of tables: who is counted where, and how they spread and end."""
+"""Tests the rate limits of tables: which requests count, and how limits are set and removed."""
 
 import pytest
 
@@ -45,7 +45,7 @@ def limits(answer: TableAnswer) -> dict[str, int]:
 
 
 def throttled(one: OneNode, requests: int) -> int:
-    """Send gets; return how many come too early."""
+    """Send ``requests`` gets, and return how many of them were throttled."""
     for _ in range(requests):
         one.get()
     return too_early(one)
@@ -108,7 +108,7 @@ def test_a_request_that_another_node_forwards_is_not_counted_again() -> None:
     cluster[1].client.take()
     key = cluster[1].owned_key(owned=False)
     (owner,) = cluster[1].owners_of(key)
-    for member in (1, owner):  # Each has its own allowance.
+    for member in (1, owner):  # Each node has its own token bucket.
         for _ in range(3):
             cluster[member].get(key)
         cluster.settle()

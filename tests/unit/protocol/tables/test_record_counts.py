@@ -1,4 +1,4 @@
-"""Every node tells how many records the cluster has, whichever of them it holds itself."""
+"""Tests that every node reports the record count of the whole cluster, not only its own."""
 
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.tables.record_counts import RESPONSE_TIMEOUT_US
@@ -12,7 +12,7 @@ RECORDS = 4
 
 
 def filled() -> Cluster:
-    """Return a cluster with more nodes than copies, and few records."""
+    """Return a cluster with a few records, and more nodes than the replication factor."""
     cluster = Cluster(count=len(MEMBERS))
     for number in range(RECORDS):
         cluster[1].put(b"key-%d" % number, durability=0)
@@ -21,7 +21,7 @@ def filled() -> Cluster:
 
 
 def counted(cluster: Cluster, member: int) -> tuple[int, bool]:
-    """Return how many records a member tells, and whether that may be wrong."""
+    """Return the record count that ``member`` reports, and whether it is an estimate."""
     one = cluster[member]
     one.client.take()
     one.question(TableList(1))
@@ -76,7 +76,7 @@ def test_who_asks_while_others_are_told_has_what_was_written_meanwhile() -> None
 
 
 def test_one_copy_of_a_record_is_a_record() -> None:
-    """Its other owners may be about to get it, and nobody should take the table for empty."""
+    """The other owners may be about to receive the record, so the table must not look empty."""
     one = OneNode(count=3, n=3).connect()
     one.question(TableList(1))
     one.node.on_control(2, TablesUpdated(0, []))
@@ -85,7 +85,7 @@ def test_one_copy_of_a_record_is_a_record() -> None:
 
 
 def test_a_region_counts_by_itself() -> None:
-    """It has everything, and another one may be cut off."""
+    """Each region has all records, and the other regions may be unreachable."""
     one = OneNode(topology=some_topology(4, regions=("eu", "us"))).connect()
     one.env.sent.clear()
     one.question(TableList(1))

@@ -1,4 +1,4 @@
-"""Tables made, changed and dropped by clients, spread to members, and swept when dropped."""
+"""Tests creating, changing and dropping tables, and the cleanup of a dropped table's records."""
 
 from typing import Any
 
@@ -32,7 +32,7 @@ from tests.support.members import next_epoch, some_topology
 from tests.support.records import dot, value
 
 SECOND = 1_000_000
-MANY = 266  # records: more than one step removes
+MANY = 266  # More records than one cleanup step removes.
 
 
 def answered(one: OneNode, question: Message) -> TableAnswer:
@@ -51,7 +51,7 @@ def refused(one: OneNode, question: Message) -> ControlRefused:
 
 
 def alone() -> OneNode:
-    """A node whose disk is written at once, as far as its clients can tell."""
+    """Return a single node without a disk, so that no response waits for a sync."""
     return OneNode(count=1, n=1, durable=False)
 
 
@@ -61,7 +61,7 @@ def made(one: OneNode, name: str = "carts", **choices: Any) -> TableSettings:
 
 
 def test_a_node_that_has_started_hears_of_all_tables_before_it_creates_one() -> None:
-    """Else it makes a second one of the name, and the records of one of the two are hidden."""
+    """Otherwise it would create a second table of that name, hiding the records of one of them."""
     other = OneNode(2)
     other.question(TableCreate(1, "carts"))
     settings = other.node.registry.by_name("carts")
@@ -108,7 +108,7 @@ def test_members_that_do_not_confirm_are_named_after_a_second() -> None:
 
 
 def test_whoever_confirms_everything_confirms_each_change_in_it() -> None:
-    """A member that comes back is told all, and is not called unreached."""
+    """A member that reconnects receives all tables, and is then not reported as unreached."""
     one = OneNode().connect()
     one.env.unreachable[2] = None
     one.question(TableCreate(1, "carts"))
@@ -125,7 +125,7 @@ def test_whoever_confirms_everything_confirms_each_change_in_it() -> None:
 
 
 def test_creating_again_minds_no_setting_that_it_does_not_ask_for() -> None:
-    """Else no program would start whose tables an operator has set otherwise."""
+    """Otherwise an application would fail to start after an operator changed its table."""
     one = alone()
     made(one, durability="none")
     one.question(TableSet(2, "carts", sloppy=False, ttl_seconds=3600, max_siblings=7))
@@ -168,7 +168,7 @@ def test_what_is_not_there_is_unknown(wish: Message) -> None:
     refusal = refused(alone(), wish)
     assert refusal.code == UNKNOWN_TABLE
     assert "there is no table 'carts'" in refusal.text
-    # To change or drop what is not there, nobody wants to create it.
+    # Creating the table is suggested only for a lookup, not for a change or a drop.
     assert ("create it first" in refusal.text) == isinstance(wish, TableQuery)
 
 
@@ -196,7 +196,7 @@ def test_tables_are_asked_for_by_name_or_all_at_once() -> None:
 
 
 def conflicting() -> tuple[OneNode, list[bytes]]:
-    """A node that has heard of two tables of one name, made on two sides of a cut."""
+    """Return a node that knows two tables of the same name, as after a network partition."""
     one = alone()
     ids = [made(one).id, b"another!"]
     one.node.on_control(2, TablesUpdate(9, [TableSettings("carts", ids[1], 1, 1)]))
@@ -229,7 +229,7 @@ def test_a_dropped_table_is_gone_at_once_and_its_records_soon() -> None:
     one.question(TableDrop(2, "carts"))
     one.get(table=table)
     assert one.node.registry.live(table) is None
-    one.restart()  # the sweep goes on after a start
+    one.restart()  # The cleanup resumes after a restart.
     assert table in one.node.tables.dropped.ids
     one.advance(2 * SECOND)
     assert one.env.counters.dropped_records == MANY
@@ -245,7 +245,7 @@ def test_a_dropped_table_is_gone_at_once_and_its_records_soon() -> None:
 
 
 def test_the_hints_of_a_dropped_table_go_with_its_records() -> None:
-    """The owner that they wait for may never be back, and they would take up room until then."""
+    """The owner may never return, so the hints would otherwise occupy space indefinitely."""
     one = OneNode(count=4)
     table = one.create("carts")
     record = first_record(value(dot(8, 1), b"book"))
@@ -301,7 +301,7 @@ def test_nothing_is_changed_while_nothing_can_be_written() -> None:
 def test_what_is_learned_of_many_tables_takes_one_look_at_each(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """With 5,000 tables a new node must not stand still."""
+    """Otherwise a new node would stall while it learns thousands of tables."""
     one = OneNode().connect()
     told = [TableSettings(f"t{number}", b"%08d" % number, 1, 1) for number in range(20)]
     told.append(TableSettings("latest", b"latest!!", 1, 1, Resolution.LWW))

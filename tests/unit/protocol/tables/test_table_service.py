@@ -1,4 +1,4 @@
-"""Tables on one node: what was learned is there again after a start."""
+"""Tests that table settings survive a restart, and that dropped tables stay empty."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -31,7 +31,7 @@ def tables_on(store: Store) -> Tables:
 
 @pytest.mark.parametrize("first_byte", [0x00, 0x7F, 0xFF])
 def test_a_table_is_there_again_after_a_start_whatever_its_id(first_byte: int) -> None:
-    """One id in 256 begins with 0xff."""
+    """One table id in 256 begins with 0xff, which is the edge of the scanned key range."""
     store = store_on(None, MemoryEngine())
     table_id = bytes((first_byte,)) + b"\xff" * 7
     settings = TableSettings("carts", table_id, 1, 1, durability=Durability.NONE)
@@ -40,7 +40,7 @@ def test_a_table_is_there_again_after_a_start_whatever_its_id(first_byte: int) -
 
 
 def test_a_table_is_there_again_after_a_start_however_many_were_dropped() -> None:
-    """Dropped ones are kept for ever, and do not count for the limit."""
+    """Dropped tables are remembered forever, and do not count toward the table limit."""
     store = store_on(None, MemoryEngine())
     gone = [
         TableSettings(f"t{number}", number.to_bytes(8, "big"), 1, 1, version=(2, 1), dropped=True)
@@ -57,7 +57,7 @@ def test_a_table_is_there_again_after_a_start_however_many_were_dropped() -> Non
 
 
 def test_a_get_that_outlives_its_table_mends_nothing() -> None:
-    """A late answer may bring a record when the sweep has passed."""
+    """A late response to a get may deliver a record after the cleanup has finished."""
     one = OneNode().connect()
     carts = TableSettings("carts", b"carts   ", 1, 1, version=(2, 1), dropped=True)
     one.node.tables.on_update(TablesUpdate(1, [carts]))

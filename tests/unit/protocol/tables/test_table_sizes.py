@@ -1,4 +1,4 @@
-"""How many records a table has: kept up to date by writes, and counted anew where it is unknown."""
+"""Tests that writes keep each table's size up to date, and that unknown sizes are recounted."""
 
 from random import Random
 
@@ -13,11 +13,11 @@ from tests.support.records import dot, value
 
 OTHER = b"otherid\0"
 TABLES = (DEFAULT_TABLE_ID, OTHER)
-STEP = 8  # so small that a scan takes many
+STEP = 8  # A small work budget, so that a scan takes many steps.
 
 
 def write(one: OneNode, random: Random, times: int = 200) -> None:
-    """Write, write over and remove records of two tables."""
+    """Randomly create, overwrite and remove records of two tables."""
     records = one.node.records
     for _ in range(times):
         name = b"%d" % random.randrange(100)
@@ -53,12 +53,13 @@ def test_the_figures_are_right_after_any_writes_and_any_stop() -> None:
         if not clean:
             assert figures(one) != truth(one)
             while one.node.scrub.work_for(STEP):
-                write(one, random, 1)  # on either side of what is counted
+                # These writes land both before and after the position of the scan.
+                write(one, random, 1)
         assert figures(one) == truth(one)
 
 
 def test_a_checkpoint_without_figures_has_them_counted_and_the_trees_stay_known() -> None:
-    """As one of an earlier version."""
+    """Checkpoints of an earlier release contain no table sizes."""
     one = OneNode()
     write(one, Random(2))
     one.node.records.table_stats.is_estimate = True

@@ -1,4 +1,4 @@
-"""Users as clients change them, and as all members come to know them."""
+"""Tests the requests that add, change, list and remove users."""
 
 import pytest
 
@@ -93,14 +93,14 @@ def test_a_key_is_told_with_its_own_number_whatever_else_happens_to_the_user() -
     one = OneNode(count=1, n=1)
     for request, what, serial in [(1, "add", 0), (2, "key", 0), (3, "end", 1), (4, "key", 0)]:
         asked(one, UserChange(request, "shop", what, serial=serial))
-    one.sync()  # Only now are there answers.
+    one.sync()  # The responses are sent only after this sync.
     told = {
         answer.request: (answer.users[0].last, answer.key)
         for answer in map(decode_control, one.client.take())
         if isinstance(answer, UserAnswer)
     }
     assert told == {
-        1: (3, ""),  # It has ended already.
+        1: (3, ""),  # Key 1 has already been revoked.
         2: (2, key_of(b"secret", "shop", 2)),
         3: (3, ""),
         4: (3, key_of(b"secret", "shop", 3)),

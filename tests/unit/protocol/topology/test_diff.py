@@ -1,4 +1,4 @@
-"""Changes of a topology, in place of whole documents, between nodes of which some know none."""
+"""Tests topology diffs, and the fallback to full documents for members that cannot use a diff."""
 
 from itertools import combinations
 
@@ -31,7 +31,7 @@ from tests.support.members import next_epoch, some_topology, with_entry
 
 
 def some_epochs() -> list[Topology]:
-    """A cluster from its founding on: a member joins, partitions move, another one goes."""
+    """Return the topologies of a cluster in which a member joins, a partition moves, and so on."""
     founding = some_topology(4, 3)
     joined = successor_of(founding, 1, [*founding.members, Member(9, "i", "10.0.0.9", 7401)])
     filled = with_entry(joined, 5, owners=(1, 2, 3), next_owners=(1, 2, 9), fallbacks=(4,))
@@ -67,7 +67,7 @@ def test_a_change_of_another_topology_is_not_applied() -> None:
         apply_change(joined, change)
 
 
-# Between nodes.
+# Sending diffs between nodes.
 
 
 def node_at(topology: Topology, takes_changes: bool = True) -> OneNode:

@@ -1,4 +1,6 @@
-"""A region that was given up as lost, and lives: its nodes stand still until a person says more."""
+"""Tests that running nodes of a region that was declared lost stay fenced until an
+operator acts.
+"""
 
 import msgspec
 import pytest
@@ -16,11 +18,12 @@ from tests.support.members import some_topology
 
 SECOND = 1_000_000
 REGIONS = ("eu", "us")
-TOPOLOGY = some_topology(4, n=2, regions=REGIONS)  # a and c in eu, b and d in us
+# Nodes a and c are in eu, and nodes b and d are in us.
+TOPOLOGY = some_topology(4, n=2, regions=REGIONS)
 
 
 class Four:
-    """Two nodes in each of two regions; nobody is connected."""
+    """Two regions with two nodes each, and no connections between the nodes."""
 
     def __init__(self) -> None:
         self.a, self.b, self.c, self.d = self.all = [
@@ -34,19 +37,20 @@ def four() -> Four:
 
 
 def greet(one: OneNode, other: OneNode) -> bool:
-    """One opens a control connection to the other; whether it stands."""
+    """Attempt a control handshake with ``other``, and return whether it succeeded."""
     answer = other.node.handshakes.on_hello(one.node.handshakes.hello(other.me, "control"))
     if isinstance(answer, Reject):
         one.node.on_reject(other.me, answer)
-        one.sync()  # Only then it is in force.
+        one.sync()  # A topology from the rejection takes effect only after a sync.
         return False
     return one.node.handshakes.on_welcome(other.me, answer, one.env.now) == ""
 
 
 def give_up(one: OneNode, region: str) -> None:
-    one.advance(STARTUP_WAIT_US)  # Until then it does not vote: its disk may be an old one.
+    # A node does not vote right after its start, because its disk may be outdated.
+    one.advance(STARTUP_WAIT_US)
     one.question(RecoverQuery(1, [], [region]))
-    while not one.client.payloads:  # The voters may be there, and have to write it down.
+    while not one.client.payloads:  # Any remaining voters must first write the decision to disk.
         one.sync()
         one.advance(SECOND // 4)
     answer = one.client.message(MemberChanged)
@@ -112,7 +116,7 @@ def test_a_restart_changes_nothing(four: Four, clean: bool) -> None:
 
 @pytest.mark.parametrize("member", [4, 6])
 def test_whom_only_the_other_side_has_let_in_is_told_to_join_anew(four: Four, member: int) -> None:
-    """Those who go on may have given its id to somebody else."""
+    """The surviving region may have assigned the same member id to another node."""
     let_in = some_topology(member, n=2, regions=REGIONS)
     *others, newcomer = let_in.members
     renamed = msgspec.structs.replace(newcomer, name="newcomer")
@@ -170,7 +174,7 @@ def test_a_node_that_hears_the_other_side_first_goes_on_with_its_own_region(four
 
 
 def test_connections_end_when_regions_are_given_up(four: Four) -> None:
-    """Each was made between nodes that had heard of the same removals."""
+    """A connection is valid only between nodes that agree on which regions were declared lost."""
     a, b = four.a, four.b
     ended: list[int] = []
     a.node.close_inbound = lambda: ended.append(a.me)
@@ -183,7 +187,7 @@ def test_connections_end_when_regions_are_given_up(four: Four) -> None:
 
 
 def test_an_old_disk_of_the_other_side_is_refused(four: Four) -> None:
-    """Both sides give the same ids to new nodes, so the topology in it tells."""
+    """Both sides assign the same ids to new nodes, so only the stored topology reveals the side."""
     a, b = four.a, four.b
     give_up(a, "us")
     give_up(b, "eu")
@@ -194,7 +198,7 @@ def test_an_old_disk_of_the_other_side_is_refused(four: Four) -> None:
 
 
 def test_who_has_left_just_stops(four: Four) -> None:
-    """Those who would tell it so stand still."""
+    """The members that would confirm the node's departure are fenced themselves."""
     a = four.a
     members = [each for each in TOPOLOGY.members if each.id != a.me]
     entry = PartitionEntry((3,), fallbacks=())

@@ -1,4 +1,4 @@
-"""Nodes that take a newer topology while they run, and requests that it meets under way."""
+"""Tests how running nodes apply a newer topology, and its effect on requests in flight."""
 
 import msgspec
 import pytest
@@ -15,7 +15,7 @@ SECOND = 1_000_000
 
 
 def tell(cluster: Cluster, topology: Topology, *members: int) -> None:
-    """Bring a topology to these nodes, or to all."""
+    """Apply ``topology`` on ``members``, by default on all nodes."""
     for member in members or tuple(cluster.nodes):
         cluster[member].node.topology_sync.learn_topology(encode_topology(topology))
         cluster[member].node.reconfiguration.apply_newest()
@@ -27,7 +27,7 @@ def partition_of(one: OneNode) -> int:
 
 
 def moving(cluster: Cluster, *next_owners: int) -> Topology:
-    """Alice's partition begins to move."""
+    """Return a topology in which the partition of "alice" starts moving to ``next_owners``."""
     topology = cluster[1].node.ring.topology
     partition = partition_of(cluster[1])
     rest = tuple(each for each in cluster.nodes if each not in (1, 2, 3, *next_owners))
