@@ -12,14 +12,16 @@ from kvorum.protocol.background_scheduler import (
 from tests.support.fakes.recording import RecordingEnvironment, core_on
 
 SECOND = 1_000_000
-LIMIT = NodeConfig().background_latency_limit_ms * 1000
-AIM = LIMIT // 2  # A node measures only a little more than half of the latency that clients see.
-LOW = AIM // 2
-FLOOR = NodeConfig().background_share_min_percent * FULL_SHARE // 100
-MOST = NodeConfig().background_share_max_percent * FULL_SHARE // 100
+LATENCY_LIMIT_US = NodeConfig().background_latency_limit_ms * 1000
+TARGET_LATENCY_US = (
+    LATENCY_LIMIT_US // 2
+)  # A node measures only a little more than half of the latency that clients see.
+LOW_LATENCY_US = TARGET_LATENCY_US // 2
+MIN_SHARE = NodeConfig().background_share_min_percent * FULL_SHARE // 100
+MAX_SHARE = NodeConfig().background_share_max_percent * FULL_SHARE // 100
 
 
-class Counted(Task):
+class FixedWork(Task):
     """A task with a fixed amount of work, whose steps all have the same cost."""
 
     def __init__(self, left: int, step_cost: int = 10) -> None:
@@ -35,7 +37,7 @@ class Counted(Task):
         return self.step_cost
 
 
-class World:
+class SchedulerScenario:
     """A background scheduler with a simulated clock."""
 
     def __init__(self, config: NodeConfig | None = None) -> None:
@@ -59,17 +61,21 @@ class World:
                 self.slices.append(self.background.spent - before)
 
 
-def test_work_is_done_in_slices_and_takes_its_share_of_the_time():
-    world = World()
-    task = Counted(10**9)
-    world.background.wake(task)
-    world.run(SECOND)
-    assert max(world.slices) <= STEP_UNITS_MAX
-    assert 0.8 * MOST / FULL_SHARE < world.background.spent / SECOND < 1.01 * MOST / FULL_SHARE
+def test_work_runs_in_small_steps_and_uses_its_time_share():
+    scenario = SchedulerScenario()
+    task = FixedWork(10**9)
+    scenario.background.wake(task)
+    scenario.run(SECOND)
+    assert max(scenario.slices) <= STEP_UNITS_MAX
+    assert (
+        0.8 * MAX_SHARE / FULL_SHARE
+        < scenario.background.spent / SECOND
+        < 1.01 * MAX_SHARE / FULL_SHARE
+    )
 
 
-def test_steps_that_cost_next_to_nothing_do_not_hold_up_a_turn():
-    world = World()
+def test_zero_cost_steps_do_not_block_the_event_loop():
+    world = SchedulerScenario()
 
     class Restless(Task):
         steps = 0
@@ -86,44 +92,44 @@ def test_steps_that_cost_next_to_nothing_do_not_hold_up_a_turn():
     assert 0 < task.steps < 200
 
 
-def test_the_share_falls_to_a_floor_at_which_work_is_still_done():
-    world = World()
-    world.background.wake(Counted(10**12))
-    world.run(ADJUST_INTERVAL_US, AIM + 1)
-    assert world.background.share == MOST // 2
-    world.run(10 * SECOND, AIM + 1)
-    assert world.background.share == FLOOR
-    spent = world.background.spent
-    world.run(SECOND, AIM + 1)
-    assert (world.background.spent - spent) / SECOND > 0.5 * FLOOR / FULL_SHARE
-    assert world.background.p99 == AIM + 1
+def test_high_latency_lowers_share_to_a_minimum_at_which_work_continues():
+    scenario = SchedulerScenario()
+    scenario.background.wake(FixedWork(10**12))
+    scenario.run(ADJUST_INTERVAL_US, TARGET_LATENCY_US + 1)
+    assert scenario.background.share == MAX_SHARE // 2
+    scenario.run(10 * SECOND, TARGET_LATENCY_US + 1)
+    assert scenario.background.share == MIN_SHARE
+    spent = scenario.background.spent
+    scenario.run(SECOND, TARGET_LATENCY_US + 1)
+    assert (scenario.background.spent - spent) / SECOND > 0.5 * MIN_SHARE / FULL_SHARE
+    assert scenario.background.p99 == TARGET_LATENCY_US + 1
 
 
-def test_the_share_is_cut_in_proportion_where_latencies_are_far_too_high():
-    world = World()
-    world.background.wake(Counted(10**12))
-    world.run(ADJUST_INTERVAL_US, 4 * AIM)
-    assert world.background.share == MOST // 4
+def test_share_drops_proportionally_when_latency_is_far_above_target():
+    scenario = SchedulerScenario()
+    scenario.background.wake(FixedWork(10**12))
+    scenario.run(ADJUST_INTERVAL_US, 4 * TARGET_LATENCY_US)
+    assert scenario.background.share == MAX_SHARE // 4
 
 
-def test_the_share_rises_by_quarters_and_by_sixteenths_once_latencies_have_risen():
-    world = World()
-    world.background.wake(Counted(10**12))
-    world.run(2 * ADJUST_INTERVAL_US, AIM + 1)
-    share = world.background.share
-    assert share == MOST // 4
-    world.run(ADJUST_INTERVAL_US, LOW)
-    assert world.background.share == share + share // 4
-    share = world.background.share
-    world.run(ADJUST_INTERVAL_US, LOW + 1)
-    assert world.background.share == share + share // 16
-    world.run(4 * SECOND, LOW)
-    assert world.background.share == MOST
+def test_share_grows_quickly_at_low_latency_and_slowly_near_the_target():
+    scenario = SchedulerScenario()
+    scenario.background.wake(FixedWork(10**12))
+    scenario.run(2 * ADJUST_INTERVAL_US, TARGET_LATENCY_US + 1)
+    share = scenario.background.share
+    assert share == MAX_SHARE // 4
+    scenario.run(ADJUST_INTERVAL_US, LOW_LATENCY_US)
+    assert scenario.background.share == share + share // 4
+    share = scenario.background.share
+    scenario.run(ADJUST_INTERVAL_US, LOW_LATENCY_US + 1)
+    assert scenario.background.share == share + share // 16
+    scenario.run(4 * SECOND, LOW_LATENCY_US)
+    assert scenario.background.share == MAX_SHARE
 
 
-def test_a_share_that_is_not_taken_does_not_grow():
+def test_unused_share_does_not_grow():
     """The effect of an unused share on client latency is unknown, so raising it is not safe."""
-    world = World()
+    world = SchedulerScenario()
 
     class Rare(Task):
         """A task that occasionally runs a very cheap step."""
@@ -135,18 +141,18 @@ def test_a_share_that_is_not_taken_does_not_grow():
             return 1 if self.done else 0
 
     task = Rare()
-    world.background.share = MOST // 4
+    world.background.share = MAX_SHARE // 4
     for _ in range(20):
         world.background.wake(task)
-        world.run(SECOND // 10, LOW)
+        world.run(SECOND // 10, LOW_LATENCY_US)
     assert world.background.spent > 10
-    assert world.background.p99 == LOW
-    assert world.background.share == MOST // 4
+    assert world.background.p99 == LOW_LATENCY_US
+    assert world.background.share == MAX_SHARE // 4
 
 
-def test_what_work_causes_besides_is_earned_and_taken_too():
+def test_indirect_cost_charged_by_a_task_counts_toward_the_share():
     """Otherwise two nodes that each stay within their share could overload the requesting node."""
-    world = World()
+    world = SchedulerScenario()
     caused = 50
 
     class Asking(Task):
@@ -154,31 +160,31 @@ def test_what_work_causes_besides_is_earned_and_taken_too():
             world.background.charge(caused)
             return 10
 
-    world.background.share = MOST // 4
+    world.background.share = MAX_SHARE // 4
     world.background.wake(Asking())
-    world.run(SECOND // 4, LOW)
+    world.run(SECOND // 4, LOW_LATENCY_US)
     share = world.background.spent * (10 + caused) // 10 * 4 * FULL_SHARE // SECOND
-    assert 0.8 * MOST // 4 < share < 1.1 * MOST // 4
-    world.run(SECOND // 2, LOW)
-    assert world.background.share > MOST // 4, "it is taken, so it may grow"
+    assert 0.8 * MAX_SHARE // 4 < share < 1.1 * MAX_SHARE // 4
+    world.run(SECOND // 2, LOW_LATENCY_US)
+    assert world.background.share > MAX_SHARE // 4, "it is taken, so it may grow"
 
 
-def test_after_a_rest_work_begins_at_the_floor_if_there_are_clients():
-    world = World()
-    world.background.wake(Counted(10))
-    world.run(ADJUST_INTERVAL_US)
-    world.run(2 * IDLE_RESET_US, LOW)
-    assert world.background.share == MOST
-    world.background.wake(Counted(10**12))
-    assert world.background.share == FLOOR
-    world.run(20 * SECOND, LOW)
-    assert world.background.share == MOST
+def test_share_restarts_at_minimum_after_idle_period_if_clients_are_active():
+    scenario = SchedulerScenario()
+    scenario.background.wake(FixedWork(10))
+    scenario.run(ADJUST_INTERVAL_US)
+    scenario.run(2 * IDLE_RESET_US, LOW_LATENCY_US)
+    assert scenario.background.share == MAX_SHARE
+    scenario.background.wake(FixedWork(10**12))
+    assert scenario.background.share == MIN_SHARE
+    scenario.run(20 * SECOND, LOW_LATENCY_US)
+    assert scenario.background.share == MAX_SHARE
 
 
-def test_the_share_rises_from_the_lowest_floor_there_is():
-    world = World(NodeConfig(background_share_min_percent=1))
-    world.background.wake(Counted(10**12))
-    world.run(10 * SECOND, AIM + 1)
-    assert world.background.share == 10
-    world.run(3 * ADJUST_INTERVAL_US, AIM)
-    assert 10 < world.background.share <= 13
+def test_share_can_grow_from_a_minimum_of_one_percent():
+    scenario = SchedulerScenario(NodeConfig(background_share_min_percent=1))
+    scenario.background.wake(FixedWork(10**12))
+    scenario.run(10 * SECOND, TARGET_LATENCY_US + 1)
+    assert scenario.background.share == 10
+    scenario.run(3 * ADJUST_INTERVAL_US, TARGET_LATENCY_US)
+    assert 10 < scenario.background.share <= 13

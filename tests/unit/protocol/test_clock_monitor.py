@@ -23,13 +23,13 @@ def clocks(env: RecordingEnvironment) -> PeerClocks:
     return PeerClocks(env, SKEW, Ring(some_topology()))
 
 
-def test_an_answer_tells_a_clock_to_within_half_its_round_trip(
+def test_clock_offset_from_response_is_corrected_by_half_the_round_trip(
     env: RecordingEnvironment, clocks: PeerClocks
 ) -> None:
-    asked_at = env.now
+    sent_at = env.now
     env.now += 2_000
     env.wall += 2_000
-    clocks.on_response(2, asked_at, env.wall + 7_000)
+    clocks.on_response(2, sent_at, env.wall + 7_000)
     assert clocks.offsets == {2: 8_000}, "half the round trip is added"
     clocks.on_response(3, env.now + 10, env.wall)
     assert clocks.offsets == {2: 8_000}, "an answer from before its question says nothing"
@@ -42,7 +42,7 @@ def test_an_answer_tells_a_clock_to_within_half_its_round_trip(
     assert clocks.offset == 0
 
 
-def test_what_came_unasked_tells_the_least_that_a_clock_shows(
+def test_unsolicited_message_gives_only_a_lower_bound_for_the_peer_clock(
     env: RecordingEnvironment, clocks: PeerClocks
 ) -> None:
     """A node that was paused reads old messages, which must not make its own clock look skewed."""
@@ -57,7 +57,7 @@ def test_what_came_unasked_tells_the_least_that_a_clock_shows(
     assert not clocks.ours_is_skewed
 
 
-def test_no_value_lives_for_ever_because_its_end_is_now(
+def test_ttl_corrected_for_skew_never_becomes_zero(
     env: RecordingEnvironment, clocks: PeerClocks
 ) -> None:
     assert clocks.corrected_ttl(HOUR) == HOUR, "while nobody says that our clock is off"
@@ -67,7 +67,7 @@ def test_no_value_lives_for_ever_because_its_end_is_now(
     assert clocks.corrected_ttl(HOUR) == 1, "for 0 would be for ever"
 
 
-def test_a_value_does_not_end_early_because_the_only_peer_there_is_behind() -> None:
+def test_ttl_is_not_shortened_because_a_single_peer_has_a_slow_clock() -> None:
     """Otherwise the value would expire as soon as the peer's clock is corrected."""
     one = OneNode().connect(2)
     one.node.clocks.on_response(2, one.env.now, one.env.wall - HOUR)

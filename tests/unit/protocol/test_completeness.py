@@ -49,12 +49,12 @@ def samples(name: str) -> list[typing.Any]:
     return [sample for sample in CONTROL_MESSAGES if type(sample).__name__ == name]
 
 
-def test_every_message_is_somebodys() -> None:
+def test_every_control_message_is_classified_by_sender() -> None:
     assert sorted(FROM_CLIENTS | FROM_MEMBERS | TO_CLIENTS | TO_REAL_NODES) == NAMES
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_a_message_has_a_sample_and_is_taken_from_whom_it_may_come(name: str) -> None:
+def test_control_message_has_a_sample_and_is_accepted_only_from_allowed_senders(name: str) -> None:
     assert samples(name), f"tests/golden/samples.py has no {name}"
     for message in samples(name):
         one = OneNode()

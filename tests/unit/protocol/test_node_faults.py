@@ -24,7 +24,7 @@ def with_full_disk() -> OneNode:
     return one
 
 
-def test_the_own_write_does_not_count_while_the_log_lacks_it() -> None:
+def test_local_write_does_not_count_toward_w_if_its_wal_append_failed() -> None:
     one = with_full_disk()
     one.accepts(2)
     one.marks(2)
@@ -34,7 +34,7 @@ def test_the_own_write_does_not_count_while_the_log_lacks_it() -> None:
     assert sorted(ack.member for ack in stored.acks) == [2, 3]
 
 
-def test_what_was_logged_before_a_refusal_goes_on_counting() -> None:
+def test_write_logged_before_a_wal_failure_still_counts_toward_w() -> None:
     one = OneNode().connect()
     one.put(b"early")
     one.end_turn()
@@ -50,7 +50,7 @@ def test_what_was_logged_before_a_refusal_goes_on_counting() -> None:
     assert isinstance(outcome, Stored)
 
 
-def with_newest_table() -> tuple[OneNode, bytes]:
+def with_lww_table() -> tuple[OneNode, bytes]:
     """Return a node that knows its peers' clocks, and the id of a last-write-wins table."""
     one = OneNode()
     for member in (2, 3):
@@ -59,14 +59,14 @@ def with_newest_table() -> tuple[OneNode, bytes]:
     one.sync()
     one.advance(2 * SECOND)
     one.sync()
-    answer = one.client.message(TableAnswer)
-    assert answer.tables[0].name != DEFAULT_TABLE
-    return one, answer.tables[0].id
+    response = one.client.message(TableAnswer)
+    assert response.tables[0].name != DEFAULT_TABLE
+    return one, response.tables[0].id
 
 
 @pytest.mark.parametrize("step", [HOUR, -HOUR])
-def test_a_clock_that_steps_is_not_used_until_it_is_set_right(step: int) -> None:
-    one, table = with_newest_table()
+def test_lww_puts_are_refused_after_a_clock_jump_until_it_is_corrected(step: int) -> None:
+    one, table = with_lww_table()
     one.put(table=table)
     one.client.stored()
     one.env.wall += step
@@ -87,7 +87,7 @@ def test_a_clock_that_steps_is_not_used_until_it_is_set_right(step: int) -> None
     assert one.node.clock.last <= one.env.wall + SECOND
 
 
-def test_a_key_can_be_written_again_after_a_clock_was_ahead_and_set_right() -> None:
+def test_lww_key_stays_writable_after_a_fast_clock_is_corrected() -> None:
     """Otherwise each key would accept one put with the future timestamp and refuse the next."""
     one = OneNode(count=1, n=1, durable=False)
     table = one.create("clocked", resolution="lww")

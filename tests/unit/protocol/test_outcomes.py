@@ -36,10 +36,10 @@ from tests.support.fakes.wired_nodes import Cluster
 from tests.unit.features.atomic.raft.test_primary_region import SEATS, cut_off, in_us
 from tests.unit.protocol.requests.test_forward import foreign_key
 
-DEADLINE = NodeConfig().request_timeout_ms * 1000
+DEADLINE_US = NodeConfig().request_timeout_ms * 1000
 
 
-def counted(*nodes: OneNode) -> dict[tuple[str, str], int]:
+def outcome_counts(*nodes: OneNode) -> dict[tuple[str, str], int]:
     """Return the number of requests by operation and outcome, summed over nodes and tables."""
     totals: Counter[tuple[str, str]] = Counter()
     for one in nodes:
@@ -50,7 +50,7 @@ def counted(*nodes: OneNode) -> dict[tuple[str, str], int]:
 
 
 def wait_for_response(cluster: Cluster, member: int) -> None:
-    for _ in range(DEADLINE // 10_000 * 2):
+    for _ in range(DEADLINE_US // 10_000 * 2):
         if cluster[member].client.payloads:
             return
         cluster.advance(10_000)
@@ -74,7 +74,7 @@ def test_failure_after_a_possible_write_is_a_plain_unknown_outcome(frame: bytes)
     "frame",
     [put_ok_frame(7, 1, 1, b"", b""), refused_frame_with_value(7, CONFLICT, "taken", b"found")],
 )
-def test_success_and_conflict_stay_after_a_possible_write(frame: bytes) -> None:
+def test_success_and_conflict_are_reported_unchanged_after_a_possible_write(frame: bytes) -> None:
     assert allowing_for_write(frame) == frame
 
 
@@ -84,12 +84,12 @@ def test_leader_that_loses_the_partition_does_not_refuse_a_write_in_its_log() ->
     cluster[1].put(table=table, sloppy=DEFAULT)
     wait_for_response(cluster, 1)
     leader = cluster[cluster[1].client.stored().coordinator]
-    seats = leader.node.feature(AtomicTables).groups
-    ((partition, lead),) = seats.leaders.items()
+    groups = leader.node.feature(AtomicTables).groups
+    ((partition, raft_leader),) = groups.leaders.items()
     leader.put(table=table, sloppy=DEFAULT, flags=FORWARDED)
-    seats.primary_region.owned = [-1] * leader.ring.partitions
-    seats.step_down(lead.log)
-    assert partition not in seats.leaders
+    groups.primary_region.owned = [-1] * leader.ring.partitions
+    groups.step_down(raft_leader.log)
+    assert partition not in groups.leaders
     assert isinstance(leader.client.outcome(), Unknown)
 
 
@@ -108,21 +108,21 @@ def test_forwarded_request_is_counted_once_by_the_node_that_received_it(resoluti
     entry.client.stored()
     entry.get(key, table=table)
     wait_for_response(cluster, 1)
-    assert counted(entry) == {("put", "ok"): 1, ("get", "ok"): 1}
-    assert counted(cluster[2], cluster[3], cluster[4]) == {}
+    assert outcome_counts(entry) == {("put", "ok"): 1, ("get", "ok"): 1}
+    assert outcome_counts(cluster[2], cluster[3], cluster[4]) == {}
 
 
 def test_request_that_every_owner_refuses_is_counted_once() -> None:
     cluster = Cluster(4)
     entry = cluster[1]
-    for here in (2, 3, 4):
-        for there in {1, 2, 3, 4} - {here}:
-            cluster.lose(here, there)
+    for source in (2, 3, 4):
+        for target in {1, 2, 3, 4} - {source}:
+            cluster.lose(source, target)
     entry.get(foreign_key(entry), sloppy=0)
     wait_for_response(cluster, 1)
     assert entry.client.refused().code == QUORUM_NOT_MET
-    assert sum(cluster[each].env.counters.gets_refused for each in (2, 3, 4)) > 1
-    assert counted(*cluster.nodes.values()) == {("get", "refused"): 1}
+    assert sum(cluster[member].env.counters.gets_refused for member in (2, 3, 4)) > 1
+    assert outcome_counts(*cluster.nodes.values()) == {("get", "refused"): 1}
 
 
 def test_requests_are_counted_while_the_primary_region_is_unreachable() -> None:
@@ -131,10 +131,10 @@ def test_requests_are_counted_while_the_primary_region_is_unreachable() -> None:
     one.put(table=SEATS.id, sloppy=DEFAULT)
     one.get(table=SEATS.id)
     one.advance(200_000)
-    assert counted(one) == {("put", "refused"): 1, ("get", "refused"): 1}
+    assert outcome_counts(one) == {("put", "refused"): 1, ("get", "refused"): 1}
 
 
-def test_adds_are_not_deletes_and_conflicts_are_not_failures() -> None:
+def test_metrics_count_adds_as_puts_and_do_not_count_conflicts_as_failures() -> None:
     cluster = Cluster(1, 1)
     table = cluster.create("stock", resolution="atomic")
     one = cluster[1]
@@ -147,10 +147,13 @@ def test_adds_are_not_deletes_and_conflicts_are_not_failures() -> None:
         one.put(value=value, flags=flags, table=table, sloppy=DEFAULT)
         wait_for_response(cluster, 1)
         one.client.take()
-    assert counted(one) == {("put", "ok"): 1, ("put", "conflict"): 1, ("delete", "ok"): 1}
+    assert outcome_counts(one) == {("put", "ok"): 1, ("put", "conflict"): 1, ("delete", "ok"): 1}
     cluster.advance(11_000_000)
     samples = one.node.samples.after(0)
-    assert (sum(each.puts for each in samples), sum(each.failed for each in samples)) == (1, 0)
+    assert (sum(sample.puts for sample in samples), sum(sample.failed for sample in samples)) == (
+        1,
+        0,
+    )
 
 
 def test_function_calls_are_counted_by_their_effect(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -165,7 +168,7 @@ def test_function_calls_are_counted_by_their_effect(monkeypatch: pytest.MonkeyPa
         cluster[1].put(flags=TOMBSTONE | CHANGE, content_type=name, table=table, sloppy=DEFAULT)
         wait_for_response(cluster, 1)
         cluster[1].client.take()
-    assert counted(cluster[1]) == {("put", "conflict"): 1, ("delete", "ok"): 1}
+    assert outcome_counts(cluster[1]) == {("put", "conflict"): 1, ("delete", "ok"): 1}
 
 
 def test_client_reports_a_refusal_after_a_possible_write_as_unknown() -> None:

@@ -31,10 +31,10 @@ def stored(name: bytes, store: int = 8, data: bytes = b"book") -> bytes:
 
 
 def values_of(record: bytes) -> list[bytes]:
-    return sorted(Value(each).data for each in split_values(record))
+    return sorted(Value(packed).data for packed in split_values(record))
 
 
-class Keeping:
+class StaleScenario:
     """A node with helpers to set records aside, list them and discard them."""
 
     def __init__(self) -> None:
@@ -44,14 +44,14 @@ class Keeping:
     def aside(self) -> StaleCopies:
         return self.one.node.stale_copies
 
-    def take(self, *names: bytes, data: bytes = b"book") -> "Keeping":
+    def set_aside(self, *names: bytes, data: bytes = b"book") -> "StaleScenario":
         self.aside.set_aside([(self.one.key(name), stored(name, data=data)) for name in names])
         return self
 
     def page(self, start: bytes = b"", limit: int = ASIDE_PAGE_MAX) -> list[CopyAside]:
-        answer = self.one.answer_to(AsideQuery(5, start, limit), AsideAnswer)
-        assert answer.request == 5
-        return answer.copies
+        response = self.one.answer_to(AsideQuery(5, start, limit), AsideAnswer)
+        assert response.request == 5
+        return response.copies
 
     def pages(self, limit: int) -> list[list[CopyAside]]:
         pages = []
@@ -62,68 +62,74 @@ class Keeping:
         return pages
 
     def discard(self, *copies: tuple[bytes, bytes]) -> int:
-        answer = self.one.answer_to(AsideDiscard(6, list(copies)), AsideDiscarded)
-        assert answer.request == 6
-        return answer.count
+        response = self.one.answer_to(AsideDiscard(6, list(copies)), AsideDiscarded)
+        assert response.request == 6
+        return response.count
 
-    def refusal(self, question: AsideQuery | AsideDiscard) -> tuple[int, str]:
-        answer = self.one.answer_to(question, ControlRefused)
-        return answer.code, answer.text
+    def refusal(self, request: AsideQuery | AsideDiscard) -> tuple[int, str]:
+        response = self.one.answer_to(request, ControlRefused)
+        return response.code, response.text
 
 
-def named(copy: CopyAside) -> tuple[bytes, bytes]:
+def key_and_digest(copy: CopyAside) -> tuple[bytes, bytes]:
     return copy.key, record_digest(copy.record)
 
 
-def test_a_hint_says_for_whom_it_was_kept() -> None:
-    keeping = Keeping().take(b"own")
+def test_hint_that_is_set_aside_lists_its_intended_owners() -> None:
+    scenario = StaleScenario().set_aside(b"own")
     hint = Hint(2, 1, 7, (2, 3), stored(b"hinted"))
-    position = SPACE_HINTS + keeping.one.key(b"hinted")[1:]
-    keeping.aside.set_aside([(position, hint.encode())])
-    own, kept = keeping.page()
-    assert (own.key[:1], own.hint_for) == (SPACE_RECORDS, [])
-    assert (kept.key, kept.partition_key, kept.hint_for) == (position, b"hinted", [2, 3])
-    assert keeping.discard(named(kept)) == 1
-    assert keeping.page() == [own]
+    position = SPACE_HINTS + scenario.one.key(b"hinted")[1:]
+    scenario.aside.set_aside([(position, hint.encode())])
+    plain_record, hinted_record = scenario.page()
+    assert (plain_record.key[:1], plain_record.hint_for) == (SPACE_RECORDS, [])
+    assert (hinted_record.key, hinted_record.partition_key, hinted_record.hint_for) == (
+        position,
+        b"hinted",
+        [2, 3],
+    )
+    assert scenario.discard(key_and_digest(hinted_record)) == 1
+    assert scenario.page() == [plain_record]
 
 
-def test_a_key_that_is_set_aside_twice_keeps_what_both_copies_held() -> None:
-    keeping = Keeping()
-    key = keeping.one.key(b"k")
+def test_key_that_is_set_aside_twice_keeps_the_values_of_both_records() -> None:
+    scenario = StaleScenario()
+    key = scenario.one.key(b"k")
     hinted = SPACE_HINTS + key[1:]
     first, second = stored(b"k", 8, b"book"), stored(b"k", 9, b"pen")
-    for held, owner in ((first, 2), (second, 3)):
-        keeping.aside.set_aside([(key, held), (hinted, Hint(1, 1, 7, (owner,), held).encode())])
-    own, kept = keeping.page()
-    assert values_of(own.record) == values_of(kept.record) == [b"book", b"pen"]
-    assert kept.hint_for == [2, 3]
-    assert keeping.aside.count == 2
+    for stored_record, owner in ((first, 2), (second, 3)):
+        scenario.aside.set_aside(
+            [(key, stored_record), (hinted, Hint(1, 1, 7, (owner,), stored_record).encode())]
+        )
+    plain_record, hinted_record = scenario.page()
+    assert values_of(plain_record.record) == values_of(hinted_record.record) == [b"book", b"pen"]
+    assert hinted_record.hint_for == [2, 3]
+    assert scenario.aside.count == 2
 
 
-def test_what_is_discarded_is_gone_for_good_and_the_rest_stays() -> None:
-    keeping = Keeping().take(b"one", b"two")
-    one, two = keeping.page()
-    assert keeping.discard(named(one), (two.key, b"of another one"), (b"", b"")) == 1
-    assert keeping.discard(named(one)) == 0
-    keeping.one.sync()
-    keeping.one.restart(clean=False)
-    assert keeping.aside.count == 1
-    assert keeping.page() == [two]
+def test_discard_permanently_removes_only_records_with_matching_digest() -> None:
+    scenario = StaleScenario().set_aside(b"one", b"two")
+    first, second = scenario.page()
+    assert scenario.discard(key_and_digest(first), (second.key, b"of another one"), (b"", b"")) == 1
+    assert scenario.discard(key_and_digest(first)) == 0
+    scenario.one.sync()
+    scenario.one.restart(clean=False)
+    assert scenario.aside.count == 1
+    assert scenario.page() == [second]
 
 
 @pytest.mark.parametrize("limit", [0, ASIDE_PAGE_MAX + 1])
-def test_a_page_beyond_the_bound_is_refused(limit: int) -> None:
-    code, text = Keeping().refusal(AsideQuery(5, b"", limit))
+def test_listing_with_out_of_range_page_size_is_refused(limit: int) -> None:
+    code, text = StaleScenario().refusal(AsideQuery(5, b"", limit))
     assert code == BAD_REQUEST
     assert "must be between 1 and 256" in text
 
 
-def test_too_many_are_not_discarded_at_once() -> None:
-    keeping = Keeping().take(b"k")
-    (copy,) = keeping.page()
-    code, _ = keeping.refusal(AsideDiscard(6, [named(copy)] * (ASIDE_PAGE_MAX + 1)))
+def test_discard_request_with_too_many_records_is_refused() -> None:
+    scenario = StaleScenario().set_aside(b"k")
+    (copy,) = scenario.page()
+    code, _ = scenario.refusal(AsideDiscard(6, [key_and_digest(copy)] * (ASIDE_PAGE_MAX + 1)))
     assert code == BAD_REQUEST
-    assert keeping.page() == [copy]
+    assert scenario.page() == [copy]
 
 
 FIFTH = make_generation(5, 2)
@@ -131,7 +137,7 @@ SIXTH = make_generation(6, 2)
 SECOND = 1_000_000
 
 
-def filled(count: int) -> OneNode:
+def node_with_records(count: int) -> OneNode:
     one = OneNode()
     for number in range(count):
         one.hold(b"k%d" % number)
@@ -139,9 +145,9 @@ def filled(count: int) -> OneNode:
     return one
 
 
-def test_all_copies_that_have_missed_a_drop_go_a_few_records_at_a_time() -> None:
+def test_stale_replicas_are_set_aside_a_few_records_at_a_time() -> None:
     """This happens, for example, after a disk is restored from a snapshot."""
-    one = filled(40 * ROWS_MAX)
+    one = node_with_records(40 * ROWS_MAX)
     everything = [(partition, SIXTH, FIFTH) for partition in range(one.ring.partitions)]
     one.node.on_control(2, GenerationStates(everything))
     counters = one.env.counters
@@ -157,11 +163,11 @@ def test_all_copies_that_have_missed_a_drop_go_a_few_records_at_a_time() -> None
     assert all(one.node.generations.known(partition) == SIXTH for partition, *_ in everything)
 
 
-def test_while_the_engine_fails_it_is_asked_now_and_then_however_many_copies_wait() -> None:
-    one = filled(10)
+def test_retry_rate_after_engine_failure_is_independent_of_stale_replica_count() -> None:
+    one = node_with_records(10)
     scans = 0
 
-    def fails(*given: object) -> list[tuple[bytes, bytes]]:
+    def fails(*arguments: object) -> list[tuple[bytes, bytes]]:
         nonlocal scans
         scans += 1
         raise EngineFailed("a bad disk")
@@ -191,24 +197,24 @@ def rolled_back(full: bool) -> tuple[OneNode, int]:
     return one, one.partition_of()
 
 
-def test_a_copy_that_has_to_go_is_not_served_while_the_disk_is_full() -> None:
+def test_stale_replica_is_not_served_while_full_disk_prevents_setting_it_aside() -> None:
     """The node cannot store the new generation, but must not treat the replica as verified."""
     one, partition = rolled_back(full=True)
     one.node.on_control(2, GenerationStates([(partition, SIXTH, FIFTH)]))
     assert generation_of(one.node, one.key()) == NOT_READY
-    with_room, one.end_turn = one.end_turn, lambda: one
+    end_turn, one.end_turn = one.end_turn, lambda: one
     one.advance(3 * SECOND)
     assert generation_of(one.node, one.key()) == NOT_READY
     one.disk.free_bytes = 1 << 30
-    one.end_turn = with_room
+    one.end_turn = end_turn
     one.end_turn()
     one.advance(3 * SECOND)
     assert generation_of(one.node, one.key()) == SIXTH
     assert one.node.stale_copies.count == 1
 
 
-def test_a_store_of_before_there_were_generations_has_the_first() -> None:
-    one = filled(1)
+def test_store_that_predates_reap_generations_uses_the_first_generation() -> None:
+    one = node_with_records(1)
     one.store.delete(b"\0unadopted")
     one.sync()
     one._adopts = False

@@ -20,25 +20,25 @@ from tests.support.fakes.recording import OneNode, a_record
 from tests.support.members import some_members, some_topology
 from tests.support.records import dot, record_of_dots
 
-TWO = some_topology(6, 3, regions=("eu", "us"))  # Members 1, 3 and 5 are in the region eu.
-HERE, THERE = (3, 5), (2, 4, 6)
+TWO_REGIONS = some_topology(6, 3, regions=("eu", "us"))  # Members 1, 3 and 5 are in the region eu.
+LOCAL_PEERS, REMOTE_PEERS = (3, 5), (2, 4, 6)
 RECORD = record_of_dots([dot(1, 1)], [dot(1, 1)])
 
 
-def a_node(is_whole: bool = True) -> OneNode:
+def connected_node(is_whole: bool = True) -> OneNode:
     """Return member 1, connected to all members. Its replicas are complete if ``is_whole``."""
-    one = OneNode(topology=TWO)
+    one = OneNode(topology=TWO_REGIONS)
     if is_whole:
         partitions = range(one.ring.partitions)
         one.node.catch_up.on_synced(2, list(partitions), whole=partitions)
     return one.connect()
 
 
-def test_new_copies_wait_for_somebody_in_the_other_region_that_knows_the_generation() -> None:
+def test_new_replicas_wait_for_the_reap_generation_from_the_remote_region() -> None:
     """Otherwise, during a network partition, they would start at generation one and be stale."""
-    one = OneNode(topology=TWO, adopts=False)
+    one = OneNode(topology=TWO_REGIONS, adopts=False)
     nothing = one.node.partitions.bitmap(range(one.ring.partitions))
-    for member in HERE:
+    for member in LOCAL_PEERS:
         one.node.on_control(member, GenerationStates([], nothing))
     one.advance(3 * ADOPTION_TIMEOUT_US)
     assert one.node.partitions.not_ready
@@ -47,26 +47,26 @@ def test_new_copies_wait_for_somebody_in_the_other_region_that_knows_the_generat
     assert not one.node.partitions.not_ready
 
 
-def test_a_copy_begins_though_nobody_knows_the_generation_of_another_one() -> None:
+def test_replica_initializes_while_others_still_wait_for_their_generation() -> None:
     topology = some_topology(6, 1, regions=("eu", "us"))
     one = OneNode(topology=topology, adopts=False)
-    copies = one.node.partitions
+    partitions = one.node.partitions
     waiting = [
         number
-        for number in copies.initializing
+        for number in partitions.initializing
         if entries_of(topology, "us")[number].owners != (2,)
     ]
     assert waiting[0] == 0, "the first one waits"
-    assert len(waiting) < len(copies.initializing)
-    nothing = copies.bitmap(range(one.ring.partitions))
-    for member in (*HERE, 2):
+    assert len(waiting) < len(partitions.initializing)
+    nothing = partitions.bitmap(range(one.ring.partitions))
+    for member in (*LOCAL_PEERS, 2):
         one.node.on_control(member, GenerationStates([], nothing))
     one.advance(3 * ADOPTION_TIMEOUT_US)
-    assert [*copies.initializing] == waiting
+    assert [*partitions.initializing] == waiting
 
 
-def test_a_new_copy_is_behind_until_it_has_met_one_that_is_complete() -> None:
-    one = a_node(is_whole=False)
+def test_new_replica_is_catching_up_until_it_syncs_with_a_complete_replica() -> None:
+    one = connected_node(is_whole=False)
     number = one.partition_of()
     assert one.node.partitions.get(number).awaited == (ANY_COMPLETE_REPLICA,)
     one.node.catch_up.on_synced(4, [number])  # The replica of member 4 is also incomplete.
@@ -75,63 +75,67 @@ def test_a_new_copy_is_behind_until_it_has_met_one_that_is_complete() -> None:
     assert not one.node.partitions.behind[number]
 
 
-def test_new_disks_that_hear_later_of_the_other_region_wait_for_a_complete_copy_too() -> None:
+def test_new_store_waits_for_a_complete_replica_after_learning_of_a_second_region() -> None:
     """The nodes start with the initial topology, which had only one region."""
     one = OneNode(adopts=False)
     joined = some_members(4, regions=("", "", "", "us"))[3]
     one.learn(successor_of(one.topology, 1, [*one.topology.members, joined]))
-    assert all(ANY_COMPLETE_REPLICA in each.awaited for each in one.node.partitions.held())
+    assert all(
+        ANY_COMPLETE_REPLICA in partition.awaited for partition in one.node.partitions.held()
+    )
 
 
-def test_nobody_else_is_waited_for_where_no_other_region_is_left() -> None:
-    one = a_node(is_whole=False)
-    lost = [replace(each, state="lost" * (each.region == "us")) for each in TWO.members]
-    one.learn(successor_of(TWO, 1, lost))
+def test_catch_up_stops_waiting_for_a_region_that_is_declared_lost() -> None:
+    one = connected_node(is_whole=False)
+    lost = [
+        replace(member, state="lost" * (member.region == "us")) for member in TWO_REGIONS.members
+    ]
+    one.learn(successor_of(TWO_REGIONS, 1, lost))
     one.sync()
     assert not one.node.catch_up.count
 
 
-def test_owners_of_the_other_region_do_not_count_for_a_put() -> None:
-    one = a_node()
+def test_owners_in_the_remote_region_do_not_count_toward_w() -> None:
+    one = connected_node()
     one.put(w=2)
-    crossed = [member for member in THERE if one.asked(member)]
-    assert len(crossed) == 1
-    one.accepts(crossed[0])
+    remote_targets = [member for member in REMOTE_PEERS if one.asked(member)]
+    assert len(remote_targets) == 1
+    one.accepts(remote_targets[0])
     one.sync()
     assert not one.client.payloads
     one.accepts(3)
     assert one.client.stored()
 
 
-def are_behind(one: OneNode) -> None:
+def respond_catching_up(one: OneNode) -> None:
     """Let the other local owners respond that they have no record and are still catching up."""
-    for member in HERE:
+    for member in LOCAL_PEERS:
         if one.asked(member):
             one.answers(member, NO_RECORD_CATCHING_UP)
 
 
-def test_a_get_asks_the_other_region_where_no_copy_here_is_complete() -> None:
-    one = a_node(is_whole=False)
+def test_get_reads_from_remote_region_if_no_local_replica_is_complete() -> None:
+    one = connected_node(is_whole=False)
     one.get(r=1)
-    are_behind(one)
-    (helper,) = [member for member in THERE if one.asked(member)]
-    assert [entry.op for entry in one.asked(helper)] == [OP_GET]
-    one.answers(helper, a_record(RECORD))
-    found = one.client.found()
-    assert found.siblings
-    assert found.may_miss_acknowledged
+    respond_catching_up(one)
+    (remote_owner,) = [member for member in REMOTE_PEERS if one.asked(member)]
+    assert [entry.op for entry in one.asked(remote_owner)] == [OP_GET]
+    one.answers(remote_owner, a_record(RECORD))
+    result = one.client.found()
+    assert result.siblings
+    assert result.may_miss_acknowledged
 
 
-def test_such_a_get_is_refused_in_a_cut() -> None:
-    one = a_node(is_whole=False)
-    for member in THERE:
+def test_get_without_complete_local_replica_is_refused_during_network_partition() -> None:
+    one = connected_node(is_whole=False)
+    for member in REMOTE_PEERS:
         one.disconnect(member)
     one.get(r=1)
-    are_behind(one)
+    respond_catching_up(one)
     assert "no complete replica of the key yet" in one.client.refused().text
 
 
-def test_who_stands_in_for_their_owners_refuses_it_too() -> None:
+def test_fallback_node_refuses_get_if_no_complete_replica_is_reachable() -> None:
     """The owners have refused the get, and the fallback node cannot know why they
     are incomplete.
     """
@@ -146,30 +150,30 @@ def test_who_stands_in_for_their_owners_refuses_it_too() -> None:
     assert "no complete replica of the key yet" in one.client.refused().text
 
 
-def test_copies_are_compared_with_the_owner_that_has_the_same_place_there() -> None:
-    one = a_node()
+def test_cross_region_anti_entropy_pairs_owners_by_preference_list_position() -> None:
+    one = connected_node()
     sessions = one.node.anti_entropy.sessions
-    assert {*THERE} & {*sessions}
-    for member in {*THERE} & {*sessions}:
+    assert {*REMOTE_PEERS} & {*sessions}
+    for member in {*REMOTE_PEERS} & {*sessions}:
         for number in sessions[member].partitions:
-            there = entries_of(TWO, "us")[number].owners
-            assert there.index(member) == one.ring.owners(number).index(1)
+            remote_owners = entries_of(TWO_REGIONS, "us")[number].owners
+            assert remote_owners.index(member) == one.ring.owners(number).index(1)
 
 
-def test_a_node_that_is_left_alone_begins_with_new_copies() -> None:
+def test_last_remaining_node_initializes_its_new_replicas_alone() -> None:
     """All other members were declared lost before the node could learn any reap generation."""
     one = OneNode(topology=some_topology(2, 1, regions=("eu", "us")), adopts=False)
     assert one.node.partitions.not_ready
-    lost = [replace(each, state="lost" * (each.id == 2)) for each in one.topology.members]
+    lost = [replace(member, state="lost" * (member.id == 2)) for member in one.topology.members]
     one.learn(successor_of(one.topology, 1, lost))
     one.sync()
     assert not one.node.partitions.not_ready
     assert not one.node.catch_up.count
 
 
-def test_a_node_that_starts_alone_after_a_crash_begins_with_new_copies() -> None:
+def test_last_remaining_node_initializes_its_new_replicas_after_a_crash() -> None:
     one = OneNode(topology=some_topology(2, 1, regions=("eu", "us")), adopts=False)
-    lost = [replace(each, state="lost" * (each.id == 2)) for each in one.topology.members]
+    lost = [replace(member, state="lost" * (member.id == 2)) for member in one.topology.members]
     one.sync()
     one.ring = Ring(
         successor_of(one.topology, 1, lost)
@@ -178,34 +182,32 @@ def test_a_node_that_starts_alone_after_a_crash_begins_with_new_copies() -> None
     assert not one.node.partitions.not_ready
 
 
-def test_a_region_of_which_nobody_answers_is_cut_off_and_not_dead() -> None:
-    one = OneNode(topology=TWO, config=NodeConfig(replace_after_s=1))
+def test_members_of_an_entirely_unreachable_region_are_not_replaced_as_dead() -> None:
+    one = OneNode(topology=TWO_REGIONS, config=NodeConfig(replace_after_s=1))
     one.advance(2_000_000)
-    one.node.members.gone.update(dict.fromkeys(HERE + THERE))
-    planning = one.node.feature(Rebalancing).controller
-    assert planning.find_dead() == HERE
+    one.node.members.gone.update(dict.fromkeys(LOCAL_PEERS + REMOTE_PEERS))
+    controller = one.node.feature(Rebalancing).controller
+    assert controller.find_dead() == LOCAL_PEERS
 
 
-def test_a_cut_off_region_is_not_dead_though_nobody_here_would_notice_that_some_are_silent() -> (
-    None
-):
+def test_unreachable_region_is_not_replaced_even_if_some_members_are_never_probed() -> None:
     """In a large cluster, remote members without data may have no neighbor in this region."""
-    one = OneNode(topology=TWO, config=NodeConfig(replace_after_s=1))
+    one = OneNode(topology=TWO_REGIONS, config=NodeConfig(replace_after_s=1))
     one.advance(2_000_000)
     one.env.on_demand = {6: None}
-    one.node.members.gone.update(dict.fromkeys((*HERE, 2, 4)))
-    assert one.node.feature(Rebalancing).controller.find_dead() == HERE
+    one.node.members.gone.update(dict.fromkeys((*LOCAL_PEERS, 2, 4)))
+    assert one.node.feature(Rebalancing).controller.find_dead() == LOCAL_PEERS
 
 
-def test_nodes_with_new_disks_go_on_without_a_lost_region() -> None:
+def test_nodes_with_new_disks_can_declare_the_other_region_lost() -> None:
     """Nodes with new disks may not vote, so the recovery does not wait for any votes."""
-    named = [replace(each, disk="01") for each in TWO.members]
-    one = OneNode(topology=successor_of(TWO, 1, named)).connect()
-    for member in THERE:
+    named = [replace(founder, disk="01") for founder in TWO_REGIONS.members]
+    one = OneNode(topology=successor_of(TWO_REGIONS, 1, named)).connect()
+    for member in REMOTE_PEERS:
         one.disconnect(member)
     one.client.take()
     one.question(RecoverQuery(1, [], ["us"]))
-    for member in HERE:
+    for member in LOCAL_PEERS:
         one.node.on_control(member, MoveProgressReport(Word(2, [], [], "02")))
     one.sync()  # The first sync stores the decision.
     one.advance(1)
@@ -214,32 +216,32 @@ def test_nodes_with_new_disks_go_on_without_a_lost_region() -> None:
     assert one.node.ring.epoch == 2 + RECOVERY_EPOCH_JUMP + one.me
 
 
-def test_clocks_are_compared_with_those_of_the_same_region() -> None:
-    one = OneNode(topology=TWO)
+def test_clock_skew_is_measured_only_within_the_local_region() -> None:
+    one = OneNode(topology=TWO_REGIONS)
     clocks = one.node.clocks
     hour = 3_600_000_000
-    for member in (*HERE, *THERE):
-        clocks.on_response(member, one.env.now, one.env.wall + hour * (member in THERE))
-    assert {*clocks.offsets} == {*HERE}
+    for member in (*LOCAL_PEERS, *REMOTE_PEERS):
+        clocks.on_response(member, one.env.now, one.env.wall + hour * (member in REMOTE_PEERS))
+    assert {*clocks.offsets} == {*LOCAL_PEERS}
     assert not clocks.ours_is_skewed
 
 
-def test_a_delete_is_kept_while_the_other_region_does_not_answer() -> None:
-    one = a_node()
+def test_tombstone_is_not_reaped_while_the_remote_region_is_unreachable() -> None:
+    one = connected_node()
     one.put(w=1, durability=0, flags=TOMBSTONE, value=b"")
-    for member in THERE:
+    for member in REMOTE_PEERS:
         one.disconnect(member)
     one.advance(200_000_000)
     blocked = one.node.feature(TombstoneReaper).reaping.blockers
-    assert {*blocked} == {*THERE}
+    assert {*blocked} == {*REMOTE_PEERS}
 
 
-def test_a_probe_on_its_way_to_the_other_region_keeps_nobody_awake() -> None:
+def test_pending_probe_to_remote_region_does_not_schedule_frequent_sweeps() -> None:
     def sleeps(member: int) -> bool:
-        one = OneNode(topology=TWO).connect(member)
+        one = OneNode(topology=TWO_REGIONS).connect(member)
         one.advance(2 * NodeConfig().probe_interval_ms * 1000 + 2 * SWEEP_INTERVAL_US)
         assert one.unanswered[(member, False)], "it was probed"
         return one.node.next_deadline() > one.env.now + SWEEP_INTERVAL_US
 
-    assert sleeps(THERE[0])
-    assert not sleeps(HERE[0])
+    assert sleeps(REMOTE_PEERS[0])
+    assert not sleeps(LOCAL_PEERS[0])

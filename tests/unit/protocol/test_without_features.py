@@ -23,17 +23,17 @@ def spine(monkeypatch: pytest.MonkeyPatch) -> OneNode:
     return OneNode(count=1, n=1, durable=False)
 
 
-def test_it_promises_clients_only_what_it_takes(spine: OneNode) -> None:
+def test_node_without_features_does_not_advertise_ranges_or_waits(spine: OneNode) -> None:
     hello = msgspec.structs.replace(OneNode(2).node.handshakes.hello(1, "control"), role="client")
     welcome = spine.node.handshakes.on_hello(hello)
     assert isinstance(welcome, Welcome)
     assert (welcome.ranges, welcome.waits) == (False, False)
 
 
-def test_it_refuses_tables_that_a_part_serves(spine: OneNode) -> None:
+def test_node_without_features_refuses_atomic_tables(spine: OneNode) -> None:
     refused = spine.answer_to(TableCreate(1, "seats", resolution="atomic"), ControlRefused)
     assert "does not support" in refused.text
     spine.node.registry.merge(SEATS)  # Another member has created an atomic table.
-    for ask in (spine.put, spine.get):
-        ask(table=SEATS.id)
+    for send in (spine.put, spine.get):
+        send(table=SEATS.id)
         assert spine.client.refused() == Refusal(BAD_REQUEST, UNSUPPORTED_KIND)

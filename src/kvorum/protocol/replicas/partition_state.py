@@ -502,7 +502,7 @@ class Partitions:
 
         An owner knows whether its replica still waits for a complete one. A fallback node does not
         know that, so it must assume so whenever the owners that responded are catching up
-        (``are_behind``).
+        (``respond_catching_up``).
         """
         partition = self.get(self.ring.partition_of_engine_key(key))
         if partition.role < ReplicaRole.PENDING:

@@ -27,7 +27,7 @@ from tests.support.fakes.replicas import (
 from tests.support.records import TABLE_ID, actor, dot, value
 
 
-def mint(
+def create_version(
     replica: OneReplica,
     context: bytes = b"",
     table: TableSettings = SIBLINGS,
@@ -39,98 +39,100 @@ def mint(
     return replica.mint(KEY, partition_key, table, context, tombstone, ttl, NOBODY, b"", value)
 
 
-def test_too_many_siblings_are_refused_until_somebody_merges_them() -> None:
+def test_put_beyond_max_siblings_is_refused_until_siblings_are_merged() -> None:
     replica = OneReplica([])
     table = TableSettings("carts", TABLE_ID, 2, 2, max_siblings=2)
     contexts = []
     for _ in range(2):
-        assert mint(replica, table=table) == MINTED
+        assert create_version(replica, table=table) == MINTED
         contexts.append(replica.read())
-    held = replica.copy
-    assert mint(replica, table=table) == TOO_MANY_SIBLINGS
+    stored = replica.copy
+    assert create_version(replica, table=table) == TOO_MANY_SIBLINGS
     assert "read the key, merge its values" in replica.refusal
-    assert replica.copy == held, "nothing was written"
+    assert replica.copy == stored, "nothing was written"
     assert replica.environment.counters.siblings_made == 1, "and none was made"
-    assert mint(replica, contexts[0], table) == MINTED, "one for one adds nothing"
-    assert mint(replica, replica.read(), table) == MINTED
+    assert create_version(replica, contexts[0], table) == MINTED, "one for one adds nothing"
+    assert create_version(replica, replica.read(), table) == MINTED
 
 
-def test_a_record_may_not_grow_past_its_tables_limit() -> None:
+def test_record_cannot_grow_past_the_size_limit_of_its_table() -> None:
     replica = OneReplica([])
     table = TableSettings("carts", TABLE_ID, 2, 2, max_record_bytes=1024)
-    assert mint(replica, table=table, value=b"x" * 2000) == MINTED, "a value alone always fits"
-    assert mint(replica, table=table) == TOO_LARGE
+    assert create_version(replica, table=table, value=b"x" * 2000) == MINTED, (
+        "a value alone always fits"
+    )
+    assert create_version(replica, table=table) == TOO_LARGE
     assert "its table allows only 1024" in replica.refusal
 
 
-def test_another_key_under_the_same_hash_cannot_be_stored() -> None:
+def test_put_is_refused_if_its_key_hash_collides_with_another_key() -> None:
     replica = OneReplica([])
-    mint(replica)
+    create_version(replica)
     for other in (b"bobby", b"bob"):
         for context in (b"", replica.read()):
-            assert mint(replica, context, partition_key=other) == BAD_REQUEST
+            assert create_version(replica, context, partition_key=other) == BAD_REQUEST
     assert "the same hash" in replica.refusal
 
 
-def test_an_actor_whose_counter_is_used_up_is_followed_by_a_new_one() -> None:
+def test_new_actor_is_started_when_the_dot_counter_is_exhausted() -> None:
     replica = OneReplica([])
-    mint(replica)
+    create_version(replica)
     copy = replica.copy
     last = make_dot(local_dot_of(copy)[:12], COUNTER_MAX)
     replica.store.put(KEY, with_local_dot(copy, last))
-    assert mint(replica, replica.read()) == MINTED
+    assert create_version(replica, replica.read()) == MINTED
     assert replica.version.dot[:8] == last[:8]
     assert replica.version.dot[:12] != last[:12]
 
 
-def test_last_write_wins_draws_above_what_is_here_and_what_the_writer_has_seen() -> None:
+def test_lww_timestamp_exceeds_both_stored_record_and_context() -> None:
     replica = OneReplica([], table=LWW)
     wall = replica.environment.wall
-    mint(replica, table=LWW)
+    create_version(replica, table=LWW)
     assert replica.version.clock == wall
     replica.environment.wall -= 500
-    mint(replica, table=LWW)
+    create_version(replica, table=LWW)
     assert replica.version.clock == wall + 1
     ahead = context_of_dots(KEY, DotSet(), wall + 9_000)
-    mint(replica, ahead, LWW)
+    create_version(replica, ahead, LWW)
     assert replica.version.clock == wall + 9_001
     assert highest_clock(replica.version.record) == wall + 9_001
 
 
-def test_a_time_far_ahead_is_not_let_in() -> None:
+def test_context_with_timestamp_far_in_the_future_is_rejected() -> None:
     replica = OneReplica([], table=LWW)
     clock = replica.minter.clock
     limit = replica.environment.wall + clock.max_clock_skew + clock.lease_span
-    assert mint(replica, context_of_dots(KEY, DotSet(), limit + 1), LWW) == BAD_CONTEXT
+    assert create_version(replica, context_of_dots(KEY, DotSet(), limit + 1), LWW) == BAD_CONTEXT
     assert "too far ahead" in replica.refusal
-    assert mint(replica, context_of_dots(KEY, DotSet(), limit), LWW) == MINTED
+    assert create_version(replica, context_of_dots(KEY, DotSet(), limit), LWW) == MINTED
 
 
-def test_a_key_written_far_ahead_is_not_followed_there() -> None:
+def test_put_is_refused_if_stored_timestamp_is_far_in_the_future() -> None:
     replica = OneReplica([], table=LWW)
     clock = replica.minter.clock
     limit = replica.environment.wall + clock.max_clock_skew + clock.lease_span
     replica.receive(lww_record(value(dot(1, 1), clock=limit + 1)))
-    assert mint(replica, table=LWW) == OVERLOADED
+    assert create_version(replica, table=LWW) == OVERLOADED
     assert "too far ahead" in replica.refusal
 
 
-def test_no_clock_is_issued_beyond_the_lease() -> None:
+def test_no_timestamp_is_issued_beyond_the_clock_lease() -> None:
     replica = OneReplica([], table=LWW)
     replica.minter.clock.lease = replica.environment.wall
-    assert mint(replica, table=LWW) == MINTED
-    assert mint(replica, table=LWW) == OVERLOADED
+    assert create_version(replica, table=LWW) == MINTED
+    assert create_version(replica, table=LWW) == OVERLOADED
     assert "lease" in replica.refusal
 
 
-def test_a_loss_that_no_new_store_id_can_follow_refuses_every_put_until_one_can(
+def test_puts_are_refused_after_a_lost_write_until_store_id_can_be_renewed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The context shows a write that this store has lost, and a new store id cannot be saved."""
     replica = OneReplica([])
-    assert mint(replica) == MINTED
+    assert create_version(replica) == MINTED
     earlier = replica.copy
-    assert mint(replica, replica.read()) == MINTED
+    assert create_version(replica, replica.read()) == MINTED
     later = replica.read()
     replica.store.put(KEY, earlier)
 
@@ -138,17 +140,17 @@ def test_a_loss_that_no_new_store_id_can_follow_refuses_every_put_until_one_can(
         raise OSError("no space left")
 
     monkeypatch.setattr(replica.store, "renew", refuse)
-    assert [mint(replica, later), mint(replica)] == [OVERLOADED, OVERLOADED]
+    assert [create_version(replica, later), create_version(replica)] == [OVERLOADED, OVERLOADED]
     assert replica.refusal == "this node's data directory cannot be written: no space left"
     assert replica.copy == earlier
     monkeypatch.undo()
 
-    assert mint(replica, later) == MINTED
+    assert create_version(replica, later) == MINTED
     assert replica.environment.counters.incarnations_ended == 1
 
 
 @pytest.mark.parametrize("table", [SIBLINGS, LWW], ids=["siblings", "lww"])
-def test_a_put_sent_again_where_its_value_is_is_not_written_again(table: TableSettings) -> None:
+def test_retried_put_is_not_rewritten_by_replica_that_already_has_it(table: TableSettings) -> None:
     """The first coordinator's response was lost, and the client retries on another replica.
 
     That replica has already received the record (rule 5 in ``version_writer.py``).
@@ -172,27 +174,27 @@ def test_a_put_sent_again_where_its_value_is_is_not_written_again(table: TableSe
     assert b.environment.counters.retries_found == 1
 
 
-def forged(store: int, runs: int) -> bytes:
+def forged_context(store: int, runs: int) -> bytes:
     """Return a context with a valid checksum and ``runs`` gaps."""
     seen = DotSet()
-    seen.runs[actor(store)] = [(2 * each, 2 * each) for each in range(1, runs + 1)]
+    seen.runs[actor(store)] = [(2 * number, 2 * number) for number in range(1, runs + 1)]
     return context_of_dots(KEY, seen, 0)
 
 
-def test_forged_contexts_are_refused_before_a_record_is_full() -> None:
+def test_forged_contexts_cannot_grow_the_version_vector_past_its_limit() -> None:
     replica = OneReplica([])
     for store in range(100, 140):
-        outcome = mint(replica, forged(store, 3_000))
+        outcome = create_version(replica, forged_context(store, 3_000))
         if outcome != MINTED:
             break
     assert outcome == TOO_LARGE
     assert "the context is too large to be stored" in replica.refusal
     assert head_of(replica.record)[3] <= VERSION_VECTOR_SIZE_MAX
-    assert mint(replica, replica.read()) == MINTED, "who has read the key may go on"
-    assert mint(replica, b"") == MINTED
+    assert create_version(replica, replica.read()) == MINTED, "who has read the key may go on"
+    assert create_version(replica, b"") == MINTED
 
 
-def test_a_damaged_context_does_not_pass_for_having_read_what_is_here() -> None:
+def test_corrupt_context_is_rejected_even_if_it_matches_the_record() -> None:
     """One flipped bit turns "seen up to 2" into "seen up to 3", which matches the record."""
     replica = OneReplica([])
     replica.put(b"one")
@@ -201,9 +203,9 @@ def test_a_damaged_context_does_not_pass_for_having_read_what_is_here() -> None:
     damaged = bytearray(context)
     damaged[43] ^= 1
     assert replica.read()[28:-4] == damaged[28:-4]
-    assert mint(replica, bytes(damaged)) == BAD_CONTEXT
-    assert mint(replica, context[:-1]) == BAD_CONTEXT
-    assert mint(replica, context) == MINTED
+    assert create_version(replica, bytes(damaged)) == BAD_CONTEXT
+    assert create_version(replica, context[:-1]) == BAD_CONTEXT
+    assert create_version(replica, context) == MINTED
 
 
 def put(replica: OneReplica, value: bytes, context: bytes = b"") -> int:
@@ -211,28 +213,28 @@ def put(replica: OneReplica, value: bytes, context: bytes = b"") -> int:
     return replica.mint(KEY, PARTITION_KEY, SIBLINGS, context, False, 0, NOBODY, kind, value)
 
 
-def test_two_values_of_the_largest_size_stand_side_by_side_whatever_was_seen() -> None:
+def test_two_maximum_size_siblings_fit_even_with_a_large_version_vector() -> None:
     config = NodeConfig()
     replica = OneReplica([])
     largest = bytes(config.value_bytes_max)
-    assert mint(replica, forged(100, 13_000)) == MINTED
+    assert create_version(replica, forged_context(100, 13_000)) == MINTED
     assert put(replica, largest, replica.read()) == MINTED
     assert put(replica, largest) == MINTED
     assert head_of(replica.record)[4] == 2
     assert put(replica, largest) == TOO_LARGE
 
 
-def test_no_record_is_made_that_no_peer_takes_whatever_its_table_allows() -> None:
+def test_record_size_limit_of_node_applies_even_if_table_allows_more() -> None:
     replica = OneReplica([])
     replica.minter._record_bytes_max = 10_000
     assert put(replica, bytes(4_000)) == MINTED
     before = replica.read()
     assert put(replica, bytes(4_000)) == MINTED
-    held = replica.copy
+    stored = replica.copy
     assert put(replica, bytes(4_000)) == TOO_LARGE
     assert "this node allows only 10000" in replica.refusal
     assert put(replica, bytes(7_000), before) == TOO_LARGE, "nor by covering some"
-    assert replica.copy == held, "nothing was written"
+    assert replica.copy == stored, "nothing was written"
     assert put(replica, bytes(3_000), before) == MINTED, "what makes it smaller is taken"
     assert put(replica, bytes(20_000), replica.read()) == MINTED, "and one value alone"
 
@@ -240,20 +242,20 @@ def test_no_record_is_made_that_no_peer_takes_whatever_its_table_allows() -> Non
 HOUR = 3_600_000_000
 
 
-def ids(number: int) -> bytes:
+def repeatable_put_id(number: int) -> bytes:
     return b"a client" + (REPEATABLE + number).to_bytes(8, "little")
 
 
-FIRST, AGAIN, OTHER = ids(1), ids(2), ids(3)
+FIRST, REPEAT, OTHER = repeatable_put_id(1), repeatable_put_id(2), repeatable_put_id(3)
 
 
 def shown(*replicas: OneReplica, now: int = 0) -> list[bytes]:
     """Return the values that a read of all ``replicas`` would return."""
-    together = b""
+    merged = b""
     for record in filter(None, [replica.record for replica in replicas]):
-        together = merge(together, record) if together else record
+        merged = merge(merged, record) if merged else record
     return sorted(
-        b"deleted" if one.tombstone else one.data for one in visible_values(together, now)
+        b"deleted" if version.tombstone else version.data for version in visible_values(merged, now)
     )
 
 
@@ -263,40 +265,40 @@ def write(
     assert replica.mint(KEY, PARTITION_KEY, SIBLINGS, b"", False, ttl, put_id, kind, data) == MINTED
 
 
-def test_a_repeated_put_leaves_one_value_whatever_its_context() -> None:
+def test_repeated_put_creates_no_sibling_with_or_without_context() -> None:
     replica = OneReplica([])
     _, context = replica.put(b"pen", put_id=OTHER)
     for seen in (b"", context):
-        for put_id in (FIRST, AGAIN):
+        for put_id in (FIRST, REPEAT):
             _, after = replica.put(b"book", seen, put_id=put_id)
     assert shown(replica) == [b"book"]
     replica.put(b"ink", after, put_id=OTHER)
     assert shown(replica) == [b"ink"], "its writer goes on from the answer to the repeat"
 
 
-def test_a_repeated_delete_spares_what_was_put_meanwhile() -> None:
+def test_repeated_delete_keeps_value_written_in_between() -> None:
     replica = OneReplica([])
     _, context = replica.put(b"book", put_id=FIRST)
-    replica.put(b"", context, tombstone=True, put_id=AGAIN)
+    replica.put(b"", context, tombstone=True, put_id=REPEAT)
     replica.put(b"pen", put_id=OTHER)
-    replica.put(b"", context, tombstone=True, put_id=ids(4))
+    replica.put(b"", context, tombstone=True, put_id=repeatable_put_id(4))
     assert shown(replica) == [b"deleted", b"pen"]
 
 
-def test_a_repeated_put_lives_as_long_as_the_longer_lived_of_both() -> None:
+def test_repeated_put_keeps_the_longer_ttl() -> None:
     for times in ((2 * HOUR, HOUR), (HOUR, 2 * HOUR)):
         replica = OneReplica([])
-        for put_id, ttl in zip((FIRST, AGAIN), times, strict=True):
+        for put_id, ttl in zip((FIRST, REPEAT), times, strict=True):
             write(replica, put_id, ttl)
         wall = replica.environment.wall
         assert shown(replica, now=wall + 2 * HOUR - 1) == [b"book"]
         assert shown(replica, now=wall + 2 * HOUR) == [b"deleted"]
 
 
-def test_what_differs_in_anything_stands_beside() -> None:
+def test_puts_that_differ_in_value_content_type_or_having_a_ttl_become_siblings() -> None:
     replica = OneReplica([])
-    write(replica, ids(1))
-    write(replica, ids(2), data=b"pen")
-    write(replica, ids(3), kind=b"text/plain")
-    write(replica, ids(4), ttl=HOUR)
+    write(replica, repeatable_put_id(1))
+    write(replica, repeatable_put_id(2), data=b"pen")
+    write(replica, repeatable_put_id(3), kind=b"text/plain")
+    write(replica, repeatable_put_id(4), ttl=HOUR)
     assert shown(replica) == [b"book", b"book", b"book", b"pen"]

@@ -25,8 +25,8 @@ from tests.support.fakes.recording import OneNode, Refusal
 SMALL = NodeConfig(
     partition_key_bytes_max=8, sort_key_bytes_max=4, value_bytes_max=16, context_bytes_max=64
 )
-WINDOW = NodeConfig().retry_window_ms * 1000
-TIMEOUT = NodeConfig().request_timeout_ms * 1000
+RETRY_WINDOW_US = NodeConfig().retry_window_ms * 1000
+REQUEST_TIMEOUT_US = NodeConfig().request_timeout_ms * 1000
 
 
 def refusal_of(one: OneNode, code: int) -> str:
@@ -48,7 +48,7 @@ def refusal_of(one: OneNode, code: int) -> str:
     ],
     ids=["table", "key", "sort key", "empty"],
 )
-def test_a_request_that_cannot_be_is_refused(
+def test_request_with_unknown_table_or_invalid_key_is_refused(
     kind: str, code: int, text: str, wish: dict[str, Any]
 ) -> None:
     one = OneNode(config=SMALL).connect()
@@ -71,7 +71,7 @@ def test_a_request_that_cannot_be_is_refused(
     ],
     ids=["value", "context", "w", "durability", "delete", "ttl", "moment"],
 )
-def test_a_put_that_cannot_be_is_refused(code: int, text: str, wish: dict[str, Any]) -> None:
+def test_put_with_invalid_arguments_is_refused(code: int, text: str, wish: dict[str, Any]) -> None:
     one = OneNode(config=SMALL).connect()
     one.put(**wish)
     assert text in refusal_of(one, code)
@@ -98,37 +98,37 @@ def put_payload(**lengths: int) -> bytes:
     ],
     ids=["put head", "put body", "get head", "get body", "more than a get"],
 )
-def test_a_frame_whose_lengths_do_not_add_up_ends_the_connection(payload: bytes) -> None:
+def test_frame_with_inconsistent_lengths_is_rejected(payload: bytes) -> None:
     with pytest.raises(FrameInvalid, match="truncated"):
         OneNode().node.on_client(OneNode().client, payload)
 
 
-def test_a_put_of_long_ago_is_unknown_since_nobody_remembers_it() -> None:
+def test_put_older_than_the_retry_window_has_unknown_outcome() -> None:
     one = OneNode().connect()
-    one.put(age=WINDOW, flags=REPEATABLE)
+    one.put(age=RETRY_WINDOW_US, flags=REPEATABLE)
     one.accepts(2)
     one.sync()
     one.client.stored()
-    one.put(age=WINDOW + 1, flags=REPEATABLE)
+    one.put(age=RETRY_WINDOW_US + 1, flags=REPEATABLE)
     outcome = one.client.unknown()
     assert "too long ago" in outcome.text
     assert one.env.counters.retries_expired == 1
 
 
-def test_a_put_that_has_been_on_its_way_for_longer_than_anybody_waits_is_not_written() -> None:
+def test_put_older_than_the_request_timeout_is_not_written() -> None:
     one = OneNode().connect()
-    one.put(age=TIMEOUT, w=1, durability=0)
+    one.put(age=REQUEST_TIMEOUT_US, w=1, durability=0)
     one.client.stored()
-    one.put(key=b"bob", age=TIMEOUT + 1)
+    one.put(key=b"bob", age=REQUEST_TIMEOUT_US + 1)
     assert "too long ago" in one.client.unknown().text
     assert one.store.get(one.key(b"bob")) is None
 
 
-def test_a_put_from_the_future_is_refused() -> None:
+def test_put_with_send_time_far_in_the_future_is_refused() -> None:
     one = OneNode().connect()
-    one.put(age=-WINDOW, w=1, durability=0)
+    one.put(age=-RETRY_WINDOW_US, w=1, durability=0)
     one.client.stored()
-    one.put(key=b"bob", age=-WINDOW - 1)
+    one.put(key=b"bob", age=-RETRY_WINDOW_US - 1)
     outcome = one.client.refused()
     assert "reconnect" in outcome.text
 
@@ -139,7 +139,9 @@ def test_a_put_from_the_future_is_refused() -> None:
     [NodeConfig(requests_in_flight_max=2), NodeConfig(requests_in_flight_per_client_max=2)],
     ids=["all", "one client"],
 )
-def test_past_a_bound_requests_are_refused_at_once(kind: str, config: NodeConfig) -> None:
+def test_request_beyond_the_in_flight_limit_is_refused_immediately(
+    kind: str, config: NodeConfig
+) -> None:
     one = OneNode(config=config).connect()
     for number in range(2):
         one.put(key=b"%d" % number, w=3)
@@ -153,7 +155,7 @@ def test_past_a_bound_requests_are_refused_at_once(kind: str, config: NodeConfig
     one.client.stored()
 
 
-def test_forwarding_is_bounded_too() -> None:
+def test_forwarded_requests_count_toward_the_in_flight_limit() -> None:
     one = OneNode(count=4, config=NodeConfig(requests_in_flight_per_client_max=1)).connect()
     key = next(
         key
@@ -167,19 +169,19 @@ def test_forwarding_is_bounded_too() -> None:
     assert one.client.in_flight == 1
 
 
-def test_puts_that_no_client_settles_are_bounded() -> None:
+def test_put_is_refused_when_too_many_unconfirmed_puts_are_remembered() -> None:
     one = OneNode(config=NodeConfig(remembered_puts_max=2)).connect()
     for _ in range(3):
         one.put(key=b"bob", w=1, durability=0)
     (_, outcome) = one.client.outcomes()[-1]
     assert isinstance(outcome, Refusal)
     assert "have not confirmed" in outcome.text
-    one.advance(2 * WINDOW + 1_000_000)
+    one.advance(2 * RETRY_WINDOW_US + 1_000_000)
     one.put(key=b"bob", w=1, durability=0)
     one.client.stored()
 
 
-def test_a_store_id_that_cannot_be_made_durable_refuses_the_put() -> None:
+def test_put_is_refused_if_new_store_id_cannot_be_written_to_disk() -> None:
     one = OneNode().restart().connect()
     one.disk.free_bytes = 0
     one.put(w=1, durability=0)
@@ -187,9 +189,9 @@ def test_a_store_id_that_cannot_be_made_durable_refuses_the_put() -> None:
 
 
 @pytest.mark.parametrize("left", [5_000_001, -7])
-def test_a_put_may_name_the_moment_when_its_value_expires(left: int) -> None:
+def test_put_accepts_an_absolute_expiry_time(left: int) -> None:
     one = OneNode().connect()
-    moment = one.env.wall + left
-    one.put(ttl=ABSOLUTE_EXPIRY + moment)
+    expiry = one.env.wall + left
+    one.put(ttl=ABSOLUTE_EXPIRY + expiry)
     [value] = split_values(record_of(one.store.get(one.key()) or b""))
-    assert Value(value).expiry == moment
+    assert Value(value).expiry == expiry

@@ -2,11 +2,11 @@
 
 from kvorum.protocol.requests.deduplication import SETTLED, SWEEP_SHIFT, SWEEP_STEPS, PutIds
 
-WINDOW = 60_000_000
+RETRY_WINDOW_US = 60_000_000
 
 
-def test_a_put_is_found_until_its_client_settles_it():
-    put_ids = PutIds(WINDOW, 10)
+def test_put_id_is_remembered_until_the_client_confirms_it():
+    put_ids = PutIds(RETRY_WINDOW_US, 10)
     put = object()
     put_ids.add(b"client-a", 1, put, now=0)
     put_ids.add(b"client-a", 2, object(), now=1)
@@ -21,8 +21,8 @@ def test_a_put_is_found_until_its_client_settles_it():
     assert put_ids.count == 1
 
 
-def test_it_is_full_at_its_bound():
-    put_ids = PutIds(WINDOW, 2)
+def test_put_id_table_is_full_at_its_limit():
+    put_ids = PutIds(RETRY_WINDOW_US, 2)
     put_ids.add(b"client-a", 1, object(), now=0)
     assert not put_ids.full
     put_ids.add(b"client-a", 2, object(), now=0)
@@ -30,15 +30,15 @@ def test_it_is_full_at_its_bound():
     assert put_ids.full
 
 
-def test_what_is_older_than_two_windows_is_forgotten_and_its_client_with_it():
-    put_ids = PutIds(WINDOW, 10)
+def test_put_ids_and_their_client_are_forgotten_after_two_retry_windows():
+    put_ids = PutIds(RETRY_WINDOW_US, 10)
     put_ids.add(b"client-a", 1, object(), now=0)
     put_ids.add(b"client-b", 1, object(), now=5)
     put_ids.recall(b"client-a", 2, lowest_open=1)
-    put_ids.sweep(2 * WINDOW - 1)
+    put_ids.sweep(2 * RETRY_WINDOW_US - 1)
     assert put_ids.count == 2
 
-    put_ids.sweep(2 * WINDOW)
+    put_ids.sweep(2 * RETRY_WINDOW_US)
 
     assert put_ids.find(b"client-a", 1) is None
     assert put_ids.find(b"client-b", 1) is not None
@@ -46,24 +46,24 @@ def test_what_is_older_than_two_windows_is_forgotten_and_its_client_with_it():
     assert put_ids.recall(b"client-a", 0, lowest_open=0) is None
 
 
-def test_what_a_client_has_settled_is_known_though_nothing_of_it_is_left():
+def test_duplicate_of_confirmed_put_is_recognized_after_its_entry_is_removed():
     """A delayed duplicate may arrive here after the client has switched to another node."""
-    put_ids = PutIds(WINDOW, 10)
+    put_ids = PutIds(RETRY_WINDOW_US, 10)
     put_ids.add(b"client-a", 41, object(), now=10)
     assert put_ids.recall(b"client-a", 43, lowest_open=42) is None
     put_ids.sweep(20)
     assert put_ids.count == 0
     assert put_ids.recall(b"client-a", 41, lowest_open=0) is SETTLED
 
-    put_ids.sweep(2 * WINDOW + 10)
+    put_ids.sweep(2 * RETRY_WINDOW_US + 10)
 
     assert put_ids.recall(b"client-a", 41, lowest_open=0) is None
 
 
-def test_a_sweep_keeps_up_with_however_many_come():
-    put_ids = PutIds(WINDOW, 1 << 20)
+def test_sweep_removes_more_put_ids_per_call_when_many_are_stored():
+    put_ids = PutIds(RETRY_WINDOW_US, 1 << 20)
     many = 2 * SWEEP_STEPS << SWEEP_SHIFT
     for counter in range(many):
         put_ids.add(b"client-a", counter, SETTLED, now=0)
-    put_ids.sweep(2 * WINDOW)
+    put_ids.sweep(2 * RETRY_WINDOW_US)
     assert many - put_ids.count > 3 * SWEEP_STEPS // 2

@@ -19,7 +19,7 @@ FIFTH = make_generation(5, 2)
 SIXTH = make_generation(6, 3)
 
 
-class Story:
+class FallbackScenario:
     """Five nodes: member 1 and ``other`` are the key's fallback nodes, and the rest own it."""
 
     def __init__(self, first: bool = True, config: NodeConfig | None = None) -> None:
@@ -46,83 +46,81 @@ class Story:
         return self.one.client.refused()
 
 
-def test_a_fallback_that_reaches_an_owner_or_a_fallback_before_it_forwards() -> None:
-    story = Story()
-    story.one.connect(story.owners[0])
-    story.put()
-    assert story.one.env.forward_wanted == [story.owners[0]]
+def test_fallback_node_forwards_if_an_owner_or_earlier_fallback_is_reachable() -> None:
+    scenario = FallbackScenario()
+    scenario.one.connect(scenario.owners[0])
+    scenario.put()
+    assert scenario.one.env.forward_wanted == [scenario.owners[0]]
 
-    story = Story(first=False)
-    story.one.connect(story.other)
-    story.put()
-    assert story.one.env.forward_wanted == [story.other]
-    story.one.get(key=story.key)
-    assert story.one.env.forward_wanted == [story.other, story.other]
-
-
-def test_it_refuses_before_it_mints_what_it_cannot_carry_through() -> None:
-    story = Story()
-    story.put(w=2)
-    assert story.refused().code == QUORUM_NOT_MET
-    assert story.one.node.hints.count == 0
+    scenario = FallbackScenario(first=False)
+    scenario.one.connect(scenario.other)
+    scenario.put()
+    assert scenario.one.env.forward_wanted == [scenario.other]
+    scenario.one.get(key=scenario.key)
+    assert scenario.one.env.forward_wanted == [scenario.other, scenario.other]
 
 
-def test_what_its_own_log_refuses_is_given_to_no_other_fallback_and_counts_once_on_its_disk() -> (
-    None
-):
-    story = Story()
-    story.one.connect()
-    story.one.put(key=story.key, w=2, durability=ONE, flags=FORWARDED)
-    story.one.disk.free_bytes = 0
-    assert not story.one.store.end_turn()
-    story.one.node.when_durable.on_log_refused()
-    story.one.disk.free_bytes = 1 << 30
-    assert story.one.asked(story.other) == []
-    story.one.answers(story.owners[0], OK)
-    assert story.one.client.take() == []
-    story.one.sync()
-    assert {ack.member: ack.level for ack in story.stored().acks} == {
+def test_fallback_node_refuses_put_without_writing_if_quorum_is_unreachable() -> None:
+    scenario = FallbackScenario()
+    scenario.put(w=2)
+    assert scenario.refused().code == QUORUM_NOT_MET
+    assert scenario.one.node.hints.count == 0
+
+
+def test_hint_whose_wal_write_failed_counts_after_sync_and_needs_no_other_fallback() -> None:
+    scenario = FallbackScenario()
+    scenario.one.connect()
+    scenario.one.put(key=scenario.key, w=2, durability=ONE, flags=FORWARDED)
+    scenario.one.disk.free_bytes = 0
+    assert not scenario.one.store.end_turn()
+    scenario.one.node.when_durable.on_log_refused()
+    scenario.one.disk.free_bytes = 1 << 30
+    assert scenario.one.asked(scenario.other) == []
+    scenario.one.answers(scenario.owners[0], OK)
+    assert scenario.one.client.take() == []
+    scenario.one.sync()
+    assert {ack.member: ack.level for ack in scenario.stored().acks} == {
         1: "disk",
-        story.owners[0]: "os",
+        scenario.owners[0]: "os",
     }
 
 
 @pytest.mark.parametrize("reaped", [True, False], ids=["a reap", "a raise only"])
-def test_a_hint_that_is_refused_as_stale_is_read_again_unless_a_reap_has_made_it_worthless(
+def test_hint_with_old_generation_is_resent_unless_tombstones_were_reaped(
     reaped: bool,
 ) -> None:
-    story = Story()
-    story.one.connect(story.other)
-    story.put(w=2)
+    scenario = FallbackScenario()
+    scenario.one.connect(scenario.other)
+    scenario.put(w=2)
     dropped = FIFTH if reaped else FIRST_GENERATION
-    story.one.answers(story.other, (STALE_GENERATION, pack("<QQ", SIXTH, dropped)))
-    asked = [entry.generation for entry in story.one.asked(story.other)]
+    scenario.one.answers(scenario.other, (STALE_GENERATION, pack("<QQ", SIXTH, dropped)))
+    generations = [entry.generation for entry in scenario.one.asked(scenario.other)]
     if reaped:
-        outcome = story.one.client.unknown()
+        outcome = scenario.one.client.unknown()
         assert "found to be stale" in outcome.text
-        assert asked == []
+        assert generations == []
     else:
-        assert asked == [SIXTH]
-        story.one.answers(story.other, OK)
-        story.stored()
+        assert generations == [SIXTH]
+        scenario.one.answers(scenario.other, OK)
+        scenario.stored()
 
 
-def test_a_get_counts_what_it_keeps_only_for_want_of_owners() -> None:
-    story = Story()
-    story.put(w=1)
-    story.stored()
-    story.one.get(key=story.key, r=1)
-    found = story.one.client.found()
-    assert found.values == (b"book",)
-    assert found.fallback_read
-    assert found.replicas == (1,)
+def test_local_hint_counts_toward_r_only_if_too_few_owners_are_available() -> None:
+    scenario = FallbackScenario()
+    scenario.put(w=1)
+    scenario.stored()
+    scenario.one.get(key=scenario.key, r=1)
+    result = scenario.one.client.found()
+    assert result.values == (b"book",)
+    assert result.fallback_read
+    assert result.replicas == (1,)
 
-    story.one.connect(story.owners[0])
-    story.one.get(key=story.key, r=1, flags=FORWARDED)
-    assert story.one.client.take() == []
-    story.one.answers(story.owners[0], OK)
-    found = story.one.client.found()
-    assert found.values == (b"book",), "what it keeps is told in any case"
-    assert not found.fallback_read
-    (repair,) = story.one.asked(story.owners[0])
+    scenario.one.connect(scenario.owners[0])
+    scenario.one.get(key=scenario.key, r=1, flags=FORWARDED)
+    assert scenario.one.client.take() == []
+    scenario.one.answers(scenario.owners[0], OK)
+    result = scenario.one.client.found()
+    assert result.values == (b"book",), "what it keeps is told in any case"
+    assert not result.fallback_read
+    (repair,) = scenario.one.asked(scenario.owners[0])
     assert repair.op == OP_PUT, "an owner that was behind is mended"

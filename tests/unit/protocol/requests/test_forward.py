@@ -20,7 +20,7 @@ from tests.support.fakes.recording import OneNode, Outcome, RecordingPort, Refus
 from tests.support.fakes.wired_nodes import Cluster
 
 NONE = 0
-DEADLINE = 5_000_000
+DEADLINE_US = 5_000_000
 
 
 def foreign_key(one: OneNode) -> bytes:
@@ -32,7 +32,7 @@ def foreign_key(one: OneNode) -> bytes:
     raise AssertionError("this node owns everything")
 
 
-def unserved(one: OneNode, state: ReplicaState) -> Partition:
+def stop_serving(one: OneNode, state: ReplicaState) -> Partition:
     """Put the default key's partition into ``state``, in which it is not served, and return it."""
     partition = one.node.partitions.get(one.ring.partition_of_engine_key(one.key()))
     one.node.partitions.set_state(partition, state)
@@ -49,7 +49,7 @@ class Outsider:
         self.forwarder = self.one.node.forwarder
 
     @property
-    def wanted(self) -> int:
+    def target(self) -> int:
         """The owner to which the node most recently requested a forwarding connection."""
         return self.one.env.forward_wanted[-1]
 
@@ -71,7 +71,7 @@ class Outsider:
         else:
             self.forwarder.on_closed(member)
 
-    def answer(self, frame: bytes) -> bool:
+    def respond(self, frame: bytes) -> bool:
         return self.forwarder.on_response(frame[LENGTH_BYTES:])
 
     def outcome(self) -> Outcome:
@@ -79,11 +79,11 @@ class Outsider:
         return self.one.client.outcome()
 
 
-def number_in(payload: bytes) -> int:
+def request_number(payload: bytes) -> int:
     return int(unpack_request_number(payload, 4)[0])
 
 
-def test_a_forwarded_request_for_a_key_not_owned_is_refused() -> None:
+def test_non_owner_refuses_request_that_was_already_forwarded() -> None:
     outsider = Outsider()
     for send in (outsider.one.put, outsider.one.get):
         send(key=outsider.key, flags=FORWARDED, sloppy=0)
@@ -91,35 +91,35 @@ def test_a_forwarded_request_for_a_key_not_owned_is_refused() -> None:
         assert refusal.code == NOT_OWNER
 
 
-def test_requests_wait_for_the_connection_that_they_made_the_driver_open() -> None:
+def test_request_is_queued_until_the_forwarding_connection_opens() -> None:
     outsider = Outsider()
     outsider.one.get(key=outsider.key)
     assert outsider.one.client.take() == []
-    target = outsider.wanted
+    target = outsider.target
     outsider.forwarder.on_open(target, 0)
     port = outsider.open(target)
     (payload,) = port.take()
-    outsider.answer(get_ok_frame(number_in(payload), 0, target, b"", b"", 0, b""))
+    outsider.respond(get_ok_frame(request_number(payload), 0, target, b"", b"", 0, b""))
     outsider.one.client.found()
 
 
-def test_where_no_connection_can_be_made_the_next_owner_is_tried_and_at_last_nobody() -> None:
+def test_put_is_refused_after_connections_to_all_owners_fail() -> None:
     outsider = Outsider()
     outsider.one.put(key=outsider.key, sloppy=0)
     tried = []
     for _ in range(3):
-        tried.append(outsider.wanted)
-        outsider.close(outsider.wanted)
+        tried.append(outsider.target)
+        outsider.close(outsider.target)
     assert sorted(tried) == [2, 3, 4]
     refusal = outsider.one.client.refused()
     assert refusal.code == QUORUM_NOT_MET
 
 
-def test_a_put_whose_owner_is_lost_is_unknown_and_a_get_goes_to_the_next() -> None:
+def test_lost_connection_makes_put_unknown_but_get_is_retried_on_next_owner() -> None:
     outsider = Outsider()
     outsider.open_all()
     outsider.one.put(key=outsider.key)
-    target = outsider.wanted
+    target = outsider.target
     outsider.close(5 if target != 5 else 2)
     assert outsider.one.client.take() == [], "another member's connection"
     outsider.close(target)
@@ -128,31 +128,31 @@ def test_a_put_whose_owner_is_lost_is_unknown_and_a_get_goes_to_the_next() -> No
 
     outsider.open(target)
     outsider.one.get(key=outsider.key)
-    first = outsider.wanted
+    first = outsider.target
     assert len(outsider.ports[first].take()) == 1
     outsider.close(first)
-    second = outsider.wanted
+    second = outsider.target
     assert second != first
     (payload,) = outsider.ports[second].take()
-    outsider.answer(get_ok_frame(number_in(payload), 0, second, b"", b"", 0, b""))
+    outsider.respond(get_ok_frame(request_number(payload), 0, second, b"", b"", 0, b""))
     outsider.one.client.found()
 
 
 @pytest.mark.parametrize("flags", [0, REPEATABLE], ids=["not begun", "repeatable"])
-def test_a_put_that_is_not_unknown_when_its_owner_ends_goes_to_the_next(flags: int) -> None:
+def test_unstarted_or_repeatable_put_is_retried_on_next_owner_after_disconnect(flags: int) -> None:
     """A retry is safe if the owner has not started the put, or if the put is repeatable."""
     outsider = Outsider()
     outsider.open_all()
     outsider.one.put(key=outsider.key, flags=flags)
-    first = outsider.wanted
+    first = outsider.target
     outsider.forwarder.on_closed(first, begun=bool(flags))
-    assert outsider.wanted != first
-    (payload,) = outsider.ports[outsider.wanted].take()
-    outsider.answer(put_ok_frame(number_in(payload), outsider.wanted, 1, b"", b""))
+    assert outsider.target != first
+    (payload,) = outsider.ports[outsider.target].take()
+    outsider.respond(put_ok_frame(request_number(payload), outsider.target, 1, b"", b""))
     outsider.one.client.stored()
 
 
-def test_a_put_that_was_asked_for_twice_is_not_written_again_when_its_owner_stops() -> None:
+def test_put_forwarded_twice_is_not_written_again_when_its_owner_stops() -> None:
     """The owner has started the first attempt, although it responds only to the second."""
     cluster = Cluster(count=4)
     one = cluster[1]
@@ -176,13 +176,13 @@ def test_a_put_that_was_asked_for_twice_is_not_written_again_when_its_owner_stop
 
 @pytest.mark.parametrize("kind", ["put", "get"])
 @pytest.mark.parametrize("sent", [True, False])
-def test_the_deadline_ends_what_is_not_answered(kind: str, sent: bool) -> None:
+def test_forwarded_request_fails_at_its_deadline(kind: str, sent: bool) -> None:
     outsider = Outsider()
     if sent:
         outsider.open_all()
     getattr(outsider.one, kind)(key=outsider.key, sloppy=0)
-    target = outsider.wanted
-    outsider.one.advance(DEADLINE - 100_000)
+    target = outsider.target
+    outsider.one.advance(DEADLINE_US - 100_000)
     getattr(outsider.one, kind)(key=outsider.key, sloppy=0)
     outsider.one.advance(110_000)
     ((_, outcome),) = outsider.one.client.outcomes()
@@ -190,48 +190,50 @@ def test_the_deadline_ends_what_is_not_answered(kind: str, sent: bool) -> None:
     assert "in time" in outcome.text
     assert outsider.one.client.in_flight == 1
     assert outsider.forwarder.busy
-    outsider.one.advance(DEADLINE)
+    outsider.one.advance(DEADLINE_US)
     assert not outsider.forwarder.busy
     port = outsider.open(target)
     assert port.take() == [], "what has been given up is not sent"
 
 
-def test_what_is_no_answer_ends_the_connection() -> None:
+def test_forwarder_rejects_frame_that_is_not_a_response() -> None:
     with pytest.raises(FrameInvalid, match="kind 48"):
         Outsider().forwarder.on_response(b"\x30" + bytes(20))
 
 
-def test_a_puts_age_is_told_on_the_clock_of_its_coordinator() -> None:
+def test_send_time_of_forwarded_put_is_converted_to_the_clock_of_the_owner() -> None:
     outsider = Outsider()
     outsider.open_all(clock_offset=-300_000)
     one = outsider.one
     one.put(key=outsider.key, age=1_000)
     one.get(key=outsider.key)
-    puts = [each for port in outsider.ports.values() for each in port.take() if each[0] == 0x30]
+    puts = [
+        payload for port in outsider.ports.values() for payload in port.take() if payload[0] == 0x30
+    ]
     first_sent = unpack_put(puts[0], 0)[14]
     assert first_sent == one.node.handshakes.steady - 1_000 - 300_000
     assert int.from_bytes(puts[0][FIRST_SENT_OFFSET : FIRST_SENT_OFFSET + 8], "little") > 0
     outsider.open_all(clock_offset=-(1 << 62))
     one.put(key=outsider.key)
-    puts = [each for port in outsider.ports.values() for each in port.take()]
+    puts = [payload for port in outsider.ports.values() for payload in port.take()]
     assert unpack_put(puts[0], 0)[14] == 0, "no clock goes below nought"
 
 
-def test_a_put_that_an_owner_has_passed_on_is_not_written_by_it_when_it_comes_again() -> None:
+def test_owner_does_not_write_retry_of_a_put_that_it_forwarded_earlier() -> None:
     """A newly started owner forwards the put, and the client later retries on the same node."""
     cluster = Cluster()
     one = cluster[1]
-    partition = unserved(one, ReplicaState.VERIFYING)
+    partition = stop_serving(one, ReplicaState.VERIFYING)
     port, other = RecordingPort(), RecordingPort()
     one.put(value=b"first", client=port, counter=1, durability=0, w=3)
     cluster.settle()
-    cluster.advance(DEADLINE + 100_000)
+    cluster.advance(DEADLINE_US + 100_000)
     one.node.partitions.open(partition)
     port.unknown()
     cluster[2].get(client=other)
     cluster.settle()
-    found = other.found()
-    cluster[2].put(value=b"next", context=found.context, client=other, client_id=b"client 2")
+    result = other.found()
+    cluster[2].put(value=b"next", context=result.context, client=other, client_id=b"client 2")
     cluster.settle()
     one.put(value=b"first", client=port, counter=1, durability=0, w=3)
     cluster.settle()
@@ -239,10 +241,10 @@ def test_a_put_that_an_owner_has_passed_on_is_not_written_by_it_when_it_comes_ag
     assert [cluster.values(member) for member in cluster.nodes] == [[b"next"]] * 3
 
 
-def test_a_put_that_an_owner_has_tried_itself_first_is_passed_on_all_the_same() -> None:
+def test_owner_that_cannot_coordinate_forwards_put_even_to_overdue_owners() -> None:
     """The local replica is still initializing, and the other owners' responses are overdue."""
     one = OneNode().connect()
-    partition = unserved(one, ReplicaState.INITIALIZING)
+    partition = stop_serving(one, ReplicaState.INITIALIZING)
     port = RecordingPort()
     one.env.forward_ports = {2: port, 3: port}
     one.get(client=RecordingPort())
@@ -250,32 +252,32 @@ def test_a_put_that_an_owner_has_tried_itself_first_is_passed_on_all_the_same() 
     port.take()
     one.put(counter=1, durability=0)
     assert port.take()
-    one.advance(DEADLINE + 100_000)
+    one.advance(DEADLINE_US + 100_000)
     assert isinstance(one.client.outcome(), Unknown)
     one.node.partitions.open(partition)
     one.put(counter=1, durability=0)
     assert isinstance(one.client.outcome(), Unknown)
 
 
-def test_a_put_does_not_go_where_answers_are_overdue() -> None:
+def test_put_is_not_forwarded_to_owner_with_overdue_responses() -> None:
     """A network partition may have stalled the forwarding connection but not the data link."""
     outsider = Outsider()
     outsider.open_all()
     outsider.one.put(key=outsider.key)
-    first = outsider.wanted
+    first = outsider.target
     outsider.one.advance(300_000)
     outsider.one.put(key=outsider.key)
-    assert outsider.wanted != first
+    assert outsider.target != first
     (payload,) = outsider.ports[first].take()
-    outsider.answer(put_ok_frame(number_in(payload), first, 2, b"", b""))
+    outsider.respond(put_ok_frame(request_number(payload), first, 2, b"", b""))
     outsider.one.put(key=outsider.key)
-    assert outsider.wanted == first
+    assert outsider.target == first
 
 
-def test_an_owner_that_has_just_started_serves_what_no_other_can() -> None:
+def test_newly_started_owner_coordinates_once_ready_if_no_other_owner_is_reachable() -> None:
     """The node's replicas are verified within a second, which the client can wait for."""
     one = OneNode()
-    partition = unserved(one, ReplicaState.VERIFYING)
+    partition = stop_serving(one, ReplicaState.VERIFYING)
     one.put(durability=0, w=1)
     for _ in (2, 3):
         one.node.forwarder.on_not_opened(one.env.forward_wanted[-1])
@@ -286,16 +288,16 @@ def test_an_owner_that_has_just_started_serves_what_no_other_can() -> None:
     one.client.stored()
 
 
-def test_a_put_that_was_refused_where_an_owner_had_passed_it_on_may_come_again() -> None:
+def test_forwarded_put_that_was_refused_can_be_retried_with_the_same_id() -> None:
     """A refused put wrote nothing, so a retry with the same id is a first attempt."""
     one = OneNode().connect()
-    partition = unserved(one, ReplicaState.VERIFYING)
+    partition = stop_serving(one, ReplicaState.VERIFYING)
     port = RecordingPort()
     one.env.forward_ports = {2: port, 3: port}
     for counter in (1, 2):
         one.put(counter=counter, durability=0, client_id=b"client 2")
     for payload in port.take():
-        refused = refused_frame(number_in(payload), OVERLOADED, "too many")
+        refused = refused_frame(request_number(payload), OVERLOADED, "too many")
         one.node.forwarder.on_response(refused[LENGTH_BYTES:])
         assert one.client.outcome() == Refusal(OVERLOADED, "too many")
     assert one.node.requests.put_ids.count == 0
@@ -312,7 +314,9 @@ def test_a_put_that_was_refused_where_an_owner_had_passed_it_on_may_come_again()
     [NodeConfig(requests_in_flight_max=2), NodeConfig(peer_queue_bytes_max=2500)],
     ids=["number", "bytes"],
 )
-def test_what_is_passed_on_is_bounded_whoever_asks(config: NodeConfig) -> None:
+def test_forwarded_requests_are_limited_in_number_and_bytes_across_clients(
+    config: NodeConfig,
+) -> None:
     """Otherwise a slow owner would make this node buffer incoming requests without limit."""
     outsider = Outsider(config)
     clients = [RecordingPort() for _ in range(3)]
@@ -320,25 +324,25 @@ def test_what_is_passed_on_is_bounded_whoever_asks(config: NodeConfig) -> None:
         outsider.one.put(key=outsider.key, value=b"x" * 1000, client=client, sloppy=0)
     refusal = clients[2].refused()
     assert refusal.code == OVERLOADED
-    outsider.one.advance(DEADLINE + 10_000)
+    outsider.one.advance(DEADLINE_US + 10_000)
     assert all(isinstance(client.outcome(), Refusal) for client in clients[:2])
     assert not outsider.forwarder.is_full(2500), "there is room again"
 
 
 @pytest.mark.parametrize("then", ["open", "sent", "close"])
-def test_once_one_owner_has_answered_no_other_is_asked_or_waited_for(then: str) -> None:
+def test_hedged_get_is_canceled_once_the_first_owner_responds(then: str) -> None:
     """The first owner was slow, so the node had begun to try a second owner."""
     outsider = Outsider()
     outsider.one.get(key=outsider.key)
-    first = outsider.wanted
+    first = outsider.target
     port = outsider.open(first)
-    while outsider.wanted == first:
+    while outsider.target == first:
         outsider.one.advance(10_000)
-    second = outsider.wanted
+    second = outsider.target
     if then == "sent":
         outsider.open(second)
     (payload,) = port.take()
-    outsider.answer(get_ok_frame(number_in(payload), 0, first, b"", b"", 0, b""))
+    outsider.respond(get_ok_frame(request_number(payload), 0, first, b"", b"", 0, b""))
     outsider.one.client.found()
     wanted = len(outsider.one.env.forward_wanted)
     if then == "open":

@@ -10,7 +10,7 @@ from tests.support.fault_points import HitsAt
 from tests.support.records import dot, seen_of_dots, value
 
 NONE = 0
-DEADLINE = 5_000_000
+DEADLINE_US = 5_000_000
 NEW = encode(seen_of_dots([dot(1, 1), dot(1, 2)]), {dot(1, 2): value(dot(1, 2))})
 
 
@@ -18,11 +18,11 @@ def connected() -> OneNode:
     return OneNode().connect()
 
 
-def found(one: OneNode) -> Found:
+def get_result(one: OneNode) -> Found:
     return one.client.found()
 
 
-def copy(one: OneNode, value_bytes: bytes = b"book") -> bytes:
+def write_record(one: OneNode, value_bytes: bytes = b"book") -> bytes:
     """Write a value, let all peers acknowledge it, and return the stored record."""
     one.put(value=value_bytes, durability=NONE, w=1)
     one.client.take()
@@ -32,7 +32,7 @@ def copy(one: OneNode, value_bytes: bytes = b"book") -> bytes:
     return record_of(one.store.get(one.key()) or b"")
 
 
-def test_a_get_whose_client_has_gone_still_mends() -> None:
+def test_read_repair_continues_after_the_client_disconnects() -> None:
     one = connected()
     one.get(r=2)
     (first,) = [member for member in one.others if one.asked(member)]
@@ -40,24 +40,24 @@ def test_a_get_whose_client_has_gone_still_mends() -> None:
     one.answers(first, a_record(NEW))
     assert record_of(one.store.get(one.key()) or b"") == NEW
     one.get(r=3, client=one.client)
-    one.advance(DEADLINE + 10_000)
+    one.advance(DEADLINE_US + 10_000)
     assert one.client.in_flight == 0
     assert one.client.take() == []
 
 
-def test_values_that_have_expired_are_shown_as_deleted_unless_the_clock_is_off() -> None:
+def test_expired_value_reads_as_deleted_unless_the_clock_is_skewed() -> None:
     one = connected()
     one.put(w=1, durability=NONE, ttl=1_000_000)
     one.advance(1_000_001)
     one.client.take()
     one.get(r=1)
-    assert found(one).deleted
+    assert get_result(one).deleted
     one.node.clocks.on_response(2, one.env.now, one.env.wall + 60_000_000)
     one.get(r=1)
-    assert found(one).values == (b"book",)
+    assert get_result(one).values == (b"book",)
 
 
-def test_last_write_wins_answers_say_so() -> None:
+def test_get_response_for_lww_table_has_the_lww_flag() -> None:
     one = connected()
     record = lww_record(value(dot(1, 1), b"book", clock=5))
     table = one.create("clocked", resolution="lww", durability="none")
@@ -69,9 +69,9 @@ def test_last_write_wins_answers_say_so() -> None:
     assert payload[1] & 2, "the flag of a table that keeps one winner"
 
 
-def test_a_large_record_that_was_put_off_is_asked_for_on_the_large_connection_again() -> None:
+def test_deferred_read_of_large_record_is_retried_on_the_large_connection() -> None:
     one = connected()
-    record = copy(one, bytes(one.config.large_bytes + 1))
+    record = write_record(one, bytes(one.config.large_bytes + 1))
     one.get(r=2)
     (first,) = [member for member in one.others if one.asked(member)]
     one.answers(first, USE_LARGE_CONNECTION)
@@ -79,10 +79,10 @@ def test_a_large_record_that_was_put_off_is_asked_for_on_the_large_connection_ag
     one.advance(10_000)
     assert [entry.op for entry in one.asked(first, large=True)] == [OP_GET]
     one.answers(first, a_record(record), large=True)
-    assert found(one).known
+    assert get_result(one).known
 
 
-def test_one_owner_more_may_be_asked_from_the_start() -> None:
+def test_injected_fault_makes_get_hedge_immediately() -> None:
     one = connected()
     one.env.faults = HitsAt("get.hedge_at_once")
     one.get(r=2)

@@ -15,7 +15,7 @@ from tests.support.fakes.recording import (
 SECOND = 1_000_000
 
 
-def answer_all(one: OneNode, member: int) -> None:
+def acknowledge_all(one: OneNode, member: int) -> None:
     one.end_turn()
     batches = one.unanswered.get((member, False), ())
     while batches:
@@ -25,7 +25,7 @@ def answer_all(one: OneNode, member: int) -> None:
         one.end_turn()
 
 
-def test_a_delete_whose_read_ends_at_its_deadline_takes_nobody_else_out_of_the_queue() -> None:
+def test_delete_whose_read_times_out_does_not_drop_other_requests_from_the_queue() -> None:
     """The delete may be queued or refused while the sweep is handling the timeout of its read."""
     one = OneNode().connect()
     alive, slow = one.others
@@ -33,12 +33,12 @@ def test_a_delete_whose_read_ends_at_its_deadline_takes_nobody_else_out_of_the_q
     deleter, other = RecordingPort(), RecordingPort()
     flags = TOMBSTONE | READ_FIRST  # With a strict quorum, the read has to wait for the slow owner.
     one.put(one.owned_key(), b"", flags=flags, client=deleter, durability=0, sloppy=0)
-    answer_all(one, alive)
+    acknowledge_all(one, alive)
     one.advance(20_000)
     one.put(b"other", b"x", w=3, durability=0, client=other)
     for _ in range(110):
         one.advance(SECOND // 20)
-        answer_all(one, alive)
+        acknowledge_all(one, alive)
         # The slow owner still responds to other requests.
         one.env.links[slow].last_response_at = one.env.now
     refusal = deleter.refused()
@@ -48,32 +48,32 @@ def test_a_delete_whose_read_ends_at_its_deadline_takes_nobody_else_out_of_the_q
     assert one.node.requests.in_flight == 0
 
 
-def test_a_put_that_is_taken_up_again_holds_up_no_other_deadline() -> None:
+def test_retried_put_does_not_delay_the_deadlines_of_other_requests() -> None:
     """The retried put has a new deadline, and is in the queue twice, behind an open request."""
     one = OneNode().connect()
-    head, again, other = RecordingPort(), RecordingPort(), RecordingPort()
+    head, retried, other = RecordingPort(), RecordingPort(), RecordingPort()
     one.put(b"head", w=3, durability=0, counter=1, client=head)
     one.end_turn()
-    one.put(b"again", w=3, durability=0, counter=2, client=again)
+    one.put(b"again", w=3, durability=0, counter=2, client=retried)
     one.end_turn()
     one.answers(2, OK)
     one.answers(2, UNWRITABLE)
-    again.unknown()
+    retried.unknown()
     one.put(b"other", w=3, durability=0, counter=3, client=other)
     one.advance(4 * SECOND)
-    one.put(b"again", w=3, durability=0, counter=2, client=again)
+    one.put(b"again", w=3, durability=0, counter=2, client=retried)
     for _ in range(15):
         one.advance(SECOND // 10)
     head.unknown()
     other.unknown()
-    assert again.in_flight == 1, "its own time has begun anew"
+    assert retried.in_flight == 1, "its own time has begun anew"
     for _ in range(50):
         one.advance(SECOND // 10)
-    again.unknown()
+    retried.unknown()
     assert one.node.requests.in_flight == 0
 
 
-def test_what_is_answered_is_let_go_though_one_before_it_waits() -> None:
+def test_completed_requests_are_released_while_an_earlier_one_is_still_open() -> None:
     """Completed gets must not hold their records while a put waits for a paused owner."""
     one = OneNode().connect()
     one.put(b"head", w=3, durability=0)

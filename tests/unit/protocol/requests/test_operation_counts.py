@@ -9,7 +9,7 @@ from kvorum.wire.messages import OperationStatus, StatusAnswer, StatusQuery, Tab
 from tests.support.fakes.recording import OneNode
 
 NONE = 0
-DEADLINE = NodeConfig().request_timeout_ms * 1000
+DEADLINE_US = NodeConfig().request_timeout_ms * 1000
 
 
 def operations(one: OneNode) -> list[OperationStatus]:
@@ -18,35 +18,35 @@ def operations(one: OneNode) -> list[OperationStatus]:
     return status.operations
 
 
-def once(duration: int) -> list[int]:
+def histogram_of(duration: int) -> list[int]:
     """Return the histogram of a single request that took ``duration`` microseconds."""
     return [0] * bucket_of(duration) + [1]
 
 
-def test_a_duration_runs_from_the_turn_that_read_the_request_to_that_of_its_answer() -> None:
+def test_duration_is_measured_from_reading_the_request_to_sending_the_response() -> None:
     one = OneNode().connect()
     one.put(durability=NONE)
     one.env.now += 3_000
     one.answers(2, OK)
     one.get(r=1)
     assert operations(one) == [
-        OperationStatus("default", "get", 0, 0, once(0)),
-        OperationStatus("default", "put", 0, 0, once(3_000)),
+        OperationStatus("default", "get", 0, 0, histogram_of(0)),
+        OperationStatus("default", "put", 0, 0, histogram_of(3_000)),
     ]
 
 
-def test_refusals_and_doubts_are_counted_by_operation() -> None:
+def test_refusals_and_unknown_outcomes_are_counted_by_operation() -> None:
     one = OneNode().connect()
     one.put(w=9)
     one.put(value=b"", flags=TOMBSTONE, w=9)
     one.get(r=9)
     one.put(w=2, durability=NONE)
-    one.advance(DEADLINE + 1_000)
+    one.advance(DEADLINE_US + 1_000)
     one.disconnect(2)
     one.disconnect(3)
     one.put(value=b"", flags=TOMBSTONE | READ_FIRST)
     one.get(r=2)
-    one.advance(DEADLINE + 1_000)
+    one.advance(DEADLINE_US + 1_000)
     assert operations(one) == [
         OperationStatus("default", "get", 2, 0, []),
         OperationStatus("default", "put", 1, 1, []),
@@ -54,7 +54,7 @@ def test_refusals_and_doubts_are_counted_by_operation() -> None:
     ]
 
 
-def test_a_table_that_is_not_there_is_counted_nowhere_and_one_dropped_no_more() -> None:
+def test_unknown_and_dropped_tables_have_no_request_metrics() -> None:
     one = OneNode().connect()
     one.put(table=b"no table")
     one.get(table=b"no table")
@@ -63,6 +63,6 @@ def test_a_table_that_is_not_there_is_counted_nowhere_and_one_dropped_no_more() 
     table_id = one.node.registry.tables()[0].id
     assert table_id != DEFAULT_TABLE_ID
     one.get(table=table_id, r=1)
-    assert operations(one) == [OperationStatus("carts", "get", 0, 0, once(0))]
+    assert operations(one) == [OperationStatus("carts", "get", 0, 0, histogram_of(0))]
     one.question(TableDrop(2, "carts"))
     assert operations(one) == []

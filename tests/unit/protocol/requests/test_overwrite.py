@@ -21,7 +21,7 @@ def outcome(one: OneNode) -> object:
     return one.client.outcome()
 
 
-def test_values_that_wait_for_their_reads_are_bounded() -> None:
+def test_memory_of_overwrites_waiting_for_their_read_is_limited() -> None:
     config = NodeConfig(overlay_bytes_max=1 << 17, flush_bytes=1 << 16)
     one = OneNode(config=config).connect()
     for key in (b"a", b"b"):
@@ -29,13 +29,13 @@ def test_values_that_wait_for_their_reads_are_bounded() -> None:
     refusal = outcome(one)
     assert isinstance(refusal, Refusal)
     assert refusal.code == OVERLOADED
-    one.answers(asked_for_a_read(one), OK)
+    one.answers(member_with_pending_read(one), OK)
     assert isinstance(outcome(one), Stored)
     one.put(b"b", bytes(70_000), flags=READ_FIRST, w=1, durability=NONE)
     assert one.client.in_flight == 1
 
 
-def test_a_delete_whose_read_fails_is_refused_and_has_written_nothing() -> None:
+def test_delete_is_refused_without_writing_if_its_read_fails() -> None:
     one = OneNode().connect()
     one.put(value=b"", flags=DELETE)
     assert one.client.in_flight == 1
@@ -49,31 +49,31 @@ def test_a_delete_whose_read_fails_is_refused_and_has_written_nothing() -> None:
     assert one.env.counters.puts_refused == 1
 
 
-def asked_for_a_read(one: OneNode) -> int:
+def member_with_pending_read(one: OneNode) -> int:
     (member,) = [
-        member for member in one.others if any(each.op == OP_GET for each in one.asked(member))
+        member for member in one.others if any(entry.op == OP_GET for entry in one.asked(member))
     ]
     return member
 
 
-def test_a_delete_that_arrives_twice_while_it_reads_writes_once() -> None:
+def test_delete_retried_during_its_read_is_written_once() -> None:
     one = OneNode().connect()
-    again = RecordingPort()
+    retry_client = RecordingPort()
     one.put(value=b"", flags=DELETE, counter=7, durability=NONE)
-    reader = asked_for_a_read(one)
-    one.put(value=b"", flags=DELETE, counter=7, durability=NONE, client=again)
+    reader = member_with_pending_read(one)
+    one.put(value=b"", flags=DELETE, counter=7, durability=NONE, client=retry_client)
     one.answers(reader, OK)
-    held = one.store.get(one.key())
+    stored_record = one.store.get(one.key())
     one.end_turn()
     one.answers(reader, OK)
-    assert one.store.get(one.key()) == held
+    assert one.store.get(one.key()) == stored_record
     one.accepts(reader)
-    again.stored()
+    retry_client.stored()
     one.client.unknown()
-    assert (one.client.in_flight, again.in_flight) == (0, 0)
+    assert (one.client.in_flight, retry_client.in_flight) == (0, 0)
 
 
-def test_a_delete_of_what_was_written_far_ahead_of_the_clock_may_be_tried_again() -> None:
+def test_delete_of_value_with_far_future_timestamp_gets_a_retryable_error() -> None:
     """The node obtained the context itself, so the error must not blame the client's context."""
     one = OneNode().connect()
     table = one.create("newest", resolution="lww", durability="none", w=1)
@@ -81,7 +81,7 @@ def test_a_delete_of_what_was_written_far_ahead_of_the_clock_may_be_tried_again(
     one.client.take()
     one.put(value=b"", flags=DELETE, table=table, w=1)
     ahead = lww_record(records.value(records.dot(8, 1), clock=one.env.wall + 3_600_000_000))
-    one.answers(asked_for_a_read(one), a_record(ahead))
+    one.answers(member_with_pending_read(one), a_record(ahead))
     refusal = outcome(one)
     assert isinstance(refusal, Refusal)
     assert refusal.code == OVERLOADED
@@ -97,11 +97,11 @@ def touch(one: OneNode, ttl: int, table: bytes = DEFAULT_TABLE_ID) -> None:
     one.put(value=ANY_VALUE, flags=DELETE | TOUCH, ttl=ttl, table=table, durability=NONE)
 
 
-def found_at(one: OneNode, table: bytes = DEFAULT_TABLE_ID) -> Found:
+def read_key(one: OneNode, table: bytes = DEFAULT_TABLE_ID) -> Found:
     one.get(r=1, table=table)
-    found = outcome(one)
-    assert isinstance(found, Found)
-    return found
+    result = outcome(one)
+    assert isinstance(result, Found)
+    return result
 
 
 def tables_of(one: OneNode) -> list[bytes]:
@@ -110,25 +110,25 @@ def tables_of(one: OneNode) -> list[bytes]:
     return [DEFAULT_TABLE_ID, newest]
 
 
-def test_a_touched_value_expires_at_another_time_and_is_else_as_it_was() -> None:
+def test_touch_changes_only_the_expiry_time() -> None:
     one = OneNode(count=1, n=1, durable=False)
     for table in tables_of(one):
         one.put(ttl=2 * SECOND, content_type=b"text/plain", table=table, durability=NONE)
         assert isinstance(outcome(one), Stored)
-        before = found_at(one, table).siblings[0]
+        before = read_key(one, table).siblings[0]
         touch(one, 60 * SECOND, table)
         stored = outcome(one)
         assert isinstance(stored, Stored)
         assert (len(stored.acks), stored.sibling_count) == (1, 0)
-        (after,) = found_at(one, table).siblings
+        (after,) = read_key(one, table).siblings
         assert (after.value, after.content_type) == (b"book", "text/plain")
         assert after.expiry - before.expiry == 58 * SECOND
         touch(one, 0, table)
         assert isinstance(outcome(one), Stored)
-        assert found_at(one, table).siblings[0].expiry == 0, "as the table says"
+        assert read_key(one, table).siblings[0].expiry == 0, "as the table says"
 
 
-def test_what_is_not_there_cannot_be_touched_and_several_values_are_merged_first() -> None:
+def test_touch_skips_missing_value_and_refuses_key_with_siblings() -> None:
     one = OneNode(count=1, n=1, durable=False)
     for prepare in (
         lambda: None,
@@ -142,7 +142,7 @@ def test_what_is_not_there_cannot_be_touched_and_several_values_are_merged_first
         stored = outcome(one)
         assert isinstance(stored, Stored)
         assert stored.acks == ()
-        assert not found_at(one)
+        assert not read_key(one)
     for value in (b"pen", b"ink"):
         one.put(value=value, durability=NONE)
         outcome(one)
@@ -150,11 +150,11 @@ def test_what_is_not_there_cannot_be_touched_and_several_values_are_merged_first
     refusal = outcome(one)
     assert isinstance(refusal, Refusal)
     assert (refusal.code, one.client.in_flight) == (TOO_MANY_SIBLINGS, 0)
-    assert len(found_at(one).values) == 2
+    assert len(read_key(one).values) == 2
 
 
 @pytest.mark.parametrize("resolution", ["siblings", "lww"])
-def test_a_value_that_is_written_while_another_is_touched_stays_alone(resolution: str) -> None:
+def test_put_concurrent_with_touch_leaves_only_the_new_value(resolution: str) -> None:
     """The rewritten old value must neither become a sibling of the new value nor replace it."""
     cluster = Cluster()
     table = cluster.create("carts", resolution=resolution, durability="none")
@@ -167,12 +167,12 @@ def test_a_value_that_is_written_while_another_is_touched_stays_alone(resolution
     cluster.settle()
     cluster[2].get(r=3, table=table)
     cluster.settle()
-    found = outcome(cluster[2])
-    assert isinstance(found, Found)
-    assert found.values == (b"pen",)
+    result = outcome(cluster[2])
+    assert isinstance(result, Found)
+    assert result.values == (b"pen",)
 
 
-def test_of_two_nodes_the_one_that_only_touches_a_value_does_not_undo_a_write() -> None:
+def test_touch_does_not_undo_lww_write_on_an_isolated_node() -> None:
     cluster = Cluster()
     table = cluster.create("newest", resolution="lww", durability="none")
     cluster[1].put(table=table, w=3)
@@ -199,6 +199,6 @@ def test_of_two_nodes_the_one_that_only_touches_a_value_does_not_undo_a_write() 
     cluster.settle()
     cluster[1].get(r=3, table=table)
     cluster.settle()
-    found = outcome(cluster[1])
-    assert isinstance(found, Found)
-    assert found.values == (b"pen",)
+    result = outcome(cluster[1])
+    assert isinstance(result, Found)
+    assert result.values == (b"pen",)

@@ -40,16 +40,16 @@ def stored(one: OneNode) -> Stored:
     return one.client.stored()
 
 
-def levels(answer: Stored) -> dict[int, str]:
+def levels(response: Stored) -> dict[int, str]:
     """Return the durability level that each member acknowledged."""
-    return {ack.member: ack.level for ack in answer.acks}
+    return {ack.member: ack.level for ack in response.acks}
 
 
 def unknown(one: OneNode) -> str:
     return one.client.unknown().text
 
 
-def test_a_failed_sync_of_its_own_is_no_hope_for_a_disk() -> None:
+def test_put_outcome_is_unknown_once_failed_local_sync_makes_durability_impossible() -> None:
     one = connected()
     one.put(durability=QUORUM)
     one.answers(2, OK)
@@ -63,7 +63,7 @@ def test_a_failed_sync_of_its_own_is_no_hope_for_a_disk() -> None:
     assert "1 of w=2 nodes have the write, 1 of 2 on disk" in unknown(one)
 
 
-def test_what_could_not_be_synced_here_counts_for_nothing_any_more() -> None:
+def test_local_write_does_not_count_toward_w_after_a_failed_sync() -> None:
     """After a failed sync the kernel may have dropped the pages, so a restart can
     lose the write.
     """
@@ -88,7 +88,7 @@ def test_what_could_not_be_synced_here_counts_for_nothing_any_more() -> None:
         {"value": b"", "flags": TOMBSTONE},
     ],
 )
-def test_an_id_that_has_been_used_for_something_else_is_refused(other: dict[str, Any]) -> None:
+def test_put_id_reused_for_a_different_write_is_refused(other: dict[str, Any]) -> None:
     """Responding with the result of the earlier put would silently lose the new one."""
     one = connected()
     one.put(counter=7, durability=NONE)
@@ -100,7 +100,7 @@ def test_an_id_that_has_been_used_for_something_else_is_refused(other: dict[str,
     assert "has already been used for a different key or value" in outcome.text
 
 
-def test_a_put_that_arrives_again_where_too_much_is_under_way_is_asked_for_later() -> None:
+def test_retried_put_on_overloaded_node_has_unknown_outcome_and_can_be_retried() -> None:
     """The earlier attempt may have been written, so only new puts can be refused."""
     one = OneNode(config=NodeConfig(requests_in_flight_max=1)).connect()
     one.put(counter=7, durability=NONE)
@@ -116,7 +116,7 @@ def test_a_put_that_arrives_again_where_too_much_is_under_way_is_asked_for_later
     stored(one)
 
 
-def test_disks_that_do_not_exist_refuse_a_put_before_anything_is_written() -> None:
+def test_put_is_refused_if_too_few_owners_have_a_disk_for_its_durability() -> None:
     cluster = Cluster(volatile=(2, 3))
     one = cluster[1]
     one.put(w=2, durability=QUORUM)
@@ -127,11 +127,11 @@ def test_disks_that_do_not_exist_refuse_a_put_before_anything_is_written() -> No
     one.put(w=3, durability=ONE)
     cluster.settle()
     cluster.sync(1)
-    answer = stored(one)
-    assert levels(answer) == {1: "disk", 2: "memory", 3: "memory"}
+    response = stored(one)
+    assert levels(response) == {1: "disk", 2: "memory", 3: "memory"}
 
 
-def test_a_put_that_found_a_full_queue_is_sent_when_there_is_room() -> None:
+def test_put_is_sent_once_the_full_peer_queue_drains() -> None:
     config = NodeConfig(peer_queue_bytes_max=300_000, value_bytes_max=150_000)
     one = OneNode(config=config).connect()
     for number in range(3):
@@ -165,18 +165,18 @@ def put(one: OneNode, number: int, context: bytes = b"") -> Stored:
     return one.client.stored()
 
 
-def kept(one: OneNode, number: int) -> int:
-    found = one.node.requests.put_ids.find(b"client%02d" % number, 1)
-    assert isinstance(found, PutCoordinator)
-    return len(found.version.copy)
+def retained_bytes(one: OneNode, number: int) -> int:
+    coordinator = one.node.requests.put_ids.find(b"client%02d" % number, 1)
+    assert isinstance(coordinator, PutCoordinator)
+    return len(coordinator.version.copy)
 
 
-def test_answered_puts_keep_no_large_record_and_can_be_asked_for_again() -> None:
+def test_completed_put_releases_large_record_and_can_still_be_retried() -> None:
     one = OneNode().connect()
     contexts = [b""]
     for number in range(4):
         contexts.append(put(one, number, contexts[-1]).context)
-    assert [kept(one, number) for number in range(4)] == [0] * 4
+    assert [retained_bytes(one, number) for number in range(4)] == [0] * 4
     for queue in one.unanswered.values():
         queue.clear()
     one.put(
@@ -189,21 +189,21 @@ def test_answered_puts_keep_no_large_record_and_can_be_asked_for_again() -> None
         context=contexts[1],
     )
     one.end_turn()
-    again = one.client.stored()
-    assert again.context == contexts[2], "the writer has seen no more than it had"
-    assert kept(one, 1) == 0
+    retried = one.client.stored()
+    assert retried.context == contexts[2], "the writer has seen no more than it had"
+    assert retained_bytes(one, 1) == 0
     one.get(b"alice", r=1)
-    found = one.client.found()
-    assert found.value == bytes([3]) * SIZE
+    result = one.client.found()
+    assert result.value == bytes([3]) * SIZE
 
 
-def test_a_put_whose_record_has_gone_meanwhile_cannot_be_sent_again() -> None:
+def test_retried_put_has_unknown_outcome_if_its_record_no_longer_exists() -> None:
     one = OneNode().connect()
     one.put(b"alice", bytes(SIZE), w=2, durability=0, client_id=b"client00", counter=1)
     one.end_turn()
     one.advance(6_000_000)
     one.client.unknown()
-    assert kept(one, 0) == 0
+    assert retained_bytes(one, 0) == 0
     for queue in one.unanswered.values():
         queue.clear()
     one.store.delete(one.key(b"alice"))
@@ -218,14 +218,14 @@ BACKUP = record_of_dots([dot(1, 1), dot(2, 5)], [dot(1, 2), dot(1, 4), dot(2, 6)
 BOOK = first_record(value(dot(1, 1), b"book"))
 
 
-def test_every_owner_holds_the_record_as_it_was() -> None:
+def test_restored_record_is_stored_unchanged_on_every_owner() -> None:
     cluster = Cluster()
     one = cluster[1]
     one.put(value=BACKUP, flags=RECORD, w=3, counter=7)
     cluster.sync()
-    answer = one.client.stored()
-    assert len(answer.acks) == 3
-    copies = [each.store.get(each.key()) or b"" for each in cluster.nodes.values()]
+    response = one.client.stored()
+    assert len(response.acks) == 3
+    copies = [member.store.get(member.key()) or b"" for member in cluster.nodes.values()]
     assert {(local_dot_of(copy), partition_key_of(copy), record_of(copy)) for copy in copies} == {
         (NO_LOCAL_DOT, b"alice", BACKUP)
     }
@@ -252,7 +252,7 @@ def test_every_owner_holds_the_record_as_it_was() -> None:
         (BAD_REQUEST, "a different conflict resolution", {"value": lww_record(value(dot(1, 1)))}),
     ],
 )
-def test_what_is_no_record_of_the_table_is_refused(
+def test_invalid_put_of_a_whole_record_is_refused(
     code: int, text: str, wish: dict[str, Any]
 ) -> None:
     one = OneNode(
@@ -265,19 +265,19 @@ def test_what_is_no_record_of_the_table_is_refused(
     assert one.store.get(one.key()) is None
 
 
-def test_all_rows_are_left_over_and_then_put_one_by_one() -> None:
+def test_legacy_bulk_put_returns_all_rows_for_the_client_to_put_individually() -> None:
     cluster = Cluster()
     one = cluster[1]
     rows = [(b"alice", b"%d" % number, b"", b"book", 0) for number in range(3)]
-    answer = one.answer_to(BulkPut(7, DEFAULT_TABLE_ID, b"client-9", 1, rows), BulkTaken)
-    assert (answer.request, answer.left) == (7, [0, 1, 2])
-    for place in answer.left:
-        key, sort_key, _, value, _ = rows[place]
+    response = one.answer_to(BulkPut(7, DEFAULT_TABLE_ID, b"client-9", 1, rows), BulkTaken)
+    assert (response.request, response.left) == (7, [0, 1, 2])
+    for index in response.left:
+        key, sort_key, _, value, _ = rows[index]
         one.put(key, value, sort_key=sort_key, flags=READ_FIRST, durability=0)
         cluster.settle()
         one.client.take()
     for _, sort_key, _, value, _ in rows:
         cluster[3].get(b"alice", sort_key=sort_key)
         cluster.settle()
-        found = cluster[3].client.found()
-        assert found.values == (value,)
+        result = cluster[3].client.found()
+        assert result.values == (value,)

@@ -16,21 +16,21 @@ def replica_set(one: OneNode, owners: tuple[int, ...]) -> ReplicaSet:
     return ReplicaSet(one.node, owners, 1)
 
 
-def told(encoded: bytes) -> dict[int, str]:
-    answer = decode_stored(put_ok_frame(1, 1, 2, encoded, b"")[LENGTH_BYTES:], b"")
-    return {ack.member: ack.level for ack in answer.acks}
+def ack_levels(encoded: bytes) -> dict[int, str]:
+    response = decode_stored(put_ok_frame(1, 1, 2, encoded, b"")[LENGTH_BYTES:], b"")
+    return {ack.member: ack.level for ack in response.acks}
 
 
-def test_acks_say_how_durable_each_copy_is() -> None:
+def test_acks_report_the_durability_of_each_replica() -> None:
     replicas = replica_set(OneNode(), (1, 2, 3))
-    assert told(replicas.acks(0b111, 0b001, LEVEL_OS)) == {1: "disk", 2: "os", 3: "os"}
-    assert told(replicas.acks(0b011, 0b000, LEVEL_MEMORY)) == {1: "memory", 2: "memory"}
+    assert ack_levels(replicas.acks(0b111, 0b001, LEVEL_OS)) == {1: "disk", 2: "os", 3: "os"}
+    assert ack_levels(replicas.acks(0b011, 0b000, LEVEL_MEMORY)) == {1: "memory", 2: "memory"}
     replicas.set_volatile({3: True})
-    assert told(replicas.acks(0b111, 0b001, LEVEL_OS)) == {1: "disk", 2: "os", 3: "memory"}
+    assert ack_levels(replicas.acks(0b111, 0b001, LEVEL_OS)) == {1: "disk", 2: "os", 3: "memory"}
     assert replicas.acks(0b111, 0b001, LEVEL_OS) is replicas.acks(0b111, 0b001, LEVEL_OS)
 
 
-def test_only_so_many_answers_are_kept_encoded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cache_of_encoded_acks_and_ids_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "CACHED_MAX", 1)
     replicas = replica_set(OneNode(), (1, 2, 3))
     assert replicas.encoded_ids(0b101) == b"\1\0\3\0"
@@ -41,7 +41,7 @@ def test_only_so_many_answers_are_kept_encoded(monkeypatch: pytest.MonkeyPatch) 
     assert replicas.acks(3, 0, LEVEL_OS) is not replicas.acks(3, 0, LEVEL_OS)
 
 
-def test_an_owner_in_the_nodes_zone_is_asked_first_unless_it_is_much_slower() -> None:
+def test_owner_in_the_same_zone_is_queried_first_unless_it_is_much_slower() -> None:
     topology = some_topology(4, zones=("north", "south"))
     one = OneNode(topology=topology)
     one.connect(2, 3, 4)
@@ -65,7 +65,7 @@ def test_an_owner_in_the_nodes_zone_is_asked_first_unless_it_is_much_slower() ->
     assert first(near=4_000, far=1_000) != 3
 
 
-def test_who_has_no_disk_is_learned_once_and_for_all_sets() -> None:
+def test_diskless_flag_of_a_member_is_updated_in_all_replica_sets() -> None:
     one = OneNode()
     sets = ReplicaSets(one.node)
     sets.learn_volatile(1, True, [])
@@ -74,5 +74,5 @@ def test_who_has_no_disk_is_learned_once_and_for_all_sets() -> None:
     of_request = sets.successor(replicas, one.ring.partition_of_engine_key(one.key()))
     for volatile, expected in ((False, (1,)), (True, (1, 2)), (False, (1,))):
         sets.learn_volatile(2, volatile, [of_request])
-        for each in (replicas, of_request):
-            assert each.volatile == sum(each.bits[member] for member in expected)
+        for checked_set in (replicas, of_request):
+            assert checked_set.volatile == sum(checked_set.bits[member] for member in expected)

@@ -80,9 +80,9 @@ class Scene:
                 getattr(self, f"_{verb}")(*words)
 
     def _options(self, words: tuple[str, ...]) -> dict[str, Any]:
-        given = dict(word.split("=") for word in words)
-        durability = DURABILITY[given.pop("durability", "none")]
-        return {"durability": durability, **{name: int(number) for name, number in given.items()}}
+        options = dict(word.split("=") for word in words)
+        durability = DURABILITY[options.pop("durability", "none")]
+        return {"durability": durability, **{name: int(number) for name, number in options.items()}}
 
     def _put(self, *words: str) -> None:
         self.one.put(key=self.key, **{"w": 2, **self._options(words)})
@@ -171,8 +171,8 @@ class Scene:
         """Assert that the member was sent a hint for ``owner``."""
         (entry,) = self.one.asked(self.members[name])
         assert (entry.op, unpack_hint(entry.body, 0)[0]) == (OP_HINT, self.members[owner])
-        held = self.one.store.get(self.one.key(self.key)) or b""
-        assert record_of(entry.body[HINT_BYTES:]) == record_of(held)
+        stored = self.one.store.get(self.one.key(self.key)) or b""
+        assert record_of(entry.body[HINT_BYTES:]) == record_of(stored)
 
     def _stored(self, *acks: str) -> None:
         """Assert that the put succeeded with exactly these acks.
@@ -182,8 +182,8 @@ class Scene:
         outcome = self.one.client.stored()
         names = {member: name for name, member in self.members.items()}
         levels = {names[ack.member] + "*" * ack.fallback: ack.level for ack in outcome.acks}
-        wanted = dict((ack + ":").split(":")[:2] for ack in acks)
-        assert {ack: wanted.get(ack) and level for ack, level in levels.items()} == wanted
+        expected = dict((ack + ":").split(":")[:2] for ack in acks)
+        assert {ack: expected.get(ack) and level for ack, level in levels.items()} == expected
 
     def _found(self, values: str, *words: str) -> None:
         """Assert the values that the get returned, the replicas that counted, and its flags."""
@@ -403,16 +403,16 @@ def rules(table: str) -> list[Any]:
 
 
 @pytest.mark.parametrize("row", rules(PUTS))
-def test_a_put(row: str) -> None:
+def test_put_coordinator_follows_the_replication_rules(row: str) -> None:
     Scene().play(row)
 
 
 @pytest.mark.parametrize("row", rules(GETS))
-def test_a_get(row: str) -> None:
+def test_get_coordinator_follows_the_quorum_and_read_repair_rules(row: str) -> None:
     Scene().play(row)
 
 
-def test_next_owners_must_be_able_to_take_a_put_too() -> None:
+def test_put_to_moving_partition_is_refused_if_next_owners_are_unavailable() -> None:
     scene = Scene()
     scene.play("without d e")
     one, members = scene.one, scene.members
@@ -425,7 +425,7 @@ def test_next_owners_must_be_able_to_take_a_put_too() -> None:
     assert one.store.get(one.key(scene.key)) is None
 
 
-def test_a_fallback_that_cannot_be_sent_a_large_record_is_passed_over() -> None:
+def test_large_put_skips_fallback_node_without_a_large_connection() -> None:
     scene = Scene()
     scene.play("without c")
     one, members = scene.one, scene.members

@@ -22,52 +22,52 @@ from tests.support.fakes.wired_nodes import Cluster
 SECOND = 1_000_000
 
 
-def alone() -> OneNode:
+def single_node() -> OneNode:
     return OneNode(count=1, n=1, durable=False)
 
 
-def answered(one: OneNode, question: Message) -> TableAnswer:
-    one.question(question)
+def table_response(one: OneNode, request: Message) -> TableAnswer:
+    one.question(request)
     if one.disk is not None:
         one.sync()
-    answer = one.client.message(TableAnswer)
-    return answer
+    response = one.client.message(TableAnswer)
+    return response
 
 
-def refused(one: OneNode, question: Message) -> str:
-    answer = one.answer_to(question, ControlRefused)
-    assert answer.code == BAD_REQUEST
-    return answer.text
+def refusal_text(one: OneNode, request: Message) -> str:
+    response = one.answer_to(request, ControlRefused)
+    assert response.code == BAD_REQUEST
+    return response.text
 
 
-def limits(answer: TableAnswer) -> dict[str, int]:
-    return {limit.tables: limit.last for limit in answer.limits}
+def limits(response: TableAnswer) -> dict[str, int]:
+    return {limit.tables: limit.last for limit in response.limits}
 
 
-def throttled(one: OneNode, requests: int) -> int:
+def send_gets(one: OneNode, requests: int) -> int:
     """Send ``requests`` gets, and return how many of them were throttled."""
     for _ in range(requests):
         one.get()
-    return too_early(one)
+    return count_throttled(one)
 
 
-def too_early(one: OneNode) -> int:
+def count_throttled(one: OneNode) -> int:
     outcomes = [outcome for _, outcome in one.client.outcomes()]
     return sum(isinstance(each, Refusal) and each.code == THROTTLED for each in outcomes)
 
 
-def test_all_clients_together_have_the_limit_of_a_table() -> None:
-    one = alone()
-    table = answered(one, TableCreate(1, "carts", limits=[(REQUESTS, 4)])).tables[0]
+def test_rate_limit_of_a_table_is_shared_by_all_clients() -> None:
+    one = single_node()
+    table = table_response(one, TableCreate(1, "carts", limits=[(REQUESTS, 4)])).tables[0]
     others = [RecordingPort() for _ in range(3)]
     for client in others:
         one.put(table=table.id, client=client)
         one.get(table=table.id, client=client)
-    answers = [payload for client in others for payload in client.take()]
+    responses = [payload for client in others for payload in client.take()]
     text = "table carts is over its limit of 4/s at this node; retry in 251 ms"
-    one.client.payloads = answers[4:]
+    one.client.payloads = responses[4:]
     assert [outcome for _, outcome in one.client.outcomes()] == [Refusal(THROTTLED, text)] * 2
-    assert throttled(one, 9) == 0, "other tables have no limit"
+    assert send_gets(one, 9) == 0, "other tables have no limit"
     one.advance(251_000)
     one.question(KeysQuery(7, table.id, b"", b"", 1))
     one.client.take()
@@ -78,7 +78,7 @@ def test_all_clients_together_have_the_limit_of_a_table() -> None:
     assert (counts.put.denied, counts.get.denied, counts.get.refused) == (1, 1, 0)
 
 
-def test_bytes_of_answers_count_and_large_ones_are_foreseen_all_the_same() -> None:
+def test_large_response_counts_toward_both_rate_limit_and_backpressure() -> None:
     one = OneNode().connect()
     one.put(value=bytes(5000), durability=0, w=1)
     one.accepts(2)
@@ -92,14 +92,14 @@ def test_bytes_of_answers_count_and_large_ones_are_foreseen_all_the_same() -> No
     one.accepts(2)
     one.accepts(3)
     assert (one.client.awaited_bytes, one.client.in_flight) == (0, 0)
-    answer = len(one.client.take()[0])
-    one.advance(answer * 1000 - 2 * SECOND)
-    assert throttled(one, 1) == 1
+    response_bytes = len(one.client.take()[0])
+    one.advance(response_bytes * 1000 - 2 * SECOND)
+    assert send_gets(one, 1) == 1
     one.advance(2 * SECOND)
-    assert throttled(one, 1) == 0
+    assert send_gets(one, 1) == 0
 
 
-def test_a_request_that_another_node_forwards_is_not_counted_again() -> None:
+def test_forwarded_request_does_not_count_toward_rate_limit_of_the_owner() -> None:
     cluster = Cluster(count=4, n=1)
     cluster[1].question(TableSet(1, "default", limits=[(REQUESTS, 2)]))
     cluster.settle()
@@ -112,34 +112,39 @@ def test_a_request_that_another_node_forwards_is_not_counted_again() -> None:
         for _ in range(3):
             cluster[member].get(key)
         cluster.settle()
-        assert too_early(cluster[member]) == 1, member
+        assert count_throttled(cluster[member]) == 1, member
 
 
-def test_a_limit_belongs_to_a_table_and_not_to_its_name() -> None:
+def test_rate_limit_survives_rename_and_is_removed_when_table_is_dropped() -> None:
     one = OneNode(count=1, n=1)
-    table = answered(one, TableCreate(1, "carts", limits=[(REQUESTS, 1)])).tables[0]
-    renamed = answered(one, TableSet(2, "carts", new_name="baskets"))
+    table = table_response(one, TableCreate(1, "carts", limits=[(REQUESTS, 1)])).tables[0]
+    renamed = table_response(one, TableSet(2, "carts", new_name="baskets"))
     assert limits(renamed) == {REQUESTS: 1}
-    assert limits(answered(one, TableCreate(3, "carts"))) == {}
+    assert limits(table_response(one, TableCreate(3, "carts"))) == {}
     one.restart()
     assert one.node.limits.limited_tables == {table.id: subject_of(table.id)}
-    answered(one, TableDrop(4, "baskets"))
+    table_response(one, TableDrop(4, "baskets"))
     assert one.node.limits.limited_tables == {}, "requests are counted for nothing"
     one.restart()
     assert one.node.limits.limited_tables == {}
 
 
-def test_creating_a_table_again_asks_only_for_the_limits_that_it_names() -> None:
-    one = alone()
-    answered(one, TableCreate(1, "carts", limits=[(REQUESTS, 5)]))
-    assert limits(answered(one, TableCreate(2, "carts"))) == {REQUESTS: 5}
-    assert limits(answered(one, TableCreate(3, "carts", limits=[(REQUESTS, 5)]))) == {REQUESTS: 5}
-    text = refused(one, TableCreate(4, "carts", limits=[(REQUESTS, 6), (BYTES, 1000)]))
+def test_creating_an_existing_table_compares_only_the_specified_limits() -> None:
+    one = single_node()
+    table_response(one, TableCreate(1, "carts", limits=[(REQUESTS, 5)]))
+    assert limits(table_response(one, TableCreate(2, "carts"))) == {REQUESTS: 5}
+    assert limits(table_response(one, TableCreate(3, "carts", limits=[(REQUESTS, 5)]))) == {
+        REQUESTS: 5
+    }
+    text = refusal_text(one, TableCreate(4, "carts", limits=[(REQUESTS, 6), (BYTES, 1000)]))
     assert "its limit is 5/s, not 6/s, its limit is none, not 1kB/s" in text
 
 
 @pytest.mark.parametrize("limit", [(REQUESTS, -1), (BYTES, 1 << 60), ("@monitor", 1), ("", 1)])
-def test_a_limit_that_cannot_be_is_refused(limit: tuple[str, int]) -> None:
-    one = alone()
-    for wish in (TableCreate(1, "carts", limits=[limit]), TableSet(1, "default", limits=[limit])):
-        assert "must be requests or bytes, and the value from 0 to" in refused(one, wish)
+def test_invalid_rate_limit_is_refused(limit: tuple[str, int]) -> None:
+    one = single_node()
+    for request in (
+        TableCreate(1, "carts", limits=[limit]),
+        TableSet(1, "default", limits=[limit]),
+    ):
+        assert "must be requests or bytes, and the value from 0 to" in refusal_text(one, request)

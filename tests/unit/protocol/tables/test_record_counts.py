@@ -11,7 +11,7 @@ MEMBERS = (1, 2, 3, 4)
 RECORDS = 4
 
 
-def filled() -> Cluster:
+def cluster_with_records() -> Cluster:
     """Return a cluster with a few records, and more nodes than the replication factor."""
     cluster = Cluster(count=len(MEMBERS))
     for number in range(RECORDS):
@@ -20,7 +20,7 @@ def filled() -> Cluster:
     return cluster
 
 
-def counted(cluster: Cluster, member: int) -> tuple[int, bool]:
+def reported_count(cluster: Cluster, member: int) -> tuple[int, bool]:
     """Return the record count that ``member`` reports, and whether it is an estimate."""
     one = cluster[member]
     one.client.take()
@@ -28,28 +28,30 @@ def counted(cluster: Cluster, member: int) -> tuple[int, bool]:
     cluster.settle()
     if not one.client.payloads:
         cluster.advance(RESPONSE_TIMEOUT_US)
-    answer = one.client.message(TableAnswer)
-    ((table_id, records, size),) = answer.sizes
+    response = one.client.message(TableAnswer)
+    ((table_id, records, size),) = response.sizes
     assert table_id == DEFAULT_TABLE_ID
     assert (size > 0) == (records > 0)
-    return records, answer.about
+    return records, response.about
 
 
-def test_each_node_tells_the_same_number_and_it_is_right() -> None:
-    cluster = filled()
-    assert [counted(cluster, member) for member in MEMBERS] == [(RECORDS, False)] * len(MEMBERS)
+def test_every_node_reports_the_exact_record_count() -> None:
+    cluster = cluster_with_records()
+    assert [reported_count(cluster, member) for member in MEMBERS] == [(RECORDS, False)] * len(
+        MEMBERS
+    )
 
 
-def test_without_all_nodes_it_is_about_right_and_never_nothing() -> None:
-    cluster = filled()
+def test_record_count_is_a_nonzero_estimate_while_a_node_is_unreachable() -> None:
+    cluster = cluster_with_records()
     cluster.cut(4)
     for member in (1, 2, 3):
-        records, about = counted(cluster, member)
-        assert about
+        records, is_estimate = reported_count(cluster, member)
+        assert is_estimate
         assert 0 < records <= 2 * RECORDS
 
 
-def test_a_member_that_is_older_or_has_yet_to_count_is_stood_in_for() -> None:
+def test_record_count_is_extrapolated_if_a_member_reports_no_counts() -> None:
     one = OneNode(count=2, n=2).connect()
     one.put(durability=0, w=1)
     one.env.sent.clear()
@@ -57,25 +59,25 @@ def test_a_member_that_is_older_or_has_yet_to_count_is_stood_in_for() -> None:
     one.question(TableList(1))
     assert one.env.sent == [(2, TablesUpdate(0, [], wants_sizes=True))]
     one.node.on_control(2, TablesUpdated(0))
-    answer = one.client.message(TableAnswer)
-    assert [records for _, records, _ in answer.sizes] == [1]
-    assert answer.about
+    response = one.client.message(TableAnswer)
+    assert [records for _, records, _ in response.sizes] == [1]
+    assert response.about
 
 
-def test_who_asks_while_others_are_told_has_what_was_written_meanwhile() -> None:
+def test_request_during_a_running_count_includes_writes_made_before_it() -> None:
     one = OneNode(count=2, n=2).connect()
     one.question(TableList(1))
     one.put(durability=0, w=1)
     one.question(TableList(2))
-    held = one.node.records.table_stats.sizes()
+    local_sizes = one.node.records.table_stats.sizes()
     one.client.take()
     one.node.on_control(2, TablesUpdated(0, []))
-    assert [each[1] for each in one.client.message(TableAnswer).sizes] == [0]
-    one.node.on_control(2, TablesUpdated(0, held))
-    assert [each[1] for each in one.client.message(TableAnswer).sizes] == [1]
+    assert [size[1] for size in one.client.message(TableAnswer).sizes] == [0]
+    one.node.on_control(2, TablesUpdated(0, local_sizes))
+    assert [size[1] for size in one.client.message(TableAnswer).sizes] == [1]
 
 
-def test_one_copy_of_a_record_is_a_record() -> None:
+def test_record_on_only_one_replica_is_counted() -> None:
     """The other owners may be about to receive the record, so the table must not look empty."""
     one = OneNode(count=3, n=3).connect()
     one.question(TableList(1))
@@ -84,7 +86,7 @@ def test_one_copy_of_a_record_is_a_record() -> None:
     assert one.client.message(TableAnswer).sizes == [(DEFAULT_TABLE_ID, 1, 30)]
 
 
-def test_a_region_counts_by_itself() -> None:
+def test_record_count_queries_only_members_of_the_local_region() -> None:
     """Each region has all records, and the other regions may be unreachable."""
     one = OneNode(topology=some_topology(4, regions=("eu", "us"))).connect()
     one.env.sent.clear()

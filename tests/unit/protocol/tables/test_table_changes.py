@@ -35,32 +35,32 @@ SECOND = 1_000_000
 MANY = 266  # More records than one cleanup step removes.
 
 
-def answered(one: OneNode, question: Message) -> TableAnswer:
-    one.question(question)
-    return answer_of(one)
+def table_response(one: OneNode, request: Message) -> TableAnswer:
+    one.question(request)
+    return pending_response(one)
 
 
-def answer_of(one: OneNode) -> TableAnswer:
-    answer = one.client.message(TableAnswer)
-    return answer
+def pending_response(one: OneNode) -> TableAnswer:
+    response = one.client.message(TableAnswer)
+    return response
 
 
-def refused(one: OneNode, question: Message) -> ControlRefused:
-    answer = one.answer_to(question, ControlRefused)
-    return answer
+def refusal_of(one: OneNode, request: Message) -> ControlRefused:
+    response = one.answer_to(request, ControlRefused)
+    return response
 
 
-def alone() -> OneNode:
+def single_node() -> OneNode:
     """Return a single node without a disk, so that no response waits for a sync."""
     return OneNode(count=1, n=1, durable=False)
 
 
-def made(one: OneNode, name: str = "carts", **choices: Any) -> TableSettings:
-    (settings,) = answered(one, TableCreate(1, name, **choices)).tables
+def create_table(one: OneNode, name: str = "carts", **choices: Any) -> TableSettings:
+    (settings,) = table_response(one, TableCreate(1, name, **choices)).tables
     return settings
 
 
-def test_a_node_that_has_started_hears_of_all_tables_before_it_creates_one() -> None:
+def test_newly_started_node_syncs_tables_before_it_creates_one() -> None:
     """Otherwise it would create a second table of that name, hiding the records of one of them."""
     other = OneNode(2)
     other.question(TableCreate(1, "carts"))
@@ -71,23 +71,23 @@ def test_a_node_that_has_started_hears_of_all_tables_before_it_creates_one() -> 
     assert one.node.has_pending_requests
     one.node.on_control_open(2)
     (pull,) = (message for _, message in one.env.sent if isinstance(message, PushPull))
-    told = other.node.on_control(1, pull)
-    assert isinstance(told, PushPullResponse)
-    one.node.on_control(2, told)
-    assert answer_of(one).tables == [settings]
+    pulled = other.node.on_control(1, pull)
+    assert isinstance(pulled, PushPullResponse)
+    one.node.on_control(2, pulled)
+    assert pending_response(one).tables == [settings]
     assert one.client.in_flight == 0
 
 
-def test_a_new_table_takes_the_defaults_and_is_known_everywhere() -> None:
+def test_new_table_gets_default_settings_and_reaches_all_members() -> None:
     cluster = Cluster()
     cluster[1].question(TableCreate(5, "carts", durability="all", max_siblings=7))
     assert cluster[1].client.take() == []
     cluster.settle()
     assert cluster[1].client.take() == [], "it is not on this node's disk yet"
     cluster.sync()
-    answer = answer_of(cluster[1])
-    (settings,) = answer.tables
-    assert (answer.request, answer.unreached) == (5, [])
+    response = pending_response(cluster[1])
+    (settings,) = response.tables
+    assert (response.request, response.unreached) == (5, [])
     default = cluster[1].node.registry.live(DEFAULT_TABLE_ID)
     assert (settings.r, settings.w, settings.sloppy) == (default.r, default.w, default.sloppy)
     assert (settings.durability, settings.max_siblings) == (Durability.ALL, 7)
@@ -96,18 +96,18 @@ def test_a_new_table_takes_the_defaults_and_is_known_everywhere() -> None:
     assert "table_learned" in cluster[2].env.events
 
 
-def test_members_that_do_not_confirm_are_named_after_a_second() -> None:
+def test_members_that_do_not_confirm_a_change_are_reported_after_one_second() -> None:
     one = OneNode().connect(2)
     one.question(TableCreate(1, "carts"))
     one.sync()
     assert one.client.take() == []
     one.advance(SECOND)
-    assert answer_of(one).unreached == [2, 3]
+    assert pending_response(one).unreached == [2, 3]
     one.node.on_control(2, TablesUpdated(1))
     assert one.client.take() == [], "a confirmation after the second finds nobody"
 
 
-def test_whoever_confirms_everything_confirms_each_change_in_it() -> None:
+def test_confirmation_of_a_full_table_sync_confirms_pending_changes() -> None:
     """A member that reconnects receives all tables, and is then not reported as unreached."""
     one = OneNode().connect()
     one.env.unreachable[2] = None
@@ -117,26 +117,26 @@ def test_whoever_confirms_everything_confirms_each_change_in_it() -> None:
     assert one.client.take() == []
     one.env.unreachable.clear()
     one.node.on_control_open(2)
-    (update,) = [each for _, each in one.env.sent if isinstance(each, TablesUpdate)][-1:]
+    (update,) = [message for _, message in one.env.sent if isinstance(message, TablesUpdate)][-1:]
     one.node.on_control(2, TablesUpdated(0))
     assert one.client.take() == []
     one.node.on_control(2, TablesUpdated(update.number))
-    assert answer_of(one).unreached == []
+    assert pending_response(one).unreached == []
 
 
-def test_creating_again_minds_no_setting_that_it_does_not_ask_for() -> None:
+def test_creating_an_existing_table_compares_only_the_specified_settings() -> None:
     """Otherwise an application would fail to start after an operator changed its table."""
-    one = alone()
-    made(one, durability="none")
+    one = single_node()
+    create_table(one, durability="none")
     one.question(TableSet(2, "carts", sloppy=False, ttl_seconds=3600, max_siblings=7))
-    (settings,) = answer_of(one).tables
-    assert made(one) == made(one, durability="none", ttl_seconds=3600) == settings
+    (settings,) = pending_response(one).tables
+    assert create_table(one) == create_table(one, durability="none", ttl_seconds=3600) == settings
     for choices, cause in (
         ({"ttl_seconds": 60}, "ttl_seconds is 3600, not 60"),
         ({"sloppy": True, "max_siblings": 7}, "sloppy is False, not True"),
         ({"max_siblings": 8}, "max_siblings is 7, not 8"),
     ):
-        assert refused(one, TableCreate(3, "carts", **choices)).text.endswith(cause)
+        assert refusal_of(one, TableCreate(3, "carts", **choices)).text.endswith(cause)
 
 
 @pytest.mark.parametrize(
@@ -152,8 +152,8 @@ def test_creating_again_minds_no_setting_that_it_does_not_ask_for() -> None:
     ],
     ids=range(7),
 )
-def test_what_cannot_be_is_refused(wish: Message, text: str) -> None:
-    refusal = refused(alone(), wish)
+def test_invalid_table_change_is_refused(wish: Message, text: str) -> None:
+    refusal = refusal_of(single_node(), wish)
     assert refusal.code == BAD_REQUEST
     assert text in refusal.text
 
@@ -164,58 +164,61 @@ def test_what_cannot_be_is_refused(wish: Message, text: str) -> None:
      TableDrop(1, "carts", b"no table"), TableDrop(1, "carts", DEFAULT_TABLE_ID)],
     ids=range(5),
 )  # fmt: skip
-def test_what_is_not_there_is_unknown(wish: Message) -> None:
-    refusal = refused(alone(), wish)
+def test_request_for_a_missing_table_fails_with_unknown_table(wish: Message) -> None:
+    refusal = refusal_of(single_node(), wish)
     assert refusal.code == UNKNOWN_TABLE
     assert "there is no table 'carts'" in refusal.text
     # Creating the table is suggested only for a lookup, not for a change or a drop.
     assert ("create it first" in refusal.text) == isinstance(wish, TableQuery)
 
 
-def test_no_table_allows_records_that_no_member_could_be_sent() -> None:
-    one = alone()
-    made(one)
-    most = one.config.record_bytes_max
+def test_max_record_bytes_of_a_table_cannot_exceed_the_limit_of_the_node() -> None:
+    one = single_node()
+    create_table(one)
+    limit = one.config.record_bytes_max
     for wish in (
-        TableSet(2, "carts", max_record_bytes=most + 1),
-        TableCreate(3, "lists", max_record_bytes=most + 1),
+        TableSet(2, "carts", max_record_bytes=limit + 1),
+        TableCreate(3, "lists", max_record_bytes=limit + 1),
     ):
-        refusal = refused(one, wish)
+        refusal = refusal_of(one, wish)
         assert refusal.code == BAD_REQUEST
-        assert f"max_record_bytes={most + 1} is too large" in refusal.text
-        assert f"this node's settings allow {most}" in refusal.text
-    answered(one, TableSet(4, "carts", max_record_bytes=most))
+        assert f"max_record_bytes={limit + 1} is too large" in refusal.text
+        assert f"this node's settings allow {limit}" in refusal.text
+    table_response(one, TableSet(4, "carts", max_record_bytes=limit))
 
 
-def test_tables_are_asked_for_by_name_or_all_at_once() -> None:
-    one = alone()
-    settings = made(one)
+def test_tables_can_be_described_by_name_and_listed() -> None:
+    one = single_node()
+    settings = create_table(one)
     described = TableAnswer(4, [settings], [], [], sizes=[(settings.id, 0, 0)], about=False)
-    assert answered(one, TableQuery(4, "carts")) == described
-    assert [each.name for each in answered(one, TableList(5)).tables] == ["carts", DEFAULT_TABLE]
+    assert table_response(one, TableQuery(4, "carts")) == described
+    assert [table.name for table in table_response(one, TableList(5)).tables] == [
+        "carts",
+        DEFAULT_TABLE,
+    ]
 
 
 def conflicting() -> tuple[OneNode, list[bytes]]:
     """Return a node that knows two tables of the same name, as after a network partition."""
-    one = alone()
-    ids = [made(one).id, b"another!"]
+    one = single_node()
+    ids = [create_table(one).id, b"another!"]
     one.node.on_control(2, TablesUpdate(9, [TableSettings("carts", ids[1], 1, 1)]))
     return one, sorted(ids)
 
 
-def test_two_tables_of_one_name_are_a_conflict_until_one_is_dropped() -> None:
+def test_two_tables_with_the_same_name_conflict_until_one_is_dropped() -> None:
     one, ids = conflicting()
-    answer = answered(one, TableQuery(4, "carts"))
-    assert [each.id for each in answer.tables] == ids
-    assert answer.conflicts == ["carts"]
-    assert answered(one, TableList(5)).conflicts == ["carts"]
-    refusal = refused(one, TableDrop(6, "carts"))
-    assert all(each.hex() in refusal.text for each in ids)
-    answered(one, TableDrop(7, "carts", ids[0]))
-    assert answered(one, TableQuery(8, "carts")).conflicts == []
+    response = table_response(one, TableQuery(4, "carts"))
+    assert [candidate.id for candidate in response.tables] == ids
+    assert response.conflicts == ["carts"]
+    assert table_response(one, TableList(5)).conflicts == ["carts"]
+    refusal = refusal_of(one, TableDrop(6, "carts"))
+    assert all(candidate.hex() in refusal.text for candidate in ids)
+    table_response(one, TableDrop(7, "carts", ids[0]))
+    assert table_response(one, TableQuery(8, "carts")).conflicts == []
 
 
-def test_a_dropped_table_is_gone_at_once_and_its_records_soon() -> None:
+def test_dropped_table_disappears_immediately_and_its_records_in_the_background() -> None:
     one = OneNode().connect()
     table = one.create("carts", durability="none", w=1)
     for number in range(MANY):
@@ -244,7 +247,7 @@ def test_a_dropped_table_is_gone_at_once_and_its_records_soon() -> None:
     assert table in one.node.registry.dropped_ids
 
 
-def test_the_hints_of_a_dropped_table_go_with_its_records() -> None:
+def test_cleanup_of_a_dropped_table_removes_its_hints() -> None:
     """The owner may never return, so the hints would otherwise occupy space indefinitely."""
     one = OneNode(count=4)
     table = one.create("carts")
@@ -269,10 +272,10 @@ def test_the_hints_of_a_dropped_table_go_with_its_records() -> None:
     assert one.node.hints.count == 1
 
 
-def test_the_sweep_waits_while_nothing_can_be_written_or_read() -> None:
-    one = alone()
-    made(one)
-    answered(one, TableDrop(2, "carts"))
+def test_cleanup_of_a_dropped_table_pauses_while_the_engine_fails() -> None:
+    one = single_node()
+    create_table(one)
+    table_response(one, TableDrop(2, "carts"))
     one.store.buffer.failed = "the engine has failed"
     one.advance(2 * SECOND)
     assert one.node.tables.dropped.ids != {}
@@ -290,47 +293,50 @@ def test_the_sweep_waits_while_nothing_can_be_written_or_read() -> None:
     assert one.node.tables.dropped.ids == {}
 
 
-def test_nothing_is_changed_while_nothing_can_be_written() -> None:
-    one = alone()
+def test_table_changes_are_refused_while_the_store_is_not_writable() -> None:
+    one = single_node()
     one.store.buffer.failed = "the engine has failed"
-    refusal = refused(one, TableCreate(1, "carts"))
+    refusal = refusal_of(one, TableCreate(1, "carts"))
     assert (refusal.code, refusal.text) == (OVERLOADED, "the engine has failed")
     assert one.node.on_control(2, TablesUpdate(1, [])) is None, "so it is not confirmed either"
 
 
-def test_what_is_learned_of_many_tables_takes_one_look_at_each(
+def test_learning_many_tables_does_not_rescan_the_registry(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Otherwise a new node would stall while it learns thousands of tables."""
     one = OneNode().connect()
-    told = [TableSettings(f"t{number}", b"%08d" % number, 1, 1) for number in range(20)]
-    told.append(TableSettings("latest", b"latest!!", 1, 1, Resolution.LWW))
+    tables = [TableSettings(f"t{number}", b"%08d" % number, 1, 1) for number in range(20)]
+    tables.append(TableSettings("latest", b"latest!!", 1, 1, Resolution.LWW))
     with monkeypatch.context() as watched:
         watched.delattr(TableRegistry, "tables")
-        one.node.on_control(2, TablesUpdate(3, told))
+        one.node.on_control(2, TablesUpdate(3, tables))
     assert len(one.node.registry.tables()) == 22
     assert one.store.get(KEY_LEASE), "for the one that lives by the clock"
 
 
-def test_a_table_takes_another_name_and_keeps_its_records() -> None:
-    one = alone()
-    carts = made(one)
-    (renamed,) = answered(one, TableSet(2, "carts", new_name="baskets")).tables
+def test_rename_keeps_the_table_id_and_refuses_invalid_names() -> None:
+    one = single_node()
+    carts = create_table(one)
+    (renamed,) = table_response(one, TableSet(2, "carts", new_name="baskets")).tables
     assert (renamed.name, renamed.id) == ("baskets", carts.id)
-    assert [table.name for table in answered(one, TableList(3)).tables] == ["baskets", "default"]
-    made(one)
+    assert [table.name for table in table_response(one, TableList(3)).tables] == [
+        "baskets",
+        "default",
+    ]
+    create_table(one)
     for name, new_name, text in (
         ("carts", "baskets", "already exists"),
         ("default", "carts", "cannot be renamed"),
         ("carts", "..", "special meaning in URL paths"),
         ("carts", "a b", "must be 1 to 128"),
     ):
-        answer = refused(one, TableSet(4, name, new_name=new_name))
-        assert answer.code == BAD_REQUEST
-        assert text in answer.text
+        response = refusal_of(one, TableSet(4, name, new_name=new_name))
+        assert response.code == BAD_REQUEST
+        assert text in response.text
 
 
-def test_a_change_does_not_wait_for_a_member_that_has_left_meanwhile() -> None:
+def test_table_change_does_not_wait_for_a_member_that_has_left() -> None:
     topology = some_topology(4, 3)
     joined = next_epoch(
         topology, members=(*topology.members, Member(9, "i", "10.0.0.9", 7401)), next_member=10
@@ -340,8 +346,10 @@ def test_a_change_does_not_wait_for_a_member_that_has_left_meanwhile() -> None:
     one.sync()
     one.learn(next_epoch(joined, members=topology.members))
     assert 9 not in one.env.links
-    number = next(each.number for _, each in one.env.sent if isinstance(each, TablesUpdate))
+    number = next(
+        message.number for _, message in one.env.sent if isinstance(message, TablesUpdate)
+    )
     for member in (2, 3, 4):
         assert one.client.take() == []
         one.node.on_control(member, TablesUpdated(number))
-    assert answer_of(one).unreached == []
+    assert pending_response(one).unreached == []

@@ -30,7 +30,7 @@ def tables_on(store: Store) -> Tables:
 
 
 @pytest.mark.parametrize("first_byte", [0x00, 0x7F, 0xFF])
-def test_a_table_is_there_again_after_a_start_whatever_its_id(first_byte: int) -> None:
+def test_table_is_loaded_after_restart_for_any_table_id(first_byte: int) -> None:
     """One table id in 256 begins with 0xff, which is the edge of the scanned key range."""
     store = store_on(None, MemoryEngine())
     table_id = bytes((first_byte,)) + b"\xff" * 7
@@ -39,24 +39,24 @@ def test_a_table_is_there_again_after_a_start_whatever_its_id(first_byte: int) -
     assert tables_on(store).live(table_id) == settings
 
 
-def test_a_table_is_there_again_after_a_start_however_many_were_dropped() -> None:
+def test_table_is_loaded_after_restart_even_with_many_dropped_tables() -> None:
     """Dropped tables are remembered forever, and do not count toward the table limit."""
     store = store_on(None, MemoryEngine())
-    gone = [
+    dropped = [
         TableSettings(f"t{number}", number.to_bytes(8, "big"), 1, 1, version=(2, 1), dropped=True)
         for number in range(TABLES_MAX)
     ]
     carts = TableSettings("carts", b"carts   ", 1, 1)
     tables = tables_on(store)
-    tables.on_update(TablesUpdate(1, [*gone, carts]))
+    tables.on_update(TablesUpdate(1, [*dropped, carts]))
     while tables.dropped.ids:
         tables.dropped.work_for(1_000)
-    again = tables_on(store)
-    assert again.live(carts.id) == carts
-    assert again.dropped.ids == {}
+    restarted = tables_on(store)
+    assert restarted.live(carts.id) == carts
+    assert restarted.dropped.ids == {}
 
 
-def test_a_get_that_outlives_its_table_mends_nothing() -> None:
+def test_read_repair_does_not_write_to_a_dropped_table() -> None:
     """A late response to a get may deliver a record after the cleanup has finished."""
     one = OneNode().connect()
     carts = TableSettings("carts", b"carts   ", 1, 1, version=(2, 1), dropped=True)

@@ -22,43 +22,45 @@ def write(one: OneNode, random: Random, times: int = 200) -> None:
     for _ in range(times):
         name = b"%d" % random.randrange(100)
         key = one.node.requests.locator.engine_key(random.choice(TABLES), name, b"")
-        held = records.get(key)
-        if held and random.random() < 0.3:
-            records.forget(key, held)
+        stored = records.get(key)
+        if stored and random.random() < 0.3:
+            records.forget(key, stored)
             continue
         copy = encode_stored_record(
             NO_LOCAL_DOT, name, first_record(value(dot(8, 1), bytes(random.randrange(99))))
         )
-        records.write(key, held, copy)
+        records.write(key, stored, copy)
 
 
-def figures(one: OneNode) -> list[tuple[int, int]]:
+def tracked_sizes(one: OneNode) -> list[tuple[int, int]]:
     return [one.node.records.table_stats.of(table) for table in TABLES]
 
 
-def truth(one: OneNode) -> list[tuple[int, int]]:
+def actual_sizes(one: OneNode) -> list[tuple[int, int]]:
     rows = one.store.scan(SPACE_RECORDS, SPACE_HINTS, 10_000)
-    held = [[len(copy) for key, copy in rows if key[TABLE_ID_OFFSET:][:8] == t] for t in TABLES]
-    return [(len(sizes), sum(sizes)) for sizes in held]
+    record_sizes = [
+        [len(copy) for key, copy in rows if key[TABLE_ID_OFFSET:][:8] == t] for t in TABLES
+    ]
+    return [(len(sizes), sum(sizes)) for sizes in record_sizes]
 
 
-def test_the_figures_are_right_after_any_writes_and_any_stop() -> None:
+def test_table_sizes_are_correct_after_random_writes_restarts_and_crashes() -> None:
     random = Random(1)
     one = OneNode()
     for clean in (True, False, True):
         write(one, random)
-        assert figures(one) == truth(one)
+        assert tracked_sizes(one) == actual_sizes(one)
         one.sync()
         one.restart(clean)
         if not clean:
-            assert figures(one) != truth(one)
+            assert tracked_sizes(one) != actual_sizes(one)
             while one.node.scrub.work_for(STEP):
                 # These writes land both before and after the position of the scan.
                 write(one, random, 1)
-        assert figures(one) == truth(one)
+        assert tracked_sizes(one) == actual_sizes(one)
 
 
-def test_a_checkpoint_without_figures_has_them_counted_and_the_trees_stay_known() -> None:
+def test_checkpoint_without_sizes_causes_recount_but_keeps_merkle_trees() -> None:
     """Checkpoints of an earlier release contain no table sizes."""
     one = OneNode()
     write(one, Random(2))
@@ -68,36 +70,38 @@ def test_a_checkpoint_without_figures_has_them_counted_and_the_trees_stay_known(
     assert not one.node.records.trees.stale_count
     while one.node.scrub.work_for(STEP):
         pass
-    assert figures(one) == truth(one)
+    assert tracked_sizes(one) == actual_sizes(one)
 
 
-def test_partitions_that_go_take_their_share_along_until_the_rest_is_counted() -> None:
+def test_table_sizes_are_estimated_after_dropping_partitions_until_recounted() -> None:
     one = OneNode()
     write(one, Random(3), 1000)
-    before = figures(one)
+    before = tracked_sizes(one)
     for partition in range(one.ring.partitions // 2):
         one.node.records.drop(partition)
-    for (records, _), (had, _), (left, _) in zip(figures(one), before, truth(one), strict=True):
+    for (records, _), (had, _), (left, _) in zip(
+        tracked_sizes(one), before, actual_sizes(one), strict=True
+    ):
         assert abs(records - left) <= had // 4
     one.node.scrub.on_timer()
     while one.node.scrub.work_for(STEP):
         pass
-    assert figures(one) == truth(one)
+    assert tracked_sizes(one) == actual_sizes(one)
     for partition in range(one.ring.partitions):
         one.node.records.drop(partition)
-    assert figures(one) == [(0, 0), (0, 0)]
+    assert tracked_sizes(one) == [(0, 0), (0, 0)]
 
 
-def test_a_list_of_tables_tells_of_the_whole_cluster() -> None:
+def test_table_list_extrapolates_local_sizes_to_the_whole_cluster() -> None:
     for count, share in ((3, 1), (6, 2)):
         one = OneNode(count=count)
         write(one, Random(4))
         one.question(TableList(1))
         one.advance(RESPONSE_TIMEOUT_US)
-        answer = one.client.message(TableAnswer)
-        assert answer.about
-        (records, size), _ = figures(one)
-        ((table_id, told, told_size),) = answer.sizes
+        response = one.client.message(TableAnswer)
+        assert response.about
+        (records, size), _ = tracked_sizes(one)
+        ((table_id, reported, reported_size),) = response.sizes
         assert table_id == DEFAULT_TABLE_ID
-        assert abs(told - records * share) <= records * share // 4
-        assert abs(told_size - size * share) <= size * share // 4
+        assert abs(reported - records * share) <= records * share // 4
+        assert abs(reported_size - size * share) <= size * share // 4

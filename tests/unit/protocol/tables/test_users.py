@@ -12,35 +12,35 @@ from kvorum.wire.messages import ControlRefused
 from kvorum.wire.messages.users import UserAnswer, UserChange, UserList
 from tests.support.fakes.recording import OneNode
 
-OWNERSHIP = Caller(OWNER, 0)
+OWNER_CALLER = Caller(OWNER, 0)
 
 
-def asked(one: OneNode, question: UserChange | UserList) -> None:
+def send_as_owner(one: OneNode, change: UserChange | UserList) -> None:
     access = Access(one.node, (b"secret",), is_required=True)
-    assert access.allowed(one.client, OWNERSHIP, [encode(question)[LENGTH_BYTES:]]) == []
+    assert access.allowed(one.client, OWNER_CALLER, [encode(change)[LENGTH_BYTES:]]) == []
 
 
-def answered(one: OneNode, question: UserChange | UserList) -> UserAnswer | ControlRefused:
-    asked(one, question)
-    answer = one.client.message(UserAnswer | ControlRefused)
-    return answer
+def response_to(one: OneNode, change: UserChange | UserList) -> UserAnswer | ControlRefused:
+    send_as_owner(one, change)
+    response = one.client.message(UserAnswer | ControlRefused)
+    return response
 
 
-def test_users_outlast_a_restart() -> None:
+def test_users_survive_a_restart() -> None:
     one = OneNode(count=1, n=1)
-    asked(one, UserChange(1, "shop", "add", [("orders*", AccessLevel.WRITE)]))
+    send_as_owner(one, UserChange(1, "shop", "add", [("orders*", AccessLevel.WRITE)]))
     one.sync()
-    again = one.restart()
-    found = again.node.tables.users.all()
-    assert [register.tables for register in found] == ["", "orders*"]
-    assert found[0] == AclRegister("shop", "", 1, 1, 1)
+    restarted = one.restart()
+    registers = restarted.node.tables.users.all()
+    assert [register.tables for register in registers] == ["", "orders*"]
+    assert registers[0] == AclRegister("shop", "", 1, 1, 1)
 
 
-def test_a_change_that_cannot_be_made_says_what_can() -> None:
+def test_invalid_user_change_is_refused_with_an_explanation() -> None:
     one = OneNode(count=1, n=1, durable=False)
-    answered(one, UserChange(1, "shop", "add"))
-    answered(one, UserChange(1, "shop", "key"))
-    for question, told in [
+    response_to(one, UserChange(1, "shop", "add"))
+    response_to(one, UserChange(1, "shop", "key"))
+    for change, expected_text in [
         (UserChange(1, "shop", "add"), "user 'shop' already exists (allowed: nothing)"),
         (UserChange(1, "eve", "key"), "create it with kvorum user add"),
         (UserChange(1, "shop", "key"), "kvorum user key shop --end 1"),
@@ -49,57 +49,57 @@ def test_a_change_that_cannot_be_made_says_what_can() -> None:
         (UserChange(1, "shop", "set", [("a", 9)]), "9 is not a valid access level"),
         (UserChange(1, "shop", "bribe"), "unknown user operation"),
     ]:
-        answer = answered(one, question)
-        assert isinstance(answer, ControlRefused)
-        assert told in answer.text
+        response = response_to(one, change)
+        assert isinstance(response, ControlRefused)
+        assert expected_text in response.text
 
 
-def test_keys_end_rights_go_and_a_removed_user_is_told_as_gone() -> None:
+def test_key_can_be_revoked_and_removed_user_is_no_longer_listed() -> None:
     one = OneNode(count=1, n=1, durable=False)
-    answered(one, UserChange(1, "shop", "add", [("orders", AccessLevel.WRITE), (REQUESTS, 5)]))
+    response_to(one, UserChange(1, "shop", "add", [("orders", AccessLevel.WRITE), (REQUESTS, 5)]))
     assert one.node.tables.users.limit("shop", REQUESTS) == 5
-    answered(one, UserChange(1, "shop", "key"))
-    ended = answered(one, UserChange(1, "shop", "end", serial=1))
+    response_to(one, UserChange(1, "shop", "key"))
+    ended = response_to(one, UserChange(1, "shop", "end", serial=1))
     assert isinstance(ended, UserAnswer)
     assert (ended.users[0].first, ended.users[0].last) == (2, 2)
-    removed = answered(one, UserChange(1, "shop", "remove"))
+    removed = response_to(one, UserChange(1, "shop", "remove"))
     assert isinstance(removed, UserAnswer)
     assert removed.users == []
-    listed = answered(one, UserList(1))
+    listed = response_to(one, UserList(1))
     assert isinstance(listed, UserAnswer)
     assert listed.users == []
 
 
-def test_nothing_changes_while_nothing_can_be_written_or_there_are_too_many(
+def test_user_change_is_refused_at_user_limit_without_rights_or_if_store_fails(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     one = OneNode(count=1, n=1)
     monkeypatch.setattr(users, "USERS_MAX", 1)
     one.node.tables.learn([], [AclRegister("shop", "", 1, 1, 1)])
-    for question, told in [
+    for change, expected_text in [
         (UserChange(1, "eve", "add"), "its limit of 1 users"),
         (UserChange(1, "shop", "set"), "no rights were specified"),
     ]:
-        answer = answered(one, question)
-        assert isinstance(answer, ControlRefused)
-        assert told in answer.text
+        response = response_to(one, change)
+        assert isinstance(response, ControlRefused)
+        assert expected_text in response.text
     one.store.buffer.fail("the engine has failed")
-    answer = answered(one, UserChange(1, "shop", "key"))
-    assert isinstance(answer, ControlRefused)
-    assert "the engine has failed" in answer.text
+    response = response_to(one, UserChange(1, "shop", "key"))
+    assert isinstance(response, ControlRefused)
+    assert "the engine has failed" in response.text
 
 
-def test_a_key_is_told_with_its_own_number_whatever_else_happens_to_the_user() -> None:
+def test_concurrent_key_changes_each_return_their_own_key_unless_it_was_revoked() -> None:
     one = OneNode(count=1, n=1)
-    for request, what, serial in [(1, "add", 0), (2, "key", 0), (3, "end", 1), (4, "key", 0)]:
-        asked(one, UserChange(request, "shop", what, serial=serial))
+    for request, operation, serial in [(1, "add", 0), (2, "key", 0), (3, "end", 1), (4, "key", 0)]:
+        send_as_owner(one, UserChange(request, "shop", operation, serial=serial))
     one.sync()  # The responses are sent only after this sync.
-    told = {
-        answer.request: (answer.users[0].last, answer.key)
-        for answer in map(decode_control, one.client.take())
-        if isinstance(answer, UserAnswer)
+    keys = {
+        response.request: (response.users[0].last, response.key)
+        for response in map(decode_control, one.client.take())
+        if isinstance(response, UserAnswer)
     }
-    assert told == {
+    assert keys == {
         1: (3, ""),  # Key 1 has already been revoked.
         2: (2, key_of(b"secret", "shop", 2)),
         3: (3, ""),

@@ -37,7 +37,7 @@ def some_epochs() -> list[Topology]:
     filled = with_entry(joined, 5, owners=(1, 2, 3), next_owners=(1, 2, 9), fallbacks=(4,))
     turned = with_entry(filled, 5, owners=(1, 2, 9), next_owners=(), last_owners=(1, 2, 3))
     settled = with_entry(turned, 5, last_owners=(), keepers=(3,))
-    leaving = [msgspec.structs.replace(each, state="lost") for each in settled.members[-1:]]
+    leaving = [msgspec.structs.replace(member, state="lost") for member in settled.members[-1:]]
     lost = successor_of(settled, 2, [*settled.members[:-1], *leaving])
     without = with_entry(lost, 5, owners=(1, 2, 4), fallbacks=(), keepers=())
     gone = successor_of(without, 1)
@@ -49,13 +49,13 @@ def some_epochs() -> list[Topology]:
     return epochs
 
 
-def test_a_change_leads_from_each_epoch_to_each_later_one() -> None:
+def test_diff_transforms_any_topology_into_any_later_one() -> None:
     for before, after in combinations(some_epochs(), 2):
         change = make_change(before.epoch, before.members, after)
         assert apply_change(before, change) == after
 
 
-def test_a_change_of_another_topology_is_not_applied() -> None:
+def test_diff_with_wrong_base_or_invalid_partition_is_rejected() -> None:
     founding, joined, filled, *_ = some_epochs()
     change = make_change(joined.epoch, joined.members, filled)
     other = with_entry(founding, 7, owners=(4, 1, 2), fallbacks=())
@@ -76,7 +76,7 @@ def node_at(topology: Topology, takes_changes: bool = True) -> OneNode:
     return one
 
 
-def test_a_member_gets_the_document_only_if_it_takes_no_changes_or_is_far_behind() -> None:
+def test_full_topology_is_sent_only_if_member_lacks_diff_support_or_is_far_behind() -> None:
     first = next_epoch(some_topology(4, 3))
     epochs = [first]
     for _ in range(DIFF_BASES_MAX + 1):
@@ -90,41 +90,41 @@ def test_a_member_gets_the_document_only_if_it_takes_no_changes_or_is_far_behind
         assert one.node.topology_sync.topology_since(epoch, 2) == TopologyPush(
             encode_topology(epochs[-1])
         )
-    asked = PushPull(1, msgspec.structs.replace(news_of(2), topology_epoch=latest - 1))
-    answers = [one.node.on_control(2, asked) for one in (new, old)]
-    assert all(isinstance(answer, PushPullResponse) for answer in answers)
-    assert [bool(answer.change) for answer in answers] == [True, False]
-    assert [bool(answer.document) for answer in answers] == [False, True]
+    request = PushPull(1, msgspec.structs.replace(news_of(2), topology_epoch=latest - 1))
+    responses = [one.node.on_control(2, request) for one in (new, old)]
+    assert all(isinstance(response, PushPullResponse) for response in responses)
+    assert [bool(response.change) for response in responses] == [True, False]
+    assert [bool(response.document) for response in responses] == [False, True]
 
 
-def test_a_node_without_the_base_of_a_change_asks_for_what_it_lacks() -> None:
+def test_node_without_the_base_of_a_diff_requests_the_missing_topology() -> None:
     _, joined, filled, turned, settled, *_ = some_epochs()
     last = with_entry(settled, 6, owners=(4, 1, 2), fallbacks=())
-    teller, behind, forked = node_at(joined), node_at(joined), node_at(joined)
-    teller.learn(filled, turned, settled, last)
+    sender, outdated, forked = node_at(joined), node_at(joined), node_at(joined)
+    sender.learn(filled, turned, settled, last)
     forked.learn(with_entry(joined, 7, owners=(4, 1, 2), fallbacks=()))
-    change = teller.node.topology_sync.topology_since(settled.epoch, 2)
-    wanted = behind.node.on_control(2, change)
+    change = sender.node.topology_sync.topology_since(settled.epoch, 2)
+    wanted = outdated.node.on_control(2, change)
     assert wanted == TopologyPull(joined.epoch)
-    answer = teller.node.on_control(2, wanted)
-    assert isinstance(answer, TopologyDelta)
-    assert behind.node.on_control(2, answer) is None
+    response = sender.node.on_control(2, wanted)
+    assert isinstance(response, TopologyDelta)
+    assert outdated.node.on_control(2, response) is None
 
-    since = teller.node.topology_sync.topology_since(filled.epoch, 2)
+    since = sender.node.topology_sync.topology_since(filled.epoch, 2)
     wanted = forked.node.on_control(2, PushPullResponse(1, news_of(2), b"", since))
     assert wanted == TopologyPull(0), "it has another topology of that epoch"
-    answer = teller.node.on_control(2, wanted)
-    assert isinstance(answer, TopologyPush)
-    assert forked.node.on_control(2, answer) is None
-    for one in (behind, forked):
+    response = sender.node.on_control(2, wanted)
+    assert isinstance(response, TopologyPush)
+    assert forked.node.on_control(2, response) is None
+    for one in (outdated, forked):
         assert one.node.ring.topology == last
         assert one.node.on_control(2, change) is None, "it is not newer"
 
 
-def test_who_hears_of_a_newer_topology_asks_for_its_change_or_makes_a_push_pull() -> None:
+def test_newer_epoch_in_gossip_triggers_a_diff_request_or_a_push_pull() -> None:
     _, joined, filled, *_ = some_epochs()
-    for takes_changes, question in ((True, TopologyPull), (False, PushPull)):
-        one = node_at(joined, takes_changes)
+    for supports_diffs, request_type in ((True, TopologyPull), (False, PushPull)):
+        one = node_at(joined, supports_diffs)
         one.env.sent.clear()
         news = msgspec.structs.replace(
             news_of(2),
@@ -132,4 +132,4 @@ def test_who_hears_of_a_newer_topology_asks_for_its_change_or_makes_a_push_pull(
             tables_version=one.node.tables.version,
         )
         one.node.on_control(2, Probe(1, 0, news))
-        assert [type(message) for _, message in one.env.sent] == [question]
+        assert [type(message) for _, message in one.env.sent] == [request_type]

@@ -14,7 +14,7 @@ from tests.support.members import next_epoch, some_topology, with_entry
 SECOND = 1_000_000
 
 
-def tell(cluster: Cluster, topology: Topology, *members: int) -> None:
+def apply_topology(cluster: Cluster, topology: Topology, *members: int) -> None:
     """Apply ``topology`` on ``members``, by default on all nodes."""
     for member in members or tuple(cluster.nodes):
         cluster[member].node.topology_sync.learn_topology(encode_topology(topology))
@@ -30,7 +30,7 @@ def moving(cluster: Cluster, *next_owners: int) -> Topology:
     """Return a topology in which the partition of "alice" starts moving to ``next_owners``."""
     topology = cluster[1].node.ring.topology
     partition = partition_of(cluster[1])
-    rest = tuple(each for each in cluster.nodes if each not in (1, 2, 3, *next_owners))
+    rest = tuple(member for member in cluster.nodes if member not in (1, 2, 3, *next_owners))
     return with_entry(
         topology, partition, owners=(1, 2, 3), next_owners=next_owners, fallbacks=rest
     )
@@ -38,18 +38,20 @@ def moving(cluster: Cluster, *next_owners: int) -> Topology:
 
 @pytest.fixture
 def cluster() -> Cluster:
-    made = Cluster(count=5)
-    partition = partition_of(made[1])
-    tell(made, with_entry(made[1].topology, partition, owners=(1, 2, 3), fallbacks=(4, 5)))
-    made.advance(3 * SECOND)
-    return made
+    nodes = Cluster(count=5)
+    partition = partition_of(nodes[1])
+    apply_topology(
+        nodes, with_entry(nodes[1].topology, partition, owners=(1, 2, 3), fallbacks=(4, 5))
+    )
+    nodes.advance(3 * SECOND)
+    return nodes
 
 
-def test_next_owners_take_requests_while_all_owners_are_away() -> None:
+def test_next_owners_serve_requests_while_all_owners_are_unavailable() -> None:
     cluster = Cluster(count=6)
     cluster[1].put(value=b"book")
     cluster.sync()
-    tell(cluster, moving(cluster, 4, 5, 6))
+    apply_topology(cluster, moving(cluster, 4, 5, 6))
     cluster.advance(3 * SECOND)
     for owner in (1, 2, 3):
         cluster.stop(owner)
@@ -59,9 +61,9 @@ def test_next_owners_take_requests_while_all_owners_are_away() -> None:
     cluster[4].client.stored()
     cluster[5].get(r=2)
     cluster.settle()
-    found = cluster[5].client.found()
-    assert sorted(found.values) == [b"book", b"pen"]
-    assert set(found.replicas) < {4, 5, 6}
+    result = cluster[5].client.found()
+    assert sorted(result.values) == [b"book", b"pen"]
+    assert set(result.replicas) < {4, 5, 6}
     for owner in (1, 2, 3):
         cluster.heal(owner)
         for other in (4, 5, 6):
@@ -71,39 +73,39 @@ def test_next_owners_take_requests_while_all_owners_are_away() -> None:
     assert sorted(cluster.values(1)) == [b"book", b"pen"]
 
 
-def test_a_next_owner_that_is_not_filled_says_what_it_may_miss() -> None:
+def test_get_from_incomplete_next_owner_warns_of_possibly_missed_writes() -> None:
     cluster = Cluster(count=6)
     partition = partition_of(cluster[1])
-    founded = with_entry(cluster[1].topology, partition, owners=(1, 2, 3), fallbacks=(4, 5, 6))
-    tell(cluster, founded)
+    initial = with_entry(cluster[1].topology, partition, owners=(1, 2, 3), fallbacks=(4, 5, 6))
+    apply_topology(cluster, initial)
     cluster[1].put(value=b"book")
     cluster.sync()
     for owner in (1, 2, 3):
         cluster.stop(owner)
         cluster.cut(owner)
-    tell(cluster, moving(cluster, 4, 5, 6), 4, 5, 6)
+    apply_topology(cluster, moving(cluster, 4, 5, 6), 4, 5, 6)
     cluster.advance(3 * SECOND)
     cluster[4].get(r=2)
     cluster.settle()
-    found = cluster[4].client.found()
-    assert found.may_miss_acknowledged
+    result = cluster[4].client.found()
+    assert result.may_miss_acknowledged
 
 
-def test_a_coordinator_with_an_older_topology_is_refused_and_fetches_the_newer_one() -> None:
+def test_coordinator_with_outdated_topology_fetches_the_new_one_and_completes_put() -> None:
     cluster = Cluster(count=5)
-    fill = moving(cluster, 3, 4, 5)
-    tell(cluster, fill, 2, 3, 4, 5)
+    moving_topology = moving(cluster, 3, 4, 5)
+    apply_topology(cluster, moving_topology, 2, 3, 4, 5)
     cluster[1].put(value=b"book", w=2, durability=0)
     cluster.settle()
     assert cluster[1].client.take() == []
     cluster.advance(SECOND // 10)
-    assert cluster[1].node.ring.epoch == fill.epoch
+    assert cluster[1].node.ring.epoch == moving_topology.epoch
     cluster[1].client.stored()
     assert cluster.values(4) == cluster.values(5) == [b"book"], "the put went on under it"
 
 
 @pytest.mark.parametrize("clean", [True, False])
-def test_the_next_start_begins_with_the_topology_in_force(clean: bool) -> None:
+def test_restart_uses_stored_topology_unless_the_file_is_newer(clean: bool) -> None:
     one = OneNode()
     topology = next_epoch(one.topology)
     one.learn(topology)
@@ -114,7 +116,7 @@ def test_the_next_start_begins_with_the_topology_in_force(clean: bool) -> None:
     assert newest_topology(one.store, newer) == newer
 
 
-def test_of_a_document_that_a_person_wrote_only_addresses_take_effect_at_once() -> None:
+def test_only_address_changes_of_a_manually_edited_topology_apply_immediately() -> None:
     one = OneNode()
     moved = msgspec.structs.replace(one.topology.members[1], host="127.0.0.9")
     members = (one.topology.members[0], moved, one.topology.members[2])
@@ -130,7 +132,7 @@ def test_of_a_document_that_a_person_wrote_only_addresses_take_effect_at_once() 
 
 
 @pytest.mark.parametrize("kept", [None, b"no topology"])
-def test_without_a_topology_of_its_own_a_store_begins_with_the_file(kept: bytes | None) -> None:
+def test_topology_file_is_used_if_stored_topology_is_missing_or_invalid(kept: bytes | None) -> None:
     one = OneNode()
     if kept is None:
         one.store.delete(KEY_TOPOLOGY)
@@ -139,7 +141,7 @@ def test_without_a_topology_of_its_own_a_store_begins_with_the_file(kept: bytes 
     assert newest_topology(one.store, one.topology) == one.topology
 
 
-def test_a_member_that_cannot_be_asked_for_its_topology_is_asked_again_at_once() -> None:
+def test_topology_fetch_that_could_not_be_sent_can_be_retried_immediately() -> None:
     one = OneNode()
     one.env.unreachable[2] = None
     assert one.node.membership.gossip.fetch_topology(2)
@@ -148,14 +150,14 @@ def test_a_member_that_cannot_be_asked_for_its_topology_is_asked_again_at_once()
     assert not one.node.membership.gossip.fetch_topology(2), "it has been asked"
 
 
-def test_a_new_topology_is_passed_on_where_nobody_tells_all_members() -> None:
-    for on_call in ({}, {9: None}):
+def test_new_topology_is_relayed_only_in_clusters_with_on_demand_members() -> None:
+    for on_demand in ({}, {9: None}):
         one = OneNode(count=9)
-        one.env.on_demand = on_call
-        following = one.node.topology_sync
-        following.epochs.update(dict.fromkeys(range(2, 9), 1))
-        following.epochs[8] = 2
-        following.learn_topology(encode_topology(next_epoch(one.topology)))
-        told = [member for member, sent in one.env.sent if isinstance(sent, TopologyPush)]
-        assert len({*told}) == (PUSH_FANOUT if on_call else 0)
-        assert not {8, 9} & {*told}, "they know it, or hear of it from their neighbours"
+        one.env.on_demand = on_demand
+        topology_sync = one.node.topology_sync
+        topology_sync.epochs.update(dict.fromkeys(range(2, 9), 1))
+        topology_sync.epochs[8] = 2
+        topology_sync.learn_topology(encode_topology(next_epoch(one.topology)))
+        recipients = [member for member, sent in one.env.sent if isinstance(sent, TopologyPush)]
+        assert len({*recipients}) == (PUSH_FANOUT if on_demand else 0)
+        assert not {8, 9} & {*recipients}, "they know it, or hear of it from their neighbours"
