@@ -140,7 +140,7 @@ def test_atomic_table_stays_linearizable_while_leaders_fail(tmp_path: Path) -> N
         )
         log = OperationLog(file)
         try:
-            wait_until(lambda: len(log.added()) > CLIENTS, "nobody adds")
+            wait_until(lambda: len(log.added()) > CLIENTS, "the clients completed too few adds")
             times = fail_each_leader(cluster, log)
         finally:
             clients.communicate()

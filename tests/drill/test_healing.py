@@ -130,8 +130,8 @@ def test_clients_are_served_again_as_soon_as_links_are_restored() -> None:
                 gaps.append(max(gap for _, gap in results))
                 why = f" ({errors[0]})" if errors else ""
                 sys.stdout.write(
-                    f"{shape}: {len(errors)} of {len(requests)} operations failed{why}; {gaps[-1]:.2f} "
-                    "s without a success\n"
+                    f"{shape}: {len(errors)} of {len(requests)} operations failed{why}; "
+                    f"{gaps[-1]:.2f} s without a success\n"
                 )
                 time.sleep(HEALED_SECONDS)
     good = sum(not request.error for request in able)

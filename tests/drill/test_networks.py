@@ -144,7 +144,7 @@ def run_fault(
     fault(cluster, victim)
     time.sleep(CUT_SECONDS if fault is split_in_two else FAULT_SECONDS)
     if fault is split_in_two:
-        assert cluster.hints(), "nobody stands in for anybody"
+        assert cluster.hints(), "no fallback node has stored a hint"
     fresh: Wanted = {}
     for side in probes:
         fresh |= {key: held for key, held in side.wanted().items() if key not in wanted}
@@ -208,7 +208,9 @@ def test_replacing_unreachable_nodes_during_a_network_partition_loses_no_write(
     monkeypatch.setenv("KVORUM_REPLACE_AFTER_S", "1")
     with network_cluster(sum(map(len, sides)) - 2) as cluster:
         # Until the voters have agreed on their first topology, a change needs all of them.
-        wait_until(lambda: int(cluster.ask("epoch")) > 1, "the nodes have decided nothing")
+        wait_until(
+            lambda: int(cluster.ask("epoch")) > 1, "the voters have not agreed on a topology"
+        )
         wanted = cluster.fill(200)
         seen = sorted(cluster.contexts(list(wanted)[:100]).items())
         with cluster.probing(CLIENT, 1) as near, cluster.probing(OTHER_CLIENT, 1) as far:
@@ -218,7 +220,9 @@ def test_replacing_unreachable_nodes_during_a_network_partition_loses_no_write(
             time.sleep(CUT_SECONDS)
             cluster.delete(dict(seen[::2]), CLIENT)
             cluster.delete(dict(seen[1::2]), OTHER_CLIENT)
-            wait_until(lambda: int(cluster.ask("epoch")) > before, "nobody is replaced")
+            wait_until(
+                lambda: int(cluster.ask("epoch")) > before, "no unreachable node was replaced"
+            )
             end = time.time()
             cluster.hosts.heal()
             wanted |= near.wanted() | far.wanted() | {key: [] for key, _ in seen}

@@ -16,15 +16,15 @@ from tests.golden.samples import samples
 
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.golden.make", description=__doc__)
-    parser.add_argument("--add", action="store_true", help="keep the samples that are new")
+    parser.add_argument("--add", action="store_true", help="store the new samples")
     add = parser.parse_args(arguments).add
     current = samples()
     new = [name for name in current if not path_of(name).exists()]
     changed = [name for name in current if name not in new and load(name) != current[name]]
     if changed:
         sys.stdout.write(
-            f"these samples are kept and differ from what is encoded today: {', '.join(changed)}\n"
-            "nothing was written; a format that grows gets a sample under a new name\n"
+            f"these stored samples differ from the current encoding: {', '.join(changed)}\n"
+            "nothing was written; add a sample under a new name for an extended format\n"
         )
         return 1
     if add:
@@ -33,7 +33,7 @@ def main(arguments: list[str] | None = None) -> int:
             save(name, current[name])
             index[name] = read(name, current[name])
         save_index(index)
-    state = "added" if add else "not kept yet"
+    state = "added" if add else "not stored yet"
     sys.stdout.write(f"{len(current)} samples, {len(new)} {state}\n")
     return 0
 

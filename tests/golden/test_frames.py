@@ -32,7 +32,7 @@ def without_newer_fields(decoded: typing.Any, expected: typing.Any) -> typing.An
 
 @pytest.mark.parametrize("name", SAMPLES)
 def test_sample_encodes_to_the_stored_bytes(name: str) -> None:
-    assert name in INDEX, "keep it with: python -m tests.golden.make --add"
+    assert name in INDEX, "store the sample with: python -m tests.golden.make --add"
     current, stored = SAMPLES[name], kept.load(name)
     if current != stored and name.startswith("message/"):
         # A message may gain fields at its end, but the existing fields must keep their positions.
@@ -66,10 +66,10 @@ def test_make_refuses_to_change_a_stored_sample(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert make.main([]) == 0
-    assert f"{len(SAMPLES)} samples, 0 not kept yet" in capsys.readouterr().out
+    assert f"{len(SAMPLES)} samples, 0 not stored yet" in capsys.readouterr().out
     name = "record/first"
     before = kept.load(name)
     monkeypatch.setattr(make, "samples", lambda: {**SAMPLES, name: before + b"!"})
     assert make.main(["--add"]) == 1
-    assert f"differ from what is encoded today: {name}" in capsys.readouterr().out
+    assert f"differ from the current encoding: {name}" in capsys.readouterr().out
     assert kept.load(name) == before

@@ -15,7 +15,7 @@ def test_script_produces_its_golden_trace(path: Path, update_scripts: bool) -> N
     now = run_script(path)
     if update_scripts:
         path.write_text(now)
-    assert now == path.read_text(), "if the change is meant, rewrite with --update-scripts"
+    assert now == path.read_text(), "if the change is intended, rerun with --update-scripts"
 
 
 @pytest.mark.parametrize(

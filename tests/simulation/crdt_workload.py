@@ -112,7 +112,7 @@ class Run:
         with self.recording():
             world.start()
             world.schedule.run_until(SECOND)
-            addresses = [world.address_of(each.name) for each in world.machines.values()]
+            addresses = [world.address_of(machine.name) for machine in world.machines.values()]
             for number in range(CLIENTS):
                 shell = SimulatedIoAdapter(
                     world,
@@ -137,7 +137,7 @@ class Run:
             world.heal()
             world.schedule.run_until(
                 world.schedule.now + TIMEOUT_US,
-                lambda: all(each.ended_at >= 0 for _, _, each in self.changes),
+                lambda: all(change.ended_at >= 0 for _, _, change in self.changes),
             )
             world.schedule.run_until(world.network.all_arrived_at + 10 * SECOND)
             for _, _, change in self.changes:
@@ -171,7 +171,10 @@ class Run:
             wall: int,
         ) -> tuple[bytes, bytes]:
             seen = {
-                value[:16]: value for each in (record, read) if each for value in split_values(each)
+                value[:16]: value
+                for source in (record, read)
+                if source
+                for value in split_values(source)
             }
             result, last = original(
                 record, read, resolution, elements, dot, clock, expiry, put_id, wall
@@ -182,8 +185,8 @@ class Run:
                 for place, name in enumerate(names)
             }
             replaced = {
-                each
-                for each, value in seen.items()
+                seen_dot
+                for seen_dot, value in seen.items()
                 if not Value(value).tombstone and name_of(value, resolution) in elements
             }
             removed = elements.keys() - names
@@ -247,13 +250,15 @@ class Run:
     def violations(self) -> Iterator[str]:
         """Yield the violations in the final state."""
         replaced_ever = {
-            dot for each in self.applied.values() for mint in each for dot in mint.replaced
+            dot for attempts in self.applied.values() for mint in attempts for dot in mint.replaced
         }
         yield from self.counter_violations()
         for table in ("set", "map"):
             for key in KEYS:
                 result = self.execute(make_get(table, key, b"", self.plan.n, False))
-                alive = {each.dot: each for each in result.siblings if each.value is not None}
+                alive = {
+                    sibling.dot: sibling for sibling in result.siblings if sibling.value is not None
+                }
                 of_key = [change for at, of, change in self.changes if (at, of) == (table, key)]
                 acked = [change for change in of_key if change.is_ok]
                 for change in acked:
@@ -267,7 +272,7 @@ class Run:
                             dot for mint in mints for dot, of in mint.written.items() if of == name
                         }
                         if not dots & (alive.keys() | replaced_ever):
-                            yield f"{table} {key}: {name!r} is lost, and nobody had seen it"
+                            yield f"{table} {key}: {name!r} is lost, although no change had seen it"
                 if self.is_strict:
                     yield from self.ordering_violations(table, key, alive, of_key)
 
@@ -303,7 +308,7 @@ class Run:
             )
             result = self.execute(make_get("counter", key, b"", self.plan.n, False, JSON))
             if not least <= (result.value or 0) <= most:
-                yield f"counter {key}: {result.value}, and not {least} to {most}"
+                yield f"counter {key}: {result.value}, expected {least} to {most}"
 
     def ordering_violations(
         self, table: str, key: str, alive: dict[bytes, Any], changes: list[TrackedRequest]

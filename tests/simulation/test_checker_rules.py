@@ -296,7 +296,7 @@ def test_wiped_region_may_refuse_puts_until_the_other_region_is_declared_lost() 
     stage.play("cluster a b c d n=2 r=2 w=2 regions=eu,us", "put a k=1", "pass 1s")
     checker = WritabilityChecker(stage.world)
     stage.play("wipe a", "wipe c")
-    assert checker._choose([]), "it learns the generation from the other one"
+    assert checker._choose([]), "eu can learn the generation from us"
     for node in (2, 4):
         stage.world.machines[node].kill()
         stage.world.machines[node].should_run = False

@@ -24,7 +24,7 @@ from tests.simulation.mistakes.core import (
     moves_without_progress_reports,
 )
 from tests.simulation.regions import test_expiry, test_histories
-from tests.simulation.test_histories import HISTORIES
+from tests.simulation.test_histories import SCENARIOS
 from tests.support.plans import draw_afters, draw_cuts, draw_ranges, draw_users
 from tests.support.seeds import assert_checker_catches
 
@@ -34,32 +34,32 @@ QUICK_GENERATORS = (draw_afters, draw_cuts, draw_ranges, draw_users)
 
 
 @pytest.mark.parametrize(
-    ("broken", "checker", "first", "draw"),
+    ("mistake", "checker", "first", "draw"),
     [
         pytest.param(*proof, marks=() if proof[-1] in QUICK_GENERATORS else pytest.mark.long)
         for proof in REGISTERED_MISTAKES
     ],
 )
 def test_deliberate_mistake_is_caught_by_the_expected_checker(
-    broken: Mistake, checker: str, first: int, draw: PlanGenerator, monkeypatch: Patch
+    mistake: Mistake, checker: str, first: int, draw: PlanGenerator, monkeypatch: Patch
 ) -> None:
-    broken(monkeypatch)
+    mistake(monkeypatch)
     assert_checker_catches(draw, checker, first)
 
 
 def test_every_registered_mistake_can_be_applied() -> None:
     """Detects a patch of a renamed attribute quickly, without running any seeds."""
-    for broken, *_ in REGISTERED_MISTAKES:
+    for mistake, *_ in REGISTERED_MISTAKES:
         with pytest.MonkeyPatch.context() as patch:
-            broken(patch)
+            mistake(patch)
 
 
-@pytest.mark.parametrize("honest", [True, False])
-def test_checker_catches_an_unbounded_link_queue(honest: bool, monkeypatch: Patch) -> None:
+@pytest.mark.parametrize("is_correct", [True, False])
+def test_checker_catches_an_unbounded_link_queue(is_correct: bool, monkeypatch: Patch) -> None:
     """The real limit must fit the largest records and no seed comes near it, so it
     is lowered here.
     """
-    if not honest:
+    if not is_correct:
         ignores_the_link_queue_limit(monkeypatch)
     plan = draw_plan(1)
     cut = PlannedFault(0, "isolate", 1, duration=SECOND)
@@ -67,7 +67,7 @@ def test_checker_catches_an_unbounded_link_queue(honest: bool, monkeypatch: Patc
     plan.faults = (cut,)
     plan.points = ()
     failures = run_plan(plan, until="link bounds").failures
-    assert any(failure.startswith("link bounds: ") for failure in failures) is not honest
+    assert any(failure.startswith("link bounds: ") for failure in failures) is not is_correct
 
 
 def test_checker_catches_a_move_that_ignores_progress_reports(monkeypatch: Patch) -> None:
@@ -88,6 +88,6 @@ def test_every_checker_has_a_mistake_that_it_catches() -> None:
     named = set(re.findall(r"``([a-z][a-z ]+)``", invariants.__doc__))
     by_seeds = {checker for _, checker, *_ in REGISTERED_MISTAKES}
     assert by_seeds <= named
-    histories = (*HISTORIES, *test_histories.HISTORIES, *test_expiry.HISTORIES)
+    histories = (*SCENARIOS, *test_histories.SCENARIOS, *test_expiry.SCENARIOS)
     by_scenarios = {checker for *_, checker in histories}
     assert named <= by_seeds | by_scenarios | {"link bounds"}

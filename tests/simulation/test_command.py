@@ -75,8 +75,8 @@ def _cpu_seconds(processes: list[psutil.Process]) -> float:
 @pytest.mark.long
 def test_interrupted_run_prints_its_partial_results() -> None:
     # A test run in the background inherits an ignored SIGINT, so restore the default handler.
-    restore_sigint = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler)"
-    program = f"{restore_sigint}; import sys; from kvorum.cli.main import run; sys.exit(run(sys.argv[1:]))"
+    setup = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler)"
+    program = f"{setup}; import sys; from kvorum.cli.main import run; sys.exit(run(sys.argv[1:]))"
     options = ["simulate", "--minutes", "30", "--processes", "2"]
     simulation = subprocess.Popen(
         [sys.executable, "-c", program, *options],

@@ -33,14 +33,14 @@ def test_crdts_lose_no_concurrent_change_under_faults(seed: int) -> None:
     assert Run(seed).result() == []
 
 
-@pytest.mark.parametrize(("broken", "verdict"), MISTAKES)
-def test_checker_catches_crdt_mistake(broken: Mistake, verdict: str, monkeypatch: Patch) -> None:
-    broken(monkeypatch)
+@pytest.mark.parametrize(("mistake", "expected"), MISTAKES)
+def test_checker_catches_crdt_mistake(mistake: Mistake, expected: str, monkeypatch: Patch) -> None:
+    mistake(monkeypatch)
     # The first of these seeds catches most mistakes, and the rest follow soon.
     for seed in range(8, 60):
-        if any(verdict in violation for violation in Run(seed).result()):
+        if any(expected in violation for violation in Run(seed).result()):
             return
-    pytest.fail(f"{broken.__name__} was never convicted")
+    pytest.fail(f"{mistake.__name__} was never caught")
 
 
 def write_a_field_behind_a_fast_clock() -> object:
@@ -105,7 +105,7 @@ def write_again_after_a_node_has_hung() -> object:
 
 
 @pytest.mark.parametrize(
-    ("story", "end", "broken", "wrong_end"),
+    ("scenario", "end", "mistake", "wrong_end"),
     [
         (write_a_field_behind_a_fast_clock, 2, writes_fields_without_reading_them, 1),
         (write_twice_while_a_node_hangs, 2, retries_changes_on_another_node, 1),
@@ -114,8 +114,8 @@ def write_again_after_a_node_has_hung() -> object:
     ],
 )
 def test_crdt_scenario_gives_a_wrong_value_only_with_its_deliberate_mistake(
-    story: Callable[[], object], end: int, broken: Mistake, wrong_end: int, monkeypatch: Patch
+    scenario: Callable[[], object], end: int, mistake: Mistake, wrong_end: int, monkeypatch: Patch
 ) -> None:
-    assert story() == end
-    broken(monkeypatch)
-    assert story() == wrong_end
+    assert scenario() == end
+    mistake(monkeypatch)
+    assert scenario() == wrong_end

@@ -16,9 +16,9 @@ def test_a_seed_gives_the_same_trace_in_processes_that_hash_differently() -> Non
     lines = traces(COUNT, PYTHONHASHSEED="1")
     assert lines == traces(COUNT, PYTHONHASHSEED="2")
     digests = [line.split()[1] for line in lines]
-    assert len({*digests}) == COUNT, "and each seed another one"
+    assert len({*digests}) == COUNT, "each seed must have its own trace"
     recorded = run_plan(draw_plan(first_seed()), keep_trace=True)
-    assert recorded.digest == digests[0], "whether it is kept or not"
+    assert recorded.digest == digests[0], "recording the trace must not change it"
     assert len(recorded.text.splitlines()) > 100
 
 

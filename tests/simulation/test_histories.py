@@ -39,7 +39,7 @@ from tests.simulation.mistakes.core import (
 from tests.support.fakes.replicas import dot_after_a_seen_one
 from tests.support.scripts import NAMES, Stage, scenario_failures
 
-History = Callable[[Stage], None]
+Scenario = Callable[[Stage], None]
 
 
 def values(stage: Stage, name: str = "k") -> dict[str, list[str]]:
@@ -97,8 +97,10 @@ def reaps_without_unreachable_owners(patch: Patch) -> None:
         core = self._core
         keys, read = self._candidates(core.records.unreaped, partition, KEYS_MAX)
         links, ring, me = core.env.links, core.ring, self.me
-        owners = [each for each in ring.owners(partition) if each == me or links[each].connected]
-        others = [each for each in owners if each != me]
+        owners = [
+            owner for owner in ring.owners(partition) if owner == me or links[owner].connected
+        ]
+        others = [owner for owner in owners if owner != me]
         if keys and others:
             round_ = ReapRound(
                 partition,
@@ -118,10 +120,10 @@ def reaps_without_unreachable_owners(patch: Patch) -> None:
 
 def accepts_puts_of_old_generations(patch: Patch) -> None:
     """A replica accepts puts from old reap generations as if they were current."""
-    honest = ReplicaHandler.on_put
+    original = ReplicaHandler.on_put
 
     def on_put(self: ReplicaHandler, key: bytes, stored: bytes, epoch: int, generation: int) -> int:
-        return honest(
+        return original(
             self, key, stored, epoch, self._current[self._ring.partition_of_engine_key(key)]
         )
 
@@ -149,21 +151,21 @@ def reports_its_versions_late(patch: Patch) -> None:
 
 def continues_an_actor_after_a_drop(patch: Patch) -> None:
     """A store reuses any of its actors that appears in a record, even after losing its own copy."""
-    honest = VersionWriter._next_dot
+    original = VersionWriter._next_dot
 
     def live_dot(self: VersionWriter, own: bytes, record: bytes, context: bytes) -> bytes:
         seen = dot_after_a_seen_one(self._store.store_id, record)
-        return seen or honest(self, own, record, context)
+        return seen or original(self, own, record, context)
 
     patch.setattr(VersionWriter, "_next_dot", live_dot)
 
 
 def accepts_reaped_tombstones(patch: Patch) -> None:
     """A node that missed a reap keeps its old records, and no node remembers reaped versions."""
-    honest = ReapGenerations.learn
+    original = ReapGenerations.learn
 
     def learn(self: ReapGenerations, partition: int, generation: int, dropped: int) -> bool:
-        return honest(self, partition, generation, 0)
+        return original(self, partition, generation, 0)
 
     patch.setattr(ReapGenerations, "learn", learn)
     patch.setattr(ReapGenerations, "was_reaped", lambda self, key, record: False)
@@ -171,9 +173,9 @@ def accepts_reaped_tombstones(patch: Patch) -> None:
 
 def acknowledges_unwritten_puts(patch: Patch) -> None:
     """Most event loop iterations do not write the WAL, so a killed process loses their writes."""
-    honest = WriteBuffer.end_turn
+    original = WriteBuffer.end_turn
     patch.setattr(
-        WriteBuffer, "end_turn", lambda buffer: buffer.position % 7 != 0 or honest(buffer)
+        WriteBuffer, "end_turn", lambda buffer: buffer.position % 7 != 0 or original(buffer)
     )
 
 
@@ -198,7 +200,7 @@ def zombie(stage: Stage) -> None:
     assert values(stage) == {"a": ["deleted"], "b": ["deleted"]}, "the reap did not wait for c"
     stage.play("start c")
     stage.play("pass 90s")
-    assert all_owners_have(stage, []), "the delete has reached all, and goes"
+    assert all_owners_have(stage, []), "the tombstone was not reaped"
     stage.play("get c k", "pass 60ms")
     assert stage.take_lines()[-1].startswith("c → client Found nothing")
 
@@ -213,7 +215,7 @@ def doomstone(stage: Stage) -> None:
     assert all_owners_have(stage, [], "L")
     stage.play("put a L=2", "pass 60ms", "restore d", "start d", "pass 90s")
     assert all_owners_have(stage, ["2"], "L"), "the old delete is back"
-    assert counter_total(stage, "partitions_set_aside"), "d went on with what it had"
+    assert counter_total(stage, "partitions_set_aside"), "d did not set its old records aside"
 
 
 def fast_clock(stage: Stage) -> None:
@@ -228,18 +230,18 @@ def fast_clock(stage: Stage) -> None:
     held = values(stage, "latest:k")
     stage.play("put a latest:k=2 as second", "pass 3s")
     assert all_owners_have(stage, ["2"], "latest:k")
-    assert set(map(tuple, held.values())) == {("deleted",)}, "the delete went too early"
+    assert set(map(tuple, held.values())) == {("deleted",)}, "the tombstone was reaped too early"
     stage.play("delete b latest:k with second w=3", "pass 90s")
-    assert all_owners_have(stage, [], "latest:k"), "it goes in time"
+    assert all_owners_have(stage, [], "latest:k"), "the tombstone was never reaped"
 
 
 def late_repair(stage: Stage) -> None:
     """A read repair is delayed in the network while its key is deleted and reaped."""
     stage.play("cluster a b c n=3 r=2 w=2", "cut a > c", "put a A=1 as first", "pass 10ms")
     stage.play("get b A r=3", "pass 1ms", "cut b > c", "pass 2ms", "heal a > c", "pass 20ms")
-    assert "b → c ReplicaPut A = 1 (a,1)  (cut)" in stage.take_lines(), "no repair is on its way"
+    assert "b → c ReplicaPut A = 1 (a,1)  (cut)" in stage.take_lines(), "no repair is in flight"
     stage.play("delete a A with first w=3", "pass 3s")
-    assert all_owners_have(stage, [], "A"), "reaped while the repair is on its way"
+    assert all_owners_have(stage, [], "A"), "not reaped while the repair was in flight"
     stage.play("heal b > c", "pass 10ms")
     assert values(stage, "A")["c"] == [], "the repair brought the value back"
     assert "c → b Response: stale generation" in stage.take_lines()
@@ -259,9 +261,9 @@ def late_statement(stage: Stage) -> None:
         stage.play("pass 1ms")
     stage.play("cut b > c", "put b A=2", "pass 9ms", "get a A as seen", "pass 9ms")
     stage.play("delete a A with seen", "pass 9ms")
-    assert all_owners_have(stage, ["deleted"], "A"), "too late: the round is over"
+    assert all_owners_have(stage, ["deleted"], "A"), "setup: the reap round has already ended"
     stage.play("pass 1s", "heal b > c", "pass 10ms")
-    assert values(stage, "A")["c"] == ["deleted"], "what was on its way has come back"
+    assert values(stage, "A")["c"] == ["deleted"], "the delayed record revived the value"
     enable_anti_entropy(stage)
     stage.play("pass 90s")
     assert all_owners_have(stage, [], "A")
@@ -282,7 +284,7 @@ def damaged_local_record(stage: Stage) -> None:
 def counter_regression(stage: Stage) -> None:
     """A node that has lost its disk, including its version counters, writes the key again."""
     stage.play("cluster a b c n=3 r=2 w=2", "put a k=1", "pass 60ms", "wipe a", "start a 60ms")
-    assert values(stage)["a"] == [], "too late: the others have told it of the key"
+    assert values(stage)["a"] == [], "setup: a has already received the key"
     stage.play("cut a", "pass 300ms", "put a k=2", "pass 10ms")
     assert values(stage)["a"] == ["2"]
     stage.play("heal", "pass 60s")
@@ -337,7 +339,7 @@ def long_absence(stage: Stage) -> None:
     stage.play("cluster a b c d n=3 r=2 w=2", "put a L=1 as first w=3", "put b M=1 as gone w=3")
     stage.play("pass 60ms", "kill c", "pass 10s", "put a L=2 with first", "delete b M with gone")
     stage.play("pass 15s", "put d B=1", "pass 6m", "put a F=1", "pass 60ms")
-    assert values(stage, "M") == {"b": ["deleted"], "a": ["deleted"]}, "reaped by the clock"
+    assert values(stage, "M") == {"b": ["deleted"], "a": ["deleted"]}, "reaped while c was down"
     stage.play("start c", "pass 90s")
     for key, expected in {"L": ["2"], "M": [], "B": ["1"], "F": ["1"]}.items():
         assert all_owners_have(stage, expected, key), (key, values(stage, key))
@@ -402,7 +404,7 @@ def second_change(stage: Stage) -> None:
     stage.play("pass 20ms", "propose b", "pass 20ms", "heal", "pass 1s")
 
 
-HISTORIES: list[tuple[History, Mistake, str]] = [
+SCENARIOS: list[tuple[Scenario, Mistake, str]] = [
     (zombie, reaps_without_unreachable_owners, "set aside"),
     (doomstone, reuses_one_actor_stamp, "dot twice"),
     (doomstone, accepts_reaped_tombstones, "the old delete is back"),
@@ -427,19 +429,19 @@ WITHOUT_MISTAKE = (rolling_stop, rolling_power, long_absence)
 
 
 @pytest.mark.parametrize(
-    "told", {told: 0 for told, _, _ in HISTORIES} | dict.fromkeys(WITHOUT_MISTAKE)
+    "scenario", {scenario: 0 for scenario, _, _ in SCENARIOS} | dict.fromkeys(WITHOUT_MISTAKE)
 )
-def test_scenario_violates_no_invariant(told: History) -> None:
-    assert scenario_failures(told) == set()
+def test_scenario_violates_no_invariant(scenario: Scenario) -> None:
+    assert scenario_failures(scenario) == set()
 
 
-@pytest.mark.parametrize(("told", "broken", "convicted"), HISTORIES)
+@pytest.mark.parametrize(("scenario", "mistake", "expected"), SCENARIOS)
 def test_scenario_catches_its_deliberate_mistake(
-    told: History, broken: Mistake, convicted: str, monkeypatch: Patch
+    scenario: Scenario, mistake: Mistake, expected: str, monkeypatch: Patch
 ) -> None:
     """The mistake is caught by the named checker, or by an assertion in the scenario."""
-    broken(monkeypatch)
-    assert convicted in scenario_failures(told)
+    mistake(monkeypatch)
+    assert expected in scenario_failures(scenario)
 
 
 def test_rolled_back_machine_writes_under_a_new_store_id() -> None:
@@ -456,7 +458,7 @@ def test_rolled_back_machine_writes_under_a_new_store_id() -> None:
         machine.engine.commit([], [key], [])
     machine.engine.commit([], [], sorted(records.items()))
     stage.play("start a", "put a k=3 with first", "pass 30ms", "get b k r=3", "pass 30ms")
-    assert machine.process.store.clean_start, "the disk itself looks as it was left"
+    assert machine.process.store.clean_start, "the disk alone must not reveal the rollback"
     assert machine.process.env.counters.incarnations_ended == 1
     assert stage.world.failures == []
     responses = [line for line in stage.take_lines() if "Found" in line]

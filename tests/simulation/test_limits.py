@@ -17,10 +17,10 @@ SEEDS = 2
 
 @pytest.fixture(autouse=True)
 def _every_node_has_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    honest = UserRegistry.__init__
+    original = UserRegistry.__init__
 
     def start(self: UserRegistry) -> None:
-        honest(self)
+        original(self)
         for kind, limit in ((REQUESTS, 5), (BYTES, 2_000)):
             self.merge(AclRegister(subject_of(DEFAULT_TABLE_ID), kind, last=limit))
 
@@ -40,10 +40,10 @@ def test_guarantees_hold_for_a_throttled_table() -> None:
 
 
 def test_checker_catches_a_throttled_put_that_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
-    honest = RateLimiter.admit
+    original = RateLimiter.admit
 
     def admit(self: RateLimiter, client: ClientChannel, payload: bytes) -> ClientChannel | None:
-        return honest(self, client, payload) or RecordingPort()
+        return original(self, client, payload) or RecordingPort()
 
     monkeypatch.setattr(RateLimiter, "admit", admit)
     assert_checker_catches(draw_plan, "refused appears")

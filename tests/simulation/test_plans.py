@@ -46,7 +46,7 @@ def small_plan(**changes: Any) -> Plan:
 @pytest.mark.parametrize("file", STORED_PLANS, ids=lambda file: file.stem)
 def test_stored_plan_violates_no_invariant(file: Path) -> None:
     text = file.read_text(encoding="utf-8")
-    assert text.startswith("# "), "the first line says what it is about"
+    assert text.startswith("# "), "a plan must begin with a comment that explains it"
     assert run_plan(read_plan(text)).failures == []
 
 
@@ -123,7 +123,7 @@ def test_generated_plans_cover_every_fault_and_cluster_size() -> None:
     inside = {fault.kind for plan in plans if plan.inside for fault in plan.faults}
     assert inside == {*INSIDE, *moves}
     others = {*FAULTS} - {*INSIDE, *OUTSIDE, *moves}
-    assert others == {"apart", *REGION_FAULTS}, "those are only in plans of their own"
+    assert others == {"apart", *REGION_FAULTS}, "only specialized plans have these faults"
     assert {table.sloppy for plan in plans for table in plan.tables} == {True, False}
     assert {table.durability for plan in plans for table in plan.tables} == set(Durability)
     assert len({plan.config.max_clock_skew_ms for plan in plans}) == 3

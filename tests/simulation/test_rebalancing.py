@@ -90,7 +90,7 @@ class Mover:
             if self.is_ready(*members, but_for=but_for):
                 return
             self.stage.play("pass 1ms")
-        pytest.fail("nobody gets ready")
+        pytest.fail("the members did not become ready")
 
     def cut_over(self, passed: int = 0, but_for: tuple[int, ...] = ()) -> None:
         entry = self.stage.world.ring.topology.partitions[self.partition]
@@ -168,7 +168,7 @@ def get_during_a_cutover(stage: Stage) -> None:
     stage.play("pass 3s", "heal")
     get = read.request
     assert isinstance(get, Get)
-    assert not get.done or get.error or get.outcome().values, "an answer of a former owner counted"
+    assert not get.done or get.error or get.outcome().values, "a former owner's response counted"
 
 
 def only_the_draining_owner_has_the_write(stage: Stage) -> None:
@@ -226,10 +226,10 @@ def former_owner_gets_the_partition_back(stage: Stage) -> None:
 
 
 def syncs_only_new_owners(patch: Patch) -> None:
-    honest = Partitions._require_move_syncs
+    original = Partitions._require_move_syncs
 
     def begin_to_meet(self: Partitions, partition: Partition) -> None:
-        honest(self, partition)
+        original(self, partition)
         if partition.role == ReplicaRole.OWNER:
             partition.unsynced_owners = ()
             self.with_unsynced_owners.pop(partition.number, None)
@@ -238,7 +238,7 @@ def syncs_only_new_owners(patch: Patch) -> None:
 
 
 def counts_syncs_of_older_epochs(patch: Patch) -> None:
-    honest = CatchUp.on_synced
+    original = CatchUp.on_synced
 
     def settle(
         self: CatchUp,
@@ -248,16 +248,16 @@ def counts_syncs_of_older_epochs(patch: Patch) -> None:
         epoch: int = LATEST_EPOCH,
         whole: Collection[int] = (),
     ) -> int:
-        return honest(self, member, numbers, losses, LATEST_EPOCH, whole)
+        return original(self, member, numbers, losses, LATEST_EPOCH, whole)
 
     patch.setattr(CatchUp, "on_synced", settle)
 
 
 def counts_responses_of_an_older_epoch(patch: Patch) -> None:
-    honest, start = GetCoordinator.replace, QuorumRead._start_as_non_owner
+    original, start = GetCoordinator.replace, QuorumRead._start_as_non_owner
 
     def again(self: GetCoordinator, replicas: ReplicaSet) -> GetCoordinator:
-        successor = honest(self, replicas)
+        successor = original(self, replicas)
         successor.counted = replicas.translate(self.counted, self.replicas)
         return successor
 
@@ -271,23 +271,23 @@ def counts_responses_of_an_older_epoch(patch: Patch) -> None:
 
 
 def reports_drained_too_early(patch: Patch) -> None:
-    honest = ProgressReporter.unsynced_members
+    original = ProgressReporter.unsynced_members
 
     def lacking(self: ProgressReporter, number: int) -> list[int] | None:
         return (
             []
             if number in self._core.feature(Rebalancing).controller.draining_partitions()
-            else honest(self, number)
+            else original(self, number)
         )
 
     patch.setattr(ProgressReporter, "unsynced_members", lacking)
 
 
 def forgets_skipped_owners(patch: Patch) -> None:
-    honest = ReplicaSets._complete
+    original = ReplicaSets._complete
 
     def complete(self: ReplicaSets, replicas: ReplicaSet, partition: int) -> None:
-        honest(self, replicas, partition)
+        original(self, replicas, partition)
         replicas.passed = False
 
     patch.setattr(ReplicaSets, "_complete", complete)
@@ -311,7 +311,7 @@ MOVES: list[tuple[Callable[[Stage], None], Mistake, str]] = [
     (
         get_during_a_cutover,
         counts_responses_of_an_older_epoch,
-        "an answer of a former owner counted",
+        "a former owner's response counted",
     ),
     (only_the_dead_owner_has_the_write, forgets_skipped_owners, "missed"),
     (former_fallback_has_a_hint, forgets_former_fallbacks, "hint dropped"),
@@ -320,12 +320,12 @@ MOVES: list[tuple[Callable[[Stage], None], Mistake, str]] = [
 ]
 
 
-@pytest.mark.parametrize(("told", "broken", "convicted"), MOVES)
+@pytest.mark.parametrize(("scenario", "mistake", "expected"), MOVES)
 def test_move_scenario_fails_only_with_its_deliberate_mistake(
-    told: Callable[[Stage], None], broken: Mistake, convicted: str, monkeypatch: Patch
+    scenario: Callable[[Stage], None], mistake: Mistake, expected: str, monkeypatch: Patch
 ) -> None:
-    for honest in (True, False):
-        if not honest:
-            broken(monkeypatch)
-        violations = scenario_failures(told, planner_disabled())
-        assert (convicted in violations) if not honest else not violations, violations
+    for is_correct in (True, False):
+        if not is_correct:
+            mistake(monkeypatch)
+        violations = scenario_failures(scenario, planner_disabled())
+        assert (expected in violations) if not is_correct else not violations, violations

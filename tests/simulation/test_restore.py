@@ -22,7 +22,7 @@ from tests.support.records import dot, seen_of_dots, value
 SIBLINGS = [dot(2, 1), dot(3, 5)]
 RECORDS = {
     b"%d" % number: encode(
-        seen_of_dots([dot(1, number), *SIBLINGS]), {each: value(each) for each in SIBLINGS}
+        seen_of_dots([dot(1, number), *SIBLINGS]), {sibling: value(sibling) for sibling in SIBLINGS}
     )
     for number in range(1, 80)
 }

@@ -53,10 +53,10 @@ def test_guarantees_hold_for_many_seeds() -> None:
         check(result)
     assert totals.operations >= OPERATIONS_MIN * totals.seeds
     assert totals.fault_count >= FAULTS_MIN * totals.seeds
-    assert totals.inside * 2 >= totals.seeds, "half of the seeds leave every promise standing"
+    assert totals.inside * 2 >= totals.seeds, "half must stay within the fault model"
     assert not totals.points_never_hit, "each fault point of the code is hit by some seed"
-    assert totals.counts["quorums healed"] * 3 >= totals.seeds, "puts with members still away"
-    assert totals.counts["put ok"] * 2 > totals.operations // 4, "clients are served at all"
+    assert totals.counts["quorums healed"] * 3 >= totals.seeds, "too few partial heals"
+    assert totals.counts["put ok"] * 2 > totals.operations // 4, "too few puts succeeded"
 
 
 @pytest.mark.long

@@ -31,7 +31,7 @@ def test_failing_plan_shrinks_to_a_few_entries_and_still_fails(
     assert run(["simulate", "--plan", str(file), "--trace"]) == REFUSED
     assert "FAILURE hollow ack" in capsys.readouterr().out
     monkeypatch.undo()
-    assert run(["simulate", "--plan", str(file)]) == OK, "the plan shows the mistake, and no more"
+    assert run(["simulate", "--plan", str(file)]) == OK, "it must pass without the mistake"
 
 
 def test_failure_kind_of_an_exception_includes_its_class() -> None:

@@ -222,7 +222,7 @@ def test_latency_stays_under_the_threshold_while_an_empty_node_is_refilled() -> 
     loaded = cluster.until_caught_up(LOST, CATCH_UP_TIMEOUT_US)
     p99 = cluster.p99(begin, cluster.now)
     assert before < p99 < cluster.limit
-    assert unloaded < loaded, "where nobody waits the exchange has more of the time"
+    assert unloaded < loaded, "anti-entropy must be faster without client load"
 
     cluster.end_load()
     cluster.run(SECOND)
@@ -281,7 +281,7 @@ def test_background_share_falls_under_load_and_recovers_afterwards() -> None:
     assert max(cluster.shares) < cluster.share_max // 4
     for member, before in zip(MEMBERS, spent, strict=True):
         done = cluster.background(member).spent - before
-        assert done > 3 * SECOND * 20 // 1_000, "the work goes on, above the floor"
+        assert done > 3 * SECOND * 20 // 1_000, "the work must exceed the minimum share"
 
     cluster.end_load()
     # The last requests may be too few to evaluate before their sample window ends.

@@ -65,7 +65,7 @@ def test_no_subpackage_uses_a_component_of_a_higher_layer() -> None:
         if (package := path.relative_to(PROTOCOL).parts[0].removesuffix(".py")) != "__init__"
         for call in calls_upward(package, path.read_text())
     ]
-    assert not calls, "move what both need down, or tell the node of an event:\n" + "\n".join(calls)
+    assert not calls, "move the shared code to a lower layer, or use an event:\n" + "\n".join(calls)
 
 
 def test_call_to_a_higher_layer_is_detected() -> None:

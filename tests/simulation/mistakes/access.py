@@ -17,13 +17,13 @@ from tests.support.plans import draw_users
 @caught_by("let in", 26, draw_users)
 def versions_all_rights_of_a_user_together(patch: Patch) -> None:
     """A user's rights share one version, so the newest change undoes concurrent changes."""
-    honest = UserRegistry.merge
+    original = UserRegistry.merge
 
     def merge(self: UserRegistry, register: AclRegister) -> bool:
         rights = [right for right in self.all() if right.user == register.user and right.tables]
         if register.tables and any(right.version > register.version for right in rights):
             return False
-        return honest(self, register)
+        return original(self, register)
 
     patch.setattr(UserRegistry, "merge", merge)
 
@@ -31,14 +31,14 @@ def versions_all_rights_of_a_user_together(patch: Patch) -> None:
 @caught_by("let in", 7, draw_users)
 def caches_rights_per_connection(patch: Patch) -> None:
     """A right that was granted once on a connection is never checked again."""
-    honest = Access.refusal
+    original = Access.refusal
     # Each connection has its own ``Caller`` object.
     granted: dict[tuple[int, RequiredRight], Caller] = {}
 
     def refusal(self: Access, caller: Caller, need: RequiredRight) -> str:
         if (id(caller), need) in granted:
             return ""
-        text = honest(self, caller, need)
+        text = original(self, caller, need)
         if not text:
             granted[id(caller), need] = caller
         return text
@@ -49,10 +49,10 @@ def caches_rights_per_connection(patch: Patch) -> None:
 @caught_by("let in", draw=draw_users)
 def resets_key_serials(patch: Patch) -> None:
     """A user who is removed and added again gets the first key back."""
-    honest = Accounts._changed
+    original = Accounts._changed
 
     def changed(self: Accounts, change: Any) -> list[AclRegister]:
-        registers = honest(self, change)
+        registers = original(self, change)
         if change.what == "remove":
             return [AclRegister(change.name, "", registers[0].base, 1, 0)]
         if change.what == "add":
@@ -70,16 +70,16 @@ def skips_the_peer_certificate_check(patch: Patch) -> None:
 @caught_by("let in", draw=draw_users)
 def admits_everybody_while_it_has_no_users(patch: Patch) -> None:
     """A node with a new disk has no users yet, and behaves as if access control were off."""
-    honest = Access.refusal
+    original = Access.refusal
 
     def holds(self: Access, caller: Caller) -> bool:
-        return not self._node.tables.users.users() or honest_holds(self, caller)
+        return not self._node.tables.users.users() or original_holds(self, caller)
 
     def refusal(self: Access, caller: Caller, need: RequiredRight) -> str:
         if not self._node.tables.users.users():
             return ""
-        return honest(self, caller, need)
+        return original(self, caller, need)
 
-    honest_holds = Access._is_valid
+    original_holds = Access._is_valid
     patch.setattr(Access, "_is_valid", holds)
     patch.setattr(Access, "refusal", refusal)

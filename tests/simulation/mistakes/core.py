@@ -76,9 +76,9 @@ def caught_by(
     plan generator.
     """
 
-    def register(broken: Mistake) -> Mistake:
-        REGISTERED_MISTAKES.append((broken, checker, seed, draw))
-        return broken
+    def register(mistake: Mistake) -> Mistake:
+        REGISTERED_MISTAKES.append((mistake, checker, seed, draw))
+        return mistake
 
     return register
 
@@ -95,12 +95,12 @@ def reports_durability_without_syncing(patch: Patch) -> None:
 
 @caught_by("hollow ack")
 def skips_some_wal_writes(patch: Patch) -> None:
-    honest = WriteBuffer.end_turn
+    original = WriteBuffer.end_turn
 
     def end_turn(buffer: WriteBuffer) -> bool:
         if buffer.position % 3:
             return True
-        return honest(buffer)
+        return original(buffer)
 
     patch.setattr(WriteBuffer, "end_turn", end_turn)
 
@@ -110,14 +110,14 @@ def acks_before_it_logs(patch: Patch) -> None:
     """Responses leave at the end of a loop iteration, but the WAL is written one
     iteration later.
     """
-    honest = WriteBuffer.end_turn
+    original = WriteBuffer.end_turn
     ended: dict[WriteBuffer, int] = {}
 
     def end_turn(buffer: WriteBuffer) -> bool:
         before, ended[buffer] = ended.get(buffer, -1), buffer.position
         if buffer.position > buffer.written_position >= before:
             return True
-        return honest(buffer)
+        return original(buffer)
 
     patch.setattr(WriteBuffer, "end_turn", end_turn)
 
@@ -125,12 +125,12 @@ def acks_before_it_logs(patch: Patch) -> None:
 @caught_by("hollow ack", seed=2)
 def acks_unchanged_records_as_durable(patch: Patch) -> None:
     """A batch that changed nothing is reported as durable, although its records may be unsynced."""
-    honest = ReplicaHandler.begin
+    original = ReplicaHandler.begin
     began: dict[ReplicaHandler, int] = {}
 
     def begin(self: ReplicaHandler) -> None:
         began[self] = self._buffer.position
-        honest(self)
+        original(self)
 
     def position(self: ReplicaHandler) -> int:
         return self._buffer.position if self._buffer.position != began[self] else 0
@@ -147,10 +147,10 @@ def overwrites_records_with_a_run(patch: Patch) -> None:
 
 def pops_abandoned_entries_early(patch: Patch) -> None:
     """A timed-out batch leaves the queue, so its late response is matched with the next batch."""
-    honest_sweep, honest_answers = Link.sweep, Link.on_responses
+    original_sweep, original_answers = Link.sweep, Link.on_responses
 
     def sweep(self: Link, now: int) -> None:
-        honest_sweep(self, now)
+        original_sweep(self, now)
         while self.in_flight and self.in_flight[0].abandoned:
             self._capacity += self.in_flight.popleft().size
 
@@ -159,7 +159,7 @@ def pops_abandoned_entries_early(patch: Patch) -> None:
         if self.in_flight and count == len(self.in_flight[0].handlers):
             number = self.in_flight[0].number
         head = batch_client.pack_head(kind, flags, count, number)
-        honest_answers(self, head + payload[len(head) :], now)
+        original_answers(self, head + payload[len(head) :], now)
 
     patch.setattr(Link, "sweep", sweep)
     patch.setattr(Link, "on_responses", on_answers)
@@ -192,10 +192,10 @@ def reuses_the_store_id(patch: Patch) -> None:
 
 @caught_by("reaped unproven")
 def forgets_tombstones(patch: Patch) -> None:
-    honest = ReplicaHandler.read
+    original = ReplicaHandler.read
 
     def read(self: ReplicaHandler, key: bytes, partition_key: bytes) -> bytes | None:
-        record = honest(self, key, partition_key)
+        record = original(self, key, partition_key)
         if record and all(
             Value(value).tombstone for value in siblings.values_by_dot(record).values()
         ):
@@ -213,24 +213,24 @@ def reaps_live_values(patch: Patch) -> None:
 
 @caught_by("tombstones left", seed=38)
 def never_reaps_expired_values(patch: Patch) -> None:
-    honest = RecordStore.is_reapable
+    original = RecordStore.is_reapable
 
     def is_gone(self: RecordStore, key: bytes, record: bytes, expired_by: int) -> bool:
-        return not record[1] & EXPIRES and honest(self, key, record, expired_by)
+        return not record[1] & EXPIRES and original(self, key, record, expired_by)
 
     patch.setattr(RecordStore, "is_reapable", is_gone)
 
 
 @caught_by("expired early", seed=2)
 def expires_values_too_early(patch: Patch) -> None:
-    honest = get.encode_visible
-    patch.setattr(get, "encode_visible", lambda record, now: honest(record, now + SECOND))
+    original = get.encode_visible
+    patch.setattr(get, "encode_visible", lambda record, now: original(record, now + SECOND))
 
 
 @caught_by("outlived", seed=2)
 def returns_expired_values(patch: Patch) -> None:
-    honest = get.encode_visible
-    patch.setattr(get, "encode_visible", lambda record, now: honest(record, 0))
+    original = get.encode_visible
+    patch.setattr(get, "encode_visible", lambda record, now: original(record, 0))
 
 
 @caught_by("reaped early", seed=2)
@@ -241,10 +241,10 @@ def reaps_by_the_local_clock_only(patch: Patch) -> None:
 
 @caught_by("expiry", seed=2)
 def forgets_the_time_to_live(patch: Patch) -> None:
-    honest = version_writer.pack_value
+    original = version_writer.pack_value
 
     def pack_value(*parts: Any) -> bytes:
-        return honest(*parts[:2], 0, *parts[3:])
+        return original(*parts[:2], 0, *parts[3:])
 
     patch.setattr(version_writer, "pack_value", pack_value)
 
@@ -291,10 +291,10 @@ def reaps_without_agreement(patch: Patch) -> None:
 
 @caught_by("set aside", seed=5)
 def sets_records_aside_at_every_new_generation(patch: Patch) -> None:
-    honest = ReapGenerations.learn
+    original = ReapGenerations.learn
 
     def learn(self: ReapGenerations, partition: int, generation: int, dropped: int) -> bool:
-        return honest(self, partition, generation, generation)
+        return original(self, partition, generation, generation)
 
     patch.setattr(ReapGenerations, "learn", learn)
 
@@ -311,10 +311,10 @@ def keeps_superseded_versions(patch: Patch) -> None:
 
 @caught_by("siblings", seed=12)
 def ignores_contexts(patch: Patch) -> None:
-    honest = version_writer.update
+    original = version_writer.update
 
     def update(record: bytes | None, context: Any, value: bytes) -> bytes:
-        return honest(record, None, value)
+        return original(record, None, value)
 
     patch.setattr(version_writer, "update", update)
 
@@ -328,11 +328,11 @@ def returns_a_context_with_unseen_siblings(patch: Patch) -> None:
 
 @caught_by("unseen destroyed")
 def supersedes_versions_outside_the_context(patch: Patch) -> None:
-    honest = version_writer.update
+    original = version_writer.update
 
     def update(record: bytes | None, context: Any, value: bytes) -> bytes:
         seen = siblings.dot_set_of(record) if record else None
-        return honest(record, seen, value)
+        return original(record, seen, value)
 
     patch.setattr(version_writer, "update", update)
 
@@ -350,10 +350,10 @@ def refuses_a_put_whose_outcome_is_unknown(patch: Patch) -> None:
 
 @caught_by("strange value")
 def alters_values(patch: Patch) -> None:
-    honest = version_writer.pack_value
+    original = version_writer.pack_value
 
     def pack_value(*fields: Any) -> bytes:
-        return honest(*fields[:-1], fields[-1] + b"!")
+        return original(*fields[:-1], fields[-1] + b"!")
 
     patch.setattr(version_writer, "pack_value", pack_value)
 
@@ -403,12 +403,12 @@ def deletes_records_that_a_peer_lacks(patch: Patch) -> None:
 
 @caught_by("unhealed")
 def skips_the_merkle_update_in_a_merge(patch: Patch) -> None:
-    honest = Merger._merge
+    original = Merger._merge
 
     def merge(self: Merger, key: bytes, held: bytes, copy: bytes, offset: int) -> None:
         leaf = leaf_of(key)
         value = self._records.trees.signed[leaf]
-        honest(self, key, held, copy, offset)
+        original(self, key, held, copy, offset)
         self._records.trees.signed[leaf] = value
 
     patch.setattr(Merger, "_merge", merge)
@@ -422,11 +422,11 @@ def trusts_merkle_leaves_after_a_crash(patch: Patch) -> None:
 @caught_by("unhealed")
 def omits_record_positions(patch: Patch) -> None:
     """Some records are missing from the position index, so a scan of their table skips them."""
-    honest = TablePositions.add
+    original = TablePositions.add
 
     def add(self: TablePositions, key: bytes) -> None:
         if key[POSITION_OFFSET] % 8:
-            honest(self, key)
+            original(self, key)
 
     patch.setattr(TablePositions, "add", add)
 
@@ -456,14 +456,14 @@ def never_times_out(patch: Patch) -> None:
 
 @caught_by("late", seed=2)
 def postpones_its_deadlines(patch: Patch) -> None:
-    honest = ClientSession._on_deadline
+    original = ClientSession._on_deadline
 
     def on_deadline(self: ClientSession, request: Request[Any]) -> None:
         if self.io.now < request.submitted_at + self._request_timeout + 3_000_000:
             request.deadline += 3_000_000
             self.wake_by(request.deadline)
         else:
-            honest(self, request)
+            original(self, request)
 
     patch.setattr(ClientSession, "_on_deadline", on_deadline)
 
@@ -479,11 +479,11 @@ def refuses_every_get(patch: Patch) -> None:
 @caught_by("unavailable", seed=4)
 def waits_for_every_owner(patch: Patch) -> None:
     """A put waits for all owners instead of a quorum, which shows only during a long outage."""
-    honest = PutCoordinator.replicate
+    original = PutCoordinator.replicate
 
     def replicate(self: PutCoordinator) -> None:
         self.w = self.replicas.n
-        honest(self)
+        original(self)
 
     patch.setattr(PutCoordinator, "replicate", replicate)
 
@@ -500,10 +500,10 @@ def does_not_refute(patch: Patch) -> None:
 
 @caught_by("unbelieved")
 def ignores_refutations(patch: Patch) -> None:
-    honest = member_status.is_newer_status
+    original = member_status.is_newer_status
 
     def is_news(held: MemberStatus, heard: MemberStatus) -> bool:
-        return honest(held, heard) and (
+        return original(held, heard) and (
             held.state is heard.state or heard.state > MemberState.ALIVE
         )
 
@@ -517,11 +517,11 @@ def drops_hints_at_the_ack(patch: Patch) -> None:
 
 @caught_by("strict", seed=2)
 def counts_fallbacks_of_strict_puts(patch: Patch) -> None:
-    honest = PutCoordinator.replicate
+    original = PutCoordinator.replicate
 
     def replicate(self: PutCoordinator) -> None:
         self.sloppy = True
-        honest(self)
+        original(self)
 
     patch.setattr(PutCoordinator, "replicate", replicate)
 
@@ -551,13 +551,13 @@ def ignores_the_overlay_limit(patch: Patch) -> None:
 
 
 def ignores_the_link_queue_limit(patch: Patch) -> None:
-    honest = Link.send_put_op
+    original = Link.send_put_op
 
     def put_entry(self: Link, entry: bytes, asker: ReplyHandler) -> bool:
         if not self.connected:
-            return honest(self, entry, asker)
+            return original(self, entry, asker)
         room, self._capacity = self._capacity, 1 << 40
-        taken = honest(self, entry, asker)
+        taken = original(self, entry, asker)
         self._capacity -= (1 << 40) - room
         return taken
 
@@ -582,9 +582,9 @@ def never_hands_off(patch: Patch) -> None:
 @caught_by("unavailable", seed=5)
 def never_uses_fallback_nodes(patch: Patch) -> None:
     """Fallback nodes are used neither for hints nor as coordinators."""
-    honest = ReplicaSet.route
+    original = ReplicaSet.route
     patch.setattr(ReplicaSet, "accepts_hints", lambda self, fallback, owner: False)
-    patch.setattr(ReplicaSet, "route", lambda self, sloppy: honest(self, False))
+    patch.setattr(ReplicaSet, "route", lambda self, sloppy: original(self, False))
 
 
 def decides_with_one_vote(patch: Patch) -> None:

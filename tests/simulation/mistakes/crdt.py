@@ -19,10 +19,10 @@ from tests.simulation.mistakes.core import Patch
 
 def _corrupt_changes(patch: Patch, corrupt: Callable[..., bytes]) -> None:
     """Pass the result of every change through ``corrupt`` before it is stored."""
-    honest = version_writer.apply_element_change
+    original = version_writer.apply_element_change
 
     def changed(record: bytes, read: bytes, *arguments: Any) -> tuple[bytes, bytes]:
-        result, last = honest(record, b"", *arguments)
+        result, last = original(record, b"", *arguments)
         return corrupt(record, read, result), last
 
     patch.setattr(version_writer, "apply_element_change", changed)
@@ -93,11 +93,11 @@ def forgets_the_slots_that_it_deletes(patch: Patch) -> None:
 
 def writes_fields_without_reading_them(patch: Patch) -> None:
     """A write to a field loses to an earlier write that its coordinator has not received."""
-    honest = version_writer.apply_element_change
+    original = version_writer.apply_element_change
     patch.setattr(
         version_writer,
         "apply_element_change",
-        lambda record, read, *arguments: honest(record, b"", *arguments),
+        lambda record, read, *arguments: original(record, b"", *arguments),
     )
     patch.setattr(
         VersionWriter, "_tick_lww", lambda self, floor, read: self.clock.tick(self._env.wall)

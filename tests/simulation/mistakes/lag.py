@@ -16,8 +16,8 @@ from tests.simulation.mistakes.core import Patch
 
 
 def ignores_missed_writes(patch: Patch) -> None:
-    honest = RegionStream.end
-    patch.setattr(RegionStream, "end", lambda self, began_at, _: honest(self, began_at, True))
+    original = RegionStream.end
+    patch.setattr(RegionStream, "end", lambda self, began_at, _: original(self, began_at, True))
 
 
 def ignores_writes_in_flight(patch: Patch) -> None:
@@ -26,12 +26,12 @@ def ignores_writes_in_flight(patch: Patch) -> None:
 
 def ignores_restarts(patch: Patch) -> None:
     """A restarted node reports no missed writes, and the monitor believes it."""
-    honest = Watermark.on_report
+    original = Watermark.on_report
 
     def on_report(self: Watermark, member: int, report: Any, progress: Any) -> None:
         if before := self._reported.get(member):
             before.report.nonce, before.report.losses = report.nonce, report.losses
-        honest(self, member, report, progress)
+        original(self, member, report, progress)
 
     patch.setattr(Watermark, "on_report", on_report)
 
@@ -45,12 +45,12 @@ def ignores_nodes_that_are_down(patch: Patch) -> None:
 
 def trusts_a_new_region(patch: Patch) -> None:
     """The lag covers only the writes that were made after the region was added."""
-    honest = Watermark.advance
+    original = Watermark.advance
 
     def advance(self: Watermark, now: int) -> None:
         if self.time is None and any(member in self._reported for member in self._targets):
             self._has_gap = False
-        honest(self, now)
+        original(self, now)
 
     patch.setattr(Watermark, "advance", advance)
 

@@ -32,17 +32,17 @@ def keeps_stalled_connections(patch: Patch) -> None:
 @caught_by("exception", draw=draw_cuts)
 def rechecks_a_connection_before_replacing_it(patch: Patch) -> None:
     """The stalled connection may recover before the second check, which leaves two connections."""
-    honest = Connector.drop
-    patch.setattr(Connector, "drop", lambda connector, held_up=False: honest(connector, True))
+    original = Connector.drop
+    patch.setattr(Connector, "drop", lambda connector, held_up=False: original(connector, True))
 
 
 @caught_by("backwards")
 def checks_engine_availability_after_the_read(patch: Patch) -> None:
     """The engine has recovered by then, so the record is treated as damaged and overwritten."""
-    honest = WriteBuffer._read_engine
+    original = WriteBuffer._read_engine
 
     def read(self: WriteBuffer, key: bytes) -> bytes | None:
-        entry = honest(self, key)
+        entry = original(self, key)
         self.unavailable_reason = self.engine.away
         return entry
 

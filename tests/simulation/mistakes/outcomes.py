@@ -16,13 +16,13 @@ from tests.support.plans import draw_atomic, draw_busy_home
 @caught_by("refused visible", draw=draw_busy_home)
 def former_leader_refuses_a_write_in_its_log(patch: Patch) -> None:
     """Affects only a leader that has lost its partition, as when the primary region moves."""
-    honest = requests.AtomicRequests._fail
+    original = requests.AtomicRequests._fail
 
     def fail(
         self: requests.AtomicRequests, request: requests.AtomicRequest, code: int, text: str
     ) -> None:
         request.may_be_written &= code != requests.NOT_OWNER
-        honest(self, request, code, text)
+        original(self, request, code, text)
 
     patch.setattr(requests.AtomicRequests, "_fail", fail)
 
@@ -34,11 +34,11 @@ def forwarder_refuses_a_write_that_an_owner_has_begun(patch: Patch) -> None:
 
 @caught_by("refused visible")
 def client_reports_only_the_last_attempt(patch: Patch) -> None:
-    honest = Request.fail
+    original = Request.fail
 
     def fail(self: Request, error: KvorumError) -> None:
         self.in_doubt = False
-        honest(self, error)
+        original(self, error)
 
     patch.setattr(Request, "fail", fail)
 

@@ -32,26 +32,26 @@ from tests.simulation.mistakes.core import Patch
 
 
 def counts_owners_of_all_regions(patch: Patch) -> None:
-    honest = ReplicaSets._make
+    original = ReplicaSets._make
 
     def make(self: ReplicaSets, partition: int) -> ReplicaSet:
         with pytest.MonkeyPatch.context() as scoped:
             scoped.setattr(Ring, "owners", Ring.all_owners)
-            return honest(self, partition)
+            return original(self, partition)
 
     patch.setattr(ReplicaSets, "_make", make)
 
 
 def syncs_with_only_one_complete_replica(patch: Patch) -> None:
     """A future owner that has synced with one complete replica skips all other replicas."""
-    honest = Partitions.on_synced
+    original = Partitions.on_synced
 
     def on_synced(
         self: Partitions, partition: Partition, member: int, is_whole: bool = False
     ) -> None:
         for peer in (*partition.awaited, *partition.unsynced_owners) if is_whole else ():
-            honest(self, partition, peer)
-        honest(self, partition, member, is_whole)
+            original(self, partition, peer)
+        original(self, partition, member, is_whole)
 
     patch.setattr(Partitions, "on_synced", on_synced)
 
@@ -68,10 +68,10 @@ def sends_writes_to_all_remote_owners(patch: Patch) -> None:
 
 def awaits_the_owners_of_all_regions(patch: Patch) -> None:
     """A node waits for remote owners after an unclean stop and before it takes over a partition."""
-    honest = Partitions._record_holders
+    original = Partitions._record_holders
 
     def copies(self: Partitions, number: int) -> tuple[int, ...]:
-        return tuple(dict.fromkeys(honest(self, number) + self.ring.all_owners(number)))
+        return tuple(dict.fromkeys(original(self, number) + self.ring.all_owners(number)))
 
     def begin_to_meet(self: Partitions, partition: Partition) -> None:
         begin(self, partition)
@@ -109,7 +109,7 @@ def reaps_in_one_region(patch: Patch) -> None:
 
 
 def reaps_without_an_unreachable_region(patch: Patch) -> None:
-    honest = ReapRounds._begin
+    original = ReapRounds._begin
 
     def begin(self: ReapRounds, partition: int) -> int:
         links = self._core.env.links
@@ -128,7 +128,7 @@ def reaps_without_an_unreachable_region(patch: Patch) -> None:
         with pytest.MonkeyPatch.context() as scoped:
             scoped.setattr(Ring, "all_holders", reachable_holders)
             scoped.setattr(Ring, "all_owners", Ring.owners)
-            return honest(self, partition)
+            return original(self, partition)
 
     patch.setattr(ReapRounds, "_begin", begin)
 
@@ -157,18 +157,18 @@ def spreads_votes_over_two_regions(patch: Patch) -> None:
 
 
 def compares_clocks_across_regions(patch: Patch) -> None:
-    honest = PeerClocks.__init__
+    original = PeerClocks.__init__
 
     def begin(self: PeerClocks, env: Any, most: int, ring: Ring) -> None:
-        honest(self, env, most, Ring(view_of(ring.topology, ring.region)))
+        original(self, env, most, Ring(view_of(ring.topology, ring.region)))
 
     patch.setattr(PeerClocks, "__init__", begin)
 
 
 def waits_for_the_next_primary_until_it_is_dead(patch: Patch) -> None:
     """While the primary region moves, writes keep waiting for the unreachable new primary."""
-    honest = primary_region_change.next_step
-    patch.setattr(next_topology, "next_step", lambda *known: honest(*known[:4]))
+    original = primary_region_change.next_step
+    patch.setattr(next_topology, "next_step", lambda *known: original(*known[:4]))
 
 
 def keeps_serving_after_being_declared_lost(patch: Patch) -> None:
@@ -192,11 +192,11 @@ def follows_the_higher_epoch(patch: Patch) -> None:
 
 def waits_for_a_lost_region(patch: Patch) -> None:
     """New replicas wait for a complete replica, although no remaining region can have one."""
-    honest = Partitions._stop_waiting_for
+    original = Partitions._stop_waiting_for
 
     def stop_waiting_for(self: Partitions, partition: Partition, member: int) -> None:
         if member != ANY_COMPLETE_REPLICA or self.ring.remote_entries:
-            honest(self, partition, member)
+            original(self, partition, member)
 
     patch.setattr(Partitions, "_stop_waiting_for", stop_waiting_for)
 

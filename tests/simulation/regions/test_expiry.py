@@ -30,16 +30,16 @@ LONG = "x" * SIZE
 
 
 @pytest.fixture(autouse=True)
-def _soon(monkeypatch: Patch) -> None:
+def _no_grace_period(monkeypatch: Patch) -> None:
     monkeypatch.setattr(record_store, "EXPIRED_DATA_GRACE_US", 0)
 
 
 def timestamps_expired_values_again(patch: Patch) -> None:
     """Dropping expired data gives the record a new timestamp, as an ordinary delete would."""
-    honest = RecordStore.without_data
+    original = RecordStore.without_data
 
     def without_data(self: RecordStore, key: bytes, copy: bytes) -> bytes:
-        stripped = honest(self, key, copy)
+        stripped = original(self, key, copy)
         record = record_of(stripped)
         if stripped == copy or not record[1] & merge.LWW:
             return stripped
@@ -89,7 +89,7 @@ def renewed_in_the_other_region(stage: Stage) -> None:
     stage.play("heal", "pass 1s", "get a short:k as read", "pass 1s")
     request = stage._named["read"].request
     assert isinstance(request, Get)
-    assert request.outcome().values == (b"3",), "a value that was touched is gone"
+    assert request.outcome().values == (b"3",), "the renewed value was lost"
 
 
 def expired_everywhere(stage: Stage) -> None:
@@ -97,7 +97,9 @@ def expired_everywhere(stage: Stage) -> None:
     stage.play(
         SIX, "table short ttl=5", f"put a short:k={LONG}", "pass 1s", *SPLIT_REGIONS, "pass 30s"
     )
-    assert stored_bytes(stage, "short:k") == dict.fromkeys("abcdef", 0), "data is kept"
+    assert stored_bytes(stage, "short:k") == dict.fromkeys("abcdef", 0), (
+        "expired data was not dropped"
+    )
     stage.play("heal", "pass 30s")
     assert stored_bytes(stage, "short:k") == {}
 
@@ -108,26 +110,26 @@ def only_some_values_expire(stage: Stage) -> None:
     stage.play(*[f"put a short:k{number}=2" for number in range(9)], "pass 11s", "heal")
 
 
-HISTORIES: list[tuple[Callable[[Stage], None], Mistake, str]] = [
+SCENARIOS: list[tuple[Callable[[Stage], None], Mistake, str]] = [
     (
         renewed_in_the_other_region,
         timestamps_expired_values_again,
-        "a value that was touched is gone",
+        "the renewed value was lost",
     ),
     (only_some_values_expire, drops_values_before_they_expire, "dropped early"),
 ]
 
 
 @pytest.mark.parametrize(
-    "told", [renewed_in_the_other_region, expired_everywhere, only_some_values_expire]
+    "scenario", [renewed_in_the_other_region, expired_everywhere, only_some_values_expire]
 )
-def test_expiry_scenario_violates_no_invariant(told: Callable[[Stage], None]) -> None:
-    assert scenario_failures(told) == set()
+def test_expiry_scenario_violates_no_invariant(scenario: Callable[[Stage], None]) -> None:
+    assert scenario_failures(scenario) == set()
 
 
-@pytest.mark.parametrize(("told", "broken", "convicted"), HISTORIES)
+@pytest.mark.parametrize(("scenario", "mistake", "expected"), SCENARIOS)
 def test_expiry_scenario_catches_its_deliberate_mistake(
-    told: Callable[[Stage], None], broken: Mistake, convicted: str, monkeypatch: Patch
+    scenario: Callable[[Stage], None], mistake: Mistake, expected: str, monkeypatch: Patch
 ) -> None:
-    broken(monkeypatch)
-    assert convicted in scenario_failures(told)
+    mistake(monkeypatch)
+    assert expected in scenario_failures(scenario)

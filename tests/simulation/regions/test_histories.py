@@ -86,19 +86,19 @@ def many_cross_region_writes(stage: Stage) -> None:
         if stage.world.all_machines[peer].region != process.machine.region
     }
     crossed: list[int] = []
-    honest = Link.send_put_op
+    original = Link.send_put_op
 
     def put_entry(link: Link, entry: Any, asker: Any) -> bool:
         if link in remote_links:
             crossed.append(link.peer)
-        return honest(link, entry, asker)
+        return original(link, entry, asker)
 
     with pytest.MonkeyPatch.context() as scoped:
         scoped.setattr(Link, "send_put_op", put_entry)
         stage.play(
             *[f"put {'abcdef'[number % 6]} k{number}={number}" for number in range(12)], "pass 30s"
         )
-    assert len(crossed) == 12, "each write crosses once"
+    assert len(crossed) == 12, "a write was not sent to us exactly once"
 
 
 def writes_during_a_split(stage: Stage) -> None:
@@ -124,7 +124,7 @@ def clocks_an_hour_apart(stage: Stage) -> None:
 def restart_during_a_split(stage: Stage) -> None:
     """A killed node has caught up as soon as it has synced with the nodes of its own region."""
     stage.play(SIX, "put a k=1", "pass 60ms", *SPLIT_REGIONS, "kill a", "start a", "pass 9s")
-    assert not stage.world.process(1).node.catch_up.count, "it waits for the other region"
+    assert not stage.world.process(1).node.catch_up.count, "catch-up waits for the other region"
     stage.play("heal")
 
 
@@ -134,7 +134,7 @@ def move_during_a_split(stage: Stage) -> None:
     stage.play("put a k=1", "pass 60ms", *SPLIT_REGIONS, "cut g b d f")
     mover.decide(next_owners=(5, 7))
     stage.play("pass 9s")
-    assert mover.is_ready(5, 7), "a next owner waits for the other region"
+    assert mover.is_ready(5, 7), "a future owner waits for the other region"
     stage.play("heal")
 
 
@@ -172,7 +172,7 @@ def only_a_new_fallback_responds(stage: Stage) -> None:
     stage.play(f"get d {key} as read", "pass 1s")
     request = stage._named["read"].request
     assert isinstance(request, Get)
-    assert request.outcome().values == (b"1",), "a new fallback is believed"
+    assert request.outcome().values == (b"1",), "an empty fallback node was trusted"
 
 
 def new_disks_during_a_split(stage: Stage) -> None:
@@ -204,7 +204,7 @@ def auto_replacement_during_a_split(stage: Stage) -> None:
         controller._replace_after_us = 1_000_000
     stage.play(*SPLIT_REGIONS, "pass 20s")
     assert not any(controller.find_dead() for controller in controllers), (
-        "a region that lives is dead"
+        "a live region is considered dead"
     )
     stage.play("heal")
 
@@ -214,7 +214,7 @@ def topology_change_during_a_split(stage: Stage) -> None:
     stage.play(SIX, "propose a", "pass 3s", *SPLIT_REGIONS, "stop c")
     epoch = stage.world.ring.epoch
     stage.play("propose a", "pass 9s")
-    assert stage.world.ring.epoch > epoch, "nothing can be decided"
+    assert stage.world.ring.epoch > epoch, "the topology could not be changed"
     stage.play("heal")
 
 
@@ -232,7 +232,7 @@ def split_while_the_primary_moves(stage: Stage) -> None:
     assert is_last()
     stage.play(*SPLIT_REGIONS, "put a seats:k=2", "pass 3s")
     assert world.atomic is not None
-    assert not world.atomic._open, "writes at home wait for a region that is cut off"
+    assert not world.atomic._open, "writes wait for an unreachable region"
     stage.play("heal")
 
 
@@ -277,7 +277,7 @@ def join_through_a_lost_region(stage: Stage) -> None:
     declare_lost(stage.world, "us", ["eu"])
     stage.play("pass 20s")
     assert all(request.done for request in stage.world.membership_requests), (
-        "those who go on are never asked"
+        "the join request never reached the surviving region"
     )
 
 
@@ -295,7 +295,7 @@ def primary_lost_while_the_other_region_leaves(stage: Stage) -> None:
         world.all_machines[stage._member(node)].should_run = False
     declare_lost(world, "us", ["eu"])
     stage.play("pass 20s", "put b k=2", "pass 1s")
-    assert world.ring.topology.regions == ("us",), "us goes, though nobody else is left"
+    assert world.ring.topology.regions == ("us",), "us was removed although it is the last region"
 
 
 def node_left_before_its_region_was_lost(stage: Stage) -> None:
@@ -315,18 +315,26 @@ def node_left_before_its_region_was_lost(stage: Stage) -> None:
     stage.play("pass 9s")
 
 
-HISTORIES: list[tuple[Callable[[Stage], None], Mistake, str]] = [
+SCENARIOS: list[tuple[Callable[[Stage], None], Mistake, str]] = [
     (only_remote_nodes_respond, counts_owners_of_all_regions, "hollow ack"),
     (
         move_during_a_split,
         awaits_the_owners_of_all_regions,
-        "a next owner waits for the other region",
+        "a future owner waits for the other region",
     ),
     (one_owner_missed_a_write, syncs_with_only_one_complete_replica, "missed"),
-    (many_cross_region_writes, sends_writes_to_all_remote_owners, "each write crosses once"),
-    (restart_during_a_split, awaits_the_owners_of_all_regions, "it waits for the other region"),
+    (
+        many_cross_region_writes,
+        sends_writes_to_all_remote_owners,
+        "a write was not sent to us exactly once",
+    ),
+    (
+        restart_during_a_split,
+        awaits_the_owners_of_all_regions,
+        "catch-up waits for the other region",
+    ),
     (empty_replicas_agree, trusts_new_disks, "renewed"),
-    (only_a_new_fallback_responds, trusts_new_fallback_nodes, "a new fallback is believed"),
+    (only_a_new_fallback_responds, trusts_new_fallback_nodes, "an empty fallback node was trusted"),
     (new_disks_during_a_split, begins_at_the_first_generation, "set aside"),
     (delete_during_a_split, reaps_in_one_region, "reaped unproven"),
     (delete_during_a_split, reaps_without_an_unreachable_region, "reaped unproven"),
@@ -334,13 +342,17 @@ HISTORIES: list[tuple[Callable[[Stage], None], Mistake, str]] = [
     (
         auto_replacement_during_a_split,
         replaces_the_nodes_of_an_unreachable_region,
-        "a region that lives is dead",
+        "a live region is considered dead",
     ),
-    (topology_change_during_a_split, spreads_votes_over_two_regions, "nothing can be decided"),
+    (
+        topology_change_during_a_split,
+        spreads_votes_over_two_regions,
+        "the topology could not be changed",
+    ),
     (
         split_while_the_primary_moves,
         waits_for_the_next_primary_until_it_is_dead,
-        "writes at home wait for a region that is cut off",
+        "writes wait for an unreachable region",
     ),
     (clocks_an_hour_apart, compares_clocks_across_regions, "a region refuses puts"),
     (declared_lost_but_alive, keeps_serving_after_being_declared_lost, "given up"),
@@ -362,23 +374,23 @@ WITHOUT_MISTAKE = (
 MANUAL_TOPOLOGY = (move_during_a_split, one_owner_missed_a_write)
 
 
-def violations_of(told: Callable[[Stage], None]) -> set[str]:
-    return scenario_failures(told, planner_disabled() if told in MANUAL_TOPOLOGY else None)
+def violations_of(scenario: Callable[[Stage], None]) -> set[str]:
+    return scenario_failures(scenario, planner_disabled() if scenario in MANUAL_TOPOLOGY else None)
 
 
 @pytest.mark.parametrize(
-    "told", dict.fromkeys([*(told for told, _, _ in HISTORIES), *WITHOUT_MISTAKE])
+    "scenario", dict.fromkeys([*(scenario for scenario, _, _ in SCENARIOS), *WITHOUT_MISTAKE])
 )
-def test_region_scenario_violates_no_invariant(told: Callable[[Stage], None]) -> None:
-    assert violations_of(told) == set()
+def test_region_scenario_violates_no_invariant(scenario: Callable[[Stage], None]) -> None:
+    assert violations_of(scenario) == set()
 
 
-@pytest.mark.parametrize(("told", "broken", "convicted"), HISTORIES)
+@pytest.mark.parametrize(("scenario", "mistake", "expected"), SCENARIOS)
 def test_region_scenario_catches_its_deliberate_mistake(
-    told: Callable[[Stage], None], broken: Mistake, convicted: str, monkeypatch: Patch
+    scenario: Callable[[Stage], None], mistake: Mistake, expected: str, monkeypatch: Patch
 ) -> None:
-    broken(monkeypatch)
-    assert convicted in violations_of(told)
+    mistake(monkeypatch)
+    assert expected in violations_of(scenario)
 
 
 def test_region_restored_from_an_old_disk_may_return_stale_values() -> None:

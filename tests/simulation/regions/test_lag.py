@@ -1,6 +1,6 @@
 """The replication lag is a true bound, and returns to normal (``simulator/checks/lag.py``).
 
-Each history runs with the code as it is, and with deliberate mistakes that the checker must catch.
+Each scenario runs with the code as it is, and with deliberate mistakes that the checker must catch.
 With two regions from the start, a, c and e are in eu, the primary region, and b, d and f are in us.
 """
 
@@ -34,7 +34,7 @@ from tests.support.scripts import Stage
 
 SIX = "cluster a b c d e f n=3 r=2 w=2 regions=eu,us atomic=seats"
 TWO = "cluster a b n=1 r=1 w=1 regions=eu,us atomic=seats"
-History = Callable[[Stage], None]
+Scenario = Callable[[Stage], None]
 
 
 @pytest.fixture(autouse=True)
@@ -141,7 +141,7 @@ def partition_heals_under_load(stage: Stage) -> None:
     stage.world.lag.check_recovery(load)
 
 
-MISTAKES: list[tuple[History, Mistake, str]] = [
+MISTAKES: list[tuple[Scenario, Mistake, str]] = [
     (write_is_never_sent, ignores_missed_writes, "lag"),
     (remote_node_loses_power, ignores_writes_in_flight, "lag"),
     (node_is_down, ignores_nodes_that_are_down, "lag"),
@@ -156,7 +156,7 @@ MISTAKES: list[tuple[History, Mistake, str]] = [
 
 
 @pytest.mark.parametrize("history", dict.fromkeys(history for history, _, _ in MISTAKES))
-def test_lag_is_a_true_bound_and_returns_to_normal(history: History) -> None:
+def test_lag_is_a_true_bound_and_returns_to_normal(history: Scenario) -> None:
     stage = Stage()
     history(stage)
     stage.world.lag.check_recovery()
@@ -167,7 +167,7 @@ def test_lag_is_a_true_bound_and_returns_to_normal(history: History) -> None:
 
 @pytest.mark.parametrize(("history", "mistake", "checker"), MISTAKES)
 def test_checker_catches_mistake(
-    history: History, mistake: Mistake, checker: str, monkeypatch: Patch
+    history: Scenario, mistake: Mistake, checker: str, monkeypatch: Patch
 ) -> None:
     mistake(monkeypatch)
     stage = Stage()
@@ -217,11 +217,11 @@ def test_lag_is_unknown_while_a_wiped_region_is_filled(monkeypatch: Patch) -> No
 
 
 def test_lag_is_unknown_while_a_member_runs_an_older_release(monkeypatch: Patch) -> None:
-    honest = Handshakes.on_welcome
+    original = Handshakes.on_welcome
 
     def on_welcome(self: Handshakes, member: int, welcome: Welcome, asked_at: int) -> str:
         welcome.reports_lag = member != 3
-        return honest(self, member, welcome, asked_at)
+        return original(self, member, welcome, asked_at)
 
     monkeypatch.setattr(Handshakes, "on_welcome", on_welcome)
     stage = Stage()
@@ -242,10 +242,10 @@ def test_every_second_merkle_diff_is_skipped_while_streaming_works(monkeypatch: 
     begin(stage, TWO)
     for sender, receiver in ((1, 2), (2, 1)):  # Some write is always in flight.
         stage.world.network.path(sender, receiver).distance = 70_000
-    load, honest, skipped = steady_load(stage), AntiEntropy._defers, []
+    load, original, skipped = steady_load(stage), AntiEntropy._defers, []
 
     def defers(self: AntiEntropy, session: AntiEntropySession) -> bool:
-        is_skipped = honest(self, session)
+        is_skipped = original(self, session)
         if session.member == 2:
             skipped.append(is_skipped)
         return is_skipped
@@ -261,11 +261,11 @@ def test_follower_applies_entries_that_it_could_not_apply_at_first(monkeypatch: 
     """The idle leader does not repeat its commit index, so the follower must ask for it."""
     stage = Stage()
     begin(stage, SIX)
-    honest = StateMachine.apply
+    original = StateMachine.apply
 
     def apply(self: StateMachine, log: RaftLog, upto: int, is_old: bool = False) -> None:
         if log.leadership is not None:
-            honest(self, log, upto, is_old)
+            original(self, log, upto, is_old)
 
     with monkeypatch.context() as patch:
         patch.setattr(StateMachine, "apply", apply)
