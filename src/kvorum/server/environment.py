@@ -6,7 +6,7 @@ import os
 import random
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from threading import Thread
 from typing import Any, Final, NamedTuple
@@ -16,10 +16,12 @@ import structlog
 from kvorum.config import NodeConfig
 from kvorum.model.cluster.peer_selection import on_demand_members
 from kvorum.model.cluster.ring import Ring
+from kvorum.model.cluster.topology import Member
 from kvorum.operating_system import free_disk_bytes, resident_memory_bytes
 from kvorum.overrides import override
 from kvorum.protocol.environment import Environment
 from kvorum.server.audit_log import AUDITED, CHANGE, AuditFile
+from kvorum.server.member_names import MemberNames
 
 WARNINGS: Final = (
     "incarnation_ended", "incarnation_not_ended", "handshake_refused", "peer_mute", "peer_silent",
@@ -53,6 +55,8 @@ class ServerEnvironment(Environment):
         self.random = random.SystemRandom()
         self._random_bytes = b""
         self._data_path = data_path
+        self._member_names = MemberNames()
+        self._member_names.learn(ring.topology.members)
         self.on_topology(
             [member for member in ring.topology.members if member.id != me],
             on_demand_members(ring.topology, me, config.mesh_members_max),
@@ -69,6 +73,11 @@ class ServerEnvironment(Environment):
         # Runs a callback in an event loop iteration. Set by ``NodeDriver``.
         self.call_turn: Callable[[Callable[[], None]], None]
         self.read_clocks()
+
+    @override
+    def on_topology(self, others: Sequence[Member], on_call: dict[int, None] | None = None) -> None:
+        self._member_names.learn(others)
+        super().on_topology(others, on_call)
 
     def read_clocks(self) -> None:
         """Read the system clocks. Called once per event loop iteration."""
@@ -121,6 +130,7 @@ class ServerEnvironment(Environment):
             self.audit.write(self.wall, event, detail)
         if not is_shown:
             return
+        self._member_names.add_to(detail)
         warning = event in WARNINGS
         self._event_count += 1
         self.events.append(Event(self._event_count, self.wall, warning, event, detail))

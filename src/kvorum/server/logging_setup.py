@@ -18,6 +18,7 @@ import structlog
 from structlog.typing import EventDict, Processor, WrappedLogger
 
 from kvorum.operating_system import path_of_descriptor
+from kvorum.server.member_names import replace_ids_with_names
 from kvorum.overrides import override
 
 STANDARD_OUTPUT: Final = 1  # File descriptor numbers.
@@ -84,9 +85,10 @@ def configure_logs(node: str, as_json: bool) -> None:
         # Use plain tracebacks, because those of rich show local variables, which may contain user
         # data.
         renderers = [
+            replace_ids_with_names,
             structlog.dev.ConsoleRenderer(
                 colors=sys.stderr.isatty(), exception_formatter=structlog.dev.plain_traceback
-            )
+            ),
         ]
 
     def add_node(_logger: WrappedLogger, _method: str, event: EventDict) -> EventDict:
