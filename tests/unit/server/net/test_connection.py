@@ -104,7 +104,7 @@ def test_what_asks_for_more_than_may_wait_is_held_and_answered_in_turn(caller: C
     caller.connection.data_received(caller.gets(20))
     turns = 0
     answers: list[bytes] = []
-    while caller.turns.arrived or caller.turns.put_off:
+    while caller.turns.arrived or caller.turns.deferred:
         caller.turns.end()
         written = len(caller.transport.written)
         assert written < BOUND + len(VALUE) + 1000
@@ -179,12 +179,12 @@ def test_whoever_does_not_read_is_asked_for_no_more_and_goes_on_when_it_does(
     caller.transport.unread = BOUND
     caller.turns.end()
     assert len(caller.take()) == 4
-    assert not caller.turns.put_off, "nothing goes on before something is read"
+    assert not caller.turns.deferred, "nothing goes on before something is read"
     assert not caller.transport.reading
 
     caller.transport.unread = 0
     caller.connection.resume_writing()
-    while caller.turns.put_off:
+    while caller.turns.deferred:
         caller.turns.end()
     assert len(caller.take()) == 16
     assert caller.transport.reading
