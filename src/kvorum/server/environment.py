@@ -130,14 +130,14 @@ class ServerEnvironment(Environment):
             self.audit.write(self.wall, event, detail)
         if not is_shown:
             return
-        self._member_names.add_to(detail)
         warning = event in WARNINGS
         self._event_count += 1
         self.events.append(Event(self._event_count, self.wall, warning, event, detail))
+        fields = self._member_names.with_names(detail)
         if warning:
-            self._log.warning(event, **detail)
+            self._log.warning(event, **fields)
         else:
-            self._log.info(event, **detail)
+            self._log.info(event, **fields)
 
     @override
     def leave(self, reason: str) -> None:

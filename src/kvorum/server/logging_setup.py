@@ -18,8 +18,8 @@ import structlog
 from structlog.typing import EventDict, Processor, WrappedLogger
 
 from kvorum.operating_system import path_of_descriptor
-from kvorum.server.member_names import replace_ids_with_names
 from kvorum.overrides import override
+from kvorum.server.member_names import replace_ids_with_names
 
 STANDARD_OUTPUT: Final = 1  # File descriptor numbers.
 STANDARD_ERROR: Final = 2

@@ -31,14 +31,16 @@ class MemberNames:
     def learn(self, members: Iterable[Member]) -> None:
         self._names.update((member.id, member.name) for member in members)
 
-    def add_to(self, fields: dict[str, Any]) -> None:
-        """Add the name for each member id in an event's fields. Unknown ids get no name."""
+    def with_names(self, detail: dict[str, Any]) -> dict[str, Any]:
+        """Return an event's fields, plus the name for each known member id among them."""
+        fields = dict(detail)
         for id_field, name_field in NAME_FIELDS.items():
             member = fields.get(id_field)
             if id_field == "by" and member == SELF_REPORTED:
                 member = fields.get("member")
             if member in self._names:
                 fields[name_field] = self._names[member]
+        return fields
 
 
 def replace_ids_with_names(_logger: WrappedLogger, _method: str, event: EventDict) -> EventDict:

@@ -5,6 +5,8 @@ import subprocess
 import sys
 from typing import Any
 
+from structlog.testing import CapturingLogger
+
 from kvorum.config import NodeConfig
 from kvorum.model.cluster.ring import Ring
 from kvorum.server.environment import ServerEnvironment
@@ -36,8 +38,9 @@ def three_node_environment() -> ServerEnvironment:
 
 
 def reported_fields(env: ServerEnvironment, **fields: int) -> dict[str, Any]:
+    logger = env._log = CapturingLogger()
     env.report("member_alive", **fields)
-    return env.events[-1].detail
+    return logger.calls[0].kwargs
 
 
 def test_text_log_shows_node_names_instead_of_member_ids() -> None:
