@@ -398,7 +398,7 @@ class Unasking(HttpExchange):
     ("answer", "asked"),
     [
         (refused_frame(1, 0, ""), "unexpected response to a get or put"),
-        (encode(TableAnswer(1, [], [])), "no TableAnswer"),
+        (encode(TableAnswer(1, [], [])), "unexpected TableAnswer"),
     ],
 )
 def test_an_answer_that_was_not_asked_for_ends_only_the_connection(

@@ -41,7 +41,7 @@ class OpenFiles:
     def __init__(self, limit: int, members: int, on_call: int = 0) -> None:
         """Divide ``limit`` descriptors, given the number of other ``members``.
 
-        ``peers_with_on_demand_member`` is the number of those members that are connected only on demand. Raises
+        ``on_call`` is the number of those members that are connected only on demand. Raises
         ``SettingsInvalid`` if too few descriptors remain for clients.
         """
         self.limit = limit

@@ -74,7 +74,7 @@ def test_a_node_whose_engine_is_gone_does_not_start_with_nothing(
     if emptied:
         engine.mkdir()
     with pytest.raises(
-        SettingsInvalid, match=r"data.mdb is missing.* back to entry 4\\..*mount its disk"
+        SettingsInvalid, match=r"data.mdb is missing.* back to entry 4\..*mount its disk"
     ):
         open_node(tmp_path)
     assert engine.exists() == emptied, "what is put back must not end up beside something new"
@@ -88,8 +88,8 @@ def test_a_node_that_died_of_its_engine_says_so_instead_of_dying_again(tmp_path:
     open_node(tmp_path, entries=3)
     open_node(tmp_path)  # moves them from the log into the engine
     dying = (
-        "import os, signal, sys; from kvorum.server.crash_marker import CrashNote; "
-        "CrashNote(sys.argv[1]).begin(); os.kill(os.getpid(), signal.SIGBUS)"
+        "import os, signal, sys; from kvorum.server.crash_marker import CrashMarker; "
+        "CrashMarker(sys.argv[1]).begin(); os.kill(os.getpid(), signal.SIGBUS)"
     )
     command = [sys.executable, "-c", dying, str(tmp_path / "store")]
     assert subprocess.run(command, check=False).returncode == -signal.SIGBUS

@@ -30,7 +30,7 @@ def test_the_port_with_most_connections_makes_room() -> None:
 
 
 def test_a_limit_too_low_for_the_cluster_is_refused_with_the_way_out() -> None:
-    with pytest.raises(SettingsInvalid, match=r"may open 1024 files.* 99 others.*LimitNOFILE="):
+    with pytest.raises(SettingsInvalid, match=r"may open only 1024 files.* 99 peers.*LimitNOFILE="):
         OpenFiles(1024, members=99)
     OpenFiles(4096, members=999, on_call=880)  # Most of them are seldom connected.
 
