@@ -100,7 +100,7 @@ def lines(*items):
 
 def load(terminal, tmp_path, name, *items):
     (tmp_path / "items.json").write_text(lines(*items))
-    assert terminal.run("import", "items.json", "-t", f"dynamodb.{name}") == 0, terminal.noted
+    assert terminal.run("import", "items.json", "-t", f"dynamodb.{name}") == 0, terminal.stderr
 
 
 def in_state(api, name, state):
@@ -121,9 +121,9 @@ def test_export_loads_again_without_loss(api, terminal, tmp_path):
     load(terminal, tmp_path, first, *items)
     assert terminal.run("export", "out.json.gz", "-t", f"dynamodb.{first}") == 0
     assert terminal.run("import", "out.json.gz", "-t", f"dynamodb.{second}") == 0
-    assert terminal.said == b"ok: 455 records written\n"
+    assert terminal.stdout == b"ok: 455 records written\n"
     assert terminal.run("export", "-t", f"dynamodb.{second}") == 0
-    exported = [json.loads(line)["Item"] for line in terminal.said.splitlines()]
+    exported = [json.loads(line)["Item"] for line in terminal.stdout.splitlines()]
     assert sorted(map(json.dumps, exported)) == sorted(map(json.dumps, items))
     assert in_state(api, second, "paid") == [("zoë", "-1.5")]
     assert terminal.run("export", "out.csv", "-t", f"dynamodb.{second}") == 2
@@ -184,12 +184,12 @@ def test_import_reads_the_folder_of_an_export_only_if_it_is_complete(api, termin
             gzip.compress(lines(item(each, 1)).encode())
         )
     assert terminal.run("import", "bucket", "-t", f"dynamodb.{name}") == 2
-    assert "c.json.gz" in terminal.noted
+    assert "c.json.gz" in terminal.stderr
     assert api.scan(TableName=name)["Count"] == 0
     (export / "data" / "c.json.gz").write_bytes(gzip.compress(b""))
     for given in (["bucket"], [str(export / "data")], map(str, (export / "data").iterdir())):
         assert terminal.run("import", *given, "-t", f"dynamodb.{name}") == 0
-        assert terminal.said == b"ok: 2 records written\n"
+        assert terminal.stdout == b"ok: 2 records written\n"
     assert in_state(api, name, "new") == [("a", "1"), ("b", "1")]
 
 
@@ -201,25 +201,25 @@ def test_get_keys_and_range_show_items(api, terminal, tmp_path):
     assert terminal.document() == item("ann", 10)
     assert terminal.run("get", "ann", "--sort-key", "3", option) == 3
     assert terminal.run("get", "ann", option) == 1
-    assert "--sort-key" in terminal.noted
+    assert "--sort-key" in terminal.stderr
     assert terminal.run("keys", option) == 0
-    assert sorted(terminal.said.split()) == [b"ann", b"bob"]
+    assert sorted(terminal.stdout.split()) == [b"ann", b"bob"]
     assert terminal.run("keys", "--prefix", "b", option) == 0
-    assert terminal.said == b"bob\n"
+    assert terminal.stdout == b"bob\n"
     assert terminal.run("range", "ann", "--from", "1", "--to", "10.0", option) == 0
-    assert [line.split(b"\t")[0] for line in terminal.said.splitlines()] == [b"1", b"2"]
+    assert [line.split(b"\t")[0] for line in terminal.stdout.splitlines()] == [b"1", b"2"]
     assert terminal.run("keys", "--table", name) == 1
-    assert f"dynamodb.{name}" in terminal.noted
+    assert f"dynamodb.{name}" in terminal.stderr
     assert terminal.run("table", "create", f"dynamodb.{name}") == 1
     assert terminal.run("keys", "--table=dynamodb.missing") == 1
-    assert "CreateTable" in terminal.noted
+    assert "CreateTable" in terminal.stderr
 
 
 def test_native_table_keeps_a_name_that_looks_like_a_dynamodb_table(terminal):
     assert terminal.run("table", "create", "dynamodb.native", "--resolution", "atomic") == 0
     assert terminal.run("put", "ann", "book", "-t", "dynamodb.native") == 0
     assert terminal.run("get", "ann", "-t", "dynamodb.native") == 0
-    assert terminal.said == b"book\n"
+    assert terminal.stdout == b"book\n"
 
 
 def test_table_set_limits_a_table_and_import_waits_for_the_limit(api, terminal, tmp_path):
@@ -231,7 +231,7 @@ def test_table_set_limits_a_table_and_import_waits_for_the_limit(api, terminal, 
     assert terminal.run("table", "set", f"dynamodb.{name}", "--limit", "0/s") == 0
     assert len(in_state(api, name, "new")) == 30
     assert terminal.run("table", "set", f"dynamodb.{name}", "--ttl", "5") == 2
-    assert "UpdateTimeToLive" in terminal.noted
+    assert "UpdateTimeToLive" in terminal.stderr
 
 
 def http_status(url, method, body=b""):
@@ -264,7 +264,7 @@ def test_nodes_refuse_native_changes_of_storage_tables(nodes, api, terminal):
             wish = json.dumps({"table": storage, "key": "a", "value": "1"}).encode()
             assert http_status(f"http://{node.admin}/api/key", "POST", wish) == 400
     assert terminal.run("put", "ann", "x", "-t", f"dynamodb.{name}") == 1
-    assert "is a DynamoDB table" in terminal.noted
+    assert "is a DynamoDB table" in terminal.stderr
     assert in_state(api, name, "new") == [("ann", "1")]
     assert terminal.run("table", "drop", f"dynamodb.{name}", "--yes") == 0
     assert name not in api.list_tables()["TableNames"]
@@ -288,11 +288,11 @@ def test_restore_brings_back_a_deleted_table_with_its_settings(api, port, termin
     assert terminal.run("backup", "backups") == 0
     restore = ("restore", "backups", "--table", f"dynamodb.{name}")
     assert terminal.run(*restore) == 2
-    assert "--as" in terminal.noted
+    assert "--as" in terminal.stderr
     assert terminal.run(*restore, "--as", f"dynamodb.{name}-old") == 0
     api.delete_table(TableName=name)
     assert terminal.run("restore", "backups", "--table", name) == 0
-    assert terminal.said == f"ok: 2 records in dynamodb.{name}\n".encode()
+    assert terminal.stdout == f"ok: 2 records in dynamodb.{name}\n".encode()
     for each in (name, f"{name}-old"):
         assert in_state(api, each, "new") == [("ann", "1"), ("bob", "1")]
         assert api.scan(TableName=each, IndexName="by-shop")["Count"] == 1
@@ -431,7 +431,7 @@ def test_commands_use_the_rights_of_the_user_without_any_dynamodb_port(terminal,
                 is_allowed = level != "read" or words in commands["read"]
                 assert (terminal.run(*words, "-t", "dynamodb.carts", nodes) == 0) == is_allowed
                 assert terminal.run(*words, "-t", "dynamodb.secret", nodes) == 1
-                assert "not allowed to read dynamodb.secret" in terminal.noted
+                assert "not allowed to read dynamodb.secret" in terminal.stderr
             code = terminal.run("table", "set", "dynamodb.carts", "--limit=99/s", nodes)
             assert (code == 0) == (level == "admin")
             with Client(nodes.removeprefix("--nodes=")) as client:

@@ -171,5 +171,5 @@ def test_nodes_that_do_not_sync_their_logs_are_noticed(
             writers.wait_for(PROMISES)
             cut_power(cluster, "abc", disks)
         cluster.start_again(*"abc")
-        with pytest.raises(AssertionError, match=r"acknowledged .*, has it not"):
+        with pytest.raises(AssertionError, match=r"acknowledged .*, but does not have it"):
             writers.check_promises("disk")

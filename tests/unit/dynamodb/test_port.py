@@ -63,7 +63,7 @@ def test_a_request_for_nothing_is_told_what_is_missing(monkeypatch: pytest.Monke
         (
             ask(node, "POST", "host.docker.internal:8000"),
             400,
-            "Host is host.docker.internal:8000. Use localhost or an address in the URL",
+            "Host is host.docker.internal:8000. Use localhost or an IP address in the URL",
         ),
     ):
         assert reply.status == status

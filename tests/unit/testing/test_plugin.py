@@ -49,7 +49,7 @@ def test_the_plugin(tmp_path: Path) -> None:
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     for text in (
         "1 failed, 3 passed, 2 errors",
-        "its speed says nothing",
+        "its speed is meaningless",
         "does not know 5, node",
         "--kvorum-seed 7 repeats them",
         "kill b",

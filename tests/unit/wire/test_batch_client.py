@@ -135,11 +135,11 @@ def test_slowness_silence_and_muteness_come_one_after_the_other_and_once() -> No
     assert link.alive
     link.sweep(1_000 + UNRESPONSIVE_AFTER_US)
     assert not link.alive
-    assert other.told == [("slow", PEER), ("silence", PEER)]
+    assert other.calls == [("slow", PEER), ("silence", PEER)]
     link.on_responses(answers_payload(1, [OK]), UNRESPONSIVE_AFTER_US)
     assert not link.silent
     assert link.alive
-    assert handler.told[-1] == ("ok", PEER), "a late answer is an answer"
+    assert handler.calls[-1] == ("ok", PEER), "a late answer is an answer"
     link.on_responses(answers_payload(2, [OK]), UNRESPONSIVE_AFTER_US)
     link.sweep(10 * UNRESPONSIVE_AFTER_US)
 

@@ -47,12 +47,12 @@ def test_ambiguous_keep_makes_the_backup_and_removes_nothing(terminal, back_up, 
     back_up(-10)
     assert terminal.run("backup", str(tmp_path), "--keep", keep) == 0
     assert len(backups_in(tmp_path)) == 2
-    assert "6min" in terminal.noted
-    assert "180d" in terminal.noted
+    assert "6min" in terminal.stderr
+    assert "180d" in terminal.stderr
     assert terminal.run("backup", str(tmp_path), "--every", "1h", "--keep", keep) == 2
-    assert "180d" in terminal.noted
+    assert "180d" in terminal.stderr
     assert terminal.run("backup", str(tmp_path), "--keep", "6min") == 0
-    assert "1 older backup removed" in terminal.noted
+    assert "1 older backup removed" in terminal.stderr
 
 
 def test_foreign_files_are_neither_read_nor_removed(terminal, back_up, tmp_path):
@@ -121,7 +121,7 @@ def test_clock_that_is_ahead_of_the_cluster_removes_no_young_backup(
     monkeypatch.setattr("kvorum.cli.data.backup.now_in_utc", lambda: datetime.now(UTC) + 365 * DAY)
     assert terminal.run("backup", str(tmp_path), "--keep", "5d") == 0
     assert (old.exists(), young.exists()) == (False, True)
-    assert "clock" in terminal.noted
+    assert "clock" in terminal.stderr
 
 
 def test_pruning_many_backups_needs_few_open_files(terminal, back_up, tmp_path):
@@ -207,7 +207,7 @@ def test_unreadable_backup_is_named_and_does_not_prevent_new_ones(
     monkeypatch.setattr(Path, "open", open_unless_forbidden)
     monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
     assert terminal.run("backup", str(tmp_path), "--keep", "1d") == 1
-    assert f"{forbidden}: Permission denied. It belongs to the user" in terminal.noted
+    assert f"{forbidden}: Permission denied. It belongs to the user" in terminal.stderr
     assert terminal.run("backup", "verify", str(tmp_path)) == 0
     assert terminal.run("backup", "list", str(tmp_path), "--json") == 0
     assert ["unreadable" in each for each in terminal.document()] == [True, False]
@@ -229,6 +229,6 @@ def test_restore_at_a_name_takes_that_backup(terminal, back_up, cluster, tmp_pat
     _, second, _ = back_up(-3), back_up(-2), back_up(-1)
     command = ("restore", str(tmp_path), "--table", "default", "--as", f"by-{form}", "--at")
     assert terminal.run(*command, "20200101T000000.000Z") == 2
-    assert "no backup named" in terminal.noted
+    assert "no backup named" in terminal.stderr
     assert terminal.run(*command, getattr(second, form)) == 0
     assert cluster.client().table(f"by-{form}").get("key").value == b"-2"

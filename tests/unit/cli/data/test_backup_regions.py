@@ -79,17 +79,17 @@ def test_backup_during_a_network_partition_is_shown_as_incomplete_everywhere(
         ("restore", folder, "--table", "default", "--as", "old"),
     ):
         assert terminal.run(*command) == 0
-        assert terminal.said.startswith(b"incomplete: ")
-        assert "region us" in terminal.noted
-        assert complete.name in terminal.noted
+        assert terminal.stdout.startswith(b"incomplete: ")
+        assert "region us" in terminal.stderr
+        assert complete.name in terminal.stderr
     assert terminal.run("backup", "verify", folder, "--json") == 0
     assert terminal.document()["missing_regions"] == ["us"]
     assert terminal.run("backup", "list", folder) == 0
-    assert terminal.said.count(b"(incomplete: region us)") == 1
+    assert terminal.stdout.count(b"(incomplete: region us)") == 1
     assert terminal.run("backup", "list", folder, "--json") == 0
     assert [each["complete"] for each in terminal.document()] == [True, False]
     terminal.run("status")
-    assert b"incomplete (may lack writes from us); last complete backup: " in terminal.said
+    assert b"incomplete (may lack writes from us); last complete backup: " in terminal.stdout
 
     with closing(Backup(complete)) as backup:
         cluster_id = backup.manifest.cluster
@@ -100,10 +100,10 @@ def test_backup_during_a_network_partition_is_shown_as_incomplete_everywhere(
     cluster.heal()
     assert cluster.client("d").status("d").backup_missing_regions == ["us"]
     assert terminal.run("backup", folder) == 0
-    assert terminal.said.startswith(b"ok: ")
+    assert terminal.stdout.startswith(b"ok: ")
     assert len(backups_in(tmp_path)) == 3
     assert terminal.run("status") == 0
-    assert b"incomplete" not in terminal.said
+    assert b"incomplete" not in terminal.stdout
 
 
 def test_leaving_region_that_has_not_handed_over_its_writes_is_missing(cluster, tmp_path):

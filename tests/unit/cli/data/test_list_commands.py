@@ -143,7 +143,7 @@ def test_counters_come_in_as_they_went_out(terminal: Terminal, tmp_path: Path, f
         assert terminal.stdout == count
     saved.write_text('{"key": "home", "value": "many"}')
     assert terminal.run("import", str(saved), "--format", "jsonl", *views) == 1
-    assert "line 1: the value of a counter must be a single integer" in terminal.noted
+    assert "line 1: the value of a counter must be a single integer" in terminal.stderr
 
 
 def test_a_packed_export_is_imported(terminal: Terminal, tmp_path: Path) -> None:

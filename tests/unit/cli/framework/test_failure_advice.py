@@ -10,8 +10,8 @@ def test_put_advises_a_smaller_read_quorum_only_where_it_can_be_chosen(terminal,
     cluster.kill("bc")
     for table, can_help in (("advice-plain", True), ("advice-atomic", False)):
         assert terminal.run("put", "alice", "book", "--table", table) == 1
-        assert "the read before the write" in terminal.noted
-        assert ("--r 1" in terminal.noted, "--blind" in terminal.noted) == (can_help, can_help)
+        assert "the read before the write" in terminal.stderr
+        assert ("--r 1" in terminal.stderr, "--blind" in terminal.stderr) == (can_help, can_help)
 
 
 def test_timeout_in_a_running_cluster_does_not_advise_starting_one(terminal, monkeypatch):
@@ -20,14 +20,14 @@ def test_timeout_in_a_running_cluster_does_not_advise_starting_one(terminal, mon
 
     monkeypatch.setattr(key_commands, "show_stored", time_out)
     assert terminal.run("put", "advice", "book") == 1
-    assert "kvorum status" in terminal.noted
-    assert "kvorum up" not in terminal.noted
+    assert "kvorum status" in terminal.stderr
+    assert "kvorum up" not in terminal.stderr
 
 
 def test_import_does_not_claim_that_refused_rows_are_written(terminal, tmp_path):
     file = tmp_path / "stock.csv"
     file.write_text("sku;price\nadvice-book;12,5\nadvice-pen;2\n")
     assert terminal.run("import", str(file), "--key", "sku", "--numbers", "price") == 1
-    assert "a spreadsheet has reformatted" in terminal.noted
-    assert "These rows were imported unchanged." not in terminal.noted
-    assert "except for those that are listed as rejected" in terminal.noted
+    assert "a spreadsheet has reformatted" in terminal.stderr
+    assert "These rows were imported unchanged." not in terminal.stderr
+    assert "except for those that are listed as rejected" in terminal.stderr
