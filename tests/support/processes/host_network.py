@@ -35,7 +35,7 @@ class HostNetwork:
         if host not in self._addresses:
             self._addresses[host] = f"{SUBNET}.{len(self._addresses) + 1}"
             with self._hosts.open("a") as hosts:
-                print(self._addresses[host], host, *aliases, file=hosts)
+                hosts.write(" ".join([self._addresses[host], host, *aliases]) + "\n")
         return self._addresses[host]
 
     def start(
