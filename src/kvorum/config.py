@@ -139,17 +139,27 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         "requests_in_flight_max": (
             "Maximum number of requests in progress for all clients, including forwarded requests."
         ),
-        "requests_in_flight_per_client_max": "Maximum number of requests in progress on one client connection.",
+        "requests_in_flight_per_client_max": (
+            "Maximum number of requests in progress on one client connection."
+        ),
         "client_output_bytes_max": (
             "Size of a client's unread responses at which the node pauses that client's requests."
         ),
-        "unread_timeout_ms": "Time after which a client that does not read its responses is disconnected.",
-        "remembered_puts_max": "Maximum number of put ids that the node remembers in order to recognize retries.",
+        "unread_timeout_ms": (
+            "Time after which a client that does not read its responses is disconnected."
+        ),
+        "remembered_puts_max": (
+            "Maximum number of put ids that the node remembers in order to recognize retries."
+        ),
         "retry_window_ms": "Time during which a put can be retried with the same put id.",
         "stop_timeout_ms": "Time that a stopping node waits for requests in progress to finish.",
         "http_head_bytes_max": "Maximum combined size of the path and headers of an HTTP request.",
-        "http_body_bytes_max": "Maximum combined size of the bodies of all HTTP requests in progress.",
-        "http_request_timeout_ms": "Time limit for receiving an HTTP request. Large bodies get additional time.",
+        "http_body_bytes_max": (
+            "Maximum combined size of the bodies of all HTTP requests in progress."
+        ),
+        "http_request_timeout_ms": (
+            "Time limit for receiving an HTTP request. Large bodies get additional time."
+        ),
         "http_idle_timeout_ms": "Time after which an idle HTTP connection is closed.",
         "dynamodb_cors_origin": (
             "Origin of the web pages that may call the DynamoDB API (CORS), such as "
@@ -157,7 +167,9 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         ),
     },
     "Replication and repair": {
-        "hint_bytes_max": "Maximum total size of the hints that this node stores for unavailable nodes.",
+        "hint_bytes_max": (
+            "Maximum total size of the hints that this node stores for unavailable nodes."
+        ),
         "hint_bytes_per_peer_max": (
             "Maximum size of the hints accepted for one unavailable node. Rebalancing can "
             "reassign hints beyond this limit."
@@ -166,7 +178,9 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
             "Limit for the 99th percentile of request latency. Background work slows down "
             "once the latency reaches half of it."
         ),
-        "background_share_min_percent": "Minimum share of the node's time for background work, such as anti-entropy.",
+        "background_share_min_percent": (
+            "Minimum share of the node's time for background work, such as anti-entropy."
+        ),
         "background_share_max_percent": "Maximum share of the node's time for background work.",
         "exchange_interval_ms": (
             "Interval between anti-entropy rounds with another owner while the replicas are "
@@ -206,16 +220,22 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
             "Factor by which the time to refute a suspicion is longer if no other node "
             "confirms the suspicion."
         ),
-        "push_pull_interval_ms": "Interval between full exchanges of membership state with one other node.",
+        "push_pull_interval_ms": (
+            "Interval between full exchanges of membership state with one other node."
+        ),
         "gossip_bytes_max": "Maximum size of the gossip in one message between nodes.",
         "mesh_members_max": (
             "Largest cluster in which all nodes stay connected to each other. In a larger "
             "cluster, a node stays connected to the nodes with which it shares data, and to "
             "a few others."
         ),
-        "peer_dead_timeout_ms": "Time without any data from another node after which the connection is closed.",
+        "peer_dead_timeout_ms": (
+            "Time without any data from another node after which the connection is closed."
+        ),
         "reconnect_first_ms": "Initial delay before reconnecting to another node.",
-        "reconnect_last_ms": "Maximum delay before reconnecting. The delay doubles after each failed attempt.",
+        "reconnect_last_ms": (
+            "Maximum delay before reconnecting. The delay doubles after each failed attempt."
+        ),
     },
 }
 MEANINGS: Final[dict[str, str]] = {

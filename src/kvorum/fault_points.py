@@ -34,7 +34,9 @@ POINTS: Final[dict[str, str]] = {
     "hint.before_drop": "the node crashes before it records that a hint was delivered",
     "hint.before_shed": "the node crashes before it evicts a hint whose write enough owners have",
     "log.sync_fails": "a successful sync of the write-ahead log is reported as failed",
-    "log.write_refused": "the disk refuses all writes to the write-ahead log in one event loop iteration",
+    "log.write_refused": (
+        "the disk refuses all writes to the write-ahead log in one event loop iteration"
+    ),
     "put.before_replicate": "the node crashes after creating a version but before replicating it",
     "reap.before_commit": "the node crashes before it commits a round of tombstone removal",
     "reap.before_state": (
