@@ -26,7 +26,7 @@ from tests.support.waiting import wait_until
 
 pytestmark = [requires("compiler"), pytest.mark.timeout(600)]
 
-SHORT_LIST = '\nCOMPILED.clear()\nCOMPILED[""] = "counters faults"\n'
+SHORT_LIST = '\nCOMPILED.clear()\nCOMPILED[""] = "counters fault_points"\n'
 SHOW_FILE = "import kvorum.counters; print(kvorum.counters.__file__)"
 
 
