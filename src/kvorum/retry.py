@@ -38,11 +38,13 @@ class ProgressTimeout:
 
 
 def retry_transient(
-    call: Callable[[], T], seconds: float, tell: Callable[[KvorumError], object] | None = None
+    call: Callable[[], T],
+    seconds: float,
+    on_first_error: Callable[[KvorumError], object] | None = None,
 ) -> T:
     """Return the result of ``call``, and retry the call while it raises a transient error.
 
-    ``tell`` is called with the first transient error. After ``seconds``, the latest error is
+    ``on_first_error`` is called with the first transient error. After ``seconds``, the latest error is
     raised.
     """
     timeout = ProgressTimeout(seconds)
@@ -52,9 +54,9 @@ def retry_transient(
         except TRANSIENT_ERRORS as error:
             if timeout.is_over():
                 raise
-            if tell is not None:
-                tell(error)
-                tell = None
+            if on_first_error is not None:
+                on_first_error(error)
+                on_first_error = None
             time.sleep(RETRY_DELAY_SECONDS)
 
 

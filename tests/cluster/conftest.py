@@ -36,11 +36,11 @@ def _on_disks() -> Iterator[RunningCluster]:
 def cluster(_in_memory: RunningCluster) -> Iterator[RunningCluster]:
     """Three nodes in memory, with administration ports."""
     yield _in_memory
-    _in_memory.make_whole()
+    _in_memory.restore_all_nodes()
 
 
 @pytest.fixture
 def on_disks(_on_disks: RunningCluster) -> Iterator[RunningCluster]:
     """Three nodes with data on disks."""
     yield _on_disks
-    _on_disks.make_whole()
+    _on_disks.restore_all_nodes()

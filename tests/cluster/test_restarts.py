@@ -18,7 +18,7 @@ from tests.support.processes.writers import Writers
 
 CONFIG = {"flush_bytes": 100_000, "request_timeout_ms": 2000}  # So that overlays often move.
 # Of nodes that are killed: what one has afterwards is what it had itself.
-ALONE = ("never_fills_up", "owes_nothing")
+ALONE = ("disable_repair", "skip_catch_up")
 
 
 def status_of(cluster: RunningCluster, name: str) -> StatusAnswer:

@@ -30,7 +30,7 @@ def logged(node: NodeProcess) -> list[dict[str, Any]]:
 def test_every_line_of_a_json_log_is_a_document(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    break_nodes(monkeypatch, tmp_path, "stumbles_over_two_keys")
+    break_nodes(monkeypatch, tmp_path, "fail_on_two_keys")
     with running_cluster(nodes=1, options=("--log-json",)) as cluster:
         node = cluster.processes["a"]
         for key in ("key of a fault", "key of the end"):
@@ -120,7 +120,7 @@ def test_ctrl_c_stops_a_node_cleanly_with_connections_open() -> None:
 def test_a_second_signal_ends_a_node_that_is_stopping_at_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    break_nodes(monkeypatch, tmp_path, "hears_no_acks")
+    break_nodes(monkeypatch, tmp_path, "ignore_acks")
     with stopping_with_a_put_under_way(stop_timeout_ms=60_000) as node:
         assert node.running, "it waits for the put"
         node.signal(signal.SIGTERM)
@@ -132,7 +132,7 @@ def test_a_second_signal_ends_a_node_that_is_stopping_at_once(
 def test_a_node_that_is_stopping_waits_for_requests_only_so_long(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    break_nodes(monkeypatch, tmp_path, "hears_no_acks")
+    break_nodes(monkeypatch, tmp_path, "ignore_acks")
     with stopping_with_a_put_under_way(stop_timeout_ms=500) as node:
         wait_until(lambda: not node.running, "the node goes on")
         assert node.exit_code == 0

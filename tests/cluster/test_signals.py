@@ -145,7 +145,7 @@ def test_a_node_under_nohup_outlives_its_terminal(tmp_path: Path) -> None:
 def test_a_node_that_is_still_reading_its_data_stops_at_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    break_nodes(monkeypatch, tmp_path, "reads_its_log_for_ever")
+    break_nodes(monkeypatch, tmp_path, "replay_wal_forever")
     process = subprocess.Popen(serve(tmp_path), stderr=subprocess.PIPE, text=True)
     assert process.stderr is not None
     try:

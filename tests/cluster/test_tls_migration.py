@@ -185,7 +185,7 @@ def test_no_request_fails_that_need_not(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     if not ROUNDS:
-        break_nodes(monkeypatch, tmp_path, "looks_at_its_files_often")
+        break_nodes(monkeypatch, tmp_path, "poll_certificate_often")
     extract(RELEASE / "source.tar.xz", tmp_path / "release")
 
     def prepare(cluster: RunningCluster) -> None:

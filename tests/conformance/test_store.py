@@ -494,7 +494,7 @@ def test_reads_and_retried_writes_go_on_when_a_node_is_killed(
     assert len(stored) == len(keys)
     for found in table.get_many(keys):
         assert b"new" in found.values
-    cluster.make_whole()
+    cluster.restore_all_nodes()
     assert len({found.coordinator for found in table.get_many(keys)}) >= 2
     assert client.status("b").name == "b"
 

@@ -66,7 +66,7 @@ def fail_each_leader(cluster: NetworkCluster, log: OperationLog) -> list[tuple[s
         time.sleep(FAULT_SECONDS)
         times.append((fault.__name__, began, time.monotonic()))
         remove_faults(cluster)
-        cluster.wait_until_whole()
+        cluster.wait_until_caught_up()
         time.sleep(CALM_SECONDS)
     return times
 

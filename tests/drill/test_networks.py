@@ -153,7 +153,7 @@ def run_fault(
     alike = max(cluster.wait_until_alike(fresh, CONVERGENCE_TIMEOUT_SECONDS), healed)
     wanted |= fresh
     cluster.wait_until_alike(wanted, HEAL_SECONDS)
-    cluster.wait_until_whole()
+    cluster.wait_until_caught_up()
     phase = Phase(f"{fault.__name__} {victim}".strip(), start, healed, alike)
     time.sleep(max(phase.end - time.time(), 0.0))
     return phase

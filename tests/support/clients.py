@@ -19,7 +19,7 @@ class SimulatedCluster(Cluster):
     def connect(self, name: str = "a") -> kvorum.Client:
         return self.client(name)
 
-    def make_whole(self) -> None:
+    def restore_all_nodes(self) -> None:
         self.start("abc")
 
 

@@ -151,7 +151,7 @@ def test_a_node_that_is_started_on_a_full_disk(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """It comes up as far as it can, or says why not; either way it keeps what it has."""
-    break_nodes(monkeypatch, tmp_path, "never_fills_up", "owes_nothing")
+    break_nodes(monkeypatch, tmp_path, "disable_repair", "skip_catch_up")
     with running_cluster(engine="lmdb") as cluster, on_small_disk(cluster, "c", "4m") as folder:
         with cluster.connect() as client:
             client.table("default").put("key", b"value", w=3)

@@ -35,7 +35,7 @@ pytestmark = requires("loop-mounts")
 
 CONFIG = {"flush_bytes": 100_000}  # So that overlays often move.
 # What the node has afterwards is what it had itself.
-ALONE = ("never_fills_up", "owes_nothing")
+ALONE = ("disable_repair", "skip_catch_up")
 IMAGE_BYTES: Final = 64 << 20
 GO_DOWN: Final = 0x8004587D  # FS_IOC_GOINGDOWN
 WITHOUT_FLUSHING: Final = 2

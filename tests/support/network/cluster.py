@@ -144,7 +144,7 @@ class NetworkCluster(LocalCluster):
         assert done.returncode == 0, done.stderr
         return done.stdout
 
-    def wait_until_whole(self) -> None:
+    def wait_until_caught_up(self) -> None:
         """Wait until every node responds, is connected to all others, and has caught up."""
         watch = Stopwatch()
         while True:
@@ -243,7 +243,7 @@ def network_cluster(
             cluster.enter(hosts)
             cluster.start()
             try:
-                cluster.wait_until_whole()
+                cluster.wait_until_caught_up()
                 yield cluster
             except BaseException:
                 for node in cluster.processes.values():

@@ -26,7 +26,7 @@ ROOT = Path(__file__).parents[3]
 NAMES: Final = "KVORUM_TEST_BREAKS"
 
 
-def never_fills_up() -> None:
+def disable_repair() -> None:
     """Disable anti-entropy and hinted handoff, so that a node never receives writes
     that it missed.
     """
@@ -34,7 +34,7 @@ def never_fills_up() -> None:
     Handoff._step = lambda *_: 0
 
 
-def owes_nothing() -> None:
+def skip_catch_up() -> None:
     """Make a node with an empty store consider itself caught up."""
     original = Partitions.await_members
     Partitions.await_members = lambda self, partition, members: original(self, partition, ())
@@ -51,12 +51,12 @@ def never_syncs_its_log() -> None:
     WalSyncTicket.run = run
 
 
-def hears_no_acks() -> None:
+def ignore_acks() -> None:
     """Make a coordinator ignore the acks for its puts, although the replicas store them."""
     PutCoordinator.on_ok = lambda *_: None
 
 
-def stumbles_over_two_keys() -> None:
+def fail_on_two_keys() -> None:
     """Raise an unexpected exception for one key, and violate an assertion for another."""
     original = Node.on_client
 
@@ -69,7 +69,7 @@ def stumbles_over_two_keys() -> None:
     Node.on_client = on_client
 
 
-def reads_its_log_for_ever() -> None:
+def replay_wal_forever() -> None:
     """Make the replay of the write-ahead log never finish, to imitate a very long recovery."""
 
     def replay(*_: object) -> NoReturn:
@@ -80,7 +80,7 @@ def reads_its_log_for_ever() -> None:
     store.replay = replay
 
 
-def looks_at_its_files_often() -> None:
+def poll_certificate_often() -> None:
     """Check for a new TLS certificate more often than a normal node does."""
     from kvorum.server.tls import node_identity
 
@@ -90,13 +90,13 @@ def looks_at_its_files_often() -> None:
 BREAKS: dict[str, Callable[[], None]] = {
     each.__name__: each
     for each in (
-        never_fills_up,
-        owes_nothing,
+        disable_repair,
+        skip_catch_up,
         never_syncs_its_log,
-        hears_no_acks,
-        stumbles_over_two_keys,
-        reads_its_log_for_ever,
-        looks_at_its_files_often,
+        ignore_acks,
+        fail_on_two_keys,
+        replay_wal_forever,
+        poll_certificate_often,
     )
 }
 

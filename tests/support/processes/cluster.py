@@ -55,7 +55,7 @@ class RunningCluster(LocalCluster):
         )
         start_again(self, nodes)
 
-    def make_whole(self) -> None:
+    def restore_all_nodes(self) -> None:
         """Resume or restart every node that the test has paused, stopped or killed."""
         for name, node in self.processes.items():
             node.resume()
