@@ -100,9 +100,7 @@ def _nothing_left_behind() -> Iterator[None]:
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """List the tests skipped for missing requirements, and write the test counts
-    for the CI runner.
-    """
+    """List the tests skipped for missing requirements, and write the test counts for CI."""
     if hasattr(terminalreporter.config, "workerinput"):
         return  # This is a worker of a parallel run. The main process reports for all workers.
     stats = terminalreporter.stats

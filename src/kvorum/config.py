@@ -106,9 +106,7 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
 
     @property
     def client_frame_bytes_max(self) -> int:
-        """The maximum payload of a client's frame: a put whose fields all have
-        their maximum size.
-        """
+        """The maximum payload of a client's frame, which is that of the largest valid put."""
         keys = self.partition_key_bytes_max + self.sort_key_bytes_max
         return max(self.value_bytes_max + self.context_bytes_max + keys + 1024, 1 << 16)
 

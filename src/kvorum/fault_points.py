@@ -50,9 +50,7 @@ POINTS: Final[dict[str, str]] = {
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Faults:
-    """Decides whether a fault point fires. This base class is used in production,
-    and never fires.
-    """
+    """Decides whether a fault point fires. Production uses this class, which never fires."""
 
     __slots__ = ()
 

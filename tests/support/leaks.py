@@ -73,9 +73,7 @@ def _compare(before: Snapshot) -> list[str]:
 
 
 def _descriptors() -> dict[str, str]:
-    """Return the target of each open descriptor. Numbers alone are reused too
-    quickly to compare.
-    """
+    """Return the target of each open descriptor, because the numbers are quickly reused."""
     targets: dict[str, str] = {}
     for number in os.listdir(OPEN_FILES) if os.path.isdir(OPEN_FILES) else ():
         try:

@@ -14,9 +14,7 @@ WORK_INTERVAL: Final = 25 * MILLISECOND
 
 
 def draw_cuts(seed: int) -> Plan:
-    """Generate a plan of five fast nodes with all kinds of network partitions,
-    pauses and restarts.
-    """
+    """Generate a plan of five fast nodes with network partitions, pauses and restarts."""
     random = Random(f"{seed}/cuts")
     plan = Plan(
         seed=seed,

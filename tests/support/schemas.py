@@ -15,9 +15,7 @@ LINE_MAX = 400  # Output lines are truncated to this length, because generated k
 
 
 def run_schemathesis(url: str, operations: int, folder: Path) -> None:
-    """Run Schemathesis on the document at ``url``, and check that it tested ``operations``
-    operations.
-    """
+    """Run Schemathesis on the document at ``url``, and check the number of tested operations."""
     done = subprocess.run(
         [
             Path(sys.executable).with_name("schemathesis"),

@@ -1,6 +1,4 @@
-"""The types that a type checker must infer for tables. mypy checks this file, but
-it is never run.
-"""
+"""The types that mypy must infer for tables. This file is type-checked, but never run."""
 
 from datetime import timedelta
 from typing import Any, assert_type

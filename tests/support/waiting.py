@@ -19,9 +19,7 @@ COUNTED_SHARE = 0.05  # At least this share of the elapsed time always counts.
 
 
 def _waits() -> dict[str, int]:
-    """Return the total time that each thread of the process tree has waited for a CPU, in
-    nanoseconds.
-    """
+    """Return the nanoseconds that each thread of the process tree has waited for a CPU."""
     waits: dict[str, int] = {}
     family = [os.getpid()]
     for pid in family:  # The list grows during the loop.
@@ -43,9 +41,7 @@ def _seconds_between(before: dict[str, int], after: dict[str, int]) -> float:
 
 
 class Stopwatch:
-    """Measures the time since its creation, minus the time that the test's processes waited for a
-    CPU.
-    """
+    """Measures elapsed time, minus the time that the test's processes waited for a CPU."""
 
     def __init__(self) -> None:
         self._before = _waits()
@@ -61,9 +57,7 @@ class Stopwatch:
         return max(elapsed - _seconds_between(self._before, _waits()), elapsed * COUNTED_SHARE)
 
     def is_past(self, seconds: float) -> bool:
-        """Return ``self.seconds() > seconds``, without reading /proc until enough real time has
-        passed.
-        """
+        """Return ``self.seconds() > seconds``, but read /proc only once that is possible."""
         return time.monotonic() - self._begun > seconds and self.seconds() > seconds
 
 
@@ -84,9 +78,7 @@ def wait_until(
 def wait_for(
     what: str, holds: Callable[[], object], patience_seconds: float = DEFAULT_TIMEOUT_SECONDS
 ) -> None:
-    """Wait until ``holds`` returns true. ``what`` names the awaited event for the
-    timeout message.
-    """
+    """Wait until ``holds`` returns true. ``what`` names the event in the timeout message."""
     wait_until(holds, f"timed out waiting for: {what}", patience_seconds)
 
 

@@ -43,9 +43,7 @@ class Saved(NamedTuple):
 
 
 class SessionTable:
-    """The table that stores the sessions. The lifetime of a session restarts
-    whenever it is saved.
-    """
+    """The table that stores the sessions. Saving a session restarts its lifetime."""
 
     def __init__(
         self, client: Client, name: str, ttl_seconds: float, values: Codec[Any] = JSON
@@ -64,9 +62,7 @@ class SessionTable:
         self._maps = client.maps(name, values=Codec(_identity, _identity, values.content_type))
 
     def find(self, key: str | None) -> Saved | None:
-        """Return the stored state of a session, even if it has expired, or None if
-        there is none.
-        """
+        """Return a session's stored state, even if it has expired, or None if there is none."""
         if key is None or not is_valid_key(key):
             return None
         stored = self._maps[key].read()

@@ -63,9 +63,7 @@ class SessionStore(SessionBase):
         return bool(super()._validate_session_key(key)) and is_valid_key(key)
 
     def _end(self, fields: Mapping[str, Any], saved_at: float) -> float:
-        """Return when a session expires. ``set_expiry`` may have set either a time
-        or a duration.
-        """
+        """Return when a session expires. ``set_expiry`` may have set a time or a duration."""
         expiry = fields.get("_session_expiry")
         if isinstance(expiry, str):
             expiry = datetime.fromisoformat(expiry)

@@ -1,6 +1,4 @@
-"""The blocking client, connected to a simulated cluster. Virtual time advances
-while a call waits.
-"""
+"""The blocking client for a simulated cluster. Virtual time advances while a call waits."""
 
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final, TypeVar

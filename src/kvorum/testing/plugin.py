@@ -58,9 +58,7 @@ def kvorum_cluster(request: pytest.FixtureRequest) -> Iterator["Cluster"]:
 
 @pytest.fixture
 def kvorum_processes(request: pytest.FixtureRequest) -> Iterator["Processes"]:
-    """A new cluster of real node processes with HTTP. ``KVORUM_NODES`` is set to
-    their addresses.
-    """
+    """A new cluster of real node processes with HTTP. ``KVORUM_NODES`` has their addresses."""
     from kvorum.testing.processes import Processes
 
     with Processes(**_options(request, "nodes", "engine")) as processes:

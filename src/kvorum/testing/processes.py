@@ -37,8 +37,7 @@ def running(
     secure: str = "",
     prepare: Callable[[C], None] | None = None,
 ) -> Iterator[C]:
-    """Start a cluster of node processes on free ports in a temporary directory, and yield it when
-    ready.
+    """Run a cluster of node processes on free ports and in a temporary directory.
 
     ``config`` has ``NodeConfig`` settings for all nodes. ``admin``, ``http`` and ``dynamodb`` open
     the corresponding port on each node, whose address is then, for example,

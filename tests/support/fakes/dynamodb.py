@@ -49,9 +49,7 @@ def defined(attributes: str) -> list[dict[str, str]]:
 
 
 def index(name: str, *names: str, **projection: Any) -> dict[str, Any]:
-    """Return the definition of an index on these attributes. By default it projects
-    all attributes.
-    """
+    """Return the definition of an index on these keys. By default it projects all attributes."""
     wanted = projection or {"ProjectionType": "ALL"}
     return {"IndexName": name, "KeySchema": keys(*names), "Projection": wanted}
 
@@ -142,9 +140,7 @@ class DynamoNode(HttpNode):
         return self.answer_to(self.sent(operation, body, **headers))
 
     def call_twice(self, operation: str, body: bytes, **headers: str) -> list[HttpResponse]:
-        """Send a request twice, interleave the steps of the two calls, and return
-        both responses.
-        """
+        """Send a request twice, interleave the steps of both calls, and return the responses."""
         run_step, waiting = ApiCall._run_next_step, deque[ApiCall]()
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(ApiCall, "_run_next_step", lambda call: waiting.append(call))

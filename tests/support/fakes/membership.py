@@ -120,9 +120,7 @@ class OneMember:
         self._set_clocks(end)
 
     def hang(self, microseconds: int) -> None:
-        """Advance the clock as if the process hung, so that all due timers fire
-        late, at the end.
-        """
+        """Advance the clock as if the process hung, so that due timers fire only at the end."""
         self._set_clocks(self.env.now + microseconds)
         self.timers.fire(self.env.now)
 

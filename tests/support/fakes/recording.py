@@ -504,9 +504,7 @@ class OneNode:
         return engine_key(self.ring.hash_key, table, partition_key, b"")
 
     def owned_keys(self, count: int, owned: bool = True) -> list[bytes]:
-        """Return ``count`` partition keys that this node owns, or does not own if ``owned`` is
-        false.
-        """
+        """Return ``count`` keys that this node owns, or does not own with ``owned=False``."""
         keys = (b"%d" % number for number in count_from())
         return list(islice((k for k in keys if (self.me in self.owners_of(k)) is owned), count))
 
@@ -542,9 +540,7 @@ class OneNode:
     # The event loop, the disk, and time.
 
     def end_turn(self) -> "OneNode":
-        """Finish the event loop iteration: write the log, and queue each link's
-        batch for its peer.
-        """
+        """Finish the event loop iteration: write the log, and queue the batches for peers."""
         assert self.store.end_turn()
         while self.env.dirty:
             link = self.env.dirty.pop(0)

@@ -235,9 +235,7 @@ class OneReplica:
         self._start()
 
     def restart(self, clean: bool, copy: bytes | None) -> None:
-        """Restart with ``copy`` as the record on disk. After a clean stop, pass the
-        latest record.
-        """
+        """Restart with ``copy`` on disk, which must be the latest record after a clean stop."""
         store = OneStore(self.tape)
         if copy is not None:
             store.put(KEY, copy)

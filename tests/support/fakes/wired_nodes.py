@@ -215,9 +215,7 @@ class Cluster:
             passed += step
 
     def live(self, seconds: float) -> None:
-        """Advance time and sync the disks regularly, which tombstone removal needs to make
-        progress.
-        """
+        """Advance time and sync the disks regularly, as tombstone removal requires."""
         for _ in range(int(seconds * 4)):
             self.advance(250_000)
             for _ in range(3):

@@ -92,9 +92,7 @@ def imitate_macos():
 
 
 def imitate_windows():
-    """Imitate Windows. ``sys.platform`` is not changed, or Python would import Windows-only
-    modules.
-    """
+    """Keep ``sys.platform`` unchanged, or Python would import Windows-only modules."""
     linux_statvfs = os.statvfs
 
     class Winsock(socket.socket):

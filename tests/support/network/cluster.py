@@ -47,9 +47,7 @@ class Probes(Program):
         self.clock = clock
 
     def wait_for_first(self) -> None:
-        """Wait for the first successful request, because the client threads take a
-        moment to start.
-        """
+        """Wait for the first successful request, because the clients take a moment to start."""
         wait_until(self._has_success, "no probe request succeeded")
 
     def _has_success(self) -> bool:
@@ -124,9 +122,7 @@ class NetworkCluster(LocalCluster):
         about: Mapping[str, list[str] | None] | None = None,
         host: str = CLIENT,
     ) -> str:
-        """Run a query of ``tests.support.network.remote_queries`` on a host, and
-        return its output.
-        """
+        """Run a query of ``remote_queries.py`` on a host, and return its output."""
         done = subprocess.run(
             [
                 *self.hosts.enter(host),
@@ -158,9 +154,7 @@ class NetworkCluster(LocalCluster):
 
     @contextmanager
     def probing(self, host: str = CLIENT, threads: int = 4) -> Iterator[Probes]:
-        """Run clients on a host that continuously put and get keys starting with
-        the host's name.
-        """
+        """Run clients on a host that keep writing and reading keys prefixed with its name."""
         command = [*self.hosts.enter(host), sys.executable, "-m", "tests.support.processes.traffic"]
         command += [",".join(self.near(host)), host, str(threads)]
         with FairClock() as clock, Probes(command, self.folder / f"{host}.told", clock) as probes:
@@ -198,9 +192,7 @@ class NetworkCluster(LocalCluster):
         return wanted
 
     def wait_until_alike(self, wanted: Wanted, patience_seconds: float) -> float:
-        """Wait until every owner has the expected values, and return the wall-clock time of
-        convergence.
-        """
+        """Wait until all owners have the expected values, and return the time of convergence."""
         output = self.ask("alike", str(patience_seconds), about=wanted)
         at, unlike, problem = json.loads(output)
         assert not problem, problem

@@ -96,9 +96,7 @@ class Hosts:
     # Network faults.
 
     def cut_one_way(self, sender: str, target: str) -> None:
-        """Drop all packets from ``sender`` to ``target``. Open connections hang
-        instead of closing.
-        """
+        """Drop all packets from ``sender`` to ``target``, so that open connections hang."""
         self._drop(target, "-s", self.address[sender])
 
     def cut(self, one: str, other: str) -> None:
@@ -144,9 +142,7 @@ class Hosts:
         self._delays.clear()
 
     def _drop(self, name: str, *which: str) -> None:
-        """Drop the incoming packets of a host that match an iptables rule, before any delay
-        applies.
-        """
+        """Drop a host's incoming packets that match an iptables rule, before any delay."""
         _run(*self.enter(name), "iptables", "-I", "INPUT", *which, "-j", "DROP")
 
     def lose(self, name: str, share: float) -> None:
@@ -161,9 +157,7 @@ class Hosts:
                 self.delay(name, seconds, *others)
 
     def delay(self, name: str, seconds: float, *senders: str) -> None:
-        """Delay a host's incoming packets by ``seconds``. ``senders`` limits this
-        to some senders.
-        """
+        """Delay a host's incoming packets by ``seconds``, or only those from ``senders``."""
         command = [
             *self.enter(name),
             sys.executable,

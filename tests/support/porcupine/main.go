@@ -1,5 +1,6 @@
-// Command porcupine judges whether the history of an atomic table is linearizable. It reads a line
-// of JSON for each operation (tests/support/processes/contending_clients.py), and prints the keys whose histories are not.
+// Command porcupine checks whether the history of an atomic table is linearizable. It reads one
+// line of JSON per operation (see tests/support/processes/contending_clients.py), and prints the
+// keys whose histories are not linearizable or could not be checked in time.
 package main
 
 import (
@@ -15,18 +16,18 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-const patience = time.Minute // for each key
+const timeoutPerKey = time.Minute
 
-// An operation of one client. An empty value stands for none.
+// An operation of one client. An empty value means that the key has no value.
 type operation struct {
 	Client  int    `json:"client"`
 	Kind    string `json:"kind"` // get, add, put, create, swap or delete
 	Key     string `json:"key"`
 	Began   int64  `json:"began"`
-	Ended   int64  `json:"ended"` // 0: nobody knows whether it has taken effect, or when
-	Given   string `json:"given"` // what is written or added
-	Known   string `json:"known"` // what must be there, for a swap
-	Seen    string `json:"seen"`  // by a get, or by whoever was refused; the sum after an add
+	Ended   int64  `json:"ended"` // 0 if the outcome is unknown.
+	Given   string `json:"given"` // The value that is written or added.
+	Known   string `json:"known"` // The value that a swap expects.
+	Seen    string `json:"seen"`  // The value returned by a get, an add or a refused write.
 	Refused bool   `json:"refused"`
 }
 
@@ -70,7 +71,7 @@ func main() {
 	}
 	model := porcupine.Model{Init: func() any { return "" }, Step: step}
 	for key, history := range histories {
-		found := porcupine.CheckOperationsTimeout(model, history, patience)
+		found := porcupine.CheckOperationsTimeout(model, history, timeoutPerKey)
 		if found != porcupine.Ok {
 			fmt.Printf("%s: %s\n", key, found)
 		}

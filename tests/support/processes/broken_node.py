@@ -27,9 +27,7 @@ NAMES: Final = "KVORUM_TEST_BREAKS"
 
 
 def disable_repair() -> None:
-    """Disable anti-entropy and hinted handoff, so that a node never receives writes
-    that it missed.
-    """
+    """Disable anti-entropy and hinted handoff, so that missed writes are never delivered."""
     AntiEntropy.on_due = lambda *_: None
     Handoff._step = lambda *_: 0
 
@@ -102,9 +100,7 @@ BREAKS: dict[str, Callable[[], None]] = {
 
 
 def break_nodes(monkeypatch: pytest.MonkeyPatch, folder: Path, *names: str) -> None:
-    """Inject the named defects into nodes started from now on. ``folder`` is a
-    temporary directory.
-    """
+    """Inject the named defects into nodes started from now on. ``folder`` holds the hook."""
     assert set(names) <= set(BREAKS)
     hook = folder / "sitecustomize.py"
     hook.write_text("from tests.support.processes.broken_node import begin\n\nbegin()\n")

@@ -38,9 +38,7 @@ class RunningCluster(LocalCluster):
         return self.processes[name].data
 
     def connect(self, name: str = "", *, timeout_seconds: float = 10.0) -> Client:
-        """Return a client that starts with all addresses, or only with that of the
-        node ``name``.
-        """
+        """Return a client that starts with all addresses, or only with that of ``name``."""
         addresses = [self.processes[name].address] if name else self.addresses
         return Client(addresses, timeout_seconds=timeout_seconds, secure=self.secure)
 
@@ -136,9 +134,7 @@ def shared_cluster(
     http: bool = False,
     secure: str = "",
 ) -> Iterator[RunningCluster]:
-    """Yield a three-node cluster for many tests to share. Each test must leave all
-    nodes running.
-    """
+    """Yield a three-node cluster that tests share. Each test must leave all nodes running."""
     with running_cluster(
         engine=engine, config=config, admin=admin, http=http, secure=secure
     ) as cluster:

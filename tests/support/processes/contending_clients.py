@@ -114,9 +114,7 @@ class ContendingClients:
         return result
 
     def run(self, clients: int) -> None:
-        """Run ``clients`` clients until standard input is closed, then print the table's change
-        feed.
-        """
+        """Run the clients until standard input is closed, then print the change feed."""
         with kvorum.connect(self._addresses, timeout_seconds=TIMEOUT_SECONDS) as client:
             client.create_table(TABLE, resolution="atomic")
             threads = [

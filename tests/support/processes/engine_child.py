@@ -30,9 +30,7 @@ NOT_DATA: Final = ("lock", "LOCK", "LOG", "OPTIONS", "IDENTITY", "-shm", "config
 
 
 def batch(number: int) -> dict[bytes, bytes]:
-    """Return a batch. Half of its keys are unique to it, and every batch overwrites
-    the other half.
-    """
+    """Return a batch with four keys of its own, and four keys that every batch overwrites."""
     random = Random(number)
     rows = {b"\x01own%08d-%d" % (number, k): random.randbytes(200) for k in range(4)}
     return rows | {b"\x01shared%d" % k: b"%08d" % number + random.randbytes(100) for k in range(4)}

@@ -66,9 +66,7 @@ class MariaDb:
                 cursor.execute(statement)
 
     def end_connections(self) -> None:
-        """Close all client connections, as a server does with connections that are idle for too
-        long.
-        """
+        """Close all client connections, as a server does after an idle timeout."""
         with self._connect() as connection, connection.cursor() as cursor:
             cursor.execute(
                 "SELECT id FROM information_schema.processlist "

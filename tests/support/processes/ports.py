@@ -21,9 +21,7 @@ def free_port_range(length: int) -> int:
 
 
 def _first_ephemeral_port() -> int:
-    """Return the first port of the ephemeral range, which the kernel uses for
-    outgoing connections.
-    """
+    """Return the first port of the range that the kernel uses for outgoing connections."""
     setting = Path("/proc/sys/net/ipv4/ip_local_port_range")
     first = int(setting.read_text().split()[0]) if setting.exists() else 0
     return first if first > 16_384 else 32_768

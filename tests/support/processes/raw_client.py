@@ -58,9 +58,7 @@ class RawClient:
         return b"".join(parts)
 
     def is_cut_off(self) -> bool:
-        """Return whether the node closes the connection, ignoring any frames that
-        it sends first.
-        """
+        """Return whether the node closes the connection, ignoring any frames before that."""
         try:
             while self.next_payload() is not None:
                 pass

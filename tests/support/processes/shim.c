@@ -1,8 +1,8 @@
-/* Loaded before libc into one node of a test, whose disk it can make fail.
+/* A library that tests preload into a node to make its disk operations fail.
  *
- * A file of one 64-bit integer, mapped into memory, says what fails, so that a test changes it while
- * the node runs: 1 for every sync, 2 and 4 for every write to and read from a file below the folder
- * KVORUM_TEST_DISK.
+ * The control file KVORUM_TEST_SHIM holds a 64-bit mask. It is mapped into memory, so that a test
+ * can change it while the node runs. The flag 1 makes every sync fail. The flags 2 and 4 make
+ * writes and reads fail for files below the directory KVORUM_TEST_DISK.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>

@@ -21,9 +21,7 @@ _control = Struct("<q")
 
 
 class Shim:
-    """The compiled library and its control file. Use one for each node that is to
-    fail separately.
-    """
+    """The compiled library and its control file. Nodes that fail separately need one each."""
 
     def __init__(self, folder: Path) -> None:
         self._library = folder / "shim.so"
@@ -36,9 +34,7 @@ class Shim:
         self.fail(SYNCS if failing else 0)
 
     def fail(self, what: int) -> None:
-        """Make exactly the operations in ``what`` fail, a bit mask of ``SYNCS``, ``WRITES`` and
-        ``READS``.
-        """
+        """Set the failing operations to a bit mask of ``SYNCS``, ``WRITES`` and ``READS``."""
         mode = "r+b" if self._file.exists() else "w+b"
         # Overwrite the file in place, because the nodes have mapped it into memory.
         with self._file.open(mode) as file:

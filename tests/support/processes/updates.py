@@ -53,9 +53,7 @@ class Updates(Program):
 
     @property
     def left(self) -> Wanted:
-        """The final values of each key: one value, none if it was deleted, or None if a write
-        failed.
-        """
+        """Each key's final values: an empty list if it was deleted, None if a write failed."""
         left: Wanted = {}
         for request in self.requests:
             key, _, mark = request.key.partition(" ")
