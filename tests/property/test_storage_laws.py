@@ -334,7 +334,7 @@ def test_an_engine_without_space_at_the_start_costs_nothing(seed: int) -> None:
     content = store.scan(b"\x01", b"\x02", 100)
     full = _NoSpace()
     full.records.update(engine.records)
-    with pytest.raises(OSError, match="the engine does not take what the log holds"):
+    with pytest.raises(OSError, match="the write-ahead log cannot be flushed to the engine"):
         # Nothing in the log may count as durable from memory alone.
         store_on(files, full, random.randbytes)
     last = store_on(files, engine, random.randbytes)

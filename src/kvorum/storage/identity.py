@@ -146,14 +146,14 @@ def check_owner(identity: Identity, cluster_id: bytes, member_id: int, name: str
     """Raise `DirectoryRefused` if the directory belongs to another node or another cluster."""
     if identity.cluster != cluster_id.hex():
         raise DirectoryRefused(
-            f"the data directory belongs to cluster {identity.cluster} (node {identity.name!r}), but "
-            f"the topology is that of cluster {cluster_id.hex()}. Give this node a directory of "
-            "its own."
+            f"the data directory belongs to cluster {identity.cluster} (node {identity.name!r}), "
+            f"but the topology is that of cluster {cluster_id.hex()}. Give this node a directory "
+            "of its own."
         )
     if identity.member != member_id:
         raise DirectoryRefused(
-            f"the data directory belongs to node {identity.name!r} (id {identity.member}), but this is "
-            f"node {name!r} (id {member_id}). Give each node a directory of its own."
+            f"the data directory belongs to node {identity.name!r} (id {identity.member}), but "
+            f"this is node {name!r} (id {member_id}). Give each node a directory of its own."
         )
 
 

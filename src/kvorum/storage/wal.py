@@ -184,7 +184,10 @@ class WriteAheadLog:
         try:
             self._file.truncate(self._size)
         except OSError as truncate_error:
-            self.failed = f"{self.refused}; truncating it to its last complete frame also failed: {truncate_error}"
+            self.failed = (
+                f"{self.refused}; truncating it to its last complete frame also failed: "
+                f"{truncate_error}"
+            )
 
     def begin_sync(self) -> WalSyncTicket | None:
         """Return the next sync to run, or None if none is needed or one is already running."""

@@ -130,8 +130,8 @@ def _damaged(name: str, offset: int, reason: str) -> WalCorrupt:
         "writes, so the node refuses to start. Check the disk, then restore this data directory "
         "from a backup. If you have no backup, you can discard the rest of the write-ahead log, "
         "which loses any writes in it that no other replica has: keep a copy of the log files, "
-        f"{repair_step}, remove the later log files and the file clean-stop, and start the node. The "
-        "other replicas then send it the records that it lacks."
+        f"{repair_step}, remove the later log files and the file clean-stop, and start the node. "
+        "The other replicas then send it the records that it lacks."
     )
 
 
@@ -170,7 +170,9 @@ def read_segment(name: str, data: bytes, data_id: bytes) -> Segment | None:
     if offset < len(data):
         later_offset = _find_later_frame(data, offset, salt, position + 1)
         if later_offset >= 0:
-            reason = f"this frame is invalid, but the frame at byte {later_offset} says that it was on disk"
+            reason = (
+                f"this frame is invalid, but the frame at byte {later_offset} says it was synced"
+            )
             raise _damaged(name, offset, reason)
     return Segment(name, number, salt, first, position, offset, frames, highest_durable)
 
@@ -204,7 +206,7 @@ class ReplayResult(NamedTuple):
 def replay(files: FileSystem, data_id: bytes, apply: Apply, known: int = 0) -> ReplayResult:
     """Apply the entire WAL, truncate its torn tail, and sync the rest.
 
-    ``known_durable`` is a position that a clean shutdown recorded as durable. A WAL that ends
+    ``known`` is a position that a clean shutdown recorded as durable. A WAL that ends
     before this position is corrupt, even if its end looks like a torn tail.
     """
     names = sorted(name for name in files.names() if segment_number(name) >= 0)

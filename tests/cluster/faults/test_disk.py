@@ -202,7 +202,7 @@ def test_an_engine_without_space() -> None:
             written: dict[str, bytes] = {}
             with cluster.connect() as client:
                 table = client.table("default")
-                reason = "the write buffer is full: LMDB finds no space"
+                reason = "the write buffer is full: LMDB is out of disk space"
                 while not status_says(cluster, "c", reason):
                     assert len(written) < 5_000, "the engine took it all"
                     some = {f"key-{len(written) + more}": bytes(1000) for more in range(100)}

@@ -169,7 +169,7 @@ def test_an_engine_that_lacks_what_the_log_has_no_more_is_refused(
     disk.engine.records.update(older)
     lost = "2 to 2" if older else "1 to 2"
     for _ in range(2):
-        with pytest.raises(DirectoryRefused, match=f"lacks the entries {lost}, which were moved"):
+        with pytest.raises(DirectoryRefused, match=f"lacks the entries {lost}, which were flushed"):
             disk.open()
     disk.engine.records.update(newest)
     assert disk.open().get(b"\x01k") == b"newer"

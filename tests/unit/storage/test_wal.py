@@ -77,7 +77,7 @@ def test_a_failed_sync_is_final() -> None:
         ticket.run()
     log.finish_sync(ticket, "Input/output error")
     files.fail_sync = False
-    assert log.failed == "the log could not be synced: Input/output error"
+    assert log.failed == "the write-ahead log could not be synced: Input/output error"
     assert not write(log, (PUT, b"b", b"2"))
     assert log.begin_sync() is None
     assert not log.rotate()
@@ -228,7 +228,7 @@ def test_a_segment_of_another_directory_or_place_is_refused() -> None:
     with pytest.raises(WalCorrupt, match="another data directory"):
         replay(files, b"otherone", lambda *entry: None)
     files.write(segment_name(2), files.read(segment_name(1)))
-    with pytest.raises(WalCorrupt, match="calls itself segment 1"):
+    with pytest.raises(WalCorrupt, match="says that it is segment 1"):
         open_log(files)
 
 

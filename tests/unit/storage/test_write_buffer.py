@@ -280,7 +280,7 @@ def test_a_record_that_cannot_be_read_now_is_not_damaged(why: str) -> None:
     assert drain(buffer)
     engine.absent = True
     assert buffer.get(b"key") == b""
-    assert buffer.unavailable_reason == (why or "the engine is away")
+    assert buffer.unavailable_reason == (why or "the storage engine is unavailable")
     assert buffer.get(b"key") == b"entry"
     assert buffer.unavailable_reason == ""
     assert buffer.quarantined() == []

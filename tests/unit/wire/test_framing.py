@@ -43,7 +43,9 @@ def test_what_follows_a_large_frame_in_the_same_chunk_is_not_lost() -> None:
 def test_before_the_handshake_only_small_frames_pass() -> None:
     reader = FrameReader()
     assert reader.feed(frame(b"h" * HANDSHAKE_BYTES_MAX)) == [b"h" * HANDSHAKE_BYTES_MAX]
-    with pytest.raises(FrameInvalid, match="declares a length of 16385 bytes, but only 1 to 16384 are allowed"):
+    with pytest.raises(
+        FrameInvalid, match="declares a length of 16385 bytes, but only 1 to 16384 are allowed"
+    ):
         reader.feed(frame(b"h" * (HANDSHAKE_BYTES_MAX + 1)))
     reader = FrameReader()
     reader.payload_bytes_max = LARGE
@@ -62,5 +64,7 @@ def test_a_length_of_nought_or_beyond_the_limit_is_refused_at_once(length: int) 
     [(b"GET / HTTP/1.1", "GET"), (b"PUT /x", "PUT"), (b"HTTP/1.1 400 Bad Request", "HTTP")],
 )
 def test_http_is_told_as_such(begin: bytes, named: str) -> None:
-    with pytest.raises(FrameInvalid, match=f"looks like HTTP, because it begins with {named}[.] .*--http"):
+    with pytest.raises(
+        FrameInvalid, match=f"looks like HTTP, because it begins with {named}[.] .*--http"
+    ):
         FrameReader().feed(begin)

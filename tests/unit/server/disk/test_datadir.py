@@ -99,7 +99,7 @@ def test_a_node_that_died_of_its_engine_says_so_instead_of_dying_again(tmp_path:
     # Before a key stands the size of its value. The page may be in the file several times.
     data.write_bytes(re.sub(b"..(?=.{6}" + re.escape(KEY) + b")", b"\xff\xff", content, flags=re.S))
     for _ in range(2):
-        with pytest.raises(SettingsInvalid, match=r"page .* is damaged: .*the other owners refill"):
+        with pytest.raises(SettingsInvalid, match=r"page .* is damaged: .*the other replicas"):
             open_node(tmp_path)
     data.write_bytes(content)
     assert open_node(tmp_path) == b"value"
@@ -138,7 +138,7 @@ def test_a_folder_may_have_a_name_that_is_not_utf_8(tmp_path: Path) -> None:
     folder = tmp_path / os.fsdecode(b"caf\xe9")
     for engine in ("lmdb", "sqlite"):
         assert open_data(TOPOLOGY, TOPOLOGY.members[0], folder / engine, engine, CONFIG).close(0)
-    with pytest.raises(SettingsInvalid, match="has to be UTF-8 for this engine: rename"):
+    with pytest.raises(SettingsInvalid, match="must be valid UTF-8 for this engine: rename"):
         open_data(TOPOLOGY, TOPOLOGY.members[0], folder / "rocksdb", "rocksdb", CONFIG)
 
 

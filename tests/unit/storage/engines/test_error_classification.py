@@ -50,6 +50,6 @@ def test_what_a_full_disk_may_have_caused_counts_as_that(monkeypatch: pytest.Mon
     monkeypatch.setattr(os, "statvfs", lambda folder: disk)
     full = failure("it", COMMIT, system(errno.EIO), "folder")
     assert isinstance(full, EngineFull)
-    assert str(full).startswith("it finds no space: ")
+    assert str(full).startswith("it is out of disk space: ")
     damaged = failure("it", COMMIT, lmdb.CorruptedError("mdb_get"), "folder")
     assert not isinstance(damaged, EngineFull)

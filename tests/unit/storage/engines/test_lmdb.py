@@ -56,7 +56,7 @@ def test_every_cut_of_the_data_file_is_a_clear_error(tmp_path: Path) -> None:
     content = data.read_bytes()
     for size in (1, 100, 4096, 5000, 8192, 65536, len(content) - 4096, len(content) - 1):
         data.write_bytes(content[:size])
-        with pytest.raises(EngineFailed, match=r"cut short|not an LMDB file"):
+        with pytest.raises(EngineFailed, match=r"truncated|not an LMDB file"):
             LmdbEngine(str(folder))
     data.write_bytes(content)
     engine = LmdbEngine(str(folder))
@@ -181,7 +181,7 @@ def test_a_disk_that_ends_in_the_middle_of_a_write_is_full_and_not_broken(
             engine.commit([], [], [(key, bytes(value_bytes))])
             written.append(key)
 
-    with pytest.raises(EngineFull, match="LMDB finds no space"):
+    with pytest.raises(EngineFull, match="LMDB is out of disk space"):
         fill()
     subprocess.run(["mount", "-o", "remount,size=64m", str(small_disk)], check=True)
     engine.commit([], [], [(b"\x02", b"last")])
