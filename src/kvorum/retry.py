@@ -44,8 +44,8 @@ def retry_transient(
 ) -> T:
     """Return the result of ``call``, and retry the call while it raises a transient error.
 
-    ``on_first_error`` is called with the first transient error. After ``seconds``, the latest error is
-    raised.
+    ``on_first_error`` is called with the first transient error. After ``seconds``, the latest
+    error is raised.
     """
     timeout = ProgressTimeout(seconds)
     while True:
