@@ -75,20 +75,20 @@ def test_work_runs_in_small_steps_and_uses_its_time_share():
 
 
 def test_zero_cost_steps_do_not_block_the_event_loop():
-    world = SchedulerScenario()
+    scenario = SchedulerScenario()
 
     class Restless(Task):
         steps = 0
 
         def work_for(self, allowance: int) -> int:
             self.steps += 1
-            world.background.wake(self)
+            scenario.background.wake(self)
             return 0
 
     task = Restless()
-    world.background.wake(task)
-    world.run(1_000)
-    world.run(1_000)
+    scenario.background.wake(task)
+    scenario.run(1_000)
+    scenario.run(1_000)
     assert 0 < task.steps < 200
 
 
@@ -129,7 +129,7 @@ def test_share_grows_quickly_at_low_latency_and_slowly_near_the_target():
 
 def test_unused_share_does_not_grow():
     """The effect of an unused share on client latency is unknown, so raising it is not safe."""
-    world = SchedulerScenario()
+    scenario = SchedulerScenario()
 
     class Rare(Task):
         """A task that occasionally runs a very cheap step."""
@@ -141,32 +141,32 @@ def test_unused_share_does_not_grow():
             return 1 if self.done else 0
 
     task = Rare()
-    world.background.share = MAX_SHARE // 4
+    scenario.background.share = MAX_SHARE // 4
     for _ in range(20):
-        world.background.wake(task)
-        world.run(SECOND // 10, LOW_LATENCY_US)
-    assert world.background.spent > 10
-    assert world.background.p99 == LOW_LATENCY_US
-    assert world.background.share == MAX_SHARE // 4
+        scenario.background.wake(task)
+        scenario.run(SECOND // 10, LOW_LATENCY_US)
+    assert scenario.background.spent > 10
+    assert scenario.background.p99 == LOW_LATENCY_US
+    assert scenario.background.share == MAX_SHARE // 4
 
 
 def test_indirect_cost_charged_by_a_task_counts_toward_the_share():
     """Otherwise two nodes that each stay within their share could overload the requesting node."""
-    world = SchedulerScenario()
+    scenario = SchedulerScenario()
     caused = 50
 
     class Asking(Task):
         def work_for(self, allowance: int) -> int:
-            world.background.charge(caused)
+            scenario.background.charge(caused)
             return 10
 
-    world.background.share = MAX_SHARE // 4
-    world.background.wake(Asking())
-    world.run(SECOND // 4, LOW_LATENCY_US)
-    share = world.background.spent * (10 + caused) // 10 * 4 * FULL_SHARE // SECOND
+    scenario.background.share = MAX_SHARE // 4
+    scenario.background.wake(Asking())
+    scenario.run(SECOND // 4, LOW_LATENCY_US)
+    share = scenario.background.spent * (10 + caused) // 10 * 4 * FULL_SHARE // SECOND
     assert 0.8 * MAX_SHARE // 4 < share < 1.1 * MAX_SHARE // 4
-    world.run(SECOND // 2, LOW_LATENCY_US)
-    assert world.background.share > MAX_SHARE // 4, "it is taken, so it may grow"
+    scenario.run(SECOND // 2, LOW_LATENCY_US)
+    assert scenario.background.share > MAX_SHARE // 4, "it is taken, so it may grow"
 
 
 def test_share_restarts_at_minimum_after_idle_period_if_clients_are_active():

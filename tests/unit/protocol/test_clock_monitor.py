@@ -69,9 +69,9 @@ def test_ttl_corrected_for_skew_never_becomes_zero(
 
 def test_ttl_is_not_shortened_because_a_single_peer_has_a_slow_clock() -> None:
     """Otherwise the value would expire as soon as the peer's clock is corrected."""
-    one = OneNode().connect(2)
-    one.node.clocks.on_response(2, one.env.now, one.env.wall - HOUR)
-    assert one.node.clocks.ours_is_skewed
-    one.put(ttl=HOUR // 60, w=1, durability=0)
-    (encoded,) = split_values(record_of(one.store.get(one.key()) or b""))
-    assert Value(encoded).expiry == one.env.wall + HOUR // 60
+    harness = OneNode().connect(2)
+    harness.node.clocks.on_response(2, harness.env.now, harness.env.wall - HOUR)
+    assert harness.node.clocks.ours_is_skewed
+    harness.put(ttl=HOUR // 60, w=1, durability=0)
+    (encoded,) = split_values(record_of(harness.store.get(harness.key()) or b""))
+    assert Value(encoded).expiry == harness.env.wall + HOUR // 60

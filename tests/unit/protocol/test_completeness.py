@@ -57,18 +57,18 @@ def test_every_control_message_is_classified_by_sender() -> None:
 def test_control_message_has_a_sample_and_is_accepted_only_from_allowed_senders(name: str) -> None:
     assert samples(name), f"tests/golden/samples.py has no {name}"
     for message in samples(name):
-        one = OneNode()
+        harness = OneNode()
         if name in FROM_CLIENTS:
-            one.question(message)
+            harness.question(message)
         else:
             with pytest.raises(
                 FrameInvalid, match=f"clients are not allowed to send the message {name}"
             ):
-                one.question(message)
+                harness.question(message)
         if name in FROM_MEMBERS:
-            one.node.on_control(2, message)
+            harness.node.on_control(2, message)
         else:
             with pytest.raises(
                 FrameInvalid, match=f"members are not allowed to send the message {name}"
             ):
-                one.node.on_control(2, message)
+                harness.node.on_control(2, message)

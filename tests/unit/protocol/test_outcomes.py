@@ -42,8 +42,8 @@ DEADLINE_US = NodeConfig().request_timeout_ms * 1000
 def outcome_counts(*nodes: OneNode) -> dict[tuple[str, str], int]:
     """Return the number of requests by operation and outcome, summed over nodes and tables."""
     totals: Counter[tuple[str, str]] = Counter()
-    for one in nodes:
-        for table in one.env.counters.tables.values():
+    for harness in nodes:
+        for table in harness.env.counters.tables.values():
             for operation, counts in table.by_operation().items():
                 totals.update({(operation, name): n for name, n in counts.by_outcome().items()})
     return dict(+totals)
@@ -126,30 +126,34 @@ def test_request_that_every_owner_refuses_is_counted_once() -> None:
 
 
 def test_requests_are_counted_while_the_primary_region_is_unreachable() -> None:
-    one = in_us()
-    cut_off(one)
-    one.put(table=SEATS.id, sloppy=DEFAULT)
-    one.get(table=SEATS.id)
-    one.advance(200_000)
-    assert outcome_counts(one) == {("put", "refused"): 1, ("get", "refused"): 1}
+    harness = in_us()
+    cut_off(harness)
+    harness.put(table=SEATS.id, sloppy=DEFAULT)
+    harness.get(table=SEATS.id)
+    harness.advance(200_000)
+    assert outcome_counts(harness) == {("put", "refused"): 1, ("get", "refused"): 1}
 
 
 def test_metrics_count_adds_as_puts_and_do_not_count_conflicts_as_failures() -> None:
     cluster = Cluster(1, 1)
     table = cluster.create("stock", resolution="atomic")
-    one = cluster[1]
-    one.advance(10_000_000)
+    harness = cluster[1]
+    harness.advance(10_000_000)
     for value, flags in (
         (b"1  ", TOMBSTONE | CHANGE),
         (b"1  1", TOMBSTONE | CHANGE),
         (b"", TOMBSTONE),
     ):
-        one.put(value=value, flags=flags, table=table, sloppy=DEFAULT)
+        harness.put(value=value, flags=flags, table=table, sloppy=DEFAULT)
         wait_for_response(cluster, 1)
-        one.client.take()
-    assert outcome_counts(one) == {("put", "ok"): 1, ("put", "conflict"): 1, ("delete", "ok"): 1}
+        harness.client.take()
+    assert outcome_counts(harness) == {
+        ("put", "ok"): 1,
+        ("put", "conflict"): 1,
+        ("delete", "ok"): 1,
+    }
     cluster.advance(11_000_000)
-    samples = one.node.samples.after(0)
+    samples = harness.node.samples.after(0)
     assert (sum(sample.puts for sample in samples), sum(sample.failed for sample in samples)) == (
         1,
         0,

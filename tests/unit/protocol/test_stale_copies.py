@@ -38,18 +38,18 @@ class StaleScenario:
     """A node with helpers to set records aside, list them and discard them."""
 
     def __init__(self) -> None:
-        self.one = OneNode()
+        self.harness = OneNode()
 
     @property
     def aside(self) -> StaleCopies:
-        return self.one.node.stale_copies
+        return self.harness.node.stale_copies
 
     def set_aside(self, *names: bytes, data: bytes = b"book") -> "StaleScenario":
-        self.aside.set_aside([(self.one.key(name), stored(name, data=data)) for name in names])
+        self.aside.set_aside([(self.harness.key(name), stored(name, data=data)) for name in names])
         return self
 
     def page(self, start: bytes = b"", limit: int = ASIDE_PAGE_MAX) -> list[CopyAside]:
-        response = self.one.answer_to(AsideQuery(5, start, limit), AsideAnswer)
+        response = self.harness.answer_to(AsideQuery(5, start, limit), AsideAnswer)
         assert response.request == 5
         return response.copies
 
@@ -62,12 +62,12 @@ class StaleScenario:
         return pages
 
     def discard(self, *copies: tuple[bytes, bytes]) -> int:
-        response = self.one.answer_to(AsideDiscard(6, list(copies)), AsideDiscarded)
+        response = self.harness.answer_to(AsideDiscard(6, list(copies)), AsideDiscarded)
         assert response.request == 6
         return response.count
 
     def refusal(self, request: AsideQuery | AsideDiscard) -> tuple[int, str]:
-        response = self.one.answer_to(request, ControlRefused)
+        response = self.harness.answer_to(request, ControlRefused)
         return response.code, response.text
 
 
@@ -78,7 +78,7 @@ def key_and_digest(copy: CopyAside) -> tuple[bytes, bytes]:
 def test_hint_that_is_set_aside_lists_its_intended_owners() -> None:
     scenario = StaleScenario().set_aside(b"own")
     hint = Hint(2, 1, 7, (2, 3), stored(b"hinted"))
-    position = SPACE_HINTS + scenario.one.key(b"hinted")[1:]
+    position = SPACE_HINTS + scenario.harness.key(b"hinted")[1:]
     scenario.aside.set_aside([(position, hint.encode())])
     plain_record, hinted_record = scenario.page()
     assert (plain_record.key[:1], plain_record.hint_for) == (SPACE_RECORDS, [])
@@ -93,7 +93,7 @@ def test_hint_that_is_set_aside_lists_its_intended_owners() -> None:
 
 def test_key_that_is_set_aside_twice_keeps_the_values_of_both_records() -> None:
     scenario = StaleScenario()
-    key = scenario.one.key(b"k")
+    key = scenario.harness.key(b"k")
     hinted = SPACE_HINTS + key[1:]
     first, second = stored(b"k", 8, b"book"), stored(b"k", 9, b"pen")
     for stored_record, owner in ((first, 2), (second, 3)):
@@ -111,8 +111,8 @@ def test_discard_permanently_removes_only_records_with_matching_digest() -> None
     first, second = scenario.page()
     assert scenario.discard(key_and_digest(first), (second.key, b"of another one"), (b"", b"")) == 1
     assert scenario.discard(key_and_digest(first)) == 0
-    scenario.one.sync()
-    scenario.one.restart(clean=False)
+    scenario.harness.sync()
+    scenario.harness.restart(clean=False)
     assert scenario.aside.count == 1
     assert scenario.page() == [second]
 
@@ -138,33 +138,33 @@ SECOND = 1_000_000
 
 
 def node_with_records(count: int) -> OneNode:
-    one = OneNode()
+    harness = OneNode()
     for number in range(count):
-        one.hold(b"k%d" % number)
-    one.sync()
-    return one
+        harness.hold(b"k%d" % number)
+    harness.sync()
+    return harness
 
 
 def test_stale_replicas_are_set_aside_a_few_records_at_a_time() -> None:
     """This happens, for example, after a disk is restored from a snapshot."""
-    one = node_with_records(40 * ROWS_MAX)
-    everything = [(partition, SIXTH, FIFTH) for partition in range(one.ring.partitions)]
-    one.node.on_control(2, GenerationStates(everything))
-    counters = one.env.counters
+    harness = node_with_records(40 * ROWS_MAX)
+    everything = [(partition, SIXTH, FIFTH) for partition in range(harness.ring.partitions)]
+    harness.node.on_control(2, GenerationStates(everything))
+    counters = harness.env.counters
     moved = []
-    while counters.partitions_set_aside < one.ring.partitions:
+    while counters.partitions_set_aside < harness.ring.partitions:
         before = counters.records_set_aside
-        one.env.now = one.node.next_deadline()
-        one.node.advance()
-        one.end_turn()
+        harness.env.now = harness.node.next_deadline()
+        harness.node.advance()
+        harness.end_turn()
         moved.append(counters.records_set_aside - before)
-    assert sum(moved) == 40 * ROWS_MAX == one.node.stale_copies.count
+    assert sum(moved) == 40 * ROWS_MAX == harness.node.stale_copies.count
     assert max(moved) <= ROWS_MAX
-    assert all(one.node.generations.known(partition) == SIXTH for partition, *_ in everything)
+    assert all(harness.node.generations.known(partition) == SIXTH for partition, *_ in everything)
 
 
 def test_retry_rate_after_engine_failure_is_independent_of_stale_replica_count() -> None:
-    one = node_with_records(10)
+    harness = node_with_records(10)
     scans = 0
 
     def fails(*arguments: object) -> list[tuple[bytes, bytes]]:
@@ -173,52 +173,52 @@ def test_retry_rate_after_engine_failure_is_independent_of_stale_replica_count()
         raise EngineFailed("a bad disk")
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(one.store, "scan", fails)
-        for partition in range(one.ring.partitions):
-            one.node.on_control(2, GenerationStates([(partition, SIXTH, FIFTH)]))
-            one.advance(1_000)
-        one.advance(10 * RETRY_PAUSE_US)
+        patch.setattr(harness.store, "scan", fails)
+        for partition in range(harness.ring.partitions):
+            harness.node.on_control(2, GenerationStates([(partition, SIXTH, FIFTH)]))
+            harness.advance(1_000)
+        harness.advance(10 * RETRY_PAUSE_US)
     assert 2 <= scans <= 12
-    one.advance(SECOND)
-    assert one.node.stale_copies.count == 10
+    harness.advance(SECOND)
+    assert harness.node.stale_copies.count == 10
 
 
 def rolled_back(full: bool) -> tuple[OneNode, int]:
     """Return a crashed and restarted node with a record that the other owners have reaped."""
-    one = OneNode()
-    one.put(value=b"deleted since", w=1)
-    one.sync()
-    one._adopts = False
-    one.restart(clean=False)
+    harness = OneNode()
+    harness.put(value=b"deleted since", w=1)
+    harness.sync()
+    harness._adopts = False
+    harness.restart(clean=False)
     if full:
-        one.disk.free_bytes = 0
-        one.store.put(b"\0x", b"x")
-        assert not one.store.end_turn()
-    return one, one.partition_of()
+        harness.disk.free_bytes = 0
+        harness.store.put(b"\0x", b"x")
+        assert not harness.store.end_turn()
+    return harness, harness.partition_of()
 
 
 def test_stale_replica_is_not_served_while_full_disk_prevents_setting_it_aside() -> None:
     """The node cannot store the new generation, but must not treat the replica as verified."""
-    one, partition = rolled_back(full=True)
-    one.node.on_control(2, GenerationStates([(partition, SIXTH, FIFTH)]))
-    assert generation_of(one.node, one.key()) == NOT_READY
-    end_turn, one.end_turn = one.end_turn, lambda: one
-    one.advance(3 * SECOND)
-    assert generation_of(one.node, one.key()) == NOT_READY
-    one.disk.free_bytes = 1 << 30
-    one.end_turn = end_turn
-    one.end_turn()
-    one.advance(3 * SECOND)
-    assert generation_of(one.node, one.key()) == SIXTH
-    assert one.node.stale_copies.count == 1
+    harness, partition = rolled_back(full=True)
+    harness.node.on_control(2, GenerationStates([(partition, SIXTH, FIFTH)]))
+    assert generation_of(harness.node, harness.key()) == NOT_READY
+    end_turn, harness.end_turn = harness.end_turn, lambda: harness
+    harness.advance(3 * SECOND)
+    assert generation_of(harness.node, harness.key()) == NOT_READY
+    harness.disk.free_bytes = 1 << 30
+    harness.end_turn = end_turn
+    harness.end_turn()
+    harness.advance(3 * SECOND)
+    assert generation_of(harness.node, harness.key()) == SIXTH
+    assert harness.node.stale_copies.count == 1
 
 
 def test_store_that_predates_reap_generations_uses_the_first_generation() -> None:
-    one = node_with_records(1)
-    one.store.delete(b"\0unadopted")
-    one.sync()
-    one._adopts = False
-    one.restart()
-    assert one.node.partitions.initializing == {}
-    one.advance(CONFIRM_TIMEOUT_US)
-    assert generation_of(one.node, one.key()) == FIRST_GENERATION
+    harness = node_with_records(1)
+    harness.store.delete(b"\0unadopted")
+    harness.sync()
+    harness._adopts = False
+    harness.restart()
+    assert harness.node.partitions.initializing == {}
+    harness.advance(CONFIRM_TIMEOUT_US)
+    assert generation_of(harness.node, harness.key()) == FIRST_GENERATION

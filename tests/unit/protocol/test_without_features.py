@@ -18,22 +18,22 @@ SEATS = TableSettings("seats", b"seats-id", 1, 1, resolution=Resolution.ATOMIC)
 
 
 @pytest.fixture
-def spine(monkeypatch: pytest.MonkeyPatch) -> OneNode:
+def core_only(monkeypatch: pytest.MonkeyPatch) -> OneNode:
     monkeypatch.setattr(recording, "FEATURES", ())
     return OneNode(count=1, n=1, durable=False)
 
 
-def test_node_without_features_does_not_advertise_ranges_or_waits(spine: OneNode) -> None:
+def test_node_without_features_does_not_advertise_ranges_or_waits(core_only: OneNode) -> None:
     hello = msgspec.structs.replace(OneNode(2).node.handshakes.hello(1, "control"), role="client")
-    welcome = spine.node.handshakes.on_hello(hello)
+    welcome = core_only.node.handshakes.on_hello(hello)
     assert isinstance(welcome, Welcome)
     assert (welcome.ranges, welcome.waits) == (False, False)
 
 
-def test_node_without_features_refuses_atomic_tables(spine: OneNode) -> None:
-    refused = spine.answer_to(TableCreate(1, "seats", resolution="atomic"), ControlRefused)
+def test_node_without_features_refuses_atomic_tables(core_only: OneNode) -> None:
+    refused = core_only.answer_to(TableCreate(1, "seats", resolution="atomic"), ControlRefused)
     assert "does not support" in refused.text
-    spine.node.registry.merge(SEATS)  # Another member has created an atomic table.
-    for send in (spine.put, spine.get):
+    core_only.node.registry.merge(SEATS)  # Another member has created an atomic table.
+    for send in (core_only.put, core_only.get):
         send(table=SEATS.id)
-        assert spine.client.refused() == Refusal(BAD_REQUEST, UNSUPPORTED_KIND)
+        assert core_only.client.refused() == Refusal(BAD_REQUEST, UNSUPPORTED_KIND)

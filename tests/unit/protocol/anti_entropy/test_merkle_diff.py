@@ -60,10 +60,10 @@ class DiffScenario:
         spans: list[tuple[int, int]] | None = None,
         thorough: bool = False,
         busy_leaves: dict[int, int] | None = None,
-        one: OneNode | None = None,
+        harness: OneNode | None = None,
     ) -> None:
-        self.one = one or OneNode().connect()
-        node = self.one.node
+        self.harness = harness or OneNode().connect()
+        node = self.harness.node
         self.reader = ReplicaReader(
             node, node.records, node.partitions, node.generations, node.background
         )
@@ -84,25 +84,25 @@ class DiffScenario:
 
     @property
     def trees(self) -> MerkleTrees:
-        return self.one.node.records.trees
+        return self.harness.node.records.trees
 
     def hold(self, *keys: bytes) -> "DiffScenario":
         for key in keys:
-            self.one.node.records.write(key, self.one.store.get(key), STORED_RECORD)
+            self.harness.node.records.write(key, self.harness.store.get(key), STORED_RECORD)
         return self
 
     def next_query(self) -> AntiEntropyMessage | None:
         """Run the diff until it sends a query, and return the query, or None if the diff ends."""
         descent = self.diff
-        self.one.env.sent.clear()
+        self.harness.env.sent.clear()
         for _ in range(STEPS_MAX):
             if descent.finished:
                 return None
-            if descent.pause_until > self.one.env.now:
-                self.one.env.now = descent.pause_until
+            if descent.pause_until > self.harness.env.now:
+                self.harness.env.now = descent.pause_until
             assert descent.work_for(AMPLE_BUDGET) > 0
             if descent.waiting:
-                ((member, message),) = self.one.env.sent
+                ((member, message),) = self.harness.env.sent
                 assert member == 2
                 assert isinstance(message, AntiEntropyMessage)
                 return message
@@ -156,7 +156,7 @@ class DiffScenario:
         return self.expect_keys_query()
 
     def sent(self) -> list[bytes]:
-        return [entry.key for entry in self.one.asked(2) if entry.op == OP_PUT]
+        return [entry.key for entry in self.harness.asked(2) if entry.op == OP_PUT]
 
 
 def test_diff_sends_requested_records_and_waits_for_their_acks() -> None:
@@ -167,15 +167,15 @@ def test_diff_sends_requested_records_and_waits_for_their_acks() -> None:
     assert scenario.diff.work_for(AMPLE_BUDGET) > QUERY_COST
     assert scenario.diff.waiting
     assert scenario.sent() == keys[:2]
-    assert [record_of(entry.body) for entry in scenario.one.asked(2)] == [BOOK, BOOK]
-    counters = scenario.one.env.counters
+    assert [record_of(entry.body) for entry in scenario.harness.asked(2)] == [BOOK, BOOK]
+    counters = scenario.harness.env.counters
     assert counters.exchange_sent == 2
     assert counters.exchange_bytes == 2 * (len(keys[0]) + len(STORED_RECORD))
     assert scenario.diff.work_for(AMPLE_BUDGET) == 1, "nothing more before they have been answered"
-    scenario.one.env.now += 5
-    scenario.one.answers(2, OK, NOT_ASSIGNED)
+    scenario.harness.env.now += 5
+    scenario.harness.answers(2, OK, NOT_ASSIGNED)
     assert scenario.resume_count == 1
-    assert scenario.diff.progress_at == scenario.one.env.now
+    assert scenario.diff.progress_at == scenario.harness.env.now
     assert scenario.next_query() is None
     assert (scenario.diff.repaired, scenario.diff.undelivered) == (1, 1)
 
@@ -218,7 +218,7 @@ def test_query_size_grows_with_round_trip_time(took: int, takes: int, times: int
         *[key_in(LEAF, number) for number in range(2 * times * KEYS_MAX)]
     )
     scenario.expect_blocks_query()
-    scenario.one.env.now += took
+    scenario.harness.env.now += took
     scenario.diff.on_response(BlocksResponse(7, [*range(BLOCKS_MAX)], [], size_factor=takes))
     assert len(scenario.expect_leaves_query().leaves) == times * LEAVES_MAX
     for _ in range(2 * BLOCKS_MAX * SIZE // LEAVES_MAX):
@@ -260,14 +260,14 @@ def report_leaf_twice(scenario: DiffScenario, first: int, second: int | None) ->
 
 
 def test_leaf_that_keeps_changing_is_eventually_compared_key_by_key() -> None:
-    one = OneNode().connect()
+    harness = OneNode().connect()
     busy_leaves: dict[int, int] = {}
     for rounds in range(BUSY_ROUNDS_MAX):
-        scenario = DiffScenario(busy_leaves=busy_leaves, one=one)
+        scenario = DiffScenario(busy_leaves=busy_leaves, harness=harness)
         report_leaf_twice(scenario, 1, 2)
         assert scenario.next_query() is None
         assert busy_leaves == {LEAF: rounds + 1}
-    scenario = DiffScenario(busy_leaves=busy_leaves, one=one)
+    scenario = DiffScenario(busy_leaves=busy_leaves, harness=harness)
     report_leaf_twice(scenario, 1, 2)
     assert scenario.expect_keys_query().leaves == [LEAF]
     assert busy_leaves == {}
@@ -319,8 +319,8 @@ def test_diff_never_sends_hints_or_metadata_even_if_peer_requests_them(key: byte
     """The store also contains hints and metadata, and a peer may request a truncated key."""
     scenario = DiffScenario().hold(key_in(LEAF))
     query = scenario.advance_to_keys_query()
-    scenario.one.store.put(SPACE_HINTS + key_in(LEAF)[1:], STORED_RECORD)
-    scenario.one.store.put(b"\0" + key_in(LEAF)[1:], STORED_RECORD)
+    scenario.harness.store.put(SPACE_HINTS + key_in(LEAF)[1:], STORED_RECORD)
+    scenario.harness.store.put(b"\0" + key_in(LEAF)[1:], STORED_RECORD)
     scenario.respond_entries(query.end, wanted=[key, SPACE_HINTS + key_in(LEAF)[1:], key_in(LEAF)])
     scenario.diff.work_for(AMPLE_BUDGET)
     assert scenario.sent() == [key_in(LEAF)]

@@ -23,22 +23,22 @@ class BatchScenario:
     """Member 1 stores a few records and sends them to member 2."""
 
     def __init__(self, size: int = 4) -> None:
-        self.one = OneNode().connect()
-        self.keys = [self.one.key(name) for name in NAMES]
+        self.harness = OneNode().connect()
+        self.keys = [self.harness.key(name) for name in NAMES]
         self.record = first_record(value(dot(8, 1), b"x" * size))
         for name, key in zip(NAMES, self.keys, strict=True):
-            self.one.node.records.write(
+            self.harness.node.records.write(
                 key, None, encode_stored_record(dot(1, 1), name, self.record)
             )
         self.done = 0
-        self.batch = RepairBatch(self.one.node, self.one.node.generations, 2)
+        self.batch = RepairBatch(self.harness.node, self.harness.node.generations, 2)
 
     def on_done(self) -> None:
         self.done += 1
 
     def add(self, count: int = 1) -> "BatchScenario":
         for key in self.keys[:count]:
-            stored = self.one.store.get(key)
+            stored = self.harness.store.get(key)
             assert stored
             self.batch.add(key, stored, FIRST_GENERATION)
         return self
@@ -54,15 +54,15 @@ class BatchScenario:
 
 
 @pytest.mark.parametrize(
-    "told",
+    "payload",
     [pack("<QQ", THIRD, SECOND), b"", b"no generation"],
     ids=["set aside", "nothing", "garbage"],
 )
-def test_record_is_not_resent_if_replica_is_stale_or_response_is_malformed(told: bytes) -> None:
+def test_record_is_not_resent_if_replica_is_stale_or_response_is_malformed(payload: bytes) -> None:
     """A replica that missed a reap round is stale, and a malformed response allows no retry."""
     scenario = BatchScenario().add().sealed()
-    scenario.one.answers(2, (STALE_GENERATION, told))
-    assert scenario.one.asked(2) == []
+    scenario.harness.answers(2, (STALE_GENERATION, payload))
+    assert scenario.harness.asked(2) == []
     assert scenario.result == (0, 1, 1)
 
 
@@ -77,15 +77,15 @@ class BulkScenario(BatchScenario):
         self.batch.in_runs = True
 
 
-@pytest.mark.parametrize("answer", [NOT_ASSIGNED, STALE, (RECORD, b"no answer to a put"), None])
+@pytest.mark.parametrize("response", [NOT_ASSIGNED, STALE, (RECORD, b"no answer to a put"), None])
 def test_rejected_bulk_transfer_is_left_for_the_next_anti_entropy_round(
-    answer: Answer | None,
+    response: Answer | None,
 ) -> None:
     scenario = BulkScenario().add().sealed()
-    assert len(scenario.one.asked(2)) == 1
-    if answer is None:
-        scenario.one.disconnect(2)
+    assert len(scenario.harness.asked(2)) == 1
+    if response is None:
+        scenario.harness.disconnect(2)
     else:
-        scenario.one.answers(2, answer)
+        scenario.harness.answers(2, response)
     assert scenario.result == (0, 1, 1)
-    assert (generation_of(scenario.one.node, scenario.keys[0]) == SECOND) is (answer == STALE)
+    assert (generation_of(scenario.harness.node, scenario.keys[0]) == SECOND) is (response == STALE)

@@ -30,33 +30,33 @@ class ResponderScenario:
     """Member 1 stores some records, and members 2 and 3 send it queries about them."""
 
     def __init__(self, records: int = 3, count: int = 3, n: int = 3) -> None:
-        self.one = OneNode(count=count, n=n).connect()
-        self.one.advance(STEP_US)
+        self.harness = OneNode(count=count, n=n).connect()
+        self.harness.advance(STEP_US)
         self.keys: list[bytes] = []
         for number in range(records):
             self.hold(b"k%d" % number)
 
     def hold(self, name: bytes) -> None:
-        self.keys = sorted([*self.keys, self.one.hold(name)])
+        self.keys = sorted([*self.keys, self.harness.hold(name)])
 
     @property
     def trees(self) -> MerkleTrees:
-        return self.one.node.records.trees
+        return self.harness.node.records.trees
 
     @property
     def anti_entropy(self) -> AntiEntropy:
-        return self.one.node.anti_entropy
+        return self.harness.node.anti_entropy
 
     def send_queries(self, *queries: AnyAntiEntropyMessage, member: int = 2) -> None:
-        for question in queries:
-            self.one.env.sent.clear()
-            assert self.one.node.on_control(member, question) is None
+        for query in queries:
+            self.harness.env.sent.clear()
+            assert self.harness.node.on_control(member, query) is None
 
     def responses(self, member: int = 2) -> list[AntiEntropyMessage]:
         """Let the background task run, and return the responses that were sent to ``member``."""
-        self.one.advance(STEP_US)
+        self.harness.advance(STEP_US)
         kinds = (BlocksResponse, LeavesResponse, RecordsResponse, SubrangesResponse)
-        return [m for to, m in self.one.env.sent if to == member and isinstance(m, kinds)]
+        return [m for to, m in self.harness.env.sent if to == member and isinstance(m, kinds)]
 
     def blocks(self, blocks: list[int], hashes: list[int]) -> tuple[list[int], list[int]]:
         self.send_queries(BlocksQuery(7, blocks, pack_hashes(hashes)))
@@ -89,10 +89,10 @@ class ResponderScenario:
         )
 
     def hash(self, key: bytes) -> int:
-        return entry_hash(key, self.one.store.get(key) or b"")
+        return entry_hash(key, self.harness.store.get(key) or b"")
 
     def sent(self, member: int = 2) -> list[bytes]:
-        return [entry.key for entry in self.one.asked(member) if entry.op == OP_PUT]
+        return [entry.key for entry in self.harness.asked(member) if entry.op == OP_PUT]
 
 
 def only_entries_response(responses: list[AntiEntropyMessage]) -> RecordsResponse:
@@ -102,7 +102,7 @@ def only_entries_response(responses: list[AntiEntropyMessage]) -> RecordsRespons
 
 
 @pytest.mark.parametrize(
-    "question",
+    "query",
     [
         BlocksQuery(7, [0], pack_hashes([1])),
         LeavesQuery(7, [0], pack_hashes([1])),
@@ -110,10 +110,10 @@ def only_entries_response(responses: list[AntiEntropyMessage]) -> RecordsRespons
         RecordsQuery(7, [0], b"", LAST, [], b""),
     ],
 )
-def test_responder_forgets_query_after_responding(question: AnyAntiEntropyMessage) -> None:
+def test_responder_forgets_query_after_responding(query: AnyAntiEntropyMessage) -> None:
     scenario = ResponderScenario()
-    scenario.send_queries(question)
-    assert scenario.anti_entropy._responder._open == {2: question}
+    scenario.send_queries(query)
+    assert scenario.anti_entropy._responder._open == {2: query}
     assert scenario.responses()
     assert scenario.anti_entropy._responder._open == {}
 
@@ -187,7 +187,7 @@ def test_new_query_stops_sending_records_for_the_previous_query(again: bool) -> 
     scenario = ResponderScenario(records=60)
     scenario.send_queries(scenario.query(number=7))
     while not scenario.sent():
-        scenario.one.advance(100)
+        scenario.harness.advance(100)
     before = len(scenario.sent())
     assert before < 20, "not all at once"
     peer_hashes = {key: scenario.hash(key) for key in scenario.keys}
@@ -198,7 +198,7 @@ def test_new_query_stops_sending_records_for_the_previous_query(again: bool) -> 
     assert isinstance(response, RecordsResponse if again else LeavesResponse)
     assert response.number == 8
     while scenario.sent():
-        scenario.one.accepts(2)
+        scenario.harness.accepts(2)
     assert scenario.responses() == [response], "nobody waits for the first one any more"
     assert scenario.sent() == []
 
@@ -212,11 +212,11 @@ def test_query_gets_no_response_if_the_engine_fails(
         raise EngineFailed("the disk is gone")
 
     with monkeypatch.context() as patched:
-        patched.setattr(type(scenario.one.engine), "scan", scan)
+        patched.setattr(type(scenario.harness.engine), "scan", scan)
         scenario.send_queries(scenario.query())
-        before = scenario.one.node.background.spent
+        before = scenario.harness.node.background.spent
         assert scenario.responses() == []
-        assert scenario.one.node.background.spent > before
+        assert scenario.harness.node.background.spent > before
     scenario.send_queries(scenario.query())
     scenario.responses()
     assert scenario.sent() == scenario.keys
@@ -225,11 +225,11 @@ def test_query_gets_no_response_if_the_engine_fails(
 def test_larger_queries_use_more_of_the_background_budget() -> None:
     scenario = ResponderScenario(records=0)
 
-    def cost(question: AntiEntropyMessage) -> int:
-        before = scenario.one.node.background.spent
-        scenario.send_queries(question)
+    def cost(query: AntiEntropyMessage) -> int:
+        before = scenario.harness.node.background.spent
+        scenario.send_queries(query)
         scenario.responses()
-        return scenario.one.node.background.spent - before
+        return scenario.harness.node.background.spent - before
 
     for small, large in (
         (BlocksQuery(1, [1], bytes(8)), BlocksQuery(1, [*range(128)], bytes(8 * 128))),

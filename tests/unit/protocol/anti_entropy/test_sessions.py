@@ -34,40 +34,40 @@ class SessionScenario:
     """Member 1 runs anti-entropy with member 2, which the test simulates. Member 3 is down."""
 
     def __init__(self, count: int = 3, n: int = 3, config: NodeConfig | None = None) -> None:
-        self.one = OneNode(count=count, n=n, config=config)
-        self.ring = self.one.ring
+        self.harness = OneNode(count=count, n=n, config=config)
+        self.ring = self.harness.ring
 
     def begin(self) -> "SessionScenario":
         """Connect to member 2, and advance until the first round has started."""
-        self.one.connect(2)
-        self.one.advance(2 * EARLY_ROUND_DELAY_US)
+        self.harness.connect(2)
+        self.harness.advance(2 * EARLY_ROUND_DELAY_US)
         assert len(self.sent()) == 1
         return self
 
     @property
     def session(self) -> AntiEntropySession:
-        return self.one.node.anti_entropy.sessions[2]
+        return self.harness.node.anti_entropy.sessions[2]
 
     @property
     def open_diffs(self) -> int:
-        sessions = self.one.node.anti_entropy.sessions.values()
+        sessions = self.harness.node.anti_entropy.sessions.values()
         return sum(session.diff is not None for session in sessions)
 
     @property
     def digest(self) -> int:
-        return self.one.node.records.trees.digest(self.session.spans)
+        return self.harness.node.records.trees.digest(self.session.spans)
 
     def sent(self, member: int = 2) -> list[AntiEntropyMessage]:
         """Return the anti-entropy messages that were sent to ``member`` since the last call."""
-        sent = [m for to, m in self.one.env.sent if to == member]
-        self.one.env.sent.clear()
+        sent = [m for to, m in self.harness.env.sent if to == member]
+        self.harness.env.sent.clear()
         return [message for message in sent if isinstance(message, AntiEntropyMessage)]
 
     def receive(self, message: AnyAntiEntropyMessage, member: int = 2) -> list[AntiEntropyMessage]:
         """Deliver ``message`` from ``member``, and return the immediate responses."""
-        self.one.env.sent.clear()
-        assert self.one.node.on_control(member, message) is None
-        self.one.advance(STEP_US)
+        self.harness.env.sent.clear()
+        assert self.harness.node.on_control(member, message) is None
+        self.harness.advance(STEP_US)
         return self.sent(member)
 
     def receive_equal_digest(self, asks: bool = False) -> list[AntiEntropyMessage]:
@@ -78,11 +78,11 @@ class SessionScenario:
 
     def time_until_next_message(self) -> int:
         """Advance until the node sends an anti-entropy message, and return the elapsed time."""
-        began = self.one.env.now
-        while not any(isinstance(m, AntiEntropyMessage) for _, m in self.one.env.sent):
-            self.one.advance(STEP_US)
-            assert self.one.env.now - began < 60 * SECOND
-        return self.one.env.now - began
+        began = self.harness.env.now
+        while not any(isinstance(m, AntiEntropyMessage) for _, m in self.harness.env.sent):
+            self.harness.advance(STEP_US)
+            assert self.harness.env.now - began < 60 * SECOND
+        return self.harness.env.now - began
 
 
 def is_within_jitter(time: int, wanted: int) -> bool:
@@ -103,11 +103,11 @@ def test_digest_covers_exactly_the_partitions_that_both_nodes_own() -> None:
     before = scenario.begin().digest
     names = [b"k%d" % number for number in range(200)]
     by_partition = {
-        scenario.ring.partition_of_engine_key(scenario.one.key(name)): name for name in names
+        scenario.ring.partition_of_engine_key(scenario.harness.key(name)): name for name in names
     }
-    scenario.one.hold(by_partition[alone])
+    scenario.harness.hold(by_partition[alone])
     assert scenario.receive_equal_digest(asks=True) == [AntiEntropyDigest(1, before)]
-    scenario.one.hold(by_partition[shared[0]])
+    scenario.harness.hold(by_partition[shared[0]])
     (response,) = scenario.receive_equal_digest(asks=True)
     assert isinstance(response, AntiEntropyDigest)
     assert response.digest != before
@@ -127,41 +127,41 @@ def test_session_tracks_how_long_digests_have_been_equal() -> None:
     scenario = SessionScenario().begin()
     assert scenario.session.equal_for == NOT_COMPARED
     scenario.receive_equal_digest()
-    scenario.one.advance(SECOND)
+    scenario.harness.advance(SECOND)
     scenario.receive_equal_digest()
     assert scenario.session.equal_for == SECOND + 2 * STEP_US
     scenario.other()
     assert scenario.session.equal_for == UNEQUAL
-    scenario.one.disconnect(2)
+    scenario.harness.disconnect(2)
     scenario.begin().equal()
     assert scenario.session.equal_for >= 0
-    scenario.one.disconnect(2)
+    scenario.harness.disconnect(2)
     assert scenario.session.equal_for == NOT_COMPARED
 
 
 def test_node_responds_to_digest_request_without_starting_a_diff() -> None:
     scenario = SessionScenario().begin()
-    scenario.one.hold()
+    scenario.harness.hold()
     assert scenario.receive_different_digest(asks=True) == [AntiEntropyDigest(1, scenario.digest)]
     assert scenario.open_diffs == 0
-    assert scenario.one.env.counters.exchange_narrowed == 0
+    assert scenario.harness.env.counters.exchange_narrowed == 0
 
 
 def test_node_that_is_catching_up_requests_digests_from_its_peers() -> None:
     scenario = SessionScenario()
-    scenario.one.node.catch_up.await_all()
-    scenario.one.connect(2)
-    scenario.one.advance(2 * EARLY_ROUND_DELAY_US)
+    scenario.harness.node.catch_up.await_all()
+    scenario.harness.connect(2)
+    scenario.harness.advance(2 * EARLY_ROUND_DELAY_US)
     assert scenario.sent() == [AntiEntropyDigest(1, scenario.digest, True, True)]
     scenario.receive_equal_digest()
-    assert scenario.one.node.catch_up.count == 8, "member 3 has yet to be met"
-    assert not scenario.one.node.catch_up.waits_for(2)
-    scenario.one.connect(3)
-    scenario.one.advance(2 * EARLY_ROUND_DELAY_US)
+    assert scenario.harness.node.catch_up.count == 8, "member 3 has yet to be met"
+    assert not scenario.harness.node.catch_up.waits_for(2)
+    scenario.harness.connect(3)
+    scenario.harness.advance(2 * EARLY_ROUND_DELAY_US)
     assert scenario.sent(3) == [AntiEntropyDigest(1, scenario.digest, True, True)]
     scenario.receive(AntiEntropyDigest(1, scenario.digest), member=3)
-    assert scenario.one.node.catch_up.count == 0
-    assert "caught_up" in scenario.one.env.events
+    assert scenario.harness.node.catch_up.count == 0
+    assert "caught_up" in scenario.harness.env.events
 
 
 # Merkle diffs.
@@ -181,19 +181,19 @@ def test_diff_timeout_doubles_after_peer_times_out() -> None:
     """Otherwise a peer that is merely slow would time out in every round."""
     scenario = SessionScenario().begin()
     assert scenario.receive_different_digest()
-    scenario.one.advance(DIFF_TIMEOUT_US + SECOND)
+    scenario.harness.advance(DIFF_TIMEOUT_US + SECOND)
     assert scenario.session.failures == 1
     assert scenario.receive_different_digest()
-    scenario.one.advance(2 * DIFF_TIMEOUT_US - SECOND)
+    scenario.harness.advance(2 * DIFF_TIMEOUT_US - SECOND)
     assert scenario.open_diffs == 1
-    scenario.one.advance(2 * SECOND)
+    scenario.harness.advance(2 * SECOND)
     assert scenario.open_diffs == 0
 
 
 def test_reconnect_abandons_query_sent_on_the_old_connection() -> None:
     scenario = SessionScenario().begin()
     (first,) = scenario.receive_different_digest()
-    scenario.one.node.on_control_open(2)
+    scenario.harness.node.on_control_open(2)
     assert scenario.time_until_next_message() <= 2 * EARLY_ROUND_DELAY_US
     (second,) = scenario.receive_different_digest()
     assert isinstance(first, BlocksQuery)
@@ -208,11 +208,11 @@ def test_rounds_with_unreachable_peer_back_off() -> None:
     scenario = SessionScenario().begin()
     waits = []
     for failures in range(1, 9):
-        scenario.one.env.unreachable[2] = None
+        scenario.harness.env.unreachable[2] = None
         scenario.receive_different_digest()
         assert scenario.session.failures == failures
         assert scenario.open_diffs == 0
-        del scenario.one.env.unreachable[2]
+        del scenario.harness.env.unreachable[2]
         waits.append(scenario.time_until_next_message())
     assert waits[0] < 4 * EARLY_ROUND_DELAY_US
     assert waits[4] > waits[2] > waits[0]
@@ -234,7 +234,7 @@ def test_record_count_reported_by_peer_is_clamped_and_charged_to_background_budg
     fills: bool, sent: int, units: int
 ) -> None:
     scenario = SessionScenario().begin()
-    leaf = leaf_of(scenario.one.hold())
+    leaf = leaf_of(scenario.harness.hold())
     queries = scenario.receive_different_digest()
     while not (queries and isinstance(queries[0], RecordsQuery)):
         match queries:
@@ -247,11 +247,13 @@ def test_record_count_reported_by_peer_is_clamped_and_charged_to_background_budg
                 values = pack_hashes([1] * len(differing))
                 queries = scenario.receive(LeavesResponse(query.number, differing, values, []))
             case _:
-                scenario.one.advance(STEP_US)
+                scenario.harness.advance(STEP_US)
                 queries = scenario.sent()
     key_query = queries[0]
     assert isinstance(key_query, RecordsQuery)
-    background = scenario.one.node.background
+    background = scenario.harness.node.background
     before = background._charged
-    scenario.one.node.on_control(2, RecordsResponse(key_query.number, key_query.end, [], sent, 0))
+    scenario.harness.node.on_control(
+        2, RecordsResponse(key_query.number, key_query.end, [], sent, 0)
+    )
     assert background._charged - before == units

@@ -43,12 +43,12 @@ class Pair:
     @property
     def sent(self) -> int:
         """The number of records that both nodes together have sent for anti-entropy."""
-        return sum(one.env.counters.exchange_sent for one in self.cluster.nodes.values())
+        return sum(harness.env.counters.exchange_sent for harness in self.cluster.nodes.values())
 
     @property
     def equal(self) -> bool:
-        one, two = (node.node.records.trees for node in self.cluster.nodes.values())
-        return one.leaves == two.leaves
+        harness, two = (node.node.records.trees for node in self.cluster.nodes.values())
+        return harness.leaves == two.leaves
 
     def until_equal(self, seconds: int = 40) -> "Pair":
         for _ in range(seconds * 10):
@@ -125,12 +125,16 @@ def advance_until_diff_pauses(pair: Pair) -> OneNode:
     """Advance until a node has found a differing block and pauses to recheck it.
     Return the node.
     """
-    one = pair.cluster[1]
+    harness = pair.cluster[1]
     pair.cluster[1].put(b"alice", b"acked", w=2, durability=0)
     pair.cluster.settle()
     pair.cluster.sync()
     pair.cluster[1].hold(
-        next(name for name in (b"more%d" % at for at in count()) if is_in_other_subtree(one, name))
+        next(
+            name
+            for name in (b"more%d" % at for at in count())
+            if is_in_other_subtree(harness, name)
+        )
     )
     while True:
         pair.cluster.advance(SECOND // 100)
@@ -139,39 +143,41 @@ def advance_until_diff_pauses(pair: Pair) -> OneNode:
                 return pair.cluster[member]
 
 
-def is_in_other_subtree(one: OneNode, name: bytes) -> bool:
+def is_in_other_subtree(harness: OneNode, name: bytes) -> bool:
     """Return whether ``name`` is in the partition of "alice", but in another Merkle subtree."""
-    key, alice = one.key(name), one.key(b"alice")
-    partition_of = one.ring.partition_of_engine_key
+    key, alice = harness.key(name), harness.key(b"alice")
+    partition_of = harness.ring.partition_of_engine_key
     return partition_of(key) == partition_of(alice) and key[1] != alice[1]
 
 
 def test_record_corrupted_during_diff_is_repaired_before_partition_is_caught_up() -> None:
     """Otherwise a get with r=1 would miss an acknowledged write without any warning."""
     pair = Pair()
-    one = advance_until_diff_pauses(pair)
-    partition = one.partition_of()
-    one.damage(one.key(b"alice"))
-    one.put(b"alice", b"new", w=1, durability=0, client_id=b"client 2")
-    assert one.node.partitions.behind[partition]
-    while one.node.partitions.behind[partition]:
+    harness = advance_until_diff_pauses(pair)
+    partition = harness.partition_of()
+    harness.damage(harness.key(b"alice"))
+    harness.put(b"alice", b"new", w=1, durability=0, client_id=b"client 2")
+    assert harness.node.partitions.behind[partition]
+    while harness.node.partitions.behind[partition]:
         pair.cluster.advance(SECOND // 100)
-    assert sorted(pair.cluster.values(one.me)) == [b"acked", b"new"]
+    assert sorted(pair.cluster.values(harness.me)) == [b"acked", b"new"]
 
 
 def test_replica_found_stale_during_diff_is_refilled_before_it_is_caught_up() -> None:
     pair = Pair()
-    one = advance_until_diff_pauses(pair)
-    other = pair.cluster[3 - one.me]
-    partition = one.partition_of()
+    harness = advance_until_diff_pauses(pair)
+    other = pair.cluster[3 - harness.me]
+    partition = harness.partition_of()
     raised = make_generation(6, other.me)
-    other.node.on_control(one.me, GenerationState(partition, raised, FIRST_GENERATION))
+    other.node.on_control(harness.me, GenerationState(partition, raised, FIRST_GENERATION))
     other.node.generations.record_drop(partition, raised)
-    one.node.on_control(other.me, other.node.generations.state_of(partition))
-    assert one.node.partitions.behind[partition]
-    while one.node.partitions.behind[partition] or one.node.partitions.current[partition] < 0:
+    harness.node.on_control(other.me, other.node.generations.state_of(partition))
+    assert harness.node.partitions.behind[partition]
+    while (
+        harness.node.partitions.behind[partition] or harness.node.partitions.current[partition] < 0
+    ):
         pair.cluster.advance(SECOND // 100)
-    assert pair.cluster.values(one.me) == [b"acked"]
+    assert pair.cluster.values(harness.me) == [b"acked"]
 
 
 # One partition key with many sort keys, which all fall into the same leaf.
@@ -183,11 +189,13 @@ class SortKeyPair(Pair):
     def __init__(self, records: int, lacking: int) -> None:
         super().__init__(same=0)
         self.disconnect()
-        for one in self.cluster.nodes.values():
+        for harness in self.cluster.nodes.values():
             for number in range(records):
-                if one.me == 1 or number != lacking:
-                    key = engine_key(one.ring.hash_key, DEFAULT_TABLE_ID, b"long", b"%06d" % number)
-                    one.node.records.write(
+                if harness.me == 1 or number != lacking:
+                    key = engine_key(
+                        harness.ring.hash_key, DEFAULT_TABLE_ID, b"long", b"%06d" % number
+                    )
+                    harness.node.records.write(
                         key, None, encode_stored_record(NO_LOCAL_DOT, b"long", BOOK)
                     )
         self.reconnect()

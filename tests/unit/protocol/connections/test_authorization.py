@@ -102,7 +102,7 @@ REQUESTS_AND_USERS: list[tuple[Message, tuple[str, ...]]] = [
 ]
 GET = get_frame(1, 0, ID, b"k", NONE, 0, 255)
 FRAMES: list[tuple[bytes, tuple[str, ...]]] = [
-    *((encode(question), wanted) for question, wanted in REQUESTS_AND_USERS),
+    *((encode(request), wanted) for request, wanted in REQUESTS_AND_USERS),
     (GET, READ),
     (get_frame(1, LEADER_SCAN, b"dropped\0", b"k", NONE, 0, 255), OWN),
     (put_frame(1, 0, ID, *PUT), WRITE),
@@ -111,19 +111,19 @@ FRAMES: list[tuple[bytes, tuple[str, ...]]] = [
 
 
 def secure_node() -> tuple[OneNode, Access]:
-    one = OneNode(count=1, n=1, durable=False)
-    one.node.tables.learn([], [AclRegister(name, "", 1, 1, 1) for name in USERS])
-    one.node.tables.learn(
+    harness = OneNode(count=1, n=1, durable=False)
+    harness.node.tables.learn([], [AclRegister(name, "", 1, 1, 1) for name in USERS])
+    harness.node.tables.learn(
         [], [AclRegister(name, tables, 1, level=level) for name, (tables, level) in USERS.items()]
     )
-    return one, Access(one.node, (SECRET, b"old"), is_required=True)
+    return harness, Access(harness.node, (SECRET, b"old"), is_required=True)
 
 
-def permission_errors(one: OneNode, access: Access, caller: Caller, frame: bytes) -> list[str]:
+def permission_errors(harness: OneNode, access: Access, caller: Caller, frame: bytes) -> list[str]:
     """Return the permission errors that the request causes, or an empty list if it is allowed."""
-    passed = access.allowed(one.client, caller, [frame[LENGTH_BYTES:]])
+    passed = access.allowed(harness.client, caller, [frame[LENGTH_BYTES:]])
     texts = []
-    for payload in one.client.take():
+    for payload in harness.client.take():
         if payload[0] == REFUSED:
             code, text = decode_failure(payload)
         else:
@@ -139,9 +139,9 @@ def permission_errors(one: OneNode, access: Access, caller: Caller, frame: bytes
 def test_request_is_allowed_only_for_users_with_the_required_right(
     frame: bytes, wanted: tuple[str, ...]
 ) -> None:
-    one, access = secure_node()
+    harness, access = secure_node()
     assert wanted == tuple(
-        name for name in USERS if not permission_errors(one, access, Caller(name, 1), frame)
+        name for name in USERS if not permission_errors(harness, access, Caller(name, 1), frame)
     )
 
 
@@ -151,35 +151,35 @@ def test_every_client_request_type_has_an_authorization_test_case() -> None:
     }
     # Only real server processes handle DynamoQuery, so tests/cluster/dynamodb/test_tools.py checks
     # its rights.
-    assert request_types == {type(question) for question, _ in REQUESTS_AND_USERS} | {DynamoQuery}
+    assert request_types == {type(request) for request, _ in REQUESTS_AND_USERS} | {DynamoQuery}
 
 
 def test_user_cannot_send_internal_cluster_messages() -> None:
-    one, access = secure_node()
+    harness, access = secure_node()
     update = encode(wire.TablesUpdate(1, []))
-    assert permission_errors(one, access, Caller("writer", 1), update)
+    assert permission_errors(harness, access, Caller("writer", 1), update)
 
 
 def test_change_of_rights_applies_to_the_next_request() -> None:
-    one, access = secure_node()
+    harness, access = secure_node()
     get, caller = GET, Caller("reader", 1)
-    assert permission_errors(one, access, caller, get) == []
-    one.node.tables.learn([], [AclRegister("reader", "def*", 1, version=(1, 1))])
-    [text] = permission_errors(one, access, caller, get)
+    assert permission_errors(harness, access, caller, get) == []
+    harness.node.tables.learn([], [AclRegister("reader", "def*", 1, version=(1, 1))])
+    [text] = permission_errors(harness, access, caller, get)
     assert text == (
         "user reader is not allowed to read default (allowed: nothing). "
         "An administrator can run: kvorum user set reader --read default"
     )
-    one.node.tables.learn([], [AclRegister("writer", "", 1, 2, 2)])
-    [text] = permission_errors(one, access, Caller("writer", 1), get)
+    harness.node.tables.learn([], [AclRegister("writer", "", 1, 2, 2)])
+    [text] = permission_errors(harness, access, Caller("writer", 1), get)
     assert "was revoked" in text
-    assert permission_errors(one, access, Caller("writer", 2), get) == []
+    assert permission_errors(harness, access, Caller("writer", 2), get) == []
 
 
 def test_denied_table_creation_suggests_commands_for_an_administrator() -> None:
-    one, access = secure_node()
+    harness, access = secure_node()
     [text] = permission_errors(
-        one, access, Caller("reader", 1), encode(wire.TableCreate(1, "defects"))
+        harness, access, Caller("reader", 1), encode(wire.TableCreate(1, "defects"))
     )
     create = "kvorum table create defects; or kvorum user set reader --admin defects"
     assert text == (
@@ -187,7 +187,7 @@ def test_denied_table_creation_suggests_commands_for_an_administrator() -> None:
         f"An administrator can run: {create}"
     )
     [text] = permission_errors(
-        one, access, Caller("reader", 1), encode(wire.TableCreate(1, "secret"))
+        harness, access, Caller("reader", 1), encode(wire.TableCreate(1, "secret"))
     )
     assert text.endswith(
         "admin secret (allowed: read def*). "
@@ -196,35 +196,39 @@ def test_denied_table_creation_suggests_commands_for_an_administrator() -> None:
 
 
 def test_throttled_user_is_told_when_to_retry() -> None:
-    one, access = secure_node()
-    one.node.tables.learn([], [AclRegister("reader", REQUESTS, 1, last=4, level=AccessLevel.READ)])
+    harness, access = secure_node()
+    harness.node.tables.learn(
+        [], [AclRegister("reader", REQUESTS, 1, last=4, level=AccessLevel.READ)]
+    )
     caller, get = Caller("reader", 1), GET[LENGTH_BYTES:]
-    assert len(access.allowed(one.client, caller, [get] * 6)) == 4
-    responses = [decode_failure(payload) for payload in one.client.take()]
+    assert len(access.allowed(harness.client, caller, [get] * 6)) == 4
+    responses = [decode_failure(payload) for payload in harness.client.take()]
     text = "reader is over its limit of 4/s at this node; retry in 251 ms"
     assert responses == [(THROTTLED, text)] * 2
-    one.advance(251_000)
+    harness.advance(251_000)
     listing = encode(KeysQuery(1, ID, NONE, NONE, 1))[LENGTH_BYTES:]
-    assert access.allowed(one.client, caller, [listing, get]) == [listing]
-    assert unpack_failure(one.client.take()[0], 0)[2] == 250
-    assert len(access.allowed(one.client, Caller("writer", 1), [get] * 6)) == 6
+    assert access.allowed(harness.client, caller, [listing, get]) == [listing]
+    assert unpack_failure(harness.client.take()[0], 0)[2] == 250
+    assert len(access.allowed(harness.client, Caller("writer", 1), [get] * 6)) == 6
 
 
 def test_response_bytes_count_toward_rate_limit_and_delay_later_requests() -> None:
-    one, access = secure_node()
-    one.node.tables.learn([], [AclRegister("reader", BYTES, 1, last=1000, level=AccessLevel.READ)])
+    harness, access = secure_node()
+    harness.node.tables.learn(
+        [], [AclRegister("reader", BYTES, 1, last=1000, level=AccessLevel.READ)]
+    )
     caller, get = Caller("reader", 1), GET[LENGTH_BYTES:]
-    assert access.allowed(one.client, caller, [get] * 6) == [get] * 6
+    assert access.allowed(harness.client, caller, [get] * 6) == [get] * 6
     access.count_bytes(caller, 4000 - 6 * len(get))
-    one.advance(2_999_000)
+    harness.advance(2_999_000)
     early = access.count(caller)
     assert str(early).endswith("limit of 1kB/s at this node; retry in 2 ms")
-    one.advance(2000)
+    harness.advance(2000)
     assert access.count(caller) is None
 
 
 def test_login_requires_a_valid_key_of_an_existing_user() -> None:
-    one, access = secure_node()
+    harness, access = secure_node()
     assert access.log_in("reader.1", key_of(SECRET, "reader", 1), "") == Caller("reader", 1)
     assert access.log_in("reader.1", key_of(b"old", "reader", 1), "") == Caller("reader", 1, 1)
     assert access.log_in(OWNER, key_of(SECRET, OWNER, 0), "") == Caller(OWNER, 0)
@@ -237,7 +241,7 @@ def test_login_requires_a_valid_key_of_an_existing_user() -> None:
         (OWNER, "\xfc"),
     ]:
         assert access.log_in(name, key, "10.0.0.9:5") is None
-    assert one.env.events == ["login_refused"] * 6
+    assert harness.env.events == ["login_refused"] * 6
 
 
 # HTTP routes.
@@ -286,29 +290,29 @@ def test_every_admin_route_requires_the_expected_right() -> None:
 
 
 def test_keys_of_a_rotated_secret_work_until_the_secret_is_removed() -> None:
-    one, access = secure_node()
+    harness, access = secure_node()
     callers = [
         access.log_in(name, key_of(SECRET, *parse_key_name(name)), "")
         for name in ("reader.1", OWNER)
     ]
     access.renew((b"new", SECRET), b"new")
     for caller in callers * 2:
-        assert permission_errors(one, access, caller, GET) == []
-    assert one.env.events == ["old_key"], "as the user's key will end"
-    one.advance(60_000_000)
-    assert permission_errors(one, access, Caller("reader", 1), GET) == []
-    assert one.env.events.count("old_key") == 2
+        assert permission_errors(harness, access, caller, GET) == []
+    assert harness.env.events == ["old_key"], "as the user's key will end"
+    harness.advance(60_000_000)
+    assert permission_errors(harness, access, Caller("reader", 1), GET) == []
+    assert harness.env.events.count("old_key") == 2
     assert access.log_in("reader.1", key_of(SECRET, "reader", 1), "")
     assert access.log_in("reader.1", key_of(b"old", "reader", 1), "") is None
     access.renew((b"new",), b"new")
     assert access.log_in("reader.1", key_of(SECRET, "reader", 1), "") is None
     assert access.log_in("reader.1", key_of(b"new", "reader", 1), "")
     for caller in callers:
-        [text] = permission_errors(one, access, caller, GET)
+        [text] = permission_errors(harness, access, caller, GET)
         assert "was revoked" in text
 
 
 def test_authorization_passes_truncated_frame_on_to_the_node() -> None:
-    one, access = secure_node()
+    harness, access = secure_node()
     truncated = GET[LENGTH_BYTES : LENGTH_BYTES + 4]
-    assert access.allowed(one.client, Caller("nobody", 1), [truncated]) == [truncated]
+    assert access.allowed(harness.client, Caller("nobody", 1), [truncated]) == [truncated]

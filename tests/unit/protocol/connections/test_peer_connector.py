@@ -70,9 +70,9 @@ class DialingNode:
     """A node that opens its data connection to member 2."""
 
     def __init__(self) -> None:
-        self.one = OneNode(count=3)
-        self.peers = FakePeers(self.one, FakeConnection)
-        self.peers.keep(self.one.topology.members[1:2])
+        self.harness = OneNode(count=3)
+        self.peers = FakePeers(self.harness, FakeConnection)
+        self.peers.keep(self.harness.topology.members[1:2])
         self.connector = self.peers._connectors[2, ROLE_DATA]
 
     @property
@@ -98,7 +98,7 @@ def test_reconnect_backs_off_until_the_member_connects_to_this_node() -> None:
     attempt_times = []
     while node.count < 6:
         if not node.last.closed:
-            attempt_times.append(node.one.env.now)
+            attempt_times.append(node.harness.env.now)
             node.connector.on_failed(node.last, "Connection refused", refused=True)
         node.peers.wait(1_000)
     pauses = [later - sooner for sooner, later in pairwise(attempt_times)]
@@ -129,10 +129,10 @@ def test_new_connection_replaces_one_stalled_by_a_network_partition() -> None:
         node = DialingNode()
         first = node.last
         node.connector.on_welcomed(first)
-        link = node.one.env.links[2]
-        link.open(node.one.env.now)
-        link.put(node.one.key(), STORED_RECORD, 1, 0, RecordingHandler())
-        link.take_frames(node.one.env.now)
+        link = node.harness.env.links[2]
+        link.open(node.harness.env.now)
+        link.put(node.harness.key(), STORED_RECORD, 1, 0, RecordingHandler())
+        link.take_frames(node.harness.env.now)
         link.silent = True
         node.peers.wait(STALLED_AFTER_US)
         node.connector.want()
@@ -145,7 +145,7 @@ def test_new_connection_replaces_one_stalled_by_a_network_partition() -> None:
         assert second is not first
         first.held_up = held_up
         if answered:
-            link.on_responses(answers_payload(1, [OK]), node.one.env.now)
+            link.on_responses(answers_payload(1, [OK]), node.harness.env.now)
         node.connector.on_welcomed(second)
         assert node.connector.connection is (first if answered else second)
         assert (first.closed, second.closed) == (not answered, answered)
@@ -156,10 +156,10 @@ def test_old_connection_is_closed_even_if_it_recovers_during_replacement() -> No
     node = DialingNode()
     first = node.last
     node.connector.on_welcomed(first)
-    link = node.one.env.links[2]
-    link.open(node.one.env.now)
-    link.put(node.one.key(), STORED_RECORD, 1, 0, RecordingHandler())
-    link.take_frames(node.one.env.now)
+    link = node.harness.env.links[2]
+    link.open(node.harness.env.now)
+    link.put(node.harness.key(), STORED_RECORD, 1, 0, RecordingHandler())
+    link.take_frames(node.harness.env.now)
     link.silent = first.held_up = True
     node.peers.wait(STALLED_AFTER_US)
     node.connector.want()
@@ -176,15 +176,15 @@ def test_connection_failure_is_logged_once_and_only_after_a_grace_period() -> No
     connectors = [node.peers._connectors[2, ROLE_CONTROL], node.connector]
 
     def complain(text: str, at_once: bool = False) -> list[str]:
-        node.one.env.reported.clear()
+        node.harness.env.reported.clear()
         for connector in connectors:
             connector.log_failure(text, at_once)
-        return [detail["role"] for _, detail in node.one.env.reported]
+        return [detail["role"] for _, detail in node.harness.env.reported]
 
     assert complain("Connection refused") == []
-    node.one.env.now += LOG_FAILURE_AFTER_US - SECOND
+    node.harness.env.now += LOG_FAILURE_AFTER_US - SECOND
     assert complain("no answer") == []
-    node.one.env.now += SECOND
+    node.harness.env.now += SECOND
     assert complain("no answer") == [ROLE_DATA]
     assert complain("no answer") == []
     assert complain("another cluster", at_once=True) == [ROLE_CONTROL, ROLE_DATA]
@@ -206,11 +206,11 @@ class RecordingConnection(FakeConnection):
 
 def peers_with_on_demand_member() -> FakePeers:
     """Return the connections of a node that has member 2 as a neighbor and member 3 on demand."""
-    one = OneNode(count=3)
-    del one.env.links[3], one.env.large_links[3]
-    peers = FakePeers(one, RecordingConnection)
-    one.env.on_topology(one.topology.members[1:], {3: None})
-    peers.keep(one.topology.members[1:])
+    harness = OneNode(count=3)
+    del harness.env.links[3], harness.env.large_links[3]
+    peers = FakePeers(harness, RecordingConnection)
+    harness.env.on_topology(harness.topology.members[1:], {3: None})
+    peers.keep(harness.topology.members[1:])
     peers.dialled.clear()
     return peers
 

@@ -108,7 +108,7 @@ class FakeConnection(SessionConnection):
 
     def take(self) -> list[bytes]:
         taken, self.frames = self.frames, []
-        return [each[LENGTH_BYTES:] for each in taken]
+        return [item[LENGTH_BYTES:] for item in taken]
 
     def pause_reading(self) -> None:
         self.reading = False
@@ -142,8 +142,8 @@ class AcceptingNode:
     """A node that accepts connections."""
 
     def __init__(self, config: NodeConfig | None = None) -> None:
-        self.one = OneNode(2, topology=TOPOLOGY)
-        self.sessions = InboundSessions(self.one.node, config or self.one.config)
+        self.harness = OneNode(2, topology=TOPOLOGY)
+        self.sessions = InboundSessions(self.harness.node, config or self.harness.config)
 
     def accept(self, hello: Hello | None = None) -> FakeConnection:
         connection = FakeConnection()
@@ -159,7 +159,7 @@ class AcceptingNode:
         )
 
 
-def open_outbound(one: OneNode, member: int, role: str) -> FakeConnection:
+def open_outbound(harness: OneNode, member: int, role: str) -> FakeConnection:
     """Return an outbound connection to ``member`` on which the node has begun the handshake."""
     connection = FakeConnection()
 
@@ -167,7 +167,7 @@ def open_outbound(one: OneNode, member: int, role: str) -> FakeConnection:
         connection.session = open_session(connection, connector)
         return connection
 
-    Connector(FakePeers(one, dial), one.topology.members[member - 1], role)
+    Connector(FakePeers(harness, dial), harness.topology.members[member - 1], role)
     connection.session.begin()
     return connection
 
@@ -175,12 +175,12 @@ def open_outbound(one: OneNode, member: int, role: str) -> FakeConnection:
 def connected_pair(role: str) -> tuple[AcceptingNode, FakeConnection, FakeConnection]:
     """Connect member 1 to member 2, and return member 2 and both ends after the handshake."""
     acceptor = AcceptingNode()
-    one = OneNode(1, topology=TOPOLOGY)
-    opened = open_outbound(one, 2, role)
+    harness = OneNode(1, topology=TOPOLOGY)
+    opened = open_outbound(harness, 2, role)
     accepted = acceptor.accept()
     accepted.session.handle_frames(opened.take())
     opened.session.handle_frames(accepted.take())
-    assert "connect_refused" not in one.env.events
+    assert "connect_refused" not in harness.env.events
     return acceptor, opened, accepted
 
 
@@ -207,9 +207,9 @@ def test_new_inbound_control_connection_cancels_pending_merkle_diff(role: str, w
     It sends its query before the peer has reconnected, so the peer has no way to respond.
     """
     acceptor = AcceptingNode()
-    acceptor.one.connect(1).node.on_control(1, AntiEntropyDigest(TOPOLOGY.epoch, 7))
-    acceptor.one.advance(20_000)
-    session = acceptor.one.node.anti_entropy.sessions[1]
+    acceptor.harness.connect(1).node.on_control(1, AntiEntropyDigest(TOPOLOGY.epoch, 7))
+    acceptor.harness.advance(20_000)
+    session = acceptor.harness.node.anti_entropy.sessions[1]
     assert session.diff is not None
     acceptor.accept(OneNode(1, topology=TOPOLOGY).node.handshakes.hello(2, role))
     assert (session.diff is not None) is waits
@@ -220,17 +220,17 @@ class ForwardingScenario:
 
     def __init__(self, patch: pytest.MonkeyPatch) -> None:
         self.acceptor = AcceptingNode()
-        self.one = OneNode(1, topology=TOPOLOGY)
-        self.peers = FakePeers(self.one, self._dial)
+        self.harness = OneNode(1, topology=TOPOLOGY)
+        self.peers = FakePeers(self.harness, self._dial)
         self.peers.keep(TOPOLOGY.members[1:2])
         self.connections: list[FakeConnection] = []
-        patch.setattr(self.one.env, "forward", self.peers.forward)
+        patch.setattr(self.harness.env, "forward", self.peers.forward)
         for _ in range(3):
             self.get()
         self.old = self.complete_handshake()
         first, *self.pending = self.old.take()
-        self.one.node.schedule_sweep()
-        self.one.advance(300_000)
+        self.harness.node.schedule_sweep()
+        self.harness.advance(300_000)
         self.respond(first)
 
     def _dial(self, connector: Connector) -> FakeConnection:
@@ -252,7 +252,7 @@ class ForwardingScenario:
         client = RecordingPort()
         client.in_flight = 1
         payload = get_frame(7, 0, DEFAULT_TABLE_ID, b"alice", b"", 0, 0)[LENGTH_BYTES:]
-        self.one.node.forwarder.forward(client, 7, payload, [2])
+        self.harness.node.forwarder.forward(client, 7, payload, [2])
         self.peers.wait(0)
         return client
 
@@ -287,9 +287,9 @@ def test_stalled_forwarding_connection_is_kept_if_it_responds_again(
     (request,) = forwarding.old.take()
     forwarding.respond(request)
     client.found()
-    assert forwarding.one.node.forwarder.is_stalled(2), "what is owed on it is still awaited"
+    assert forwarding.harness.node.forwarder.is_stalled(2), "what is owed on it is still awaited"
     forwarding.respond(forwarding.pending[1])
-    assert not forwarding.one.node.forwarder.is_stalled(2)
+    assert not forwarding.harness.node.forwarder.is_stalled(2)
 
 
 def test_forwarding_connection_to_busy_owner_is_kept(
@@ -308,12 +308,12 @@ def test_data_connection_carries_only_batches_and_their_responses(role: str) -> 
     env = opened.session.node.env
     link = env.links[2] if role == ROLE_DATA else env.large_links[2]
     handler = RecordingHandler(wants_disk=True)
-    assert link.put(acceptor.one.key(), STORED_RECORD, 1, 0, handler)
+    assert link.put(acceptor.harness.key(), STORED_RECORD, 1, 0, handler)
     (batch,) = link.take_frames(env.now)
     accepted.session.handle_frames([batch[LENGTH_BYTES:]])
     opened.session.handle_frames(accepted.take())
     assert handler.calls == [("ok", 2)]
-    acceptor.one.sync()
+    acceptor.harness.sync()
     acceptor.sessions.on_durable()
     opened.session.handle_frames(accepted.take())
     assert handler.calls == [("ok", 2), ("disk", 2)]
@@ -331,18 +331,18 @@ def test_batches_are_held_back_while_the_output_queue_is_full() -> None:
     link = opened.session.node.env.links[2]
     batches = []
     for _ in range(3):
-        assert link.put(acceptor.one.key(), STORED_RECORD, 1, 0, RecordingHandler())
-        batches += [each[LENGTH_BYTES:] for each in link.take_frames(opened.session.node.env.now)]
+        assert link.put(acceptor.harness.key(), STORED_RECORD, 1, 0, RecordingHandler())
+        batches += [item[LENGTH_BYTES:] for item in link.take_frames(opened.session.node.env.now)]
     bound, accepted.output_bytes_max = accepted.output_bytes_max, -1
     accepted.session.handle_frames(batches)
     assert not accepted.reading
     accepted.session.handle_frames([])
-    assert [each[0] for each in accepted.take()].count(BATCH_RESPONSE) == 1
+    assert [item[0] for item in accepted.take()].count(BATCH_RESPONSE) == 1
     accepted.output_bytes_max = bound
-    acceptor.one.node.replica.saw_newer_topology = True
+    acceptor.harness.node.replica.saw_newer_topology = True
     accepted.session.handle_frames([])
-    assert [each[0] for each in accepted.take()].count(BATCH_RESPONSE) == 2
-    assert acceptor.one.env.sent[-1][0] == 1, "which has the newer topology"
+    assert [item[0] for item in accepted.take()].count(BATCH_RESPONSE) == 2
+    assert acceptor.harness.env.sent[-1][0] == 1, "which has the newer topology"
 
 
 def test_forwarding_connection_rejects_truncated_response() -> None:
@@ -354,25 +354,25 @@ def test_forwarding_connection_rejects_truncated_response() -> None:
 @pytest.mark.parametrize("role", [ROLE_CONTROL, ROLE_DATA])
 def test_either_side_can_refuse_a_handshake(role: str) -> None:
     acceptor = AcceptingNode()
-    welcome = acceptor.one.node.handshakes.on_hello(
+    welcome = acceptor.harness.node.handshakes.on_hello(
         OneNode(1, topology=TOPOLOGY).node.handshakes.hello(2, ROLE_CONTROL)
     )
     assert isinstance(welcome, Welcome)
     for reply, text in ((Reject("busy", "later"), "later"), (welcome, "to node b, not node c")):
-        one = OneNode(1, topology=TOPOLOGY)
-        connection = open_outbound(one, 3, role)
+        harness = OneNode(1, topology=TOPOLOGY)
+        connection = open_outbound(harness, 3, role)
         connection.session.handle_frames([])
         connection.session.handle_frames([encode(reply)[LENGTH_BYTES:]])
-        assert text in one.env.reported[-1][1]["reason"]
+        assert text in harness.env.reported[-1][1]["reason"]
         assert connection.ended
 
 
 @pytest.mark.parametrize("role", [ROLE_DATA, ROLE_CONTROL])
 def test_connection_is_closed_if_member_is_removed_during_handshake(role: str) -> None:
-    one = OneNode(1, topology=TOPOLOGY)
-    opened, accepted = open_outbound(one, 2, role), AcceptingNode().accept()
+    harness = OneNode(1, topology=TOPOLOGY)
+    opened, accepted = open_outbound(harness, 2, role), AcceptingNode().accept()
     accepted.session.handle_frames(opened.take())
-    del one.env.links[2]
+    del harness.env.links[2]
     opened.session.handle_frames(accepted.take())
     assert opened.closed
 
@@ -401,7 +401,7 @@ def test_client_can_pipeline_request_after_hello_and_gets_error_for_malformed_fr
     connection = acceptor.accept()
     hello = Hello(1, 1, ROLE_CLIENT, TOPOLOGY.cluster_id, 0, 0, None, 0, "a test")
     connection.session.handle_frames(
-        [encode(each)[LENGTH_BYTES:] for each in (hello, TopologyQuery(7))]
+        [encode(item)[LENGTH_BYTES:] for item in (hello, TopologyQuery(7))]
     )
     welcome, response = connection.take()
     assert isinstance(decode_reply(welcome), Welcome)
@@ -440,7 +440,7 @@ def test_connection_without_hello_becomes_idle_and_is_rejected_on_timeout() -> N
     session = connection.session
     assert isinstance(session, InboundSession)
     assert not session.is_idle
-    acceptor.one.advance(HELLO_IDLE_US)
+    acceptor.harness.advance(HELLO_IDLE_US)
     assert session.is_idle
     session.on_handshake_timeout("no hello came")
     assert connection.take()[0][0] == REJECT
@@ -476,28 +476,28 @@ def test_failed_wal_write_closes_connections_that_would_confirm_it(confirms: boo
 @pytest.mark.parametrize("farewell", [True, False])
 def test_shutdown_is_announced_to_members_unless_the_node_is_failing(farewell: bool) -> None:
     acceptor = AcceptingNode()
-    acceptor.one.env.sent.clear()
+    acceptor.harness.env.sent.clear()
     stop = CleanShutdown(acceptor.sessions, 1_000)
     assert stop.advance_stop(farewell=farewell) == 0
-    assert bool(acceptor.one.env.sent) is farewell
+    assert bool(acceptor.harness.env.sent) is farewell
     assert stop.advance_stop(farewell=farewell) == STOPPED
 
 
 def test_connecting_node_sends_its_newer_topology_after_handshake() -> None:
     acceptor = AcceptingNode()
-    one = OneNode(1, topology=TOPOLOGY)
+    harness = OneNode(1, topology=TOPOLOGY)
     newer = next_epoch(TOPOLOGY)
-    one.learn(newer)
-    opened = open_outbound(one, 2, ROLE_CONTROL)
+    harness.learn(newer)
+    opened = open_outbound(harness, 2, ROLE_CONTROL)
     accepted = acceptor.accept()
     accepted.session.handle_frames(opened.take())
     opened.session.handle_frames(accepted.take())
     accepted.session.handle_frames(opened.take())
-    assert acceptor.one.node.ring.epoch == newer.epoch
+    assert acceptor.harness.node.ring.epoch == newer.epoch
 
 
 @pytest.mark.parametrize(
-    ("proven", "user", "key", "told"),
+    ("proven", "user", "key", "error"),
     [
         (None, "", "", ""),
         ("", "", "", "requires credentials"),
@@ -507,37 +507,37 @@ def test_connecting_node_sends_its_newer_topology_after_handshake() -> None:
     ids=["open port", "no login", "wrong key", "login"],
 )
 def test_secure_node_requires_valid_credentials_except_on_an_open_port(
-    proven: str | None, user: str, key: str, told: str
+    proven: str | None, user: str, key: str, error: str
 ) -> None:
-    there = AcceptingNode()
-    there.one.node.tables.learn([], [AclRegister("shop", "", 1, 1, 1)])
-    there.sessions.access = Access(there.one.node, (b"secret",), is_required=True)
+    acceptor = AcceptingNode()
+    acceptor.harness.node.tables.learn([], [AclRegister("shop", "", 1, 1, 1)])
+    acceptor.sessions.access = Access(acceptor.harness.node, (b"secret",), is_required=True)
 
     class Proven(FakeConnection):
         def proven_name(self) -> str | None:
             return proven
 
-    line = Proven()
-    line.session = InboundSession(there.sessions, line)
-    line.session.begin()
+    connection = Proven()
+    connection.session = InboundSession(acceptor.sessions, connection)
+    connection.session.begin()
     hello = Hello(1, 1, ROLE_CLIENT, TOPOLOGY.cluster_id, user=user, key=key)
-    line.session.handle_frames([encode(hello)[LENGTH_BYTES:]])
-    answer = decode_reply(line.take()[0])
-    if told:
-        assert isinstance(answer, Reject)
-        assert told in answer.text
-        assert line.closed
+    connection.session.handle_frames([encode(hello)[LENGTH_BYTES:]])
+    response = decode_reply(connection.take()[0])
+    if error:
+        assert isinstance(response, Reject)
+        assert error in response.text
+        assert connection.closed
         return
-    assert isinstance(answer, Welcome)
-    line.session.handle_frames([encode(StatusQuery(1))[LENGTH_BYTES:]])
-    (asked,) = line.take()
-    refused = decode_control(asked)
+    assert isinstance(response, Welcome)
+    connection.session.handle_frames([encode(StatusQuery(1))[LENGTH_BYTES:]])
+    (payload,) = connection.take()
+    refused = decode_control(payload)
     assert isinstance(refused, ControlRefused) is bool(user), "shop may nothing yet"
 
 
 def test_responses_count_toward_the_byte_rate_limit_of_the_user() -> None:
     acceptor = AcceptingNode()
-    acceptor.one.node.tables.learn(
+    acceptor.harness.node.tables.learn(
         [],
         [
             AclRegister("shop", "", 1, 1, 1),
@@ -545,7 +545,7 @@ def test_responses_count_toward_the_byte_rate_limit_of_the_user() -> None:
             AclRegister("shop", BYTES, 1, last=1000),
         ],
     )
-    acceptor.sessions.access = Access(acceptor.one.node, (b"secret",), is_required=True)
+    acceptor.sessions.access = Access(acceptor.harness.node, (b"secret",), is_required=True)
     for user, is_limited in (("shop.1", True), (OWNER, False)):
         connection = FakeConnection()
         connection.session = InboundSession(acceptor.sessions, connection)
@@ -565,19 +565,19 @@ def test_responses_count_toward_the_byte_rate_limit_of_the_user() -> None:
 
 def test_newly_started_node_defers_logins_until_it_has_synced_users() -> None:
     """In a cluster of five, the node needs the user lists of two different members."""
-    one = OneNode(count=5, adopts=False)
-    sessions = InboundSessions(one.node, one.config)
-    sessions.access = Access(one.node, (b"secret",), is_required=True)
-    put_off: list[FakeConnection] = []
+    harness = OneNode(count=5, adopts=False)
+    sessions = InboundSessions(harness.node, harness.config)
+    sessions.access = Access(harness.node, (b"secret",), is_required=True)
+    deferred: list[FakeConnection] = []
 
     class Waiting(FakeConnection):
         def schedule_held_frames(self) -> None:
-            put_off.append(self)
+            deferred.append(self)
 
-    lines = {OWNER: FakeConnection(), "shop.1": Waiting()}
-    for user, line in lines.items():
-        line.session = InboundSession(sessions, line)
-        line.session.begin()
+    connections = {OWNER: FakeConnection(), "shop.1": Waiting()}
+    for user, connection in connections.items():
+        connection.session = InboundSession(sessions, connection)
+        connection.session.begin()
         hello = Hello(
             1,
             1,
@@ -586,21 +586,21 @@ def test_newly_started_node_defers_logins_until_it_has_synced_users() -> None:
             user=user,
             key=key_of(b"secret", *parse_key_name(user)),
         )
-        line.session.handle_frames(
+        connection.session.handle_frames(
             [encode(hello)[LENGTH_BYTES:], encode(StatusQuery(1))[LENGTH_BYTES:]]
         )
-    assert len(lines[OWNER].take()) == 2
-    assert not lines["shop.1"].reading
-    lines["shop.1"].session.handle_frames([encode(StatusQuery(2))[LENGTH_BYTES:]])
-    one.node.tables.learn([], [AclRegister("shop", "", 1, 1, 1), AclRegister("shop", "*", 1)])
+    assert len(connections[OWNER].take()) == 2
+    assert not connections["shop.1"].reading
+    connections["shop.1"].session.handle_frames([encode(StatusQuery(2))[LENGTH_BYTES:]])
+    harness.node.tables.learn([], [AclRegister("shop", "", 1, 1, 1), AclRegister("shop", "*", 1)])
     for member in (2, 2, 3):
-        assert not put_off
-        one.node.tables.on_synced_with(member)
-    assert put_off == [lines["shop.1"]]
-    lines["shop.1"].session.handle_frames([])
-    welcome, *refused = lines["shop.1"].take()
+        assert not deferred
+        harness.node.tables.on_synced_with(member)
+    assert deferred == [connections["shop.1"]]
+    connections["shop.1"].session.handle_frames([])
+    welcome, *refused = connections["shop.1"].take()
     assert isinstance(decode_reply(welcome), Welcome)
-    assert [type(decode_control(each)) for each in refused] == [ControlRefused] * 2
+    assert [type(decode_control(item)) for item in refused] == [ControlRefused] * 2
 
 
 @pytest.mark.parametrize(
@@ -616,4 +616,4 @@ def test_oversized_response_reports_unknown_outcome_if_request_may_have_written(
     connection.send(
         get_ok_frame(1, resolution << RESOLUTION_SHIFT, 1, b"", b"", 1, bytes(LARGE_FRAME))
     )
-    assert [each[0] for each in connection.take()] == [kind]
+    assert [item[0] for item in connection.take()] == [kind]

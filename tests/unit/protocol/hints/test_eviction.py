@@ -196,20 +196,20 @@ def test_response_to_eviction_query_from_before_restart_is_ignored(
 def test_eviction_keeps_space_for_new_hints_during_a_long_outage() -> None:
     """A full hint store must evict hints rather than refuse healthy writes (Scylla #8863)."""
     cluster = Cluster(count=4, config=SMALL_HINT_LIMITS)
-    one = cluster[1]
+    harness = cluster[1]
     keys = [
         key
         for key in (b"%d" % number for number in range(400))
-        if 1 in one.owners_of(key) and 2 in one.owners_of(key)
+        if 1 in harness.owners_of(key) and 2 in harness.owners_of(key)
     ][:30]
     cluster.stop(2)
     outcomes = []
     for key in keys:
-        one.put(key=key, value=b"x" * 100, w=2, durability=1)
+        harness.put(key=key, value=b"x" * 100, w=2, durability=1)
         cluster.settle()
         cluster.sync()
         cluster.advance(600_000)
-        outcomes += one.client.outcomes()
+        outcomes += harness.client.outcomes()
     assert len(outcomes) == 30
     assert all(type(outcome).__name__ == "Stored" for _, outcome in outcomes)
     evicted = sum(cluster[member].env.counters.hints_shed for member in (1, 3, 4))

@@ -172,80 +172,80 @@ def test_hints_of_dropped_tables_are_discarded_without_being_sent() -> None:
 
 
 def test_receiver_divides_handoff_credit_among_senders() -> None:
-    one = OneNode(count=5).connect()
-    first = one.node.on_control(2, HandoffOffer(10, 1_000))
+    harness = OneNode(count=5).connect()
+    first = harness.node.on_control(2, HandoffOffer(10, 1_000))
     assert first == HandoffCredit(handoff.CREDIT_ENTRIES, handoff.CREDIT_BYTES)
-    second = one.node.on_control(3, HandoffOffer(10, 1_000))
+    second = harness.node.on_control(3, HandoffOffer(10, 1_000))
     assert second == HandoffCredit(handoff.CREDIT_ENTRIES // 2, handoff.CREDIT_BYTES // 2)
-    one.advance(handoff.CREDIT_LIFETIME_US + 1)
-    assert one.node.on_control(3, HandoffOffer(10, 1_000)) == first
+    harness.advance(handoff.CREDIT_LIFETIME_US + 1)
+    assert harness.node.on_control(3, HandoffOffer(10, 1_000)) == first
 
 
-def charged(one: OneNode) -> int:
-    return one.node.background._charged
+def charged(harness: OneNode) -> int:
+    return harness.node.background._charged
 
 
 def test_received_hints_are_charged_to_the_background_budget_of_the_receiver() -> None:
-    one = OneNode(count=5).connect()
-    one.node.on_control(2, HandoffOffer(1_000, 1_000))
-    assert charged(one) == 0, "nothing has come yet"
-    one.advance(1_000_000)
-    one.node.on_control(2, HandoffOffer(300, 1_000))
-    assert charged(one) == 700 * RECORD_RECEIVED
-    one.advance(1_000_000)
-    one.node.on_control(2, HandoffOffer(310, 1_000))  # The number of hints has grown.
-    assert charged(one) == 700 * RECORD_RECEIVED
-    one.advance(1_000_000)
-    one.node.on_control(2, HandoffOffer(0, 0))
-    assert charged(one) == 1_010 * RECORD_RECEIVED
-    one.node.on_control(2, HandoffOffer(5, 1_000))
-    assert charged(one) == 1_010 * RECORD_RECEIVED, "what it says now is another story"
+    harness = OneNode(count=5).connect()
+    harness.node.on_control(2, HandoffOffer(1_000, 1_000))
+    assert charged(harness) == 0, "nothing has come yet"
+    harness.advance(1_000_000)
+    harness.node.on_control(2, HandoffOffer(300, 1_000))
+    assert charged(harness) == 700 * RECORD_RECEIVED
+    harness.advance(1_000_000)
+    harness.node.on_control(2, HandoffOffer(310, 1_000))  # The number of hints has grown.
+    assert charged(harness) == 700 * RECORD_RECEIVED
+    harness.advance(1_000_000)
+    harness.node.on_control(2, HandoffOffer(0, 0))
+    assert charged(harness) == 1_010 * RECORD_RECEIVED
+    harness.node.on_control(2, HandoffOffer(5, 1_000))
+    assert charged(harness) == 1_010 * RECORD_RECEIVED, "what it says now is another story"
 
 
 @pytest.mark.parametrize("offerers", [(2,), (2, 3, 4, 5)])
 def test_charge_for_implausible_handoff_offer_is_capped_by_elapsed_time(
     offerers: tuple[int, ...],
 ) -> None:
-    one = OneNode(count=5).connect()
+    harness = OneNode(count=5).connect()
     for entries in (1 << 60, 0):
         for member in offerers:
-            one.node.on_control(member, HandoffOffer(entries, 1_000))
-        one.advance(1_000_000)
-    share = one.config.background_share_max_percent
+            harness.node.on_control(member, HandoffOffer(entries, 1_000))
+        harness.advance(1_000_000)
+    share = harness.config.background_share_max_percent
     half = 1_000_000 * share // 100 // 2
     # The charge for the first sender. The share grows as the other senders finish.
     first = half // len(offerers)
     most = sum(half // left for left in range(1, len(offerers) + 1))
-    assert first <= charged(one) <= most
-    before = charged(one)
-    one.node.on_control(2, HandoffOffer(-5, -5))
-    assert charged(one) == before
+    assert first <= charged(harness) <= most
+    before = charged(harness)
+    harness.node.on_control(2, HandoffOffer(-5, -5))
+    assert charged(harness) == before
 
 
 class MovingPartition:
     """Member 1 has hints for member 2 in a partition that moves to other owners."""
 
     def __init__(self, hints: int, owners: tuple[int, ...], fallbacks: tuple[int, ...]) -> None:
-        self.one = OneNode(count=6, n=len(owners))
-        self.partition = self.one.partition_of()
+        self.harness = OneNode(count=6, n=len(owners))
+        self.partition = self.harness.partition_of()
         self.reassign(owners=owners, fallbacks=fallbacks)
         names = (b"%d" % number for number in count())
-        here = (name for name in names if self.one.partition_of(name) == self.partition)
-        self.keys = [self.one.key(name) for name in islice(here, hints)]
+        here = (name for name in names if self.harness.partition_of(name) == self.partition)
+        self.keys = [self.harness.key(name) for name in islice(here, hints)]
         for key in self.keys:
             assert (
-                self.one.node.hints.keep_hint(
+                self.harness.node.hints.keep_hint(
                     key, 2, 1, 0, encode_stored_record(NO_LOCAL_DOT, b"any", BOOK)
                 )
                 == OK
             )
 
     def reassign(self, **changes: Any) -> None:
-        topology = with_entry(self.one.node.ring.topology, self.partition, **changes)
-        self.one.learn(topology)
+        topology = with_entry(self.harness.node.ring.topology, self.partition, **changes)
+        self.harness.learn(topology)
 
     def owners(self) -> set[tuple[int, ...]]:
-        hints = [self.one.node.hints.hint(key) for key in self.keys]
+        hints = [self.harness.node.hints.hint(key) for key in self.keys]
         return {hint.owners for hint in hints if hint is not None}
 
 
@@ -253,18 +253,18 @@ def test_hint_becomes_a_record_when_its_node_becomes_the_only_owner() -> None:
     """The original owner is lost, so the hint is the only remaining record of the write."""
     scenario = MovingPartition(3, (2,), (1, 3, 4))
     scenario.reassign(owners=(1,), fallbacks=(3, 4, 5))
-    scenario.one.advance(10 * STEP_US)
-    assert scenario.one.node.hints.count == 0
-    stored_records = [scenario.one.store.get(key) for key in scenario.keys]
+    scenario.harness.advance(10 * STEP_US)
+    assert scenario.harness.node.hints.count == 0
+    stored_records = [scenario.harness.store.get(key) for key in scenario.keys]
     assert [record_of(stored or b"") for stored in stored_records] == [BOOK] * 3
 
 
 def test_hints_for_former_owners_are_readdressed_to_current_owners_after_restart() -> None:
     scenario = MovingPartition(3, (2, 3, 4), (1, 5, 6))
     scenario.reassign(owners=(3, 4, 5), fallbacks=(1, 6), keepers=(2,))
-    scenario.one.sync()
-    scenario.one.ring.apply_topology(scenario.one.node.ring.topology)
-    scenario.one.restart(clean=False)
+    scenario.harness.sync()
+    scenario.harness.ring.apply_topology(scenario.harness.node.ring.topology)
+    scenario.harness.restart(clean=False)
     assert scenario.owners() == {(2,)}
-    scenario.one.advance(10 * STEP_US)
+    scenario.harness.advance(10 * STEP_US)
     assert scenario.owners() == {(3, 4, 5)}

@@ -34,10 +34,10 @@ class HintLimitScenario:
 
     def put(self, key: bytes, value: bytes) -> Outcome | None:
         """Put with w=3, so that the put needs a fallback node."""
-        one = self.cluster[COORDINATOR]
-        one.put(key=key, value=value, w=3, durability=NONE)
+        harness = self.cluster[COORDINATOR]
+        harness.put(key=key, value=value, w=3, durability=NONE)
         self.cluster.settle()
-        outcomes = one.client.outcomes()
+        outcomes = harness.client.outcomes()
         return outcomes[0][1] if outcomes else None
 
     def fill(self) -> None:

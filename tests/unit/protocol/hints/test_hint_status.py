@@ -26,8 +26,8 @@ def cluster_with_hint(key: bytes = b"alice") -> tuple[Cluster, int, int, int]:
 def test_status_reports_count_size_and_age_of_hints_per_peer() -> None:
     cluster, _, stopped, fallback = cluster_with_hint()
     cluster.advance(3_000_000)
-    one = cluster[fallback]
-    response = one.answer_to(StatusQuery(1), StatusAnswer)
+    harness = cluster[fallback]
+    response = harness.answer_to(StatusQuery(1), StatusAnswer)
     assert response.hints == 1
     assert response.hint_bytes > 100
     peers = {
@@ -47,7 +47,7 @@ def test_explain_shows_fallback_node_owner_and_age_of_a_hint() -> None:
     texts = {replica.member: replica.text for replica in response.replicas}
     assert texts[stopped] == "not connected"
     record = record_of(cluster[coordinator].store.get(cluster[coordinator].key()) or b"")
-    (with_hint,) = [one for one in response.fallbacks if one.hint is not None]
+    (with_hint,) = [harness for harness in response.fallbacks if harness.hint is not None]
     assert with_hint.member == fallback
     assert with_hint.hint == record
     assert with_hint.hint_for == [stopped]

@@ -21,8 +21,8 @@ from tests.support.fakes.wired_nodes import Cluster
 QUERY = ExplainQuery(7, DEFAULT_TABLE_ID, b"alice", b"")
 
 
-def explain_response(one: OneNode) -> ExplainAnswer:
-    response = one.client.message(ExplainAnswer)
+def explain_response(harness: OneNode) -> ExplainAnswer:
+    response = harness.client.message(ExplainAnswer)
     assert response.request == 7
     return response
 
@@ -50,45 +50,45 @@ def test_explain_shows_the_stored_record_of_each_owner() -> None:
 
 
 def test_explain_reports_unresponsive_owners_after_one_second() -> None:
-    one = OneNode()
-    one.env.unreachable[3] = None
-    one.question(QUERY)
-    assert one.client.take() == []
-    ((target, read),) = one.env.sent
+    harness = OneNode()
+    harness.env.unreachable[3] = None
+    harness.question(QUERY)
+    assert harness.client.take() == []
+    ((target, read),) = harness.env.sent
     assert (target, type(read)) == (2, LocalRead)
-    one.advance(1_000_000)
-    texts = {replica.member: replica.text for replica in explain_response(one).replicas}
+    harness.advance(1_000_000)
+    texts = {replica.member: replica.text for replica in explain_response(harness).replicas}
     assert texts == {1: "", 2: "no answer within 1 s", 3: "not connected"}
     assert isinstance(read, LocalRead)
-    one.node.on_control(2, LocalRecord(read.request, 2, None))
-    assert one.client.take() == [], "an answer after the second finds nobody"
+    harness.node.on_control(2, LocalRecord(read.request, 2, None))
+    assert harness.client.take() == [], "an answer after the second finds nobody"
 
 
 def test_explain_responds_immediately_in_a_single_node_cluster() -> None:
-    one = OneNode(count=1, n=1)
-    one.question(QUERY)
-    assert explain_response(one).owners == [1]
+    harness = OneNode(count=1, n=1)
+    harness.question(QUERY)
+    assert explain_response(harness).owners == [1]
 
 
 def test_local_read_reports_corrupt_record_as_quarantined() -> None:
-    one = OneNode().connect()
-    one.put(durability=0, w=1)
-    one.damage(one.key())
-    assert one.node.on_control(2, LocalRead(3, one.key())) == LocalRecord(
+    harness = OneNode().connect()
+    harness.put(durability=0, w=1)
+    harness.damage(harness.key())
+    assert harness.node.on_control(2, LocalRead(3, harness.key())) == LocalRecord(
         3, 1, None, quarantined=True
     )
 
 
 def test_local_read_of_a_metadata_key_returns_no_record() -> None:
-    one = OneNode()
-    one.store.put(SPACE_TABLES + bytes(40), b"no copy")
+    harness = OneNode()
+    harness.store.put(SPACE_TABLES + bytes(40), b"no copy")
     read = LocalRead(3, SPACE_TABLES + bytes(40))
-    assert one.node.on_control(2, read) == LocalRecord(3, 1, None)
+    assert harness.node.on_control(2, read) == LocalRecord(3, 1, None)
 
 
 def test_explain_rejects_table_id_of_wrong_length() -> None:
-    one = OneNode()
-    response = one.answer_to(
+    harness = OneNode()
+    response = harness.answer_to(
         ExplainQuery(7, b"too long to be an id", b"alice", b""), ControlRefused
     )
     assert response.code == BAD_REQUEST
@@ -103,6 +103,6 @@ def test_explain_rejects_table_id_of_wrong_length() -> None:
     ids=["no table id", "too many keys"],
 )
 def test_local_read_rejects_invalid_table_id_and_too_many_keys(query: LocalQuery) -> None:
-    one = OneNode()
-    response = one.answer_to(query, ControlRefused)
+    harness = OneNode()
+    response = harness.answer_to(query, ControlRefused)
     assert (response.request, response.code) == (3, BAD_REQUEST)

@@ -9,9 +9,9 @@ START = WALL // STEP
 
 
 def test_history_counts_requests_per_interval_and_keeps_one_hour() -> None:
-    one = OneNode()
-    samples = RequestHistory(one.env.counters, WALL)
-    table = one.env.counters.tables[b"table id"]
+    harness = OneNode()
+    samples = RequestHistory(harness.env.counters, WALL)
+    table = harness.env.counters.tables[b"table id"]
     table.get.durations[3] += 2
     table.put.durations[5] += 1
     table.put.refused += 4
@@ -30,8 +30,8 @@ def test_history_counts_requests_per_interval_and_keeps_one_hour() -> None:
 
 
 def test_status_includes_samples_only_on_request() -> None:
-    one = OneNode()
-    one.node.samples.sample_if_due(WALL + STEP)
+    harness = OneNode()
+    harness.node.samples.sample_if_due(WALL + STEP)
     for query, count in ((StatusQuery(1), 0), (StatusQuery(2, 0), 1)):
-        response = one.answer_to(query, StatusAnswer)
+        response = harness.answer_to(query, StatusAnswer)
         assert len(response.samples) == count

@@ -14,18 +14,18 @@ def test_writable_flag_and_reason_come_from_a_single_read_of_store_state(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Another engine thread may reconnect between two reads, which would then disagree."""
-    one = OneNode()
+    harness = OneNode()
     readings = [OUTAGE_ERROR, "", OUTAGE_ERROR, ""]
     monkeypatch.setattr(WriteBuffer, "refusal", property(lambda buffer: readings.pop(0)))
-    status = one.node.status(1)
+    status = harness.node.status(1)
     assert (status.writable, status.unwritable_reason) == (False, OUTAGE_ERROR)
     readings[:] = [OUTAGE_ERROR, ""]
     with pytest.raises(Overloaded, match=OUTAGE_ERROR):
-        one.node.tables.check_writable()
+        harness.node.tables.check_writable()
 
 
 def test_status_lists_remote_region_whose_on_demand_member_has_no_link() -> None:
-    one = OneNode(topology=some_topology(4, 2, regions=("eu", "us")))
-    one.env.on_demand = {4: None}
-    del one.env.links[4], one.env.large_links[4]
-    assert [region.name for region in one.node.status(1).regions] == ["us"]
+    harness = OneNode(topology=some_topology(4, 2, regions=("eu", "us")))
+    harness.env.on_demand = {4: None}
+    del harness.env.links[4], harness.env.large_links[4]
+    assert [region.name for region in harness.node.status(1).regions] == ["us"]

@@ -9,25 +9,25 @@ from tests.support.fakes.membership import EPOCH, VERSION, OneMember, initial_be
 MINUTE = 60_000_000
 
 
-def updates_for(one: OneMember, member: int) -> list[MemberStatus]:
-    return one.gossip.news_for(member).statuses
+def updates_for(harness: OneMember, member: int) -> list[MemberStatus]:
+    return harness.gossip.news_for(member).statuses
 
 
 def test_newer_incarnation_is_rebroadcast_even_if_member_was_unknown() -> None:
     """Otherwise most updates would stop spreading when a thousand nodes have just started."""
-    one = OneMember()
-    one.learn(initial_belief(3, incarnation=2))
-    assert updates_for(one, 5) == [initial_belief(3, incarnation=2)]
+    harness = OneMember()
+    harness.learn(initial_belief(3, incarnation=2))
+    assert updates_for(harness, 5) == [initial_belief(3, incarnation=2)]
 
 
 def test_new_node_does_not_rebroadcast_states_from_its_first_push_pull() -> None:
-    one = OneMember()
+    harness = OneMember()
     dead = initial_belief(4, incarnation=3, state=MemberState.DEAD)
-    one.hear(2, PushPullResponse(5, news_of(2, initial_belief(3, incarnation=6), dead)))
-    assert one.state(4) == MemberState.DEAD
-    assert updates_for(one, 5) == []
-    one.hear(2, PushPullResponse(6, news_of(2, initial_belief(3, incarnation=7))))
-    assert updates_for(one, 5) == [initial_belief(3, incarnation=7)], (
+    harness.hear(2, PushPullResponse(5, news_of(2, initial_belief(3, incarnation=6), dead)))
+    assert harness.state(4) == MemberState.DEAD
+    assert updates_for(harness, 5) == []
+    harness.hear(2, PushPullResponse(6, news_of(2, initial_belief(3, incarnation=7))))
+    assert updates_for(harness, 5) == [initial_belief(3, incarnation=7)], (
         "but what was different it does"
     )
 
@@ -35,64 +35,68 @@ def test_new_node_does_not_rebroadcast_states_from_its_first_push_pull() -> None
 def test_update_is_sent_4_log_n_times_and_a_suspicion_half_as_often() -> None:
     for members in (5, 100):
         for state, share in ((MemberState.DEAD, 1), (MemberState.SUSPECT, 2)):
-            one = OneMember(members)
-            one.learn(initial_belief(3, state=state, by=4))
+            harness = OneMember(members)
+            harness.learn(initial_belief(3, state=state, by=4))
             times = 1  # The update was already sent once, in the response to its sender.
-            while updates_for(one, 5):
+            while updates_for(harness, 5):
                 times += 1
             assert times == RETRANSMIT_FACTOR * members.bit_length() // share
 
 
 def test_refutations_are_sent_before_suspicions() -> None:
-    one = OneMember(members=60)
-    one.learn(*(initial_belief(member, state=MemberState.SUSPECT, by=2) for member in range(3, 23)))
-    one.learn(initial_belief(40, incarnation=2))
-    assert updates_for(one, 50)[0] == initial_belief(40, incarnation=2)
+    harness = OneMember(members=60)
+    harness.learn(
+        *(initial_belief(member, state=MemberState.SUSPECT, by=2) for member in range(3, 23))
+    )
+    harness.learn(initial_belief(40, incarnation=2))
+    assert updates_for(harness, 50)[0] == initial_belief(40, incarnation=2)
 
 
 def test_message_carries_a_limited_number_of_updates_starting_with_the_least_sent() -> None:
-    one = OneMember(members=60)
-    one.learn(*(initial_belief(member, state=MemberState.SUSPECT, by=2) for member in range(3, 23)))
-    second, third = updates_for(one, 50), updates_for(one, 50)
+    harness = OneMember(members=60)
+    harness.learn(
+        *(initial_belief(member, state=MemberState.SUSPECT, by=2) for member in range(3, 23))
+    )
+    second, third = updates_for(harness, 50), updates_for(harness, 50)
     assert len(second) == len(third) == UPDATES_PER_MESSAGE_MAX
     # The response carried eight of the 20 updates. The second message carries eight others, and the
     # third starts with the remaining four.
     members = {belief.member for belief in [*second, *third[:4]]}
     assert len(members) == 12
-    one.learn(initial_belief(40, state=MemberState.DEAD, by=2))
-    assert 40 in {belief.member for _ in range(2) for belief in updates_for(one, 50)}
+    harness.learn(initial_belief(40, state=MemberState.DEAD, by=2))
+    assert 40 in {belief.member for _ in range(2) for belief in updates_for(harness, 50)}
 
 
 def test_every_message_to_a_suspected_member_includes_the_suspicion() -> None:
-    one = OneMember()
+    harness = OneMember()
     suspicion = initial_belief(3, state=MemberState.SUSPECT, by=4)
-    one.learn(suspicion)
+    harness.learn(suspicion)
     for _ in range(100):
-        assert updates_for(one, 3).count(suspicion) == 1
-    one.env.sent.clear()
-    assert updates_for(one, 5) == [], "while others have long heard it often enough"
+        assert updates_for(harness, 3).count(suspicion) == 1
+    harness.env.sent.clear()
+    assert updates_for(harness, 5) == [], "while others have long heard it often enough"
 
 
 def test_sender_of_outdated_state_receives_newer_state_in_the_response() -> None:
-    one = OneMember()
-    one.hear(2, PushPullResponse(1, news_of(2, initial_belief(3, incarnation=4))))
+    harness = OneMember()
+    harness.hear(2, PushPullResponse(1, news_of(2, initial_belief(3, incarnation=4))))
     stale = initial_belief(3, incarnation=3, state=MemberState.DEAD)
-    response = one.hear(2, Probe(1, 0, news_of(2, stale)))
+    response = harness.hear(2, Probe(1, 0, news_of(2, stale)))
     assert isinstance(response, ProbeAck)
     assert initial_belief(3, incarnation=4) in response.gossip.statuses
-    assert updates_for(one, 2) == [], "once"
+    assert updates_for(harness, 2) == [], "once"
 
 
 def test_sender_state_that_names_another_member_is_ignored() -> None:
-    one = OneMember()
-    one.hear(2, Probe(1, 0, news_of(2, own=initial_belief(3, incarnation=9))))
-    belief = one.members.of(3)
+    harness = OneMember()
+    harness.hear(2, Probe(1, 0, news_of(2, own=initial_belief(3, incarnation=9))))
+    belief = harness.members.of(3)
     assert belief.incarnation == 0
 
 
 def test_member_states_with_out_of_range_fields_are_ignored() -> None:
-    one = OneMember()
-    one.learn(
+    harness = OneMember()
+    harness.learn(
         initial_belief(3, incarnation=INCARNATION_MAX + 1),
         initial_belief(3, incarnation=-1),
         MemberStatus(3, MemberState.ALIVE, 2, b"x" * 17),
@@ -100,8 +104,8 @@ def test_member_states_with_out_of_range_fields_are_ignored() -> None:
         MemberStatus(3, MemberState.SUSPECT, 2, by=1 << 16),
         initial_belief(1, incarnation=INCARNATION_MAX + 1),
     )
-    assert one.members.of(3) == MemberStatus(3)
-    assert one.gossip.own.incarnation == 1
+    assert harness.members.of(3) == MemberStatus(3)
+    assert harness.gossip.own.incarnation == 1
 
 
 # Push-pull synchronization.
@@ -109,36 +113,36 @@ def test_member_states_with_out_of_range_fields_are_ignored() -> None:
 
 def test_push_pull_runs_within_an_interval_that_depends_on_cluster_size() -> None:
     for members, longest in ((5, MINUTE), (1000, 8 * MINUTE)):
-        one = OneMember(members)
-        one.hang(longest * 9 // 8)
-        ((_, request),) = one.sent(PushPull)
+        harness = OneMember(members)
+        harness.hang(longest * 9 // 8)
+        ((_, request),) = harness.sent(PushPull)
         assert len(request.gossip.statuses) == members - 1
-        assert one.env.counters.push_pulls == 1
+        assert harness.env.counters.push_pulls == 1
 
 
 def test_push_pull_response_includes_tables_and_topology_if_requester_is_outdated() -> None:
-    one = OneMember()
-    one.documents.known = [TableSettings("carts", b"table 01", 2, 2)]
+    harness = OneMember()
+    harness.documents.known = [TableSettings("carts", b"table 01", 2, 2)]
     payload = news_of(2)
     payload.tables_version = VERSION + 1
     payload.topology_epoch = EPOCH - 1
-    response = one.hear(2, PushPull(5, payload))
+    response = harness.hear(2, PushPull(5, payload))
     assert isinstance(response, PushPullResponse)
-    assert response.gossip.tables == one.documents.known
+    assert response.gossip.tables == harness.documents.known
     assert response.document == b"epoch 3"
 
 
 def test_push_pull_requester_applies_response_and_sends_what_the_peer_lacks() -> None:
-    one = OneMember()
+    harness = OneMember()
     carts = TableSettings("carts", b"table 01", 2, 2)
     payload = news_of(2)
     payload.tables.append(carts)
     payload.tables_version = VERSION + 1
-    one.hear(2, PushPullResponse(5, payload, b"epoch 4"))
-    assert one.documents.learned == [carts, b"epoch 4"]
-    assert one.documents.told == [2]
+    harness.hear(2, PushPullResponse(5, payload, b"epoch 4"))
+    assert harness.documents.learned == [carts, b"epoch 4"]
+    assert harness.documents.told == [2]
     payload.topology_epoch = EPOCH - 1
-    one.hear(2, PushPullResponse(6, payload))
-    assert one.sent(TopologyPush) == [(2, TopologyPush(b"epoch 3"))]
-    one.hear(2, TopologyPush(b"epoch 5"))
-    assert one.documents.learned[-1] == b"epoch 5"
+    harness.hear(2, PushPullResponse(6, payload))
+    assert harness.sent(TopologyPush) == [(2, TopologyPush(b"epoch 3"))]
+    harness.hear(2, TopologyPush(b"epoch 5"))
+    assert harness.documents.learned[-1] == b"epoch 5"

@@ -19,28 +19,28 @@ def hello_from_member_2(**changes: object) -> Hello:
     return msgspec.structs.replace(hello, **changes)
 
 
-def welcomed(one: OneNode, hello: Hello) -> Welcome:
-    response = one.node.handshakes.on_hello(hello)
+def welcomed(harness: OneNode, hello: Hello) -> Welcome:
+    response = harness.node.handshakes.on_hello(hello)
     assert isinstance(response, Welcome), response
     return response
 
 
-def complete_handshake(one: OneNode, hello: Hello) -> Welcome:
+def complete_handshake(harness: OneNode, hello: Hello) -> Welcome:
     """Complete a handshake like ``welcomed``, and then deliver a control message
     from the member.
     """
-    welcome = welcomed(one, hello)
-    one.node.handshakes.on_control(hello.member, hello.start)
+    welcome = welcomed(harness, hello)
+    harness.node.handshakes.on_control(hello.member, hello.start)
     return welcome
 
 
-def welcome_error(one: OneNode, member: int, welcome: Welcome) -> str:
+def welcome_error(harness: OneNode, member: int, welcome: Welcome) -> str:
     """Deliver ``welcome`` without delay, and return the error text, which is empty on success."""
-    return one.node.handshakes.on_welcome(member, welcome, one.env.now)
+    return harness.node.handshakes.on_welcome(member, welcome, harness.env.now)
 
 
-def assert_rejected(one: OneNode, hello: Hello, code: str) -> None:
-    response = one.node.handshakes.on_hello(hello)
+def assert_rejected(harness: OneNode, hello: Hello, code: str) -> None:
+    response = harness.node.handshakes.on_hello(hello)
     assert isinstance(response, Reject)
     assert response.code == code
 
@@ -68,23 +68,23 @@ REJECTED = [
 def test_invalid_hello_is_rejected_with_an_explanation(
     code: str, changes: dict[str, object], text: str
 ) -> None:
-    one = OneNode()
-    response = one.node.handshakes.on_hello(hello_from_member_2(**changes))
+    harness = OneNode()
+    response = harness.node.handshakes.on_hello(hello_from_member_2(**changes))
     assert isinstance(response, Reject)
     assert (response.code, text in response.text) == (code, True)
-    assert one.env.counters.handshakes_refused == 1
-    assert one.env.events == ["handshake_refused"]
+    assert harness.env.counters.handshakes_refused == 1
+    assert harness.env.events == ["handshake_refused"]
 
 
 def test_handshake_error_names_table_that_the_older_member_does_not_support() -> None:
     """Otherwise the member would repeatedly fail to decode the table's settings,
     with no hint why.
     """
-    one, two = OneNode(), OneNode(2)
-    welcome = welcomed(two, one.node.handshakes.hello(2, "control"))
+    harness, two = OneNode(), OneNode(2)
+    welcome = welcomed(two, harness.node.handshakes.hello(2, "control"))
     table = TableSettings("newest", b"a table!", 1, 1, Resolution.LWW)
-    one.node.registry.merge(table)
-    response = one.node.handshakes.on_hello(hello_from_member_2(resolutions=0b1))
+    harness.node.registry.merge(table)
+    response = harness.node.handshakes.on_hello(hello_from_member_2(resolutions=0b1))
     assert isinstance(response, Reject)
     text = (
         "runs an older kvorum that does not support the resolution lww of table 'newest'; "
@@ -92,46 +92,46 @@ def test_handshake_error_names_table_that_the_older_member_does_not_support() ->
     )
     assert (response.code, response.text) == ("version", f"the caller {text}")
     older = msgspec.structs.replace(welcome, resolutions=0b1)
-    assert welcome_error(one, 2, older) == f"the node at that address {text}"
-    assert welcome_error(one, 2, welcome) == ""
+    assert welcome_error(harness, 2, older) == f"the node at that address {text}"
+    assert welcome_error(harness, 2, welcome) == ""
 
 
 def test_client_needs_no_cluster_id_and_cannot_impersonate_a_member() -> None:
     """A client that claims to use this node's store id must not be able to stop this node."""
-    one = OneNode()
-    hello = Hello(1, 7, "client", member=70_000, start=one.node.handshakes.own_start())
-    assert welcomed(one, hello).version == PROTOCOL_VERSION
-    assert one.env.stopped == []
+    harness = OneNode()
+    hello = Hello(1, 7, "client", member=70_000, start=harness.node.handshakes.own_start())
+    assert welcomed(harness, hello).version == PROTOCOL_VERSION
+    assert harness.env.stopped == []
 
 
 def test_previous_start_of_peer_is_remembered_until_its_new_process_has_seen_it() -> None:
     """The outbound handshake may finish first, and the peer may never read this node's Welcome."""
-    one, two = OneNode(), OneNode(2)
+    harness, two = OneNode(), OneNode(2)
     original, copied = start(2, b"original"), start(9, b"the copy")
-    complete_handshake(one, hello_from_member_2(start=original))
-    welcome = welcomed(two, one.node.handshakes.hello(2, "data"))
-    assert welcome_error(one, 2, msgspec.structs.replace(welcome, start=copied)) == ""
+    complete_handshake(harness, hello_from_member_2(start=original))
+    welcome = welcomed(two, harness.node.handshakes.hello(2, "data"))
+    assert welcome_error(harness, 2, msgspec.structs.replace(welcome, start=copied)) == ""
     for _ in range(2):
-        assert welcomed(one, hello_from_member_2(start=copied)).remembered == original
-    one.node.handshakes.on_control(2, copied)
-    assert welcomed(one, hello_from_member_2(start=copied)).remembered == copied
+        assert welcomed(harness, hello_from_member_2(start=copied)).remembered == original
+    harness.node.handshakes.on_control(2, copied)
+    assert welcomed(harness, hello_from_member_2(start=copied)).remembered == copied
 
 
 def test_welcome_with_wrong_cluster_member_or_start_is_rejected() -> None:
-    one, two = OneNode(), OneNode(2)
-    welcome = welcomed(two, one.node.handshakes.hello(2, "data"))
+    harness, two = OneNode(), OneNode(2)
+    welcome = welcomed(two, harness.node.handshakes.hello(2, "data"))
     for changes, text in (
         ({"cluster_id": b"another!"}, "another cluster"),
         ({"member": 3}, "belongs to node c, not node b"),
         ({"start": start(0)}, "did not report a valid start"),
     ):
         bad = msgspec.structs.replace(welcome, **changes)
-        assert text in welcome_error(one, 2, bad)
+        assert text in welcome_error(harness, 2, bad)
 
 
 def test_cloned_node_refuses_puts_until_it_can_store_a_new_store_id() -> None:
-    one, two = OneNode(), OneNode(2).restart()
-    welcome = welcomed(one, two.node.handshakes.hello(1, "control"))
+    harness, two = OneNode(), OneNode(2).restart()
+    welcome = welcomed(harness, two.node.handshakes.hello(1, "control"))
     later = msgspec.structs.replace(two.node.handshakes.own_start(), nonce=b"another!")
     two.connect()
     two.disk.free_bytes = 0
@@ -149,46 +149,46 @@ def test_cloned_node_refuses_puts_until_it_can_store_a_new_store_id() -> None:
 
 
 def test_node_stops_if_another_member_has_the_same_store_id() -> None:
-    one = OneNode()
-    welcomed(one, hello_from_member_2(start=start(4, store_id=one.store.store_id)))
-    (reason,) = one.env.stopped
+    harness = OneNode()
+    welcomed(harness, hello_from_member_2(start=start(4, store_id=harness.store.store_id)))
+    (reason,) = harness.env.stopped
     assert "one data directory is a copy of the other" in reason
 
 
 def test_second_process_for_a_member_is_rejected_while_the_first_is_alive() -> None:
-    one = OneNode()
-    handshakes = one.node.handshakes
+    harness = OneNode()
+    handshakes = harness.node.handshakes
     first, second = start(1, b"nonce  1"), start(1, b"nonce  2", b"store 2!")
     handshakes.on_control_open(2, first)
-    welcomed(one, hello_from_member_2(start=first))
-    one.env.now += 1_000_000
+    welcomed(harness, hello_from_member_2(start=first))
+    harness.env.now += 1_000_000
     handshakes.on_heard(2, first.nonce)
     handshakes.on_heard(2, second.nonce)
     handshakes.on_heard(3, first.nonce)
-    one.env.now += 1_000_000
-    assert_rejected(one, hello_from_member_2(start=second), "twice")
+    harness.env.now += 1_000_000
+    assert_rejected(harness, hello_from_member_2(start=second), "twice")
 
 
 def test_second_process_for_a_member_is_accepted_after_the_first_fails_a_probe() -> None:
     """In a large cluster, a node may receive nothing from a live member for minutes."""
-    one = OneNode()
-    handshakes = one.node.handshakes
+    harness = OneNode()
+    handshakes = harness.node.handshakes
     first, second = start(1, b"nonce  1"), start(1, b"nonce  2", b"store 2!")
     handshakes.on_control_open(2, first)
-    one.env.now += 60_000_000
-    assert_rejected(one, hello_from_member_2(start=second), "twice")
-    ((target, probe),) = one.env.sent
+    harness.env.now += 60_000_000
+    assert_rejected(harness, hello_from_member_2(start=second), "twice")
+    ((target, probe),) = harness.env.sent
     assert target == 2
     assert isinstance(probe, Probe)
-    one.env.now += 1_000_000
+    harness.env.now += 1_000_000
     handshakes.on_heard(2, first.nonce)
-    one.env.now += 60_000_000
-    assert_rejected(one, hello_from_member_2(start=second), "twice")
-    assert len(one.env.sent) == 2, "it answered, and is asked again"
-    one.env.now += 1_499_999
-    assert_rejected(one, hello_from_member_2(start=second), "twice")
-    one.env.now += 1
-    welcomed(one, hello_from_member_2(start=second))
+    harness.env.now += 60_000_000
+    assert_rejected(harness, hello_from_member_2(start=second), "twice")
+    assert len(harness.env.sent) == 2, "it answered, and is asked again"
+    harness.env.now += 1_499_999
+    assert_rejected(harness, hello_from_member_2(start=second), "twice")
+    harness.env.now += 1
+    welcomed(harness, hello_from_member_2(start=second))
 
 
 def test_restarted_node_keeps_running_until_peers_time_out_its_previous_process() -> None:
@@ -196,76 +196,76 @@ def test_restarted_node_keeps_running_until_peers_time_out_its_previous_process(
     be infrequent.
     """
     config = NodeConfig(probe_interval_ms=2_000)
-    one, other = OneNode(config=config), OneNode(2, config=config)
+    harness, other = OneNode(config=config), OneNode(2, config=config)
     last, now = start(1, b"nonce  1"), start(2, b"nonce  2")
     other.node.handshakes.on_control_open(1, last)
     reject = Reject("twice", "another process is already running as node a")
-    hello = msgspec.structs.replace(one.node.handshakes.hello(2, "control"), start=now)
+    hello = msgspec.structs.replace(harness.node.handshakes.hello(2, "control"), start=now)
     other.env.now += 3 * 2_000_000 - 1
     waited = 0
     while isinstance(other.node.handshakes.on_hello(hello), Reject):
-        one.node.on_reject(2, reject)
-        assert one.env.stopped == []
-        for member in (one, other):
+        harness.node.on_reject(2, reject)
+        assert harness.env.stopped == []
+        for member in (harness, other):
             member.env.now += 100_000
         waited += 100_000
     assert waited > DUPLICATE_TIMEOUT_US, "the story is about more than that"
 
 
 def test_node_stops_if_it_keeps_being_rejected_as_a_duplicate() -> None:
-    one = OneNode(config=NodeConfig(probe_interval_ms=100))
+    harness = OneNode(config=NodeConfig(probe_interval_ms=100))
     reject = Reject("twice", "another process is already running as node a")
-    one.node.on_reject(2, Reject("version", "too old"))
-    one.node.on_reject(2, reject)
+    harness.node.on_reject(2, Reject("version", "too old"))
+    harness.node.on_reject(2, reject)
     for _ in range(3):
-        one.env.now += DUPLICATE_TIMEOUT_US // 3
-        one.node.on_reject(2, reject)
-        assert one.env.stopped == []
-    one.env.now += 1
-    one.node.on_reject(2, reject)
-    (reason,) = one.env.stopped
+        harness.env.now += DUPLICATE_TIMEOUT_US // 3
+        harness.node.on_reject(2, reject)
+        assert harness.env.stopped == []
+    harness.env.now += 1
+    harness.node.on_reject(2, reject)
+    (reason,) = harness.env.stopped
     assert "Stop one of the two" in reason
 
 
 def test_clock_offset_is_taken_from_welcome_unless_round_trip_was_too_slow() -> None:
-    one, two = OneNode(), OneNode(2)
-    handshakes = one.node.handshakes
+    harness, two = OneNode(), OneNode(2)
+    handshakes = harness.node.handshakes
     welcome = welcomed(two, handshakes.hello(2, "control"))
-    skewed_welcome = msgspec.structs.replace(welcome, wall=one.env.wall - 9)
-    assert handshakes.on_welcome(2, skewed_welcome, one.env.now - ROUND_TRIP_MAX_US - 1) == ""
-    assert one.node.clocks.offsets == {}
-    assert handshakes.on_welcome(2, skewed_welcome, one.env.now) == ""
-    assert one.node.clocks.offsets == {2: -9}
+    skewed_welcome = msgspec.structs.replace(welcome, wall=harness.env.wall - 9)
+    assert handshakes.on_welcome(2, skewed_welcome, harness.env.now - ROUND_TRIP_MAX_US - 1) == ""
+    assert harness.node.clocks.offsets == {}
+    assert handshakes.on_welcome(2, skewed_welcome, harness.env.now) == ""
+    assert harness.node.clocks.offsets == {2: -9}
 
 
 def test_clock_offset_is_taken_from_hello_only_if_peer_clock_is_ahead() -> None:
-    one = OneNode()
-    welcomed(one, hello_from_member_2(wall=one.env.wall - 9))
-    assert one.node.clocks.offsets == {}
-    welcomed(one, hello_from_member_2(wall=one.env.wall + 9))
-    assert one.node.clocks.offsets == {2: 9}
+    harness = OneNode()
+    welcomed(harness, hello_from_member_2(wall=harness.env.wall - 9))
+    assert harness.node.clocks.offsets == {}
+    welcomed(harness, hello_from_member_2(wall=harness.env.wall + 9))
+    assert harness.node.clocks.offsets == {2: 9}
 
 
 def test_put_id_clock_ignores_wall_clock_jumps() -> None:
-    one = OneNode()
-    before = one.node.handshakes.steady
-    one.env.wall -= 3_600_000_000
-    one.env.now += 5
-    assert one.node.handshakes.steady == before + 5
+    harness = OneNode()
+    before = harness.node.handshakes.steady
+    harness.env.wall -= 3_600_000_000
+    harness.env.now += 5
+    assert harness.node.handshakes.steady == before + 5
 
 
 def test_unknown_member_with_newer_topology_may_open_only_a_control_connection() -> None:
-    one = OneNode()
+    harness = OneNode()
     data = hello_from_member_2(member=9, topology_epoch=5, role="data")
-    assert_rejected(one, data, "target")
-    welcomed(one, msgspec.structs.replace(data, role="control"))
+    assert_rejected(harness, data, "target")
+    welcomed(harness, msgspec.structs.replace(data, role="control"))
 
 
 def test_hello_is_rejected_unless_certificate_names_the_same_member() -> None:
-    one = OneNode()
+    harness = OneNode()
     hello = hello_from_member_2()
-    assert isinstance(one.node.handshakes.on_hello(hello, "b"), Welcome)
+    assert isinstance(harness.node.handshakes.on_hello(hello, "b"), Welcome)
     for proven, expected_text in (("c", "claims to be b"), ("", "claims to be b")):
-        response = one.node.handshakes.on_hello(hello, proven)
+        response = harness.node.handshakes.on_hello(hello, proven)
         assert isinstance(response, Reject)
         assert (response.code, expected_text in response.text) == ("certificate", True)

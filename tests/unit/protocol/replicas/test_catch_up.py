@@ -22,15 +22,15 @@ class CatchUpScenario:
     """The catch-up state of member 1. By default, members 2 and 3 also own every partition."""
 
     def __init__(self, count: int = 3, n: int = 3, awaited: bytes = b"") -> None:
-        self.one = OneNode(count=count, n=n)
-        self.ring = self.one.ring
+        self.harness = OneNode(count=count, n=n)
+        self.ring = self.harness.ring
         self.catch_up = self.restart(awaited)
 
     def restart(self, awaited: bytes = b"") -> CatchUp:
         """Simulate a restart on the same store. ``awaited`` is the state saved by a
         clean shutdown.
         """
-        node = self.one.node
+        node = self.harness.node
         self.partitions = node.partitions = Partitions(node)
         self.catch_up = node.catch_up = CatchUp(node, self.partitions, awaited)
         return self.catch_up
@@ -53,7 +53,7 @@ class CatchUpScenario:
 
 def test_partition_is_caught_up_after_anti_entropy_with_every_other_owner() -> None:
     scenario = CatchUpScenario()
-    before = scenario.one.env.counters.caught_up
+    before = scenario.harness.env.counters.caught_up
     assert scenario.catch_up.on_synced(2, [0, 1]) == 0
     assert scenario.catching_up == ALL, "member 3 may hold the only copy that had reached a disk"
     assert scenario.catch_up.on_synced(3, [1, 2]) == 1
@@ -61,7 +61,7 @@ def test_partition_is_caught_up_after_anti_entropy_with_every_other_owner() -> N
     assert scenario.catch_up.on_synced(3, [0]) == scenario.catch_up.on_synced(2, [2]) == 1
     assert scenario.catching_up == [3, 4, 5, 6, 7]
     assert scenario.catch_up.count == 5
-    assert scenario.one.env.counters.caught_up - before == 3
+    assert scenario.harness.env.counters.caught_up - before == 3
 
 
 # Saving the state across restarts.
@@ -75,23 +75,23 @@ def test_saved_catch_up_state_of_wrong_size_is_ignored() -> None:
 
 def test_catch_up_state_survives_restart_with_more_than_sixteen_owners() -> None:
     scenario = CatchUpScenario(count=18, n=17)
-    everybody = set(scenario.one.others)
+    everybody = set(scenario.harness.others)
     partition = scenario.owned[0]
     last = scenario.ring.owners(partition)[-1]
     for member in everybody - {last}:
         scenario.catch_up.on_synced(member, ALL)
     scenario.restart(scenario.catch_up.encoded())
-    assert [m for m in scenario.one.others if scenario.catch_up.waits_for(m)] == [last]
+    assert [m for m in scenario.harness.others if scenario.catch_up.waits_for(m)] == [last]
 
 
 def test_first_store_of_a_founding_member_is_complete_without_catching_up() -> None:
     scenario = CatchUpScenario()
-    scenario.one.store.delete(KEY_COMPLETE)
-    assert scenario.one.store.start_count == 1
-    mark_first_store(scenario.one.store, scenario.ring)
-    scenario.restart(decode_checkpoint(scenario.one.store.checkpoint).awaited)
+    scenario.harness.store.delete(KEY_COMPLETE)
+    assert scenario.harness.store.start_count == 1
+    mark_first_store(scenario.harness.store, scenario.ring)
+    scenario.restart(decode_checkpoint(scenario.harness.store.checkpoint).awaited)
     assert scenario.catching_up == []
-    assert scenario.one.store.get(KEY_COMPLETE) == b"\xff"
+    assert scenario.harness.store.get(KEY_COMPLETE) == b"\xff"
 
 
 class EarlierCheckpoint(msgspec.Struct, array_like=True):
@@ -128,13 +128,13 @@ def test_checkpoint_decoder_reads_all_formats_and_treats_garbage_as_empty() -> N
 
 def test_complete_flag_is_stored_after_syncing_with_all_owners() -> None:
     scenario = CatchUpScenario()
-    scenario.one.store.delete(KEY_COMPLETE)
+    scenario.harness.store.delete(KEY_COMPLETE)
     scenario.restart()
     assert scenario.complete == 0
     scenario.catch_up.on_synced(2, ALL)
-    assert scenario.one.store.get(KEY_COMPLETE) is None
+    assert scenario.harness.store.get(KEY_COMPLETE) is None
     scenario.catch_up.on_synced(3, [0, 2])
-    assert scenario.one.store.get(KEY_COMPLETE) == b"\x05"
+    assert scenario.harness.store.get(KEY_COMPLETE) == b"\x05"
     assert scenario.complete == 2
     scenario.begin()
     assert scenario.complete == 2, "the mark goes with the data"
@@ -157,10 +157,10 @@ def test_replica_waiting_for_former_owner_waits_for_all_owners_after_clean_resta
     """The saved mask can name only owners, but a former owner may have writes that all lack."""
     scenario = CatchUpScenario(count=4)
     partition = scenario.partitions.get(scenario.owned[0])
-    former = next(each for each in scenario.one.others if each not in partition.owners)
-    for each in scenario.owned:
-        for owner in scenario.one.others:
-            scenario.catch_up.on_synced(owner, [each])
+    former = next(number for number in scenario.harness.others if number not in partition.owners)
+    for number in scenario.owned:
+        for owner in scenario.harness.others:
+            scenario.catch_up.on_synced(owner, [number])
     scenario.partitions.await_members(partition, (former,))
     again = scenario.restart(scenario.catch_up.encoded())
     assert scenario.catching_up == [partition.number]

@@ -21,7 +21,7 @@ from tests.support.records import dot
 MAP = Resolution.MAP
 
 
-def map_record(one: OneNode, *names: bytes, before: bytes = b"", expiry: int = 1) -> bytes:
+def map_record(harness: OneNode, *names: bytes, before: bytes = b"", expiry: int = 1) -> bytes:
     """Return the record of a map with the fields ``names``, each written by a different node."""
     for number, name in enumerate(names, start=len(before and split_values(before)) + 1):
         change = decode_change(encode_element_write(b"", pack_field(name, b"1")), MAP)
@@ -31,43 +31,47 @@ def map_record(one: OneNode, *names: bytes, before: bytes = b"", expiry: int = 1
     return before
 
 
-def data_of(one: OneNode, key: bytes) -> list[bytes]:
-    stored = one.store.get(key)
+def data_of(harness: OneNode, key: bytes) -> list[bytes]:
+    stored = harness.store.get(key)
     assert stored
     return [Value(packed).data for packed in split_values(record_of(stored))]
 
 
-def receive(one: OneNode, key: bytes, record: bytes) -> None:
-    assert one.node.merger.merge_received(key, encode_stored_record(NO_LOCAL_DOT, b"alice", record))
+def receive(harness: OneNode, key: bytes, record: bytes) -> None:
+    assert harness.node.merger.merge_received(
+        key, encode_stored_record(NO_LOCAL_DOT, b"alice", record)
+    )
 
 
 def test_expired_map_regains_all_fields_if_another_replica_extended_it() -> None:
     """For example, a session is used in another region while it expires in this one."""
-    one = OneNode()
-    session = map_record(one, b"cart", b"name")
-    longer = map_record(one, b"page", before=session, expiry=one.env.wall + EXPIRED_DATA_GRACE_US)
-    key = one.hold(record=without_data(session))
-    receive(one, key, longer)
-    assert len([data for data in data_of(one, key) if data]) == 3
-    receive(one, key, without_data(session))
-    assert len([data for data in data_of(one, key) if data]) == 3
+    harness = OneNode()
+    session = map_record(harness, b"cart", b"name")
+    longer = map_record(
+        harness, b"page", before=session, expiry=harness.env.wall + EXPIRED_DATA_GRACE_US
+    )
+    key = harness.hold(record=without_data(session))
+    receive(harness, key, longer)
+    assert len([data for data in data_of(harness, key) if data]) == 3
+    receive(harness, key, without_data(session))
+    assert len([data for data in data_of(harness, key) if data]) == 3
 
 
 @pytest.mark.parametrize("make", [first_record, lww_record])
 def test_merge_does_not_restore_data_dropped_after_the_expiry_grace_period(
     make: Callable[[bytes], bytes],
 ) -> None:
-    one = OneNode()
-    expired_at = one.env.wall - 2 * EXPIRED_DATA_GRACE_US
+    harness = OneNode()
+    expired_at = harness.env.wall - 2 * EXPIRED_DATA_GRACE_US
     with_data = make(pack_value(dot(1, 1), 5, expired_at, bytes(16), False, b"text/plain", b"book"))
-    key = one.hold(record=without_data(with_data))
-    receive(one, key, with_data)
-    assert data_of(one, key) == [b""]
-    other = one.hold(b"bob", with_data)
-    assert one.node.merger.merge_received(
+    key = harness.hold(record=without_data(with_data))
+    receive(harness, key, with_data)
+    assert data_of(harness, key) == [b""]
+    other = harness.hold(b"bob", with_data)
+    assert harness.node.merger.merge_received(
         other, encode_stored_record(NO_LOCAL_DOT, b"bob", without_data(with_data))
     )
-    assert data_of(one, other) == [b""], "it goes where another owner has dropped it"
+    assert data_of(harness, other) == [b""], "it goes where another owner has dropped it"
 
 
 @pytest.mark.parametrize("make", [first_record, lww_record])
@@ -75,11 +79,11 @@ def test_merge_keeps_data_that_is_not_yet_due_to_be_dropped_by_the_local_clock(
     make: Callable[[bytes], bytes],
 ) -> None:
     """The data may have been dropped by another region whose clock is ahead."""
-    one = OneNode()
-    with_data = make(pack_value(dot(1, 1), 5, one.env.wall, bytes(16), False, b"", b"book"))
-    key = one.hold(record=with_data)
-    receive(one, key, without_data(with_data))
-    assert data_of(one, key) == [b"book"]
+    harness = OneNode()
+    with_data = make(pack_value(dot(1, 1), 5, harness.env.wall, bytes(16), False, b"", b"book"))
+    key = harness.hold(record=with_data)
+    receive(harness, key, without_data(with_data))
+    assert data_of(harness, key) == [b"book"]
 
 
 def test_tombstone_is_not_mistaken_for_dropped_data() -> None:

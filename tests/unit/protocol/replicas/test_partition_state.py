@@ -29,68 +29,68 @@ def initial_topology(owners: tuple[int, ...], count: int = 6) -> Topology:
     return with_owners(some_topology(count, n=2), owners, epoch=1)
 
 
-def adopt_generations(one: OneNode) -> None:
-    for member in one.others:
-        one.node.on_control(member, GenerationStates([]))
+def adopt_generations(harness: OneNode) -> None:
+    for member in harness.others:
+        harness.node.on_control(member, GenerationStates([]))
 
 
 def test_partition_gained_while_stopped_counts_for_reads_only_after_anti_entropy() -> None:
-    one = OneNode(topology=initial_topology((2, 3)))
+    harness = OneNode(topology=initial_topology((2, 3)))
     key = next(
         key
         for key in (b"%d" % number for number in range(1000))
-        if one.ring.partition_of_engine_key(one.key(key)) == PARTITION
+        if harness.ring.partition_of_engine_key(harness.key(key)) == PARTITION
     )
-    one.sync()
-    one._adopts = False
-    one.topology = with_owners(one.topology, (1, 3))
-    one.ring.apply_topology(one.topology)
-    one.restart()
-    partition = one.node.partitions.get(PARTITION)
+    harness.sync()
+    harness._adopts = False
+    harness.topology = with_owners(harness.topology, (1, 3))
+    harness.ring.apply_topology(harness.topology)
+    harness.restart()
+    partition = harness.node.partitions.get(PARTITION)
     assert partition.state == ReplicaState.INITIALIZING
-    adopt_generations(one)
-    one.connect()
+    adopt_generations(harness)
+    harness.connect()
     assert partition.state == ReplicaState.CATCHING_UP
-    one.get(key, r=1)
-    one.answers(3, 0)
-    one.client.found()
-    one.node.catch_up.on_synced(3, [PARTITION])
+    harness.get(key, r=1)
+    harness.answers(3, 0)
+    harness.client.found()
+    harness.node.catch_up.on_synced(3, [PARTITION])
     assert partition.state == ReplicaState.SERVING
     assert partition.complete
 
 
 def test_remaining_owner_catches_up_only_with_the_new_owners() -> None:
-    one = OneNode(topology=initial_topology((1, 2)))
-    partitions = one.node.partitions
+    harness = OneNode(topology=initial_topology((1, 2)))
+    partitions = harness.node.partitions
     assert partitions.get(PARTITION).state == ReplicaState.SERVING
-    partitions.change(with_owners(one.topology, (3, 1)))
+    partitions.change(with_owners(harness.topology, (3, 1)))
     assert partitions.get(PARTITION).state == ReplicaState.CATCHING_UP
     assert partitions.get(PARTITION).complete
-    assert [member for member in one.others if one.node.catch_up.waits_for(member)] == [3]
+    assert [member for member in harness.others if harness.node.catch_up.waits_for(member)] == [3]
 
 
-def reassign(one: OneNode, **changes: Any) -> None:
+def reassign(harness: OneNode, **changes: Any) -> None:
     """Give the node a new topology in which the assignment of ``PARTITION`` has changed."""
-    topology = with_entry(one.node.ring.topology, PARTITION, **changes)
-    one.learn(topology)
+    topology = with_entry(harness.node.ring.topology, PARTITION, **changes)
+    harness.learn(topology)
 
 
 def test_leftover_replica_is_reused_if_no_member_reports_it_stale_in_time() -> None:
-    one = OneNode(topology=initial_topology((2, 3)))
-    reassign(one, owners=(2, 3), fallbacks=(4, 5))
-    partition = one.node.partitions.get(PARTITION)
+    harness = OneNode(topology=initial_topology((2, 3)))
+    reassign(harness, owners=(2, 3), fallbacks=(4, 5))
+    partition = harness.node.partitions.get(PARTITION)
     assert partition.state == ReplicaState.ABSENT
-    one.store.put(one.ring.partition_range(PARTITION)[0] + b"key", b"copy")
-    reassign(one, owners=(2, 3), next_owners=(1, 3), fallbacks=(4, 5))
+    harness.store.put(harness.ring.partition_range(PARTITION)[0] + b"key", b"copy")
+    reassign(harness, owners=(2, 3), next_owners=(1, 3), fallbacks=(4, 5))
     assert partition.state == ReplicaState.VERIFYING
-    one.advance(CONFIRM_TIMEOUT_US + 100_000)
+    harness.advance(CONFIRM_TIMEOUT_US + 100_000)
     assert partition.state == ReplicaState.CATCHING_UP
 
 
 def test_reap_generation_is_deleted_together_with_the_replica() -> None:
-    one = OneNode(topology=initial_topology((1, 2)))
-    one.node.on_control(2, GenerationState(PARTITION, make_generation(5, 2), 0))
+    harness = OneNode(topology=initial_topology((1, 2)))
+    harness.node.on_control(2, GenerationState(PARTITION, make_generation(5, 2), 0))
     stored = SPACE_GENERATIONS + PARTITION.to_bytes(2, "big")
-    assert one.store.get(stored)
-    reassign(one, owners=(2, 3), fallbacks=(4, 5))
-    assert one.store.get(stored) is None
+    assert harness.store.get(stored)
+    reassign(harness, owners=(2, 3), fallbacks=(4, 5))
+    assert harness.store.get(stored) is None

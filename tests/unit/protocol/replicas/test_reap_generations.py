@@ -21,41 +21,45 @@ RECORD = record_of_dots([dot(1, 1)], [dot(1, 1)])
 STORED_RECORD = encode_stored_record(NO_LOCAL_DOT, b"alice", RECORD)
 
 
-def receive_record(one: OneNode, generation: int) -> int:
+def receive_record(harness: OneNode, generation: int) -> int:
     """Deliver a record that a coordinator read under ``generation``, and return the status code."""
-    replica = one.node.replica
+    replica = harness.node.replica
     replica.begin()
-    return replica.on_put(one.key(), STORED_RECORD, 1, generation)
+    return replica.on_put(harness.key(), STORED_RECORD, 1, generation)
 
 
 def enter_generation(
-    one: OneNode, generation: int = FIFTH, dropped: int = FIRST_GENERATION
+    harness: OneNode, generation: int = FIFTH, dropped: int = FIRST_GENERATION
 ) -> None:
-    one.node.on_control(2, GenerationState(one.partition_of(), generation, dropped))
+    harness.node.on_control(2, GenerationState(harness.partition_of(), generation, dropped))
 
 
 def test_record_from_newer_generation_is_deferred_while_replicas_are_queried() -> None:
-    one = OneNode()
-    assert receive_record(one, FIFTH) == LATER
-    assert receive_record(one, FIFTH) == LATER  # The second record does not trigger another query.
-    query = GenerationQuery(one.partition_of())
-    assert sorted(one.env.sent, key=lambda sent: sent[0]) == [(2, query), (3, query)]
-    enter_generation(one)
-    assert receive_record(one, FIFTH) == OK
+    harness = OneNode()
+    assert receive_record(harness, FIFTH) == LATER
+    assert (
+        receive_record(harness, FIFTH) == LATER
+    )  # The second record does not trigger another query.
+    query = GenerationQuery(harness.partition_of())
+    assert sorted(harness.env.sent, key=lambda sent: sent[0]) == [(2, query), (3, query)]
+    enter_generation(harness)
+    assert receive_record(harness, FIFTH) == OK
 
 
 def test_node_ignores_generation_of_a_partition_not_assigned_to_it() -> None:
     """Otherwise the node would set aside a replica that it never had, at every start."""
-    one = OneNode(count=9)
-    generations = one.node.generations
+    harness = OneNode(count=9)
+    generations = harness.node.generations
     partition = next(
-        number for number in range(one.ring.partitions) if 1 not in one.ring.preference_list(number)
+        number
+        for number in range(harness.ring.partitions)
+        if 1 not in harness.ring.preference_list(number)
     )
-    before = one.env.counters.partitions_set_aside
+    before = harness.env.counters.partitions_set_aside
     raised = make_generation(9, 2)
     assert not generations.learn(partition, raised, raised)
-    one.advance(1_000_000)
-    assert one.env.counters.partitions_set_aside == before
+    harness.advance(1_000_000)
+    assert harness.env.counters.partitions_set_aside == before
     assert generations.known(partition) < raised
 
 
@@ -63,21 +67,23 @@ def test_node_ignores_generation_of_a_partition_not_assigned_to_it() -> None:
 
 
 def test_new_store_adopts_generation_from_fallback_node_if_no_owner_responds() -> None:
-    one = OneNode(count=4, adopts=False)
-    partition = next(p for p in range(one.ring.partitions) if one.ring.is_owner(1, p))
-    (fallback,) = one.ring.fallbacks(partition)
-    one.node.on_control(fallback, GenerationStates([(partition, FIFTH, FIRST_GENERATION)]))
-    one.advance(2 * ADOPTION_TIMEOUT_US)
-    assert one.node.partitions.current[partition] == FIFTH
+    harness = OneNode(count=4, adopts=False)
+    partition = next(p for p in range(harness.ring.partitions) if harness.ring.is_owner(1, p))
+    (fallback,) = harness.ring.fallbacks(partition)
+    harness.node.on_control(fallback, GenerationStates([(partition, FIFTH, FIRST_GENERATION)]))
+    harness.advance(2 * ADOPTION_TIMEOUT_US)
+    assert harness.node.partitions.current[partition] == FIFTH
 
 
 def test_fallback_node_rejects_record_that_is_not_sent_as_a_hint() -> None:
-    one = OneNode(count=4)
+    harness = OneNode(count=4)
     for number in range(100):
-        key = one.key(b"%d" % number)
-        if not one.ring.is_owner(1, one.ring.partition_of_engine_key(key)):
-            one.node.replica.begin()
-            assert one.node.replica.on_put(key, STORED_RECORD, 1, FIRST_GENERATION) == NOT_ASSIGNED
+        key = harness.key(b"%d" % number)
+        if not harness.ring.is_owner(1, harness.ring.partition_of_engine_key(key)):
+            harness.node.replica.begin()
+            assert (
+                harness.node.replica.on_put(key, STORED_RECORD, 1, FIRST_GENERATION) == NOT_ASSIGNED
+            )
             return
     raise AssertionError("every partition has all four members as owners")
 
@@ -86,23 +92,23 @@ def test_fallback_node_rejects_record_that_is_not_sent_as_a_hint() -> None:
 
 
 def test_hints_of_a_stale_partition_are_set_aside() -> None:
-    one = OneNode(count=4)
-    name = one.owned_key(owned=False)
-    key = one.key(name)
-    partition = one.ring.partition_of_engine_key(key)
+    harness = OneNode(count=4)
+    name = harness.owned_key(owned=False)
+    key = harness.key(name)
+    partition = harness.ring.partition_of_engine_key(key)
     stored = encode_stored_record(NO_LOCAL_DOT, name, RECORD)
-    assert one.node.hints.keep_hint(key, one.owners_of(name)[0], 1, 0, stored) == OK
-    one.node.on_control(2, GenerationState(partition, SIXTH, FIFTH))
-    one.advance(20_000)
-    assert generation_of(one.node, key) == SIXTH
-    assert one.node.hints.count == 0
-    (set_aside,) = records_set_aside(one)
-    assert (set_aside.partition_key, set_aside.hint_for) == (name, [one.owners_of(name)[0]])
+    assert harness.node.hints.keep_hint(key, harness.owners_of(name)[0], 1, 0, stored) == OK
+    harness.node.on_control(2, GenerationState(partition, SIXTH, FIFTH))
+    harness.advance(20_000)
+    assert generation_of(harness.node, key) == SIXTH
+    assert harness.node.hints.count == 0
+    (set_aside,) = records_set_aside(harness)
+    assert (set_aside.partition_key, set_aside.hint_for) == (name, [harness.owners_of(name)[0]])
 
 
-def records_set_aside(one: OneNode) -> list[CopyAside]:
-    one.client.take()
-    response = one.answer_to(AsideQuery(1, b"", 9), AsideAnswer)
+def records_set_aside(harness: OneNode) -> list[CopyAside]:
+    harness.client.take()
+    response = harness.answer_to(AsideQuery(1, b"", 9), AsideAnswer)
     return response.copies
 
 
@@ -111,33 +117,33 @@ def records_set_aside(one: OneNode) -> list[CopyAside]:
 
 @pytest.mark.parametrize("late", [True, False], ids=["an ack comes late", "it is asked again"])
 def test_put_does_not_count_local_write_after_replica_is_found_stale(late: bool) -> None:
-    one = OneNode().connect()
-    one.put(w=2, durability=0, counter=9)
+    harness = OneNode().connect()
+    harness.put(w=2, durability=0, counter=9)
     if not late:
-        one.answers(2, (OVERLOADED, b""))
-        one.answers(3, (OVERLOADED, b""))
-        one.client.unknown()
-    enter_generation(one, SIXTH, dropped=FIFTH)
-    one.advance(20_000)
-    assert one.store.get(one.key()) is None
+        harness.answers(2, (OVERLOADED, b""))
+        harness.answers(3, (OVERLOADED, b""))
+        harness.client.unknown()
+    enter_generation(harness, SIXTH, dropped=FIFTH)
+    harness.advance(20_000)
+    assert harness.store.get(harness.key()) is None
     if not late:
-        one.put(w=2, durability=0, counter=9)
-    outcome = one.client.unknown()
+        harness.put(w=2, durability=0, counter=9)
+    outcome = harness.client.unknown()
     assert "found to be stale" in outcome.text
     if late:
-        one.accepts(2)
-    assert one.client.take() == []
-    assert one.asked(3) == [] or late, "what was set aside is never sent on"
-    one.put(w=2, durability=0)
-    one.accepts(2)
-    assert isinstance(one.client.outcome(), Stored), "a new put is none of its business"
+        harness.accepts(2)
+    assert harness.client.take() == []
+    assert harness.asked(3) == [] or late, "what was set aside is never sent on"
+    harness.put(w=2, durability=0)
+    harness.accepts(2)
+    assert isinstance(harness.client.outcome(), Stored), "a new put is none of its business"
 
 
 def test_marking_all_partitions_stale_takes_linear_time() -> None:
     """All partitions are found to be stale in one event loop iteration, which blocks the node."""
     calls = []
     for partitions in (64, 1024):
-        one = OneNode(topology=some_topology(3, partitions=partitions))
+        harness = OneNode(topology=some_topology(3, partitions=partitions))
         states = GenerationStates([(number, FIFTH, FIFTH) for number in range(partitions)])
         calls.append(0)
 
@@ -146,20 +152,20 @@ def test_marking_all_partitions_stale_takes_linear_time() -> None:
 
         sys.setprofile(count)
         try:
-            one.node.generations.on_states(2, states)
+            harness.node.generations.on_states(2, states)
         finally:
             sys.setprofile(None)
-        assert len(one.node.partitions.stale) == partitions
+        assert len(harness.node.partitions.stale) == partitions
     assert calls[1] < 2 * calls[0] * 1024 // 64
 
 
 def test_store_that_lost_a_write_must_catch_up_on_all_partitions() -> None:
-    one = OneNode()
-    catch_up = one.node.catch_up
-    for member in one.others:
-        catch_up.on_synced(member, list(range(one.ring.partitions)))
-    one.node.version_writer.renew_store_id_soon(
+    harness = OneNode()
+    catch_up = harness.node.catch_up
+    for member in harness.others:
+        catch_up.on_synced(member, list(range(harness.ring.partitions)))
+    harness.node.version_writer.renew_store_id_soon(
         "another replica has a write by this node that is missing from this node's disk"
     )
-    assert all(one.node.partitions.behind)
-    assert not any(partition.complete for partition in one.node.partitions.held())
+    assert all(harness.node.partitions.behind)
+    assert not any(partition.complete for partition in harness.node.partitions.held())

@@ -20,18 +20,18 @@ class ScrubScenario:
     """A node with some records, and the expected hashes of its Merkle leaves."""
 
     def __init__(self, records: int = 20, size: int = 4, config: NodeConfig | None = None) -> None:
-        self.one = OneNode(config=config)
+        self.harness = OneNode(config=config)
         record = first_record(value(dot(8, 1), b"x" * size))
-        self.keys = sorted(self.one.hold(b"k%d" % number, record) for number in range(records))
+        self.keys = sorted(self.harness.hold(b"k%d" % number, record) for number in range(records))
         self.leaves = bytes(self.trees.encoded(0, LEAVES))
 
     @property
     def trees(self) -> MerkleTrees:
-        return self.one.node.records.trees
+        return self.harness.node.records.trees
 
     @property
     def scrub(self) -> Scrub:
-        return self.one.node.scrub
+        return self.harness.node.scrub
 
     @property
     def leaves_are_correct(self) -> bool:
@@ -39,8 +39,8 @@ class ScrubScenario:
         return not self.trees.stale_count and bytes(self.trees.encoded(0, LEAVES)) == self.leaves
 
     def crash_and_restart(self) -> "ScrubScenario":
-        self.one.sync()
-        self.one.restart(clean=False)
+        self.harness.sync()
+        self.harness.restart(clean=False)
         return self
 
     def fail_reads(self, monkeypatch: pytest.MonkeyPatch) -> list[int]:
@@ -51,7 +51,7 @@ class ScrubScenario:
             attempts.append(limit)
             raise EngineFailed("the disk is gone")
 
-        monkeypatch.setattr(type(self.one.engine), "scan", lambda _, *range: scan(*range))
+        monkeypatch.setattr(type(self.harness.engine), "scan", lambda _, *range: scan(*range))
         return attempts
 
 
@@ -62,9 +62,9 @@ def test_checkpoint_with_wrong_number_of_leaves_is_ignored() -> None:
     scenario = ScrubScenario()
     checkpoint = scenario.scrub.encoded()
     assert len(checkpoint) == LEAVES * LEAF_BYTES
-    scenario.one.sync()
-    assert scenario.one.store.close_clean(0, b"\x92\xc4\x03abc\xc4\x00")
-    scenario.one.start()
+    scenario.harness.sync()
+    assert scenario.harness.store.close_clean(0, b"\x92\xc4\x03abc\xc4\x00")
+    scenario.harness.start()
     assert scenario.trees.stale_count == LEAVES
 
 
@@ -74,12 +74,12 @@ def test_checkpoint_with_wrong_number_of_leaves_is_ignored() -> None:
 def test_corrupt_hint_does_not_make_a_merkle_leaf_stale() -> None:
     scenario = ScrubScenario()
     hint = SPACE_HINTS + scenario.keys[0][1:]
-    scenario.one.store.put(hint, b"\0" * 40)
-    scenario.one.damage(hint)
-    assert scenario.one.store.get(hint) == b""
+    scenario.harness.store.put(hint, b"\0" * 40)
+    scenario.harness.damage(hint)
+    assert scenario.harness.store.get(hint) == b""
     scenario.scrub.check_quarantine()
     assert scenario.trees.stale_count == 0
-    assert not scenario.one.node.background.busy
+    assert not scenario.harness.node.background.busy
 
 
 def test_scrub_waits_for_next_timer_after_an_engine_failure(
@@ -89,10 +89,10 @@ def test_scrub_waits_for_next_timer_after_an_engine_failure(
     attempts = scenario.fail_reads(monkeypatch)
     assert scenario.scrub.work_for(STEP_UNITS_MAX) == 0
     assert attempts
-    scenario.one.advance(SECOND // 2)
+    scenario.harness.advance(SECOND // 2)
     assert len(attempts) <= 3, "no busy loop"
     monkeypatch.undo()
-    scenario.one.advance(4 * SECOND)
+    scenario.harness.advance(4 * SECOND)
     assert scenario.leaves_are_correct
 
 
@@ -101,12 +101,12 @@ def test_scrub_waits_for_next_timer_after_an_engine_failure(
 
 def test_scrub_reads_every_record_once_per_interval() -> None:
     scenario = ScrubScenario(records=100, config=NodeConfig(scrub_interval_s=2))
-    scenario.one.advance(SECOND)
-    assert 20 < scenario.one.env.counters.records_scanned < 80
-    scenario.one.advance(SECOND)
-    assert 95 <= scenario.one.env.counters.records_scanned <= 105
-    scenario.one.advance(4 * SECOND)
-    assert 290 <= scenario.one.env.counters.records_scanned <= 310
+    scenario.harness.advance(SECOND)
+    assert 20 < scenario.harness.env.counters.records_scanned < 80
+    scenario.harness.advance(SECOND)
+    assert 95 <= scenario.harness.env.counters.records_scanned <= 105
+    scenario.harness.advance(4 * SECOND)
+    assert 290 <= scenario.harness.env.counters.records_scanned <= 310
     assert scenario.leaves_are_correct
 
 
@@ -115,10 +115,12 @@ def test_scrub_repairs_counts_and_logs_an_incorrect_leaf() -> None:
     leaf = leaf_of(scenario.keys[3])
     scenario.trees.signed[leaf] ^= 1
     assert not scenario.leaves_are_correct
-    scenario.one.advance(2 * SECOND)
+    scenario.harness.advance(2 * SECOND)
     assert scenario.leaves_are_correct
-    assert scenario.one.env.counters.leaves_mended == 1
-    (detail,) = (fields for event, fields in scenario.one.env.reported if event == "leaves_mended")
+    assert scenario.harness.env.counters.leaves_mended == 1
+    (detail,) = (
+        fields for event, fields in scenario.harness.env.reported if event == "leaves_mended"
+    )
     assert detail["count"] == 1
     assert detail["first_leaf"] <= leaf < detail["first_leaf"] + STEP_LEAVES
 
@@ -130,9 +132,9 @@ def test_scrub_finishes_when_corrupt_records_overflow_the_quarantine(
     monkeypatch.setattr(write_buffer, "QUARANTINE_MAX", 16)
     scenario = ScrubScenario(200)
     for key in scenario.keys[:100]:
-        scenario.one.damage(key)
+        scenario.harness.damage(key)
     scenario.trees.mark_all_stale()
-    scenario.one.node.background.wake(scenario.scrub)
-    scenario.one.advance(SECOND)
+    scenario.harness.node.background.wake(scenario.scrub)
+    scenario.harness.advance(SECOND)
     assert scenario.trees.stale_count == 0
-    assert scenario.one.store.buffer.quarantine_count <= 200
+    assert scenario.harness.store.buffer.quarantine_count <= 200

@@ -22,90 +22,90 @@ SMALL = 30
 @pytest.fixture
 def small() -> tuple[OneNode, bytes]:
     """Return a node that has a small table and a large one, and the id of the small table."""
-    one = OneNode(count=1, n=1, durable=False)
-    table = one.create("small")
+    harness = OneNode(count=1, n=1, durable=False)
+    table = harness.create("small")
     for number in range(OTHERS):
-        one.put(b"key-%d" % number, durability=0)
+        harness.put(b"key-%d" % number, durability=0)
     for number in range(SMALL):
-        one.put(b"key-%d" % number, durability=0, table=table)
-    one.client.take()
-    return one, table
+        harness.put(b"key-%d" % number, durability=0, table=table)
+    harness.client.take()
+    return harness, table
 
 
-def spent(one: OneNode) -> int:
+def spent(harness: OneNode) -> int:
     """Return the total cost of background work so far, in budget units."""
-    return one.node.background.spent
+    return harness.node.background.spent
 
 
 def test_cost_of_listing_or_dropping_a_table_depends_on_its_own_size(
     small: tuple[OneNode, bytes],
 ) -> None:
-    one, table = small
+    harness, table = small
     costs = []
     for table_id, count in ((DEFAULT_TABLE_ID, 1000), (table, SMALL)):
-        before = spent(one)
-        one.question(KeysQuery(1, table_id, b"", b"", 1000))
-        one.advance(1_000_000)
-        assert len(one.client.message(KeysAnswer).keys) == count
-        costs.append(spent(one) - before)
+        before = spent(harness)
+        harness.question(KeysQuery(1, table_id, b"", b"", 1000))
+        harness.advance(1_000_000)
+        assert len(harness.client.message(KeysAnswer).keys) == count
+        costs.append(spent(harness) - before)
     assert costs[1] < costs[0] // 10
-    before = spent(one)
-    one.question(TableDrop(2, "small"))
-    one.advance(2_000_000)
-    assert one.env.counters.dropped_records == SMALL
-    assert spent(one) - before < costs[0] // 5
+    before = spent(harness)
+    harness.question(TableDrop(2, "small"))
+    harness.advance(2_000_000)
+    assert harness.env.counters.dropped_records == SMALL
+    assert spent(harness) - before < costs[0] // 5
 
 
 def test_record_count_excludes_deleted_keys_until_they_are_rewritten() -> None:
-    one = OneNode(count=1, n=1, durable=False)
+    harness = OneNode(count=1, n=1, durable=False)
     counts = []
     for data, flags in ((b"", 0), (b"", TOMBSTONE), (b"", 0), (b"", TOMBSTONE)):
-        one.client.take()
-        one.get(b"alice")
-        context = one.client.found().context if one.client.payloads else b""
-        one.put(b"alice", data, context, durability=0, flags=flags)
-        counts.append(one.node.records.table_stats.of(DEFAULT_TABLE_ID)[0])
+        harness.client.take()
+        harness.get(b"alice")
+        context = harness.client.found().context if harness.client.payloads else b""
+        harness.put(b"alice", data, context, durability=0, flags=flags)
+        counts.append(harness.node.records.table_stats.of(DEFAULT_TABLE_ID)[0])
     assert counts == [1, 0, 1, 0]
 
 
 def test_scrub_restores_lost_ring_positions_of_a_table(small: tuple[OneNode, bytes]) -> None:
-    one, table = small
-    one.node.records.table_stats.forget(table)
+    harness, table = small
+    harness.node.records.table_stats.forget(table)
     for _ in range(LEAVES // SCRUB_LEAVES):
-        one.node.scrub.on_timer()
-        while one.node.scrub.work_for(1000):
+        harness.node.scrub.on_timer()
+        while harness.node.scrub.work_for(1000):
             pass
-    assert one.env.counters.leaves_mended
-    one.question(KeysQuery(1, table, b"", b"", 1000))
-    one.advance(1_000_000)
-    assert len(one.client.message(KeysAnswer).keys) == SMALL
+    assert harness.env.counters.leaves_mended
+    harness.question(KeysQuery(1, table, b"", b"", 1000))
+    harness.advance(1_000_000)
+    assert len(harness.client.message(KeysAnswer).keys) == SMALL
 
 
 def test_corrupt_record_is_eventually_removed_from_the_record_count() -> None:
-    one = OneNode(count=1, n=1, config=NodeConfig(scrub_interval_s=1))
+    harness = OneNode(count=1, n=1, config=NodeConfig(scrub_interval_s=1))
     for name in (b"alice", b"bob"):
-        one.put(name, durability=0)
-    stats = one.node.records.table_stats
+        harness.put(name, durability=0)
+    stats = harness.node.records.table_stats
     assert stats.of(DEFAULT_TABLE_ID)[0] == 2
-    one.damage(one.key(b"alice"))
-    one.client.take()
-    one.get(b"alice")  # This read detects the corruption.
-    one.advance(5_000_000)
+    harness.damage(harness.key(b"alice"))
+    harness.client.take()
+    harness.get(b"alice")  # This read detects the corruption.
+    harness.advance(5_000_000)
     assert stats.of(DEFAULT_TABLE_ID)[0] == 1
     assert not stats.is_estimate
 
 
 def test_table_can_be_scanned_after_an_uncounted_corrupt_record_is_removed() -> None:
-    one = OneNode(count=1, n=1)
-    one.put(b"alice", durability=0)
-    key, stats = one.key(b"alice"), TableStatsIndex()
+    harness = OneNode(count=1, n=1)
+    harness.put(b"alice", durability=0)
+    key, stats = harness.key(b"alice"), TableStatsIndex()
     stats.on_damaged(key)
     stats.change(key, b"", None)
     assert stats.runs(DEFAULT_TABLE_ID, key[:1], SPACE_HINTS, 10)
 
 
 def test_record_count_drops_on_delete_even_if_record_length_is_unchanged() -> None:
-    one = OneNode(count=1, n=1)
+    harness = OneNode(count=1, n=1)
     first, second, third = dot(1, 1), dot(2, 1), dot(3, 1)
     tombstones = {version: value(version, b"", tombstone=True) for version in (first, third)}
     live = encode(
@@ -114,5 +114,5 @@ def test_record_count_drops_on_delete_even_if_record_length_is_unchanged() -> No
     deleted = encode(seen_of_dots([first, second, third]), tombstones)
     assert len(live) == len(deleted)
     for record, count in ((live, 1), (deleted, 0)):
-        one.hold(b"alice", record)
-        assert one.node.records.table_stats.of(DEFAULT_TABLE_ID)[0] == count
+        harness.hold(b"alice", record)
+        assert harness.node.records.table_stats.of(DEFAULT_TABLE_ID)[0] == count

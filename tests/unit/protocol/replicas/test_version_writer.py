@@ -249,7 +249,7 @@ def repeatable_put_id(number: int) -> bytes:
 FIRST, REPEAT, OTHER = repeatable_put_id(1), repeatable_put_id(2), repeatable_put_id(3)
 
 
-def shown(*replicas: OneReplica, now: int = 0) -> list[bytes]:
+def read_values(*replicas: OneReplica, now: int = 0) -> list[bytes]:
     """Return the values that a read of all ``replicas`` would return."""
     merged = b""
     for record in filter(None, [replica.record for replica in replicas]):
@@ -271,9 +271,9 @@ def test_repeated_put_creates_no_sibling_with_or_without_context() -> None:
     for seen in (b"", context):
         for put_id in (FIRST, REPEAT):
             _, after = replica.put(b"book", seen, put_id=put_id)
-    assert shown(replica) == [b"book"]
+    assert read_values(replica) == [b"book"]
     replica.put(b"ink", after, put_id=OTHER)
-    assert shown(replica) == [b"ink"], "its writer goes on from the answer to the repeat"
+    assert read_values(replica) == [b"ink"], "its writer goes on from the answer to the repeat"
 
 
 def test_repeated_delete_keeps_value_written_in_between() -> None:
@@ -282,7 +282,7 @@ def test_repeated_delete_keeps_value_written_in_between() -> None:
     replica.put(b"", context, tombstone=True, put_id=REPEAT)
     replica.put(b"pen", put_id=OTHER)
     replica.put(b"", context, tombstone=True, put_id=repeatable_put_id(4))
-    assert shown(replica) == [b"deleted", b"pen"]
+    assert read_values(replica) == [b"deleted", b"pen"]
 
 
 def test_repeated_put_keeps_the_longer_ttl() -> None:
@@ -291,8 +291,8 @@ def test_repeated_put_keeps_the_longer_ttl() -> None:
         for put_id, ttl in zip((FIRST, REPEAT), times, strict=True):
             write(replica, put_id, ttl)
         wall = replica.environment.wall
-        assert shown(replica, now=wall + 2 * HOUR - 1) == [b"book"]
-        assert shown(replica, now=wall + 2 * HOUR) == [b"deleted"]
+        assert read_values(replica, now=wall + 2 * HOUR - 1) == [b"book"]
+        assert read_values(replica, now=wall + 2 * HOUR) == [b"deleted"]
 
 
 def test_puts_that_differ_in_value_content_type_or_having_a_ttl_become_siblings() -> None:
@@ -301,4 +301,4 @@ def test_puts_that_differ_in_value_content_type_or_having_a_ttl_become_siblings(
     write(replica, repeatable_put_id(2), data=b"pen")
     write(replica, repeatable_put_id(3), kind=b"text/plain")
     write(replica, repeatable_put_id(4), ttl=HOUR)
-    assert shown(replica) == [b"book", b"book", b"book", b"pen"]
+    assert read_values(replica) == [b"book", b"book", b"book", b"pen"]

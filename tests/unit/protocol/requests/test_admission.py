@@ -29,17 +29,17 @@ RETRY_WINDOW_US = NodeConfig().retry_window_ms * 1000
 REQUEST_TIMEOUT_US = NodeConfig().request_timeout_ms * 1000
 
 
-def refusal_of(one: OneNode, code: int) -> str:
-    outcome = one.client.refused()
+def refusal_of(harness: OneNode, code: int) -> str:
+    outcome = harness.client.refused()
     assert outcome.code == code
-    assert one.client.in_flight == 0
-    assert one.store.get(one.key()) is None
+    assert harness.client.in_flight == 0
+    assert harness.store.get(harness.key()) is None
     return outcome.text
 
 
 @pytest.mark.parametrize("kind", ["put", "get"])
 @pytest.mark.parametrize(
-    ("code", "text", "wish"),
+    ("code", "text", "arguments"),
     [
         (UNKNOWN_TABLE, "there is no table with the id", {"table": b"no table"}),
         (TOO_LARGE, "the partition key has 9 bytes; the limit is 8", {"key": b"123456789"}),
@@ -49,17 +49,17 @@ def refusal_of(one: OneNode, code: int) -> str:
     ids=["table", "key", "sort key", "empty"],
 )
 def test_request_with_unknown_table_or_invalid_key_is_refused(
-    kind: str, code: int, text: str, wish: dict[str, Any]
+    kind: str, code: int, text: str, arguments: dict[str, Any]
 ) -> None:
-    one = OneNode(config=SMALL).connect()
-    getattr(one, kind)(**wish)
-    assert text in refusal_of(one, code)
-    assert getattr(one.env.counters, f"{kind}s") == 1
-    assert getattr(one.env.counters, f"{kind}s_refused") == 1
+    harness = OneNode(config=SMALL).connect()
+    getattr(harness, kind)(**arguments)
+    assert text in refusal_of(harness, code)
+    assert getattr(harness.env.counters, f"{kind}s") == 1
+    assert getattr(harness.env.counters, f"{kind}s_refused") == 1
 
 
 @pytest.mark.parametrize(
-    ("code", "text", "wish"),
+    ("code", "text", "arguments"),
     [
         (TOO_LARGE, "the value has 17 bytes", {"value": b"x" * 17}),
         (TOO_LARGE, "the context has 65 bytes", {"context": b"x" * 65}),
@@ -71,10 +71,12 @@ def test_request_with_unknown_table_or_invalid_key_is_refused(
     ],
     ids=["value", "context", "w", "durability", "delete", "ttl", "moment"],
 )
-def test_put_with_invalid_arguments_is_refused(code: int, text: str, wish: dict[str, Any]) -> None:
-    one = OneNode(config=SMALL).connect()
-    one.put(**wish)
-    assert text in refusal_of(one, code)
+def test_put_with_invalid_arguments_is_refused(
+    code: int, text: str, arguments: dict[str, Any]
+) -> None:
+    harness = OneNode(config=SMALL).connect()
+    harness.put(**arguments)
+    assert text in refusal_of(harness, code)
 
 
 def put_payload(**lengths: int) -> bytes:
@@ -104,32 +106,32 @@ def test_frame_with_inconsistent_lengths_is_rejected(payload: bytes) -> None:
 
 
 def test_put_older_than_the_retry_window_has_unknown_outcome() -> None:
-    one = OneNode().connect()
-    one.put(age=RETRY_WINDOW_US, flags=REPEATABLE)
-    one.accepts(2)
-    one.sync()
-    one.client.stored()
-    one.put(age=RETRY_WINDOW_US + 1, flags=REPEATABLE)
-    outcome = one.client.unknown()
+    harness = OneNode().connect()
+    harness.put(age=RETRY_WINDOW_US, flags=REPEATABLE)
+    harness.accepts(2)
+    harness.sync()
+    harness.client.stored()
+    harness.put(age=RETRY_WINDOW_US + 1, flags=REPEATABLE)
+    outcome = harness.client.unknown()
     assert "too long ago" in outcome.text
-    assert one.env.counters.retries_expired == 1
+    assert harness.env.counters.retries_expired == 1
 
 
 def test_put_older_than_the_request_timeout_is_not_written() -> None:
-    one = OneNode().connect()
-    one.put(age=REQUEST_TIMEOUT_US, w=1, durability=0)
-    one.client.stored()
-    one.put(key=b"bob", age=REQUEST_TIMEOUT_US + 1)
-    assert "too long ago" in one.client.unknown().text
-    assert one.store.get(one.key(b"bob")) is None
+    harness = OneNode().connect()
+    harness.put(age=REQUEST_TIMEOUT_US, w=1, durability=0)
+    harness.client.stored()
+    harness.put(key=b"bob", age=REQUEST_TIMEOUT_US + 1)
+    assert "too long ago" in harness.client.unknown().text
+    assert harness.store.get(harness.key(b"bob")) is None
 
 
 def test_put_with_send_time_far_in_the_future_is_refused() -> None:
-    one = OneNode().connect()
-    one.put(age=-RETRY_WINDOW_US, w=1, durability=0)
-    one.client.stored()
-    one.put(key=b"bob", age=-RETRY_WINDOW_US - 1)
-    outcome = one.client.refused()
+    harness = OneNode().connect()
+    harness.put(age=-RETRY_WINDOW_US, w=1, durability=0)
+    harness.client.stored()
+    harness.put(key=b"bob", age=-RETRY_WINDOW_US - 1)
+    outcome = harness.client.refused()
     assert "reconnect" in outcome.text
 
 
@@ -142,56 +144,56 @@ def test_put_with_send_time_far_in_the_future_is_refused() -> None:
 def test_request_beyond_the_in_flight_limit_is_refused_immediately(
     kind: str, config: NodeConfig
 ) -> None:
-    one = OneNode(config=config).connect()
+    harness = OneNode(config=config).connect()
     for number in range(2):
-        one.put(key=b"%d" % number, w=3)
-    assert one.node.requests.in_flight == 2
-    getattr(one, kind)()
-    outcome = one.client.refused()
-    assert (outcome.code, one.env.counters.overloads) == (OVERLOADED, 1)
-    one.advance(5_010_000)
-    assert len(one.client.outcomes()) == 2
-    one.put(w=1, durability=0)
-    one.client.stored()
+        harness.put(key=b"%d" % number, w=3)
+    assert harness.node.requests.in_flight == 2
+    getattr(harness, kind)()
+    outcome = harness.client.refused()
+    assert (outcome.code, harness.env.counters.overloads) == (OVERLOADED, 1)
+    harness.advance(5_010_000)
+    assert len(harness.client.outcomes()) == 2
+    harness.put(w=1, durability=0)
+    harness.client.stored()
 
 
 def test_forwarded_requests_count_toward_the_in_flight_limit() -> None:
-    one = OneNode(count=4, config=NodeConfig(requests_in_flight_per_client_max=1)).connect()
+    harness = OneNode(count=4, config=NodeConfig(requests_in_flight_per_client_max=1)).connect()
     key = next(
         key
         for key in (b"%d" % number for number in range(1000))
-        if 1 not in one.ring.owners_of_engine_key(one.key(key))
+        if 1 not in harness.ring.owners_of_engine_key(harness.key(key))
     )
-    one.get(key=key)
-    one.get(key=key)
-    outcome = one.client.refused()
+    harness.get(key=key)
+    harness.get(key=key)
+    outcome = harness.client.refused()
     assert outcome.code == OVERLOADED
-    assert one.client.in_flight == 1
+    assert harness.client.in_flight == 1
 
 
 def test_put_is_refused_when_too_many_unconfirmed_puts_are_remembered() -> None:
-    one = OneNode(config=NodeConfig(remembered_puts_max=2)).connect()
+    harness = OneNode(config=NodeConfig(remembered_puts_max=2)).connect()
     for _ in range(3):
-        one.put(key=b"bob", w=1, durability=0)
-    (_, outcome) = one.client.outcomes()[-1]
+        harness.put(key=b"bob", w=1, durability=0)
+    (_, outcome) = harness.client.outcomes()[-1]
     assert isinstance(outcome, Refusal)
     assert "have not confirmed" in outcome.text
-    one.advance(2 * RETRY_WINDOW_US + 1_000_000)
-    one.put(key=b"bob", w=1, durability=0)
-    one.client.stored()
+    harness.advance(2 * RETRY_WINDOW_US + 1_000_000)
+    harness.put(key=b"bob", w=1, durability=0)
+    harness.client.stored()
 
 
 def test_put_is_refused_if_new_store_id_cannot_be_written_to_disk() -> None:
-    one = OneNode().restart().connect()
-    one.disk.free_bytes = 0
-    one.put(w=1, durability=0)
-    assert "this node's data directory cannot be written" in refusal_of(one, OVERLOADED)
+    harness = OneNode().restart().connect()
+    harness.disk.free_bytes = 0
+    harness.put(w=1, durability=0)
+    assert "this node's data directory cannot be written" in refusal_of(harness, OVERLOADED)
 
 
 @pytest.mark.parametrize("left", [5_000_001, -7])
 def test_put_accepts_an_absolute_expiry_time(left: int) -> None:
-    one = OneNode().connect()
-    expiry = one.env.wall + left
-    one.put(ttl=ABSOLUTE_EXPIRY + expiry)
-    [value] = split_values(record_of(one.store.get(one.key()) or b""))
+    harness = OneNode().connect()
+    expiry = harness.env.wall + left
+    harness.put(ttl=ABSOLUTE_EXPIRY + expiry)
+    [value] = split_values(record_of(harness.store.get(harness.key()) or b""))
     assert Value(value).expiry == expiry

@@ -23,19 +23,19 @@ NONE = 0
 DEADLINE_US = 5_000_000
 
 
-def foreign_key(one: OneNode) -> bytes:
+def foreign_key(harness: OneNode) -> bytes:
     """Return a partition key that this node does not own."""
     for number in range(1000):
         key = b"%d" % number
-        if one.me not in one.ring.owners_of_engine_key(one.key(key)):
+        if harness.me not in harness.ring.owners_of_engine_key(harness.key(key)):
             return key
     raise AssertionError("this node owns everything")
 
 
-def stop_serving(one: OneNode, state: ReplicaState) -> Partition:
+def stop_serving(harness: OneNode, state: ReplicaState) -> Partition:
     """Put the default key's partition into ``state``, in which it is not served, and return it."""
-    partition = one.node.partitions.get(one.ring.partition_of_engine_key(one.key()))
-    one.node.partitions.set_state(partition, state)
+    partition = harness.node.partitions.get(harness.ring.partition_of_engine_key(harness.key()))
+    harness.node.partitions.set_state(partition, state)
     return partition
 
 
@@ -43,19 +43,19 @@ class Outsider:
     """A node in a cluster of four, with a key that only the other three nodes own."""
 
     def __init__(self, config: NodeConfig | None = None) -> None:
-        self.one = OneNode(count=4, config=config).connect()
-        self.key = foreign_key(self.one)
+        self.harness = OneNode(count=4, config=config).connect()
+        self.key = foreign_key(self.harness)
         self.ports: dict[int, RecordingPort] = {}
-        self.forwarder = self.one.node.forwarder
+        self.forwarder = self.harness.node.forwarder
 
     @property
     def target(self) -> int:
         """The owner to which the node most recently requested a forwarding connection."""
-        return self.one.env.forward_wanted[-1]
+        return self.harness.env.forward_wanted[-1]
 
     def open(self, member: int, clock_offset: int = 0) -> RecordingPort:
         port = self.ports[member] = RecordingPort()
-        self.one.env.forward_ports[member] = port
+        self.harness.env.forward_ports[member] = port
         self.forwarder.on_open(member, clock_offset)
         return port
 
@@ -66,7 +66,7 @@ class Outsider:
 
     def close(self, member: int) -> None:
         """Close the connection to ``member``, or fail the attempt to open it."""
-        if self.one.env.forward_ports.pop(member, None) is None:
+        if self.harness.env.forward_ports.pop(member, None) is None:
             self.forwarder.on_not_opened(member)
         else:
             self.forwarder.on_closed(member)
@@ -75,8 +75,8 @@ class Outsider:
         return self.forwarder.on_response(frame[LENGTH_BYTES:])
 
     def outcome(self) -> Outcome:
-        assert self.one.client.in_flight == 0
-        return self.one.client.outcome()
+        assert self.harness.client.in_flight == 0
+        return self.harness.client.outcome()
 
 
 def request_number(payload: bytes) -> int:
@@ -85,49 +85,49 @@ def request_number(payload: bytes) -> int:
 
 def test_non_owner_refuses_request_that_was_already_forwarded() -> None:
     outsider = Outsider()
-    for send in (outsider.one.put, outsider.one.get):
+    for send in (outsider.harness.put, outsider.harness.get):
         send(key=outsider.key, flags=FORWARDED, sloppy=0)
-        refusal = outsider.one.client.refused()
+        refusal = outsider.harness.client.refused()
         assert refusal.code == NOT_OWNER
 
 
 def test_request_is_queued_until_the_forwarding_connection_opens() -> None:
     outsider = Outsider()
-    outsider.one.get(key=outsider.key)
-    assert outsider.one.client.take() == []
+    outsider.harness.get(key=outsider.key)
+    assert outsider.harness.client.take() == []
     target = outsider.target
     outsider.forwarder.on_open(target, 0)
     port = outsider.open(target)
     (payload,) = port.take()
     outsider.respond(get_ok_frame(request_number(payload), 0, target, b"", b"", 0, b""))
-    outsider.one.client.found()
+    outsider.harness.client.found()
 
 
 def test_put_is_refused_after_connections_to_all_owners_fail() -> None:
     outsider = Outsider()
-    outsider.one.put(key=outsider.key, sloppy=0)
+    outsider.harness.put(key=outsider.key, sloppy=0)
     tried = []
     for _ in range(3):
         tried.append(outsider.target)
         outsider.close(outsider.target)
     assert sorted(tried) == [2, 3, 4]
-    refusal = outsider.one.client.refused()
+    refusal = outsider.harness.client.refused()
     assert refusal.code == QUORUM_NOT_MET
 
 
 def test_lost_connection_makes_put_unknown_but_get_is_retried_on_next_owner() -> None:
     outsider = Outsider()
     outsider.open_all()
-    outsider.one.put(key=outsider.key)
+    outsider.harness.put(key=outsider.key)
     target = outsider.target
     outsider.close(5 if target != 5 else 2)
-    assert outsider.one.client.take() == [], "another member's connection"
+    assert outsider.harness.client.take() == [], "another member's connection"
     outsider.close(target)
-    outcome = outsider.one.client.unknown()
+    outcome = outsider.harness.client.unknown()
     assert "closed before it responded" in outcome.text
 
     outsider.open(target)
-    outsider.one.get(key=outsider.key)
+    outsider.harness.get(key=outsider.key)
     first = outsider.target
     assert len(outsider.ports[first].take()) == 1
     outsider.close(first)
@@ -135,7 +135,7 @@ def test_lost_connection_makes_put_unknown_but_get_is_retried_on_next_owner() ->
     assert second != first
     (payload,) = outsider.ports[second].take()
     outsider.respond(get_ok_frame(request_number(payload), 0, second, b"", b"", 0, b""))
-    outsider.one.client.found()
+    outsider.harness.client.found()
 
 
 @pytest.mark.parametrize("flags", [0, REPEATABLE], ids=["not begun", "repeatable"])
@@ -143,32 +143,32 @@ def test_unstarted_or_repeatable_put_is_retried_on_next_owner_after_disconnect(f
     """A retry is safe if the owner has not started the put, or if the put is repeatable."""
     outsider = Outsider()
     outsider.open_all()
-    outsider.one.put(key=outsider.key, flags=flags)
+    outsider.harness.put(key=outsider.key, flags=flags)
     first = outsider.target
     outsider.forwarder.on_closed(first, begun=bool(flags))
     assert outsider.target != first
     (payload,) = outsider.ports[outsider.target].take()
     outsider.respond(put_ok_frame(request_number(payload), outsider.target, 1, b"", b""))
-    outsider.one.client.stored()
+    outsider.harness.client.stored()
 
 
 def test_put_forwarded_twice_is_not_written_again_when_its_owner_stops() -> None:
     """The owner has started the first attempt, although it responds only to the second."""
     cluster = Cluster(count=4)
-    one = cluster[1]
-    key = foreign_key(one)
+    harness = cluster[1]
+    key = foreign_key(harness)
     cluster.cut(2)
     first, second = RecordingPort(), RecordingPort()
     for port in (first, second):
-        one.put(key=key, client=port, counter=7, durability=NONE, w=3, sloppy=0)
+        harness.put(key=key, client=port, counter=7, durability=NONE, w=3, sloppy=0)
         cluster.settle()
     (owner,) = (member for member in (3, 4) if cluster[member].env.counters.retries_known)
     cluster.heal(2)
     cluster.settle()
     stored = second.stored()
-    one.put(key=key, value=b"next", context=stored.context, client=second, durability=NONE)
+    harness.put(key=key, value=b"next", context=stored.context, client=second, durability=NONE)
     cluster.settle()
-    one.node.forwarder.on_closed(owner, begun=False)
+    harness.node.forwarder.on_closed(owner, begun=False)
     cluster.settle()
     assert [cluster.values(member, key) for member in (2, 3, 4)] == [[b"next"]] * 3
     first.unknown()
@@ -180,17 +180,17 @@ def test_forwarded_request_fails_at_its_deadline(kind: str, sent: bool) -> None:
     outsider = Outsider()
     if sent:
         outsider.open_all()
-    getattr(outsider.one, kind)(key=outsider.key, sloppy=0)
+    getattr(outsider.harness, kind)(key=outsider.key, sloppy=0)
     target = outsider.target
-    outsider.one.advance(DEADLINE_US - 100_000)
-    getattr(outsider.one, kind)(key=outsider.key, sloppy=0)
-    outsider.one.advance(110_000)
-    ((_, outcome),) = outsider.one.client.outcomes()
+    outsider.harness.advance(DEADLINE_US - 100_000)
+    getattr(outsider.harness, kind)(key=outsider.key, sloppy=0)
+    outsider.harness.advance(110_000)
+    ((_, outcome),) = outsider.harness.client.outcomes()
     assert isinstance(outcome, Unknown if kind == "put" and sent else Refusal)
     assert "in time" in outcome.text
-    assert outsider.one.client.in_flight == 1
+    assert outsider.harness.client.in_flight == 1
     assert outsider.forwarder.busy
-    outsider.one.advance(DEADLINE_US)
+    outsider.harness.advance(DEADLINE_US)
     assert not outsider.forwarder.busy
     port = outsider.open(target)
     assert port.take() == [], "what has been given up is not sent"
@@ -204,17 +204,17 @@ def test_forwarder_rejects_frame_that_is_not_a_response() -> None:
 def test_send_time_of_forwarded_put_is_converted_to_the_clock_of_the_owner() -> None:
     outsider = Outsider()
     outsider.open_all(clock_offset=-300_000)
-    one = outsider.one
-    one.put(key=outsider.key, age=1_000)
-    one.get(key=outsider.key)
+    harness = outsider.harness
+    harness.put(key=outsider.key, age=1_000)
+    harness.get(key=outsider.key)
     puts = [
         payload for port in outsider.ports.values() for payload in port.take() if payload[0] == 0x30
     ]
     first_sent = unpack_put(puts[0], 0)[14]
-    assert first_sent == one.node.handshakes.steady - 1_000 - 300_000
+    assert first_sent == harness.node.handshakes.steady - 1_000 - 300_000
     assert int.from_bytes(puts[0][FIRST_SENT_OFFSET : FIRST_SENT_OFFSET + 8], "little") > 0
     outsider.open_all(clock_offset=-(1 << 62))
-    one.put(key=outsider.key)
+    harness.put(key=outsider.key)
     puts = [payload for port in outsider.ports.values() for payload in port.take()]
     assert unpack_put(puts[0], 0)[14] == 0, "no clock goes below nought"
 
@@ -222,20 +222,20 @@ def test_send_time_of_forwarded_put_is_converted_to_the_clock_of_the_owner() -> 
 def test_owner_does_not_write_retry_of_a_put_that_it_forwarded_earlier() -> None:
     """A newly started owner forwards the put, and the client later retries on the same node."""
     cluster = Cluster()
-    one = cluster[1]
-    partition = stop_serving(one, ReplicaState.VERIFYING)
+    harness = cluster[1]
+    partition = stop_serving(harness, ReplicaState.VERIFYING)
     port, other = RecordingPort(), RecordingPort()
-    one.put(value=b"first", client=port, counter=1, durability=0, w=3)
+    harness.put(value=b"first", client=port, counter=1, durability=0, w=3)
     cluster.settle()
     cluster.advance(DEADLINE_US + 100_000)
-    one.node.partitions.open(partition)
+    harness.node.partitions.open(partition)
     port.unknown()
     cluster[2].get(client=other)
     cluster.settle()
     result = other.found()
     cluster[2].put(value=b"next", context=result.context, client=other, client_id=b"client 2")
     cluster.settle()
-    one.put(value=b"first", client=port, counter=1, durability=0, w=3)
+    harness.put(value=b"first", client=port, counter=1, durability=0, w=3)
     cluster.settle()
     port.unknown()
     assert [cluster.values(member) for member in cluster.nodes] == [[b"next"]] * 3
@@ -243,70 +243,70 @@ def test_owner_does_not_write_retry_of_a_put_that_it_forwarded_earlier() -> None
 
 def test_owner_that_cannot_coordinate_forwards_put_even_to_overdue_owners() -> None:
     """The local replica is still initializing, and the other owners' responses are overdue."""
-    one = OneNode().connect()
-    partition = stop_serving(one, ReplicaState.INITIALIZING)
+    harness = OneNode().connect()
+    partition = stop_serving(harness, ReplicaState.INITIALIZING)
     port = RecordingPort()
-    one.env.forward_ports = {2: port, 3: port}
-    one.get(client=RecordingPort())
-    one.advance(1_000_000)
+    harness.env.forward_ports = {2: port, 3: port}
+    harness.get(client=RecordingPort())
+    harness.advance(1_000_000)
     port.take()
-    one.put(counter=1, durability=0)
+    harness.put(counter=1, durability=0)
     assert port.take()
-    one.advance(DEADLINE_US + 100_000)
-    assert isinstance(one.client.outcome(), Unknown)
-    one.node.partitions.open(partition)
-    one.put(counter=1, durability=0)
-    assert isinstance(one.client.outcome(), Unknown)
+    harness.advance(DEADLINE_US + 100_000)
+    assert isinstance(harness.client.outcome(), Unknown)
+    harness.node.partitions.open(partition)
+    harness.put(counter=1, durability=0)
+    assert isinstance(harness.client.outcome(), Unknown)
 
 
 def test_put_is_not_forwarded_to_owner_with_overdue_responses() -> None:
     """A network partition may have stalled the forwarding connection but not the data link."""
     outsider = Outsider()
     outsider.open_all()
-    outsider.one.put(key=outsider.key)
+    outsider.harness.put(key=outsider.key)
     first = outsider.target
-    outsider.one.advance(300_000)
-    outsider.one.put(key=outsider.key)
+    outsider.harness.advance(300_000)
+    outsider.harness.put(key=outsider.key)
     assert outsider.target != first
     (payload,) = outsider.ports[first].take()
     outsider.respond(put_ok_frame(request_number(payload), first, 2, b"", b""))
-    outsider.one.put(key=outsider.key)
+    outsider.harness.put(key=outsider.key)
     assert outsider.target == first
 
 
 def test_newly_started_owner_coordinates_once_ready_if_no_other_owner_is_reachable() -> None:
     """The node's replicas are verified within a second, which the client can wait for."""
-    one = OneNode()
-    partition = stop_serving(one, ReplicaState.VERIFYING)
-    one.put(durability=0, w=1)
+    harness = OneNode()
+    partition = stop_serving(harness, ReplicaState.VERIFYING)
+    harness.put(durability=0, w=1)
     for _ in (2, 3):
-        one.node.forwarder.on_not_opened(one.env.forward_wanted[-1])
-    one.advance(100_000)
-    assert not one.client.take()
-    one.node.partitions.open(partition)
-    one.advance(100_000)
-    one.client.stored()
+        harness.node.forwarder.on_not_opened(harness.env.forward_wanted[-1])
+    harness.advance(100_000)
+    assert not harness.client.take()
+    harness.node.partitions.open(partition)
+    harness.advance(100_000)
+    harness.client.stored()
 
 
 def test_forwarded_put_that_was_refused_can_be_retried_with_the_same_id() -> None:
     """A refused put wrote nothing, so a retry with the same id is a first attempt."""
-    one = OneNode().connect()
-    partition = stop_serving(one, ReplicaState.VERIFYING)
+    harness = OneNode().connect()
+    partition = stop_serving(harness, ReplicaState.VERIFYING)
     port = RecordingPort()
-    one.env.forward_ports = {2: port, 3: port}
+    harness.env.forward_ports = {2: port, 3: port}
     for counter in (1, 2):
-        one.put(counter=counter, durability=0, client_id=b"client 2")
+        harness.put(counter=counter, durability=0, client_id=b"client 2")
     for payload in port.take():
         refused = refused_frame(request_number(payload), OVERLOADED, "too many")
-        one.node.forwarder.on_response(refused[LENGTH_BYTES:])
-        assert one.client.outcome() == Refusal(OVERLOADED, "too many")
-    assert one.node.requests.put_ids.count == 0
-    one.node.partitions.open(partition)
+        harness.node.forwarder.on_response(refused[LENGTH_BYTES:])
+        assert harness.client.outcome() == Refusal(OVERLOADED, "too many")
+    assert harness.node.requests.put_ids.count == 0
+    harness.node.partitions.open(partition)
     for counter in (1, 2):
-        one.put(counter=counter, durability=0, client_id=b"client 2")
-        one.accepts(2)
-        one.client.stored()
-    assert one.node.requests.put_ids.count == 2
+        harness.put(counter=counter, durability=0, client_id=b"client 2")
+        harness.accepts(2)
+        harness.client.stored()
+    assert harness.node.requests.put_ids.count == 2
 
 
 @pytest.mark.parametrize(
@@ -321,10 +321,10 @@ def test_forwarded_requests_are_limited_in_number_and_bytes_across_clients(
     outsider = Outsider(config)
     clients = [RecordingPort() for _ in range(3)]
     for client in clients:
-        outsider.one.put(key=outsider.key, value=b"x" * 1000, client=client, sloppy=0)
+        outsider.harness.put(key=outsider.key, value=b"x" * 1000, client=client, sloppy=0)
     refusal = clients[2].refused()
     assert refusal.code == OVERLOADED
-    outsider.one.advance(DEADLINE_US + 10_000)
+    outsider.harness.advance(DEADLINE_US + 10_000)
     assert all(isinstance(client.outcome(), Refusal) for client in clients[:2])
     assert not outsider.forwarder.is_full(2500), "there is room again"
 
@@ -333,21 +333,21 @@ def test_forwarded_requests_are_limited_in_number_and_bytes_across_clients(
 def test_hedged_get_is_canceled_once_the_first_owner_responds(then: str) -> None:
     """The first owner was slow, so the node had begun to try a second owner."""
     outsider = Outsider()
-    outsider.one.get(key=outsider.key)
+    outsider.harness.get(key=outsider.key)
     first = outsider.target
     port = outsider.open(first)
     while outsider.target == first:
-        outsider.one.advance(10_000)
+        outsider.harness.advance(10_000)
     second = outsider.target
     if then == "sent":
         outsider.open(second)
     (payload,) = port.take()
     outsider.respond(get_ok_frame(request_number(payload), 0, first, b"", b"", 0, b""))
-    outsider.one.client.found()
-    wanted = len(outsider.one.env.forward_wanted)
+    outsider.harness.client.found()
+    wanted = len(outsider.harness.env.forward_wanted)
     if then == "open":
         assert outsider.open(second).take() == []
     else:
         outsider.close(second)
-        assert len(outsider.one.env.forward_wanted) == wanted
-    assert outsider.one.client.take() == []
+        assert len(outsider.harness.env.forward_wanted) == wanted
+    assert outsider.harness.client.take() == []

@@ -12,9 +12,9 @@ NONE = 0
 DEADLINE_US = NodeConfig().request_timeout_ms * 1000
 
 
-def operations(one: OneNode) -> list[OperationStatus]:
-    one.client.take()
-    status = one.answer_to(StatusQuery(9), StatusAnswer)
+def operations(harness: OneNode) -> list[OperationStatus]:
+    harness.client.take()
+    status = harness.answer_to(StatusQuery(9), StatusAnswer)
     return status.operations
 
 
@@ -24,30 +24,30 @@ def histogram_of(duration: int) -> list[int]:
 
 
 def test_duration_is_measured_from_reading_the_request_to_sending_the_response() -> None:
-    one = OneNode().connect()
-    one.put(durability=NONE)
-    one.env.now += 3_000
-    one.answers(2, OK)
-    one.get(r=1)
-    assert operations(one) == [
+    harness = OneNode().connect()
+    harness.put(durability=NONE)
+    harness.env.now += 3_000
+    harness.answers(2, OK)
+    harness.get(r=1)
+    assert operations(harness) == [
         OperationStatus("default", "get", 0, 0, histogram_of(0)),
         OperationStatus("default", "put", 0, 0, histogram_of(3_000)),
     ]
 
 
 def test_refusals_and_unknown_outcomes_are_counted_by_operation() -> None:
-    one = OneNode().connect()
-    one.put(w=9)
-    one.put(value=b"", flags=TOMBSTONE, w=9)
-    one.get(r=9)
-    one.put(w=2, durability=NONE)
-    one.advance(DEADLINE_US + 1_000)
-    one.disconnect(2)
-    one.disconnect(3)
-    one.put(value=b"", flags=TOMBSTONE | READ_FIRST)
-    one.get(r=2)
-    one.advance(DEADLINE_US + 1_000)
-    assert operations(one) == [
+    harness = OneNode().connect()
+    harness.put(w=9)
+    harness.put(value=b"", flags=TOMBSTONE, w=9)
+    harness.get(r=9)
+    harness.put(w=2, durability=NONE)
+    harness.advance(DEADLINE_US + 1_000)
+    harness.disconnect(2)
+    harness.disconnect(3)
+    harness.put(value=b"", flags=TOMBSTONE | READ_FIRST)
+    harness.get(r=2)
+    harness.advance(DEADLINE_US + 1_000)
+    assert operations(harness) == [
         OperationStatus("default", "get", 2, 0, []),
         OperationStatus("default", "put", 1, 1, []),
         OperationStatus("default", "delete", 2, 0, []),
@@ -55,14 +55,14 @@ def test_refusals_and_unknown_outcomes_are_counted_by_operation() -> None:
 
 
 def test_unknown_and_dropped_tables_have_no_request_metrics() -> None:
-    one = OneNode().connect()
-    one.put(table=b"no table")
-    one.get(table=b"no table")
-    assert list(one.env.counters.tables) == []
-    one.question(TableCreate(1, "carts", r=1, w=1, durability="none"))
-    table_id = one.node.registry.tables()[0].id
+    harness = OneNode().connect()
+    harness.put(table=b"no table")
+    harness.get(table=b"no table")
+    assert list(harness.env.counters.tables) == []
+    harness.question(TableCreate(1, "carts", r=1, w=1, durability="none"))
+    table_id = harness.node.registry.tables()[0].id
     assert table_id != DEFAULT_TABLE_ID
-    one.get(table=table_id, r=1)
-    assert operations(one) == [OperationStatus("carts", "get", 0, 0, histogram_of(0))]
-    one.question(TableDrop(2, "carts"))
-    assert operations(one) == []
+    harness.get(table=table_id, r=1)
+    assert operations(harness) == [OperationStatus("carts", "get", 0, 0, histogram_of(0))]
+    harness.question(TableDrop(2, "carts"))
+    assert operations(harness) == []

@@ -33,66 +33,66 @@ class MoveScenario:
         entries = list(topology.partitions)
         entries[self.partition] = PartitionEntry((1, 2, 3), fallbacks=(4, 5))
         topology = msgspec.structs.replace(topology, partitions=tuple(entries))
-        self.one = OneNode(me, topology=topology).connect()
+        self.harness = OneNode(me, topology=topology).connect()
 
     def reassign(self, **changes: Any) -> int:
         """Apply a topology in which the key's partition is reassigned, and return its epoch."""
-        topology = with_entry(self.one.node.ring.topology, self.partition, **changes)
-        self.one.learn(topology)
+        topology = with_entry(self.harness.node.ring.topology, self.partition, **changes)
+        self.harness.learn(topology)
         return topology.epoch
 
     def asked(self, member: int) -> list[int]:
-        return [entry.op for entry in self.one.asked(member)]
+        return [entry.op for entry in self.harness.asked(member)]
 
 
 def test_put_includes_next_owners_and_lets_others_substitute_for_an_overdue_one() -> None:
     scenario = MoveScenario()
-    one = scenario.one
-    one.put(w=2, durability=0)
-    one.end_turn()
+    harness = scenario.harness
+    harness.put(w=2, durability=0)
+    harness.end_turn()
     scenario.reassign(next_owners=(1, 4, 5), fallbacks=())
     assert scenario.asked(4) == scenario.asked(5) == [OP_PUT]
-    one.answers(2, OK)
-    assert one.client.take() == [], "of the next owners, only this node has it"
-    link = one.env.links[4]
+    harness.answers(2, OK)
+    assert harness.client.take() == [], "of the next owners, only this node has it"
+    link = harness.env.links[4]
     for batch in link.in_flight:
         batch.sent_at -= link.latency.timeout
-    link.sweep(one.env.now)
-    stored = one.client.stored()
+    link.sweep(harness.env.now)
+    stored = harness.client.stored()
     assert {ack.member for ack in stored.acks} == {1, 2}
 
 
-@pytest.mark.parametrize("answer", [LATER, (OTHER_EPOCH, b"\2\0\0\0"), None])
-def test_put_is_not_resent_to_former_owner_that_became_a_fallback_node(answer: Any) -> None:
+@pytest.mark.parametrize("response", [LATER, (OTHER_EPOCH, b"\2\0\0\0"), None])
+def test_put_is_not_resent_to_former_owner_that_became_a_fallback_node(response: Any) -> None:
     """A fallback node accepts only hints, and no hint is needed while all owners respond."""
     scenario = MoveScenario()
-    one = scenario.one
-    one.put(w=3, durability=0)
-    one.end_turn()
-    if answer is None:
-        one.disconnect(3)
+    harness = scenario.harness
+    harness.put(w=3, durability=0)
+    harness.end_turn()
+    if response is None:
+        harness.disconnect(3)
     assert scenario.reassign(owners=(1, 2, 4), fallbacks=(3, 5)) == 2
-    if answer is None:
-        one.connect(3)
+    if response is None:
+        harness.connect(3)
     else:
-        one.answers(3, answer)
-        one.advance(20_000)
+        harness.answers(3, response)
+        harness.advance(20_000)
     assert scenario.asked(3) == scenario.asked(5) == []
-    one.accepts(2)
-    one.accepts(4)
-    one.client.stored()
+    harness.accepts(2)
+    harness.accepts(4)
+    harness.client.stored()
 
 
 def test_large_record_is_not_retained_to_resend_it_to_a_former_owner() -> None:
     scenario = MoveScenario()
-    one = scenario.one
-    one.put(value=bytes(3000), w=2, durability=0, counter=7)
-    one.end_turn()
+    harness = scenario.harness
+    harness.put(value=bytes(3000), w=2, durability=0, counter=7)
+    harness.end_turn()
     scenario.reassign(owners=(1, 2, 4), fallbacks=(3, 5))
-    one.answers(2, OK)
-    one.client.stored()
-    one.answers(3, (STALE_GENERATION, pack("<QQ", make_generation(6, 3), FIRST_GENERATION)))
-    put = one.node.requests.put_ids.find(CLIENT_ID, 7)
+    harness.answers(2, OK)
+    harness.client.stored()
+    harness.answers(3, (STALE_GENERATION, pack("<QQ", make_generation(6, 3), FIRST_GENERATION)))
+    put = harness.node.requests.put_ids.find(CLIENT_ID, 7)
     assert isinstance(put, PutCoordinator)
     assert put.version.copy == b""
 
@@ -102,42 +102,42 @@ def test_resent_hint_is_addressed_to_a_current_owner(
     owners: tuple[int, ...], wanted: tuple[int, ...]
 ) -> None:
     scenario = MoveScenario()
-    one = scenario.one
-    one.disconnect(3)
-    one.put(w=3, durability=0)
+    harness = scenario.harness
+    harness.disconnect(3)
+    harness.put(w=3, durability=0)
     assert scenario.asked(4) == [OP_HINT]
-    one.disconnect(4)
+    harness.disconnect(4)
     rest = tuple(member for member in (3, 5) if member not in owners)
     scenario.reassign(owners=owners, fallbacks=(4,), keepers=rest)
-    one.connect(4)
-    hint = one.asked(4)[-1]
+    harness.connect(4)
+    hint = harness.asked(4)[-1]
     assert hint.op == OP_HINT
     assert unpack_hint(hint.body, 0)[0] in wanted
 
 
 def test_retried_put_is_sent_to_the_current_owners() -> None:
     scenario = MoveScenario()
-    one = scenario.one
-    one.put(w=2, durability=0, counter=7)
-    one.answers(2, OK)
-    one.client.stored()
+    harness = scenario.harness
+    harness.put(w=2, durability=0, counter=7)
+    harness.answers(2, OK)
+    harness.client.stored()
     scenario.reassign(owners=(1, 4, 5), fallbacks=(3,), keepers=(2,))
-    one.put(w=2, durability=0, counter=7)
+    harness.put(w=2, durability=0, counter=7)
     assert scenario.asked(4) == scenario.asked(5) == [OP_PUT]
-    one.answers(4, OK)
-    stored = one.client.stored()
+    harness.answers(4, OK)
+    stored = harness.client.stored()
     assert {ack.member for ack in stored.acks} >= {1, 4}
 
 
 def test_get_on_fallback_node_queries_the_new_preference_list_after_a_change() -> None:
     scenario = MoveScenario(me=4)
-    one = scenario.one
+    harness = scenario.harness
     for owner in (1, 2, 3):
-        one.disconnect(owner)
-    one.get(r=2)
-    assert len(one.asked(5)) == 1
+        harness.disconnect(owner)
+    harness.get(r=2)
+    assert len(harness.asked(5)) == 1
     scenario.reassign(fallbacks=(5, 4))
-    assert len(one.asked(5)) == 2
-    one.accepts(5)
-    result = one.client.found()
+    assert len(harness.asked(5)) == 2
+    harness.accepts(5)
+    result = harness.client.found()
     assert {*result.replicas} <= {4, 5}

@@ -17,72 +17,74 @@ NONE = 0
 DELETE = TOMBSTONE | READ_FIRST
 
 
-def outcome(one: OneNode) -> object:
-    return one.client.outcome()
+def outcome(harness: OneNode) -> object:
+    return harness.client.outcome()
 
 
 def test_memory_of_overwrites_waiting_for_their_read_is_limited() -> None:
     config = NodeConfig(overlay_bytes_max=1 << 17, flush_bytes=1 << 16)
-    one = OneNode(config=config).connect()
+    harness = OneNode(config=config).connect()
     for key in (b"a", b"b"):
-        one.put(key, bytes(70_000), flags=READ_FIRST, w=1, durability=NONE)
-    refusal = outcome(one)
+        harness.put(key, bytes(70_000), flags=READ_FIRST, w=1, durability=NONE)
+    refusal = outcome(harness)
     assert isinstance(refusal, Refusal)
     assert refusal.code == OVERLOADED
-    one.answers(member_with_pending_read(one), OK)
-    assert isinstance(outcome(one), Stored)
-    one.put(b"b", bytes(70_000), flags=READ_FIRST, w=1, durability=NONE)
-    assert one.client.in_flight == 1
+    harness.answers(member_with_pending_read(harness), OK)
+    assert isinstance(outcome(harness), Stored)
+    harness.put(b"b", bytes(70_000), flags=READ_FIRST, w=1, durability=NONE)
+    assert harness.client.in_flight == 1
 
 
 def test_delete_is_refused_without_writing_if_its_read_fails() -> None:
-    one = OneNode().connect()
-    one.put(value=b"", flags=DELETE)
-    assert one.client.in_flight == 1
-    one.advance(5_010_000)
-    refusal = outcome(one)
+    harness = OneNode().connect()
+    harness.put(value=b"", flags=DELETE)
+    assert harness.client.in_flight == 1
+    harness.advance(5_010_000)
+    refusal = outcome(harness)
     assert isinstance(refusal, Refusal)
     assert refusal.code == QUORUM_NOT_MET
     assert refusal.text.endswith("responded); nothing was written")
-    assert one.client.in_flight == 0
-    assert one.store.get(one.key()) is None
-    assert one.env.counters.puts_refused == 1
+    assert harness.client.in_flight == 0
+    assert harness.store.get(harness.key()) is None
+    assert harness.env.counters.puts_refused == 1
 
 
-def member_with_pending_read(one: OneNode) -> int:
+def member_with_pending_read(harness: OneNode) -> int:
     (member,) = [
-        member for member in one.others if any(entry.op == OP_GET for entry in one.asked(member))
+        member
+        for member in harness.others
+        if any(entry.op == OP_GET for entry in harness.asked(member))
     ]
     return member
 
 
 def test_delete_retried_during_its_read_is_written_once() -> None:
-    one = OneNode().connect()
+    harness = OneNode().connect()
     retry_client = RecordingPort()
-    one.put(value=b"", flags=DELETE, counter=7, durability=NONE)
-    reader = member_with_pending_read(one)
-    one.put(value=b"", flags=DELETE, counter=7, durability=NONE, client=retry_client)
-    one.answers(reader, OK)
-    stored_record = one.store.get(one.key())
-    one.end_turn()
-    one.answers(reader, OK)
-    assert one.store.get(one.key()) == stored_record
-    one.accepts(reader)
+    harness.put(value=b"", flags=DELETE, counter=7, durability=NONE)
+    reader = member_with_pending_read(harness)
+    harness.put(value=b"", flags=DELETE, counter=7, durability=NONE, client=retry_client)
+    harness.answers(reader, OK)
+    stored_record = harness.store.get(harness.key())
+    harness.end_turn()
+    harness.answers(reader, OK)
+    assert harness.store.get(harness.key()) == stored_record
+    harness.accepts(reader)
     retry_client.stored()
-    one.client.unknown()
-    assert (one.client.in_flight, retry_client.in_flight) == (0, 0)
+    harness.client.unknown()
+    assert (harness.client.in_flight, retry_client.in_flight) == (0, 0)
 
 
 def test_delete_of_value_with_far_future_timestamp_gets_a_retryable_error() -> None:
     """The node obtained the context itself, so the error must not blame the client's context."""
-    one = OneNode().connect()
-    table = one.create("newest", resolution="lww", durability="none", w=1)
-    one.sync()
-    one.client.take()
-    one.put(value=b"", flags=DELETE, table=table, w=1)
-    ahead = lww_record(records.value(records.dot(8, 1), clock=one.env.wall + 3_600_000_000))
-    one.answers(member_with_pending_read(one), a_record(ahead))
-    refusal = outcome(one)
+    harness = OneNode().connect()
+    table = harness.create("newest", resolution="lww", durability="none", w=1)
+    harness.sync()
+    harness.client.take()
+    harness.put(value=b"", flags=DELETE, table=table, w=1)
+    ahead = lww_record(records.value(records.dot(8, 1), clock=harness.env.wall + 3_600_000_000))
+    harness.answers(member_with_pending_read(harness), a_record(ahead))
+    refusal = outcome(harness)
     assert isinstance(refusal, Refusal)
     assert refusal.code == OVERLOADED
     assert "too far ahead" in refusal.text
@@ -93,64 +95,64 @@ def test_delete_of_value_with_far_future_timestamp_gets_a_retryable_error() -> N
 SECOND = 1_000_000
 
 
-def touch(one: OneNode, ttl: int, table: bytes = DEFAULT_TABLE_ID) -> None:
-    one.put(value=ANY_VALUE, flags=DELETE | TOUCH, ttl=ttl, table=table, durability=NONE)
+def touch(harness: OneNode, ttl: int, table: bytes = DEFAULT_TABLE_ID) -> None:
+    harness.put(value=ANY_VALUE, flags=DELETE | TOUCH, ttl=ttl, table=table, durability=NONE)
 
 
-def read_key(one: OneNode, table: bytes = DEFAULT_TABLE_ID) -> Found:
-    one.get(r=1, table=table)
-    result = outcome(one)
+def read_key(harness: OneNode, table: bytes = DEFAULT_TABLE_ID) -> Found:
+    harness.get(r=1, table=table)
+    result = outcome(harness)
     assert isinstance(result, Found)
     return result
 
 
-def tables_of(one: OneNode) -> list[bytes]:
-    newest = one.create("newest", resolution="lww", durability="none")
-    one.client.message()
+def tables_of(harness: OneNode) -> list[bytes]:
+    newest = harness.create("newest", resolution="lww", durability="none")
+    harness.client.message()
     return [DEFAULT_TABLE_ID, newest]
 
 
 def test_touch_changes_only_the_expiry_time() -> None:
-    one = OneNode(count=1, n=1, durable=False)
-    for table in tables_of(one):
-        one.put(ttl=2 * SECOND, content_type=b"text/plain", table=table, durability=NONE)
-        assert isinstance(outcome(one), Stored)
-        before = read_key(one, table).siblings[0]
-        touch(one, 60 * SECOND, table)
-        stored = outcome(one)
+    harness = OneNode(count=1, n=1, durable=False)
+    for table in tables_of(harness):
+        harness.put(ttl=2 * SECOND, content_type=b"text/plain", table=table, durability=NONE)
+        assert isinstance(outcome(harness), Stored)
+        before = read_key(harness, table).siblings[0]
+        touch(harness, 60 * SECOND, table)
+        stored = outcome(harness)
         assert isinstance(stored, Stored)
         assert (len(stored.acks), stored.sibling_count) == (1, 0)
-        (after,) = read_key(one, table).siblings
+        (after,) = read_key(harness, table).siblings
         assert (after.value, after.content_type) == (b"book", "text/plain")
         assert after.expiry - before.expiry == 58 * SECOND
-        touch(one, 0, table)
-        assert isinstance(outcome(one), Stored)
-        assert read_key(one, table).siblings[0].expiry == 0, "as the table says"
+        touch(harness, 0, table)
+        assert isinstance(outcome(harness), Stored)
+        assert read_key(harness, table).siblings[0].expiry == 0, "as the table says"
 
 
 def test_touch_skips_missing_value_and_refuses_key_with_siblings() -> None:
-    one = OneNode(count=1, n=1, durable=False)
+    harness = OneNode(count=1, n=1, durable=False)
     for prepare in (
         lambda: None,
-        lambda: one.put(ttl=SECOND, durability=NONE),
-        lambda: one.put(value=b"", flags=DELETE, durability=NONE),
+        lambda: harness.put(ttl=SECOND, durability=NONE),
+        lambda: harness.put(value=b"", flags=DELETE, durability=NONE),
     ):
         prepare()
-        one.env.wall += 2 * SECOND
-        one.client.take()
-        touch(one, SECOND)
-        stored = outcome(one)
+        harness.env.wall += 2 * SECOND
+        harness.client.take()
+        touch(harness, SECOND)
+        stored = outcome(harness)
         assert isinstance(stored, Stored)
         assert stored.acks == ()
-        assert not read_key(one)
+        assert not read_key(harness)
     for value in (b"pen", b"ink"):
-        one.put(value=value, durability=NONE)
-        outcome(one)
-    touch(one, SECOND)
-    refusal = outcome(one)
+        harness.put(value=value, durability=NONE)
+        outcome(harness)
+    touch(harness, SECOND)
+    refusal = outcome(harness)
     assert isinstance(refusal, Refusal)
-    assert (refusal.code, one.client.in_flight) == (TOO_MANY_SIBLINGS, 0)
-    assert len(read_key(one).values) == 2
+    assert (refusal.code, harness.client.in_flight) == (TOO_MANY_SIBLINGS, 0)
+    assert len(read_key(harness).values) == 2
 
 
 @pytest.mark.parametrize("resolution", ["siblings", "lww"])

@@ -36,8 +36,8 @@ def connected() -> OneNode:
     return OneNode().connect()
 
 
-def stored(one: OneNode) -> Stored:
-    return one.client.stored()
+def stored(harness: OneNode) -> Stored:
+    return harness.client.stored()
 
 
 def levels(response: Stored) -> dict[int, str]:
@@ -45,38 +45,38 @@ def levels(response: Stored) -> dict[int, str]:
     return {ack.member: ack.level for ack in response.acks}
 
 
-def unknown(one: OneNode) -> str:
-    return one.client.unknown().text
+def unknown(harness: OneNode) -> str:
+    return harness.client.unknown().text
 
 
 def test_put_outcome_is_unknown_once_failed_local_sync_makes_durability_impossible() -> None:
-    one = connected()
-    one.put(durability=QUORUM)
-    one.answers(2, OK)
-    one.marks(2)
-    one.answers(3, (UNWRITABLE, b"the disk is full"))
-    assert one.client.take() == []
-    one.disk.fail_sync = True
-    one.end_turn()
-    assert not sync_now(one.store.buffer)
-    one.node.on_durable()
-    assert "1 of w=2 nodes have the write, 1 of 2 on disk" in unknown(one)
+    harness = connected()
+    harness.put(durability=QUORUM)
+    harness.answers(2, OK)
+    harness.marks(2)
+    harness.answers(3, (UNWRITABLE, b"the disk is full"))
+    assert harness.client.take() == []
+    harness.disk.fail_sync = True
+    harness.end_turn()
+    assert not sync_now(harness.store.buffer)
+    harness.node.on_durable()
+    assert "1 of w=2 nodes have the write, 1 of 2 on disk" in unknown(harness)
 
 
 def test_local_write_does_not_count_toward_w_after_a_failed_sync() -> None:
     """After a failed sync the kernel may have dropped the pages, so a restart can
     lose the write.
     """
-    one = connected()
-    one.put(w=2, durability=ONE)
-    one.end_turn()
-    one.store.buffer.failed = "the log could not be synced"
-    one.node.on_durable()
-    one.answers(2, OK)
-    one.marks(2)
-    assert one.client.take() == []
-    one.answers(3, OK)
-    assert levels(stored(one)) == {2: "disk", 3: "os"}
+    harness = connected()
+    harness.put(w=2, durability=ONE)
+    harness.end_turn()
+    harness.store.buffer.failed = "the log could not be synced"
+    harness.node.on_durable()
+    harness.answers(2, OK)
+    harness.marks(2)
+    assert harness.client.take() == []
+    harness.answers(3, OK)
+    assert levels(stored(harness)) == {2: "disk", 3: "os"}
 
 
 @pytest.mark.parametrize(
@@ -90,69 +90,69 @@ def test_local_write_does_not_count_toward_w_after_a_failed_sync() -> None:
 )
 def test_put_id_reused_for_a_different_write_is_refused(other: dict[str, Any]) -> None:
     """Responding with the result of the earlier put would silently lose the new one."""
-    one = connected()
-    one.put(counter=7, durability=NONE)
-    one.answers(2, OK)
-    stored(one)
-    one.put(counter=7, durability=NONE, **other)
-    outcome = one.client.refused()
+    harness = connected()
+    harness.put(counter=7, durability=NONE)
+    harness.answers(2, OK)
+    stored(harness)
+    harness.put(counter=7, durability=NONE, **other)
+    outcome = harness.client.refused()
     assert outcome.code == BAD_REQUEST
     assert "has already been used for a different key or value" in outcome.text
 
 
 def test_retried_put_on_overloaded_node_has_unknown_outcome_and_can_be_retried() -> None:
     """The earlier attempt may have been written, so only new puts can be refused."""
-    one = OneNode(config=NodeConfig(requests_in_flight_max=1)).connect()
-    one.put(counter=7, durability=NONE)
-    one.answers(2, OK)
-    stored(one)
-    one.put(b"bob", counter=8, durability=NONE)
-    one.put(counter=7, durability=NONE)
-    assert unknown(one) == "this node is overloaded: too many requests are in flight"
-    one.answers(2, OK)
-    stored(one)
-    one.advance(1_000)
-    one.put(counter=7, durability=NONE)
-    stored(one)
+    harness = OneNode(config=NodeConfig(requests_in_flight_max=1)).connect()
+    harness.put(counter=7, durability=NONE)
+    harness.answers(2, OK)
+    stored(harness)
+    harness.put(b"bob", counter=8, durability=NONE)
+    harness.put(counter=7, durability=NONE)
+    assert unknown(harness) == "this node is overloaded: too many requests are in flight"
+    harness.answers(2, OK)
+    stored(harness)
+    harness.advance(1_000)
+    harness.put(counter=7, durability=NONE)
+    stored(harness)
 
 
 def test_put_is_refused_if_too_few_owners_have_a_disk_for_its_durability() -> None:
     cluster = Cluster(volatile=(2, 3))
-    one = cluster[1]
-    one.put(w=2, durability=QUORUM)
-    outcome = one.client.refused()
+    harness = cluster[1]
+    harness.put(w=2, durability=QUORUM)
+    outcome = harness.client.refused()
     assert "2 of w=2 replicas must reach a disk, but only 1" in outcome.text
-    assert one.store.get(one.key()) is None
+    assert harness.store.get(harness.key()) is None
 
-    one.put(w=3, durability=ONE)
+    harness.put(w=3, durability=ONE)
     cluster.settle()
     cluster.sync(1)
-    response = stored(one)
+    response = stored(harness)
     assert levels(response) == {1: "disk", 2: "memory", 3: "memory"}
 
 
 def test_put_is_sent_once_the_full_peer_queue_drains() -> None:
     config = NodeConfig(peer_queue_bytes_max=300_000, value_bytes_max=150_000)
-    one = OneNode(config=config).connect()
+    harness = OneNode(config=config).connect()
     for number in range(3):
-        one.put(key=b"%d" % number, value=LARGE, w=3, durability=NONE)
-    one.advance(SWEEP_INTERVAL_US)
-    for member in one.others:
-        assert len(one.asked(member, large=True)) == 2
-        one.accepts(member, large=True)
-    assert len(one.client.outcomes()) == 2
-    one.advance(2 * SWEEP_INTERVAL_US)
-    for member in one.others:
-        one.accepts(member, large=True)
-    assert len(stored(one).acks) == 3
+        harness.put(key=b"%d" % number, value=LARGE, w=3, durability=NONE)
+    harness.advance(SWEEP_INTERVAL_US)
+    for member in harness.others:
+        assert len(harness.asked(member, large=True)) == 2
+        harness.accepts(member, large=True)
+    assert len(harness.client.outcomes()) == 2
+    harness.advance(2 * SWEEP_INTERVAL_US)
+    for member in harness.others:
+        harness.accepts(member, large=True)
+    assert len(stored(harness).acks) == 3
 
 
 SIZE = 3_000
 
 
-def put(one: OneNode, number: int, context: bytes = b"") -> Stored:
+def put(harness: OneNode, number: int, context: bytes = b"") -> Stored:
     """Put a value from a new client, which never confirms that it received the response."""
-    one.put(
+    harness.put(
         b"alice",
         bytes([number]) * SIZE,
         w=1,
@@ -161,25 +161,25 @@ def put(one: OneNode, number: int, context: bytes = b"") -> Stored:
         client_id=b"client%02d" % number,
         context=context,
     )
-    one.end_turn()
-    return one.client.stored()
+    harness.end_turn()
+    return harness.client.stored()
 
 
-def retained_bytes(one: OneNode, number: int) -> int:
-    coordinator = one.node.requests.put_ids.find(b"client%02d" % number, 1)
+def retained_bytes(harness: OneNode, number: int) -> int:
+    coordinator = harness.node.requests.put_ids.find(b"client%02d" % number, 1)
     assert isinstance(coordinator, PutCoordinator)
     return len(coordinator.version.copy)
 
 
 def test_completed_put_releases_large_record_and_can_still_be_retried() -> None:
-    one = OneNode().connect()
+    harness = OneNode().connect()
     contexts = [b""]
     for number in range(4):
-        contexts.append(put(one, number, contexts[-1]).context)
-    assert [retained_bytes(one, number) for number in range(4)] == [0] * 4
-    for queue in one.unanswered.values():
+        contexts.append(put(harness, number, contexts[-1]).context)
+    assert [retained_bytes(harness, number) for number in range(4)] == [0] * 4
+    for queue in harness.unanswered.values():
         queue.clear()
-    one.put(
+    harness.put(
         b"alice",
         bytes([1]) * SIZE,
         w=2,
@@ -188,29 +188,29 @@ def test_completed_put_releases_large_record_and_can_still_be_retried() -> None:
         client_id=b"client01",
         context=contexts[1],
     )
-    one.end_turn()
-    retried = one.client.stored()
+    harness.end_turn()
+    retried = harness.client.stored()
     assert retried.context == contexts[2], "the writer has seen no more than it had"
-    assert retained_bytes(one, 1) == 0
-    one.get(b"alice", r=1)
-    result = one.client.found()
+    assert retained_bytes(harness, 1) == 0
+    harness.get(b"alice", r=1)
+    result = harness.client.found()
     assert result.value == bytes([3]) * SIZE
 
 
 def test_retried_put_has_unknown_outcome_if_its_record_no_longer_exists() -> None:
-    one = OneNode().connect()
-    one.put(b"alice", bytes(SIZE), w=2, durability=0, client_id=b"client00", counter=1)
-    one.end_turn()
-    one.advance(6_000_000)
-    one.client.unknown()
-    assert retained_bytes(one, 0) == 0
-    for queue in one.unanswered.values():
+    harness = OneNode().connect()
+    harness.put(b"alice", bytes(SIZE), w=2, durability=0, client_id=b"client00", counter=1)
+    harness.end_turn()
+    harness.advance(6_000_000)
+    harness.client.unknown()
+    assert retained_bytes(harness, 0) == 0
+    for queue in harness.unanswered.values():
         queue.clear()
-    one.store.delete(one.key(b"alice"))
-    one.put(b"alice", bytes(SIZE), w=2, durability=0, client_id=b"client00", counter=1)
-    one.end_turn()
-    one.client.unknown()
-    assert not any(one.unanswered.values())
+    harness.store.delete(harness.key(b"alice"))
+    harness.put(b"alice", bytes(SIZE), w=2, durability=0, client_id=b"client00", counter=1)
+    harness.end_turn()
+    harness.client.unknown()
+    assert not any(harness.unanswered.values())
 
 
 RECORD = TOMBSTONE | WHOLE_RECORD
@@ -220,25 +220,25 @@ BOOK = first_record(value(dot(1, 1), b"book"))
 
 def test_restored_record_is_stored_unchanged_on_every_owner() -> None:
     cluster = Cluster()
-    one = cluster[1]
-    one.put(value=BACKUP, flags=RECORD, w=3, counter=7)
+    harness = cluster[1]
+    harness.put(value=BACKUP, flags=RECORD, w=3, counter=7)
     cluster.sync()
-    response = one.client.stored()
+    response = harness.client.stored()
     assert len(response.acks) == 3
     copies = [member.store.get(member.key()) or b"" for member in cluster.nodes.values()]
     assert {(local_dot_of(copy), partition_key_of(copy), record_of(copy)) for copy in copies} == {
         (NO_LOCAL_DOT, b"alice", BACKUP)
     }
     # The client retries because it missed the response.
-    one.put(value=BACKUP, flags=RECORD, w=3, counter=7)
+    harness.put(value=BACKUP, flags=RECORD, w=3, counter=7)
     cluster.sync()
-    one.client.stored()
-    counts = one.env.counters.tables[b"default\0"]
+    harness.client.stored()
+    counts = harness.env.counters.tables[b"default\0"]
     assert (sum(counts.put.durations), sum(counts.delete.durations)) == (2, 0)
 
 
 @pytest.mark.parametrize(
-    ("code", "text", "wish"),
+    ("code", "text", "arguments"),
     [
         (TOO_LARGE, "the sort key has 5 bytes", {"sort_key": b"12345"}),
         (TOO_LARGE, "the record has 300 bytes; the limit is 256", {"value": b"x" * 300}),
@@ -253,29 +253,29 @@ def test_restored_record_is_stored_unchanged_on_every_owner() -> None:
     ],
 )
 def test_invalid_put_of_a_whole_record_is_refused(
-    code: int, text: str, wish: dict[str, Any]
+    code: int, text: str, arguments: dict[str, Any]
 ) -> None:
-    one = OneNode(
+    harness = OneNode(
         config=NodeConfig(sort_key_bytes_max=4, value_bytes_max=128, context_bytes_max=128)
     )
-    one.connect().put(**({"value": BOOK, "flags": RECORD} | wish))
-    refusal = one.client.refused()
+    harness.connect().put(**({"value": BOOK, "flags": RECORD} | arguments))
+    refusal = harness.client.refused()
     assert refusal.code == code
     assert text in refusal.text
-    assert one.store.get(one.key()) is None
+    assert harness.store.get(harness.key()) is None
 
 
 def test_legacy_bulk_put_returns_all_rows_for_the_client_to_put_individually() -> None:
     cluster = Cluster()
-    one = cluster[1]
+    harness = cluster[1]
     rows = [(b"alice", b"%d" % number, b"", b"book", 0) for number in range(3)]
-    response = one.answer_to(BulkPut(7, DEFAULT_TABLE_ID, b"client-9", 1, rows), BulkTaken)
+    response = harness.answer_to(BulkPut(7, DEFAULT_TABLE_ID, b"client-9", 1, rows), BulkTaken)
     assert (response.request, response.left) == (7, [0, 1, 2])
     for index in response.left:
         key, sort_key, _, value, _ = rows[index]
-        one.put(key, value, sort_key=sort_key, flags=READ_FIRST, durability=0)
+        harness.put(key, value, sort_key=sort_key, flags=READ_FIRST, durability=0)
         cluster.settle()
-        one.client.take()
+        harness.client.take()
     for _, sort_key, _, value, _ in rows:
         cluster[3].get(b"alice", sort_key=sort_key)
         cluster.settle()

@@ -12,8 +12,8 @@ from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology
 
 
-def replica_set(one: OneNode, owners: tuple[int, ...]) -> ReplicaSet:
-    return ReplicaSet(one.node, owners, 1)
+def replica_set(harness: OneNode, owners: tuple[int, ...]) -> ReplicaSet:
+    return ReplicaSet(harness.node, owners, 1)
 
 
 def ack_levels(encoded: bytes) -> dict[int, str]:
@@ -43,9 +43,9 @@ def test_cache_of_encoded_acks_and_ids_is_bounded(monkeypatch: pytest.MonkeyPatc
 
 def test_owner_in_the_same_zone_is_queried_first_unless_it_is_much_slower() -> None:
     topology = some_topology(4, zones=("north", "south"))
-    one = OneNode(topology=topology)
-    one.connect(2, 3, 4)
-    sets = ReplicaSets(one.node)
+    harness = OneNode(topology=topology)
+    harness.connect(2, 3, 4)
+    sets = ReplicaSets(harness.node)
     partition = next(
         number for number, entry in enumerate(topology.partitions) if {1, 3} < {*entry.owners}
     )
@@ -60,18 +60,18 @@ def test_owner_in_the_same_zone_is_queried_first_unless_it_is_much_slower() -> N
     assert first(near=4_000, far=1_000) == 3
     assert first(near=80_000, far=1_000) != 3
     members = tuple(replace(member, zone="") for member in topology.members)
-    one.node.ring.apply_topology(replace(topology, members=members, epoch=2))
+    harness.node.ring.apply_topology(replace(topology, members=members, epoch=2))
     sets.on_topology([])
     assert first(near=4_000, far=1_000) != 3
 
 
 def test_diskless_flag_of_a_member_is_updated_in_all_replica_sets() -> None:
-    one = OneNode()
-    sets = ReplicaSets(one.node)
+    harness = OneNode()
+    sets = ReplicaSets(harness.node)
     sets.learn_volatile(1, True, [])
-    replicas = sets.of(one.key())
+    replicas = sets.of(harness.key())
     # A request that began under an earlier topology has its own replica set.
-    of_request = sets.successor(replicas, one.ring.partition_of_engine_key(one.key()))
+    of_request = sets.successor(replicas, harness.ring.partition_of_engine_key(harness.key()))
     for volatile, expected in ((False, (1,)), (True, (1, 2)), (False, (1,))):
         sets.learn_volatile(2, volatile, [of_request])
         for checked_set in (replicas, of_request):

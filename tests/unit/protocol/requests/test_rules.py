@@ -64,18 +64,18 @@ class Scene:
     """Runs a script against node a, and simulates the other four nodes."""
 
     def __init__(self) -> None:
-        self.one = OneNode(count=5).connect()
-        self.key = self.one.owned_key()
-        owners = [member for member in self.one.owners_of(self.key) if member != 1]
+        self.harness = OneNode(count=5).connect()
+        self.key = self.harness.owned_key()
+        owners = [member for member in self.harness.owners_of(self.key) if member != 1]
         self.members = dict(
-            zip("abcde", (1, *owners, *self.one.fallbacks_of(self.key)), strict=True)
+            zip("abcde", (1, *owners, *self.harness.fallbacks_of(self.key)), strict=True)
         )
 
     def play(self, row: str) -> None:
         for step in row.split("; "):
             verb, *words = step.split()
             if verb in ANSWERS:
-                self.one.answers(self.members[words[0]], ANSWERS[verb])
+                self.harness.answers(self.members[words[0]], ANSWERS[verb])
             else:
                 getattr(self, f"_{verb}")(*words)
 
@@ -85,93 +85,93 @@ class Scene:
         return {"durability": durability, **{name: int(number) for name, number in options.items()}}
 
     def _put(self, *words: str) -> None:
-        self.one.put(key=self.key, **{"w": 2, **self._options(words)})
+        self.harness.put(key=self.key, **{"w": 2, **self._options(words)})
 
     def _get(self, *words: str) -> None:
         """Send a get, and name the owners so that b is the one that was queried first."""
         options = {"r": 2, **self._options(words)}
         del options["durability"]
-        self.one.get(key=self.key, **options)
+        self.harness.get(key=self.key, **options)
         members = self.members
-        if self.one.asked(members["c"]) and not self.one.asked(members["b"]):
+        if self.harness.asked(members["c"]) and not self.harness.asked(members["b"]):
             members["b"], members["c"] = members["c"], members["b"]
 
     def _holds(self, name: str) -> None:
         """Store the named record on the coordinator."""
-        self.one.store.put(
-            self.one.key(self.key), encode_stored_record(NO_LOCAL_DOT, self.key, RECORDS[name])
+        self.harness.store.put(
+            self.harness.key(self.key), encode_stored_record(NO_LOCAL_DOT, self.key, RECORDS[name])
         )
 
     def _behind(self) -> None:
         """Mark the coordinator as catching up, so that it may lack acknowledged writes."""
-        self.one.node.catch_up.await_all()
+        self.harness.node.catch_up.await_all()
 
     def _disk(self, name: str) -> None:
         if name == "a":
-            self.one.sync()
+            self.harness.sync()
         else:
-            self.one.marks(self.members[name])
+            self.harness.marks(self.members[name])
 
     def _without(self, *names: str) -> None:
         for name in names:
-            self.one.end_turn()
-            self.one.disconnect(self.members[name])
+            self.harness.end_turn()
+            self.harness.disconnect(self.members[name])
 
     _lost = _without
 
     def _back(self, *names: str) -> None:
-        self.one.connect(*(self.members[name] for name in names))
+        self.harness.connect(*(self.members[name] for name in names))
 
     def _silent(self, name: str) -> None:
         """Let the member's adaptive timeout expire."""
-        link = self.one.env.links[self.members[name]]
-        self.one.end_turn()
+        link = self.harness.env.links[self.members[name]]
+        self.harness.end_turn()
         for batch in link.in_flight:
             batch.sent_at -= link.latency.timeout
-        link.sweep(self.one.env.now)
+        link.sweep(self.harness.env.now)
 
     def _owes(self, name: str) -> None:
         """Mark the member as overdue with earlier responses, although it may still be alive."""
-        self.one.env.links[self.members[name]].silent = True
+        self.harness.env.links[self.members[name]].silent = True
 
     def _takes(self, name: str) -> None:
         """Let the member respond ``ok`` to all pending requests."""
-        self.one.accepts(self.members[name])
+        self.harness.accepts(self.members[name])
 
     def _forget(self) -> None:
         """Discard the responses that the client has received so far."""
-        self.one.client.take()
+        self.harness.client.take()
 
     def _pass(self, milliseconds: str) -> None:
-        self.one.advance(int(milliseconds.removesuffix("ms")) * 1_000)
+        self.harness.advance(int(milliseconds.removesuffix("ms")) * 1_000)
 
     # Assertions.
 
     def _waits(self) -> None:
-        assert self.one.client.take() == []
+        assert self.harness.client.take() == []
 
     def _asks(self, *names: str) -> None:
         """Assert that each of these members has exactly one pending request."""
-        assert [len(self.one.asked(self.members[name])) for name in names] == [1] * len(names)
+        assert [len(self.harness.asked(self.members[name])) for name in names] == [1] * len(names)
 
     def _idle(self, *names: str) -> None:
         """Assert that these members have no pending requests."""
-        assert [self.one.asked(self.members[name]) for name in names] == [[]] * len(names)
+        assert [self.harness.asked(self.members[name]) for name in names] == [[]] * len(names)
 
     def _here(self, name: str) -> None:
         """Assert that the coordinator stores the named record."""
-        assert record_of(self.one.store.get(self.one.key(self.key)) or b"") == RECORDS[name]
+        assert record_of(self.harness.store.get(self.harness.key(self.key)) or b"") == RECORDS[name]
 
     def _mends(self, name: str, record: str) -> None:
         """Assert that the member was sent the named record as a read repair."""
-        (entry,) = self.one.asked(self.members[name])
+        (entry,) = self.harness.asked(self.members[name])
         assert (entry.op, record_of(entry.body)) == (OP_PUT, RECORDS[record])
 
     def _hint(self, name: str, owner: str) -> None:
         """Assert that the member was sent a hint for ``owner``."""
-        (entry,) = self.one.asked(self.members[name])
+        (entry,) = self.harness.asked(self.members[name])
         assert (entry.op, unpack_hint(entry.body, 0)[0]) == (OP_HINT, self.members[owner])
-        stored = self.one.store.get(self.one.key(self.key)) or b""
+        stored = self.harness.store.get(self.harness.key(self.key)) or b""
         assert record_of(entry.body[HINT_BYTES:]) == record_of(stored)
 
     def _stored(self, *acks: str) -> None:
@@ -179,7 +179,7 @@ class Scene:
 
         ``b:disk`` also checks the durability level, and ``d*`` stands for a fallback node.
         """
-        outcome = self.one.client.stored()
+        outcome = self.harness.client.stored()
         names = {member: name for name, member in self.members.items()}
         levels = {names[ack.member] + "*" * ack.fallback: ack.level for ack in outcome.acks}
         expected = dict((ack + ":").split(":")[:2] for ack in acks)
@@ -187,18 +187,18 @@ class Scene:
 
     def _found(self, values: str, *words: str) -> None:
         """Assert the values that the get returned, the replicas that counted, and its flags."""
-        outcome = self.one.client.found()
+        outcome = self.harness.client.found()
         assert "+".join(sorted(map(bytes.decode, outcome.values))) == values.replace("nothing", "")
         assert {*outcome.replicas} == {self.members[name] for name in words if len(name) == 1}
         assert outcome.may_miss_acknowledged == ("may-miss" in words)
         assert outcome.fallback_read == ("fallback" in words)
 
     def _unknown(self, *words: str) -> None:
-        outcome = self.one.client.unknown()
+        outcome = self.harness.client.unknown()
         assert " ".join(words) in outcome.text
 
     def _refused(self, *words: str) -> None:
-        outcome = self.one.client.refused()
+        outcome = self.harness.client.refused()
         assert " ".join(words) in outcome.text
 
 
@@ -415,23 +415,23 @@ def test_get_coordinator_follows_the_quorum_and_read_repair_rules(row: str) -> N
 def test_put_to_moving_partition_is_refused_if_next_owners_are_unavailable() -> None:
     scene = Scene()
     scene.play("without d e")
-    one, members = scene.one, scene.members
-    partition = one.ring.partition_of_engine_key(one.key(scene.key))
+    harness, members = scene.harness, scene.members
+    partition = harness.ring.partition_of_engine_key(harness.key(scene.key))
     moving = with_entry(
-        one.topology, partition, next_owners=(members["d"], members["e"], 1), fallbacks=()
+        harness.topology, partition, next_owners=(members["d"], members["e"], 1), fallbacks=()
     )
-    one.learn(moving, teller=members["b"])
+    harness.learn(moving, teller=members["b"])
     scene.play("put sloppy=0; refused the partition is moving")
-    assert one.store.get(one.key(scene.key)) is None
+    assert harness.store.get(harness.key(scene.key)) is None
 
 
 def test_large_put_skips_fallback_node_without_a_large_connection() -> None:
     scene = Scene()
     scene.play("without c")
-    one, members = scene.one, scene.members
-    one.env.large_links[members["d"]].close()
-    one.put(key=scene.key, value=b"x" * 100_000, w=3, durability=0)
+    harness, members = scene.harness, scene.members
+    harness.env.large_links[members["d"]].close()
+    harness.put(key=scene.key, value=b"x" * 100_000, w=3, durability=0)
     scene.play("idle d")
-    one.answers(members["b"], OK, large=True)
-    one.answers(members["e"], OK, large=True)
+    harness.answers(members["b"], OK, large=True)
+    harness.answers(members["e"], OK, large=True)
     scene.play("stored a b e*")

@@ -26,16 +26,16 @@ def single_node() -> OneNode:
     return OneNode(count=1, n=1, durable=False)
 
 
-def table_response(one: OneNode, request: Message) -> TableAnswer:
-    one.question(request)
-    if one.disk is not None:
-        one.sync()
-    response = one.client.message(TableAnswer)
+def table_response(harness: OneNode, request: Message) -> TableAnswer:
+    harness.question(request)
+    if harness.disk is not None:
+        harness.sync()
+    response = harness.client.message(TableAnswer)
     return response
 
 
-def refusal_text(one: OneNode, request: Message) -> str:
-    response = one.answer_to(request, ControlRefused)
+def refusal_text(harness: OneNode, request: Message) -> str:
+    response = harness.answer_to(request, ControlRefused)
     assert response.code == BAD_REQUEST
     return response.text
 
@@ -44,59 +44,59 @@ def limits(response: TableAnswer) -> dict[str, int]:
     return {limit.tables: limit.last for limit in response.limits}
 
 
-def send_gets(one: OneNode, requests: int) -> int:
+def send_gets(harness: OneNode, requests: int) -> int:
     """Send ``requests`` gets, and return how many of them were throttled."""
     for _ in range(requests):
-        one.get()
-    return count_throttled(one)
+        harness.get()
+    return count_throttled(harness)
 
 
-def count_throttled(one: OneNode) -> int:
-    outcomes = [outcome for _, outcome in one.client.outcomes()]
-    return sum(isinstance(each, Refusal) and each.code == THROTTLED for each in outcomes)
+def count_throttled(harness: OneNode) -> int:
+    outcomes = [outcome for _, outcome in harness.client.outcomes()]
+    return sum(isinstance(result, Refusal) and result.code == THROTTLED for result in outcomes)
 
 
 def test_rate_limit_of_a_table_is_shared_by_all_clients() -> None:
-    one = single_node()
-    table = table_response(one, TableCreate(1, "carts", limits=[(REQUESTS, 4)])).tables[0]
+    harness = single_node()
+    table = table_response(harness, TableCreate(1, "carts", limits=[(REQUESTS, 4)])).tables[0]
     others = [RecordingPort() for _ in range(3)]
     for client in others:
-        one.put(table=table.id, client=client)
-        one.get(table=table.id, client=client)
+        harness.put(table=table.id, client=client)
+        harness.get(table=table.id, client=client)
     responses = [payload for client in others for payload in client.take()]
     text = "table carts is over its limit of 4/s at this node; retry in 251 ms"
-    one.client.payloads = responses[4:]
-    assert [outcome for _, outcome in one.client.outcomes()] == [Refusal(THROTTLED, text)] * 2
-    assert send_gets(one, 9) == 0, "other tables have no limit"
-    one.advance(251_000)
-    one.question(KeysQuery(7, table.id, b"", b"", 1))
-    one.client.take()
-    one.question(KeysQuery(8, table.id, b"", b"", 1))
-    assert unpack_failure(one.client.take()[0], 0)[1:] == (THROTTLED, 250, 8)
-    assert one.env.counters.throttled == 3
-    counts = one.env.counters.tables[table.id]
+    harness.client.payloads = responses[4:]
+    assert [outcome for _, outcome in harness.client.outcomes()] == [Refusal(THROTTLED, text)] * 2
+    assert send_gets(harness, 9) == 0, "other tables have no limit"
+    harness.advance(251_000)
+    harness.question(KeysQuery(7, table.id, b"", b"", 1))
+    harness.client.take()
+    harness.question(KeysQuery(8, table.id, b"", b"", 1))
+    assert unpack_failure(harness.client.take()[0], 0)[1:] == (THROTTLED, 250, 8)
+    assert harness.env.counters.throttled == 3
+    counts = harness.env.counters.tables[table.id]
     assert (counts.put.denied, counts.get.denied, counts.get.refused) == (1, 1, 0)
 
 
 def test_large_response_counts_toward_both_rate_limit_and_backpressure() -> None:
-    one = OneNode().connect()
-    one.put(value=bytes(5000), durability=0, w=1)
-    one.accepts(2)
-    one.accepts(3)
-    one.client.take()
+    harness = OneNode().connect()
+    harness.put(value=bytes(5000), durability=0, w=1)
+    harness.accepts(2)
+    harness.accepts(3)
+    harness.client.take()
     limit = AclRegister(subject_of(DEFAULT_TABLE_ID), BYTES, last=1000, version=(1, 1))
-    one.node.tables.learn([], [limit])
-    one.get(r=2)
-    assert one.client.awaited_bytes > 5000
-    assert one.client.in_flight == 1
-    one.accepts(2)
-    one.accepts(3)
-    assert (one.client.awaited_bytes, one.client.in_flight) == (0, 0)
-    response_bytes = len(one.client.take()[0])
-    one.advance(response_bytes * 1000 - 2 * SECOND)
-    assert send_gets(one, 1) == 1
-    one.advance(2 * SECOND)
-    assert send_gets(one, 1) == 0
+    harness.node.tables.learn([], [limit])
+    harness.get(r=2)
+    assert harness.client.awaited_bytes > 5000
+    assert harness.client.in_flight == 1
+    harness.accepts(2)
+    harness.accepts(3)
+    assert (harness.client.awaited_bytes, harness.client.in_flight) == (0, 0)
+    response_bytes = len(harness.client.take()[0])
+    harness.advance(response_bytes * 1000 - 2 * SECOND)
+    assert send_gets(harness, 1) == 1
+    harness.advance(2 * SECOND)
+    assert send_gets(harness, 1) == 0
 
 
 def test_forwarded_request_does_not_count_toward_rate_limit_of_the_owner() -> None:
@@ -116,35 +116,37 @@ def test_forwarded_request_does_not_count_toward_rate_limit_of_the_owner() -> No
 
 
 def test_rate_limit_survives_rename_and_is_removed_when_table_is_dropped() -> None:
-    one = OneNode(count=1, n=1)
-    table = table_response(one, TableCreate(1, "carts", limits=[(REQUESTS, 1)])).tables[0]
-    renamed = table_response(one, TableSet(2, "carts", new_name="baskets"))
+    harness = OneNode(count=1, n=1)
+    table = table_response(harness, TableCreate(1, "carts", limits=[(REQUESTS, 1)])).tables[0]
+    renamed = table_response(harness, TableSet(2, "carts", new_name="baskets"))
     assert limits(renamed) == {REQUESTS: 1}
-    assert limits(table_response(one, TableCreate(3, "carts"))) == {}
-    one.restart()
-    assert one.node.limits.limited_tables == {table.id: subject_of(table.id)}
-    table_response(one, TableDrop(4, "baskets"))
-    assert one.node.limits.limited_tables == {}, "requests are counted for nothing"
-    one.restart()
-    assert one.node.limits.limited_tables == {}
+    assert limits(table_response(harness, TableCreate(3, "carts"))) == {}
+    harness.restart()
+    assert harness.node.limits.limited_tables == {table.id: subject_of(table.id)}
+    table_response(harness, TableDrop(4, "baskets"))
+    assert harness.node.limits.limited_tables == {}, "requests are counted for nothing"
+    harness.restart()
+    assert harness.node.limits.limited_tables == {}
 
 
 def test_creating_an_existing_table_compares_only_the_specified_limits() -> None:
-    one = single_node()
-    table_response(one, TableCreate(1, "carts", limits=[(REQUESTS, 5)]))
-    assert limits(table_response(one, TableCreate(2, "carts"))) == {REQUESTS: 5}
-    assert limits(table_response(one, TableCreate(3, "carts", limits=[(REQUESTS, 5)]))) == {
+    harness = single_node()
+    table_response(harness, TableCreate(1, "carts", limits=[(REQUESTS, 5)]))
+    assert limits(table_response(harness, TableCreate(2, "carts"))) == {REQUESTS: 5}
+    assert limits(table_response(harness, TableCreate(3, "carts", limits=[(REQUESTS, 5)]))) == {
         REQUESTS: 5
     }
-    text = refusal_text(one, TableCreate(4, "carts", limits=[(REQUESTS, 6), (BYTES, 1000)]))
+    text = refusal_text(harness, TableCreate(4, "carts", limits=[(REQUESTS, 6), (BYTES, 1000)]))
     assert "its limit is 5/s, not 6/s, its limit is none, not 1kB/s" in text
 
 
 @pytest.mark.parametrize("limit", [(REQUESTS, -1), (BYTES, 1 << 60), ("@monitor", 1), ("", 1)])
 def test_invalid_rate_limit_is_refused(limit: tuple[str, int]) -> None:
-    one = single_node()
+    harness = single_node()
     for request in (
         TableCreate(1, "carts", limits=[limit]),
         TableSet(1, "default", limits=[limit]),
     ):
-        assert "must be requests or bytes, and the value from 0 to" in refusal_text(one, request)
+        assert "must be requests or bytes, and the value from 0 to" in refusal_text(
+            harness, request
+        )

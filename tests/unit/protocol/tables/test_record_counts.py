@@ -22,13 +22,13 @@ def cluster_with_records() -> Cluster:
 
 def reported_count(cluster: Cluster, member: int) -> tuple[int, bool]:
     """Return the record count that ``member`` reports, and whether it is an estimate."""
-    one = cluster[member]
-    one.client.take()
-    one.question(TableList(1))
+    harness = cluster[member]
+    harness.client.take()
+    harness.question(TableList(1))
     cluster.settle()
-    if not one.client.payloads:
+    if not harness.client.payloads:
         cluster.advance(RESPONSE_TIMEOUT_US)
-    response = one.client.message(TableAnswer)
+    response = harness.client.message(TableAnswer)
     ((table_id, records, size),) = response.sizes
     assert table_id == DEFAULT_TABLE_ID
     assert (size > 0) == (records > 0)
@@ -52,43 +52,43 @@ def test_record_count_is_a_nonzero_estimate_while_a_node_is_unreachable() -> Non
 
 
 def test_record_count_is_extrapolated_if_a_member_reports_no_counts() -> None:
-    one = OneNode(count=2, n=2).connect()
-    one.put(durability=0, w=1)
-    one.env.sent.clear()
-    one.client.take()
-    one.question(TableList(1))
-    assert one.env.sent == [(2, TablesUpdate(0, [], wants_sizes=True))]
-    one.node.on_control(2, TablesUpdated(0))
-    response = one.client.message(TableAnswer)
+    harness = OneNode(count=2, n=2).connect()
+    harness.put(durability=0, w=1)
+    harness.env.sent.clear()
+    harness.client.take()
+    harness.question(TableList(1))
+    assert harness.env.sent == [(2, TablesUpdate(0, [], wants_sizes=True))]
+    harness.node.on_control(2, TablesUpdated(0))
+    response = harness.client.message(TableAnswer)
     assert [records for _, records, _ in response.sizes] == [1]
     assert response.about
 
 
 def test_request_during_a_running_count_includes_writes_made_before_it() -> None:
-    one = OneNode(count=2, n=2).connect()
-    one.question(TableList(1))
-    one.put(durability=0, w=1)
-    one.question(TableList(2))
-    local_sizes = one.node.records.table_stats.sizes()
-    one.client.take()
-    one.node.on_control(2, TablesUpdated(0, []))
-    assert [size[1] for size in one.client.message(TableAnswer).sizes] == [0]
-    one.node.on_control(2, TablesUpdated(0, local_sizes))
-    assert [size[1] for size in one.client.message(TableAnswer).sizes] == [1]
+    harness = OneNode(count=2, n=2).connect()
+    harness.question(TableList(1))
+    harness.put(durability=0, w=1)
+    harness.question(TableList(2))
+    local_sizes = harness.node.records.table_stats.sizes()
+    harness.client.take()
+    harness.node.on_control(2, TablesUpdated(0, []))
+    assert [size[1] for size in harness.client.message(TableAnswer).sizes] == [0]
+    harness.node.on_control(2, TablesUpdated(0, local_sizes))
+    assert [size[1] for size in harness.client.message(TableAnswer).sizes] == [1]
 
 
 def test_record_on_only_one_replica_is_counted() -> None:
     """The other owners may be about to receive the record, so the table must not look empty."""
-    one = OneNode(count=3, n=3).connect()
-    one.question(TableList(1))
-    one.node.on_control(2, TablesUpdated(0, []))
-    one.node.on_control(3, TablesUpdated(0, [(DEFAULT_TABLE_ID, 1, 90)]))
-    assert one.client.message(TableAnswer).sizes == [(DEFAULT_TABLE_ID, 1, 30)]
+    harness = OneNode(count=3, n=3).connect()
+    harness.question(TableList(1))
+    harness.node.on_control(2, TablesUpdated(0, []))
+    harness.node.on_control(3, TablesUpdated(0, [(DEFAULT_TABLE_ID, 1, 90)]))
+    assert harness.client.message(TableAnswer).sizes == [(DEFAULT_TABLE_ID, 1, 30)]
 
 
 def test_record_count_queries_only_members_of_the_local_region() -> None:
     """Each region has all records, and the other regions may be unreachable."""
-    one = OneNode(topology=some_topology(4, regions=("eu", "us"))).connect()
-    one.env.sent.clear()
-    one.question(TableList(1))
-    assert one.env.sent == [(3, TablesUpdate(0, [], wants_sizes=True))]
+    harness = OneNode(topology=some_topology(4, regions=("eu", "us"))).connect()
+    harness.env.sent.clear()
+    harness.question(TableList(1))
+    assert harness.env.sent == [(3, TablesUpdate(0, [], wants_sizes=True))]

@@ -35,18 +35,18 @@ SECOND = 1_000_000
 MANY = 266  # More records than one cleanup step removes.
 
 
-def table_response(one: OneNode, request: Message) -> TableAnswer:
-    one.question(request)
-    return pending_response(one)
+def table_response(harness: OneNode, request: Message) -> TableAnswer:
+    harness.question(request)
+    return pending_response(harness)
 
 
-def pending_response(one: OneNode) -> TableAnswer:
-    response = one.client.message(TableAnswer)
+def pending_response(harness: OneNode) -> TableAnswer:
+    response = harness.client.message(TableAnswer)
     return response
 
 
-def refusal_of(one: OneNode, request: Message) -> ControlRefused:
-    response = one.answer_to(request, ControlRefused)
+def refusal_of(harness: OneNode, request: Message) -> ControlRefused:
+    response = harness.answer_to(request, ControlRefused)
     return response
 
 
@@ -55,8 +55,8 @@ def single_node() -> OneNode:
     return OneNode(count=1, n=1, durable=False)
 
 
-def create_table(one: OneNode, name: str = "carts", **choices: Any) -> TableSettings:
-    (settings,) = table_response(one, TableCreate(1, name, **choices)).tables
+def create_table(harness: OneNode, name: str = "carts", **choices: Any) -> TableSettings:
+    (settings,) = table_response(harness, TableCreate(1, name, **choices)).tables
     return settings
 
 
@@ -65,17 +65,17 @@ def test_newly_started_node_syncs_tables_before_it_creates_one() -> None:
     other = OneNode(2)
     other.question(TableCreate(1, "carts"))
     settings = other.node.registry.by_name("carts")
-    one = OneNode(1, adopts=False)
-    one.question(TableCreate(5, "carts"))
-    assert one.client.take() == []
-    assert one.node.has_pending_requests
-    one.node.on_control_open(2)
-    (pull,) = (message for _, message in one.env.sent if isinstance(message, PushPull))
+    harness = OneNode(1, adopts=False)
+    harness.question(TableCreate(5, "carts"))
+    assert harness.client.take() == []
+    assert harness.node.has_pending_requests
+    harness.node.on_control_open(2)
+    (pull,) = (message for _, message in harness.env.sent if isinstance(message, PushPull))
     pulled = other.node.on_control(1, pull)
     assert isinstance(pulled, PushPullResponse)
-    one.node.on_control(2, pulled)
-    assert pending_response(one).tables == [settings]
-    assert one.client.in_flight == 0
+    harness.node.on_control(2, pulled)
+    assert pending_response(harness).tables == [settings]
+    assert harness.client.in_flight == 0
 
 
 def test_new_table_gets_default_settings_and_reaches_all_members() -> None:
@@ -97,50 +97,56 @@ def test_new_table_gets_default_settings_and_reaches_all_members() -> None:
 
 
 def test_members_that_do_not_confirm_a_change_are_reported_after_one_second() -> None:
-    one = OneNode().connect(2)
-    one.question(TableCreate(1, "carts"))
-    one.sync()
-    assert one.client.take() == []
-    one.advance(SECOND)
-    assert pending_response(one).unreached == [2, 3]
-    one.node.on_control(2, TablesUpdated(1))
-    assert one.client.take() == [], "a confirmation after the second finds nobody"
+    harness = OneNode().connect(2)
+    harness.question(TableCreate(1, "carts"))
+    harness.sync()
+    assert harness.client.take() == []
+    harness.advance(SECOND)
+    assert pending_response(harness).unreached == [2, 3]
+    harness.node.on_control(2, TablesUpdated(1))
+    assert harness.client.take() == [], "a confirmation after the second finds nobody"
 
 
 def test_confirmation_of_a_full_table_sync_confirms_pending_changes() -> None:
     """A member that reconnects receives all tables, and is then not reported as unreached."""
-    one = OneNode().connect()
-    one.env.unreachable[2] = None
-    one.question(TableCreate(1, "carts"))
-    one.sync()
-    one.node.on_control(3, TablesUpdated(1))
-    assert one.client.take() == []
-    one.env.unreachable.clear()
-    one.node.on_control_open(2)
-    (update,) = [message for _, message in one.env.sent if isinstance(message, TablesUpdate)][-1:]
-    one.node.on_control(2, TablesUpdated(0))
-    assert one.client.take() == []
-    one.node.on_control(2, TablesUpdated(update.number))
-    assert pending_response(one).unreached == []
+    harness = OneNode().connect()
+    harness.env.unreachable[2] = None
+    harness.question(TableCreate(1, "carts"))
+    harness.sync()
+    harness.node.on_control(3, TablesUpdated(1))
+    assert harness.client.take() == []
+    harness.env.unreachable.clear()
+    harness.node.on_control_open(2)
+    (update,) = [message for _, message in harness.env.sent if isinstance(message, TablesUpdate)][
+        -1:
+    ]
+    harness.node.on_control(2, TablesUpdated(0))
+    assert harness.client.take() == []
+    harness.node.on_control(2, TablesUpdated(update.number))
+    assert pending_response(harness).unreached == []
 
 
 def test_creating_an_existing_table_compares_only_the_specified_settings() -> None:
     """Otherwise an application would fail to start after an operator changed its table."""
-    one = single_node()
-    create_table(one, durability="none")
-    one.question(TableSet(2, "carts", sloppy=False, ttl_seconds=3600, max_siblings=7))
-    (settings,) = pending_response(one).tables
-    assert create_table(one) == create_table(one, durability="none", ttl_seconds=3600) == settings
+    harness = single_node()
+    create_table(harness, durability="none")
+    harness.question(TableSet(2, "carts", sloppy=False, ttl_seconds=3600, max_siblings=7))
+    (settings,) = pending_response(harness).tables
+    assert (
+        create_table(harness)
+        == create_table(harness, durability="none", ttl_seconds=3600)
+        == settings
+    )
     for choices, cause in (
         ({"ttl_seconds": 60}, "ttl_seconds is 3600, not 60"),
         ({"sloppy": True, "max_siblings": 7}, "sloppy is False, not True"),
         ({"max_siblings": 8}, "max_siblings is 7, not 8"),
     ):
-        assert refusal_of(one, TableCreate(3, "carts", **choices)).text.endswith(cause)
+        assert refusal_of(harness, TableCreate(3, "carts", **choices)).text.endswith(cause)
 
 
 @pytest.mark.parametrize(
-    ("wish", "text"),
+    ("message", "text"),
     [
         (TableCreate(1, "carts", resolution="newest"), "resolution 'newest'"),
         (TableCreate(1, "carts", durability="some"), "durability 'some'"),
@@ -152,47 +158,47 @@ def test_creating_an_existing_table_compares_only_the_specified_settings() -> No
     ],
     ids=range(7),
 )
-def test_invalid_table_change_is_refused(wish: Message, text: str) -> None:
-    refusal = refusal_of(single_node(), wish)
+def test_invalid_table_change_is_refused(message: Message, text: str) -> None:
+    refusal = refusal_of(single_node(), message)
     assert refusal.code == BAD_REQUEST
     assert text in refusal.text
 
 
 @pytest.mark.parametrize(
-    "wish",
+    "message",
     [TableQuery(1, "carts"), TableSet(1, "carts"), TableDrop(1, "carts"),
      TableDrop(1, "carts", b"no table"), TableDrop(1, "carts", DEFAULT_TABLE_ID)],
     ids=range(5),
 )  # fmt: skip
-def test_request_for_a_missing_table_fails_with_unknown_table(wish: Message) -> None:
-    refusal = refusal_of(single_node(), wish)
+def test_request_for_a_missing_table_fails_with_unknown_table(message: Message) -> None:
+    refusal = refusal_of(single_node(), message)
     assert refusal.code == UNKNOWN_TABLE
     assert "there is no table 'carts'" in refusal.text
     # Creating the table is suggested only for a lookup, not for a change or a drop.
-    assert ("create it first" in refusal.text) == isinstance(wish, TableQuery)
+    assert ("create it first" in refusal.text) == isinstance(message, TableQuery)
 
 
 def test_max_record_bytes_of_a_table_cannot_exceed_the_limit_of_the_node() -> None:
-    one = single_node()
-    create_table(one)
-    limit = one.config.record_bytes_max
-    for wish in (
+    harness = single_node()
+    create_table(harness)
+    limit = harness.config.record_bytes_max
+    for message in (
         TableSet(2, "carts", max_record_bytes=limit + 1),
         TableCreate(3, "lists", max_record_bytes=limit + 1),
     ):
-        refusal = refusal_of(one, wish)
+        refusal = refusal_of(harness, message)
         assert refusal.code == BAD_REQUEST
         assert f"max_record_bytes={limit + 1} is too large" in refusal.text
         assert f"this node's settings allow {limit}" in refusal.text
-    table_response(one, TableSet(4, "carts", max_record_bytes=limit))
+    table_response(harness, TableSet(4, "carts", max_record_bytes=limit))
 
 
 def test_tables_can_be_described_by_name_and_listed() -> None:
-    one = single_node()
-    settings = create_table(one)
+    harness = single_node()
+    settings = create_table(harness)
     described = TableAnswer(4, [settings], [], [], sizes=[(settings.id, 0, 0)], about=False)
-    assert table_response(one, TableQuery(4, "carts")) == described
-    assert [table.name for table in table_response(one, TableList(5)).tables] == [
+    assert table_response(harness, TableQuery(4, "carts")) == described
+    assert [table.name for table in table_response(harness, TableList(5)).tables] == [
         "carts",
         DEFAULT_TABLE,
     ]
@@ -200,57 +206,57 @@ def test_tables_can_be_described_by_name_and_listed() -> None:
 
 def conflicting() -> tuple[OneNode, list[bytes]]:
     """Return a node that knows two tables of the same name, as after a network partition."""
-    one = single_node()
-    ids = [create_table(one).id, b"another!"]
-    one.node.on_control(2, TablesUpdate(9, [TableSettings("carts", ids[1], 1, 1)]))
-    return one, sorted(ids)
+    harness = single_node()
+    ids = [create_table(harness).id, b"another!"]
+    harness.node.on_control(2, TablesUpdate(9, [TableSettings("carts", ids[1], 1, 1)]))
+    return harness, sorted(ids)
 
 
 def test_two_tables_with_the_same_name_conflict_until_one_is_dropped() -> None:
-    one, ids = conflicting()
-    response = table_response(one, TableQuery(4, "carts"))
+    harness, ids = conflicting()
+    response = table_response(harness, TableQuery(4, "carts"))
     assert [candidate.id for candidate in response.tables] == ids
     assert response.conflicts == ["carts"]
-    assert table_response(one, TableList(5)).conflicts == ["carts"]
-    refusal = refusal_of(one, TableDrop(6, "carts"))
+    assert table_response(harness, TableList(5)).conflicts == ["carts"]
+    refusal = refusal_of(harness, TableDrop(6, "carts"))
     assert all(candidate.hex() in refusal.text for candidate in ids)
-    table_response(one, TableDrop(7, "carts", ids[0]))
-    assert table_response(one, TableQuery(8, "carts")).conflicts == []
+    table_response(harness, TableDrop(7, "carts", ids[0]))
+    assert table_response(harness, TableQuery(8, "carts")).conflicts == []
 
 
 def test_dropped_table_disappears_immediately_and_its_records_in_the_background() -> None:
-    one = OneNode().connect()
-    table = one.create("carts", durability="none", w=1)
+    harness = OneNode().connect()
+    table = harness.create("carts", durability="none", w=1)
     for number in range(MANY):
-        one.put(key=b"%d" % number, table=table)
-    one.put(key=b"damaged", table=table)
+        harness.put(key=b"%d" % number, table=table)
+    harness.put(key=b"damaged", table=table)
     for key in (b"alice", b"damaged"):
-        one.put(key=key, w=1, durability=0)
+        harness.put(key=key, w=1, durability=0)
     for table_id in (table, DEFAULT_TABLE_ID):
-        one.damage(one.key(b"damaged", table_id))
-    one.client.take()
-    one.question(TableDrop(2, "carts"))
-    one.get(table=table)
-    assert one.node.registry.live(table) is None
-    one.restart()  # The cleanup resumes after a restart.
-    assert table in one.node.tables.dropped.ids
-    one.advance(2 * SECOND)
-    assert one.env.counters.dropped_records == MANY
-    assert one.node.tables.dropped.ids == {}
-    rows = one.store.scan(b"\x01", b"\x02", 1000)
-    assert [key for key, _ in rows] == [one.key()], "records of other tables stay"
-    assert one.store.get(one.key(b"damaged", table)) is None
-    assert one.store.get(one.key(b"damaged")) == b""
-    one.restart()
-    assert one.node.tables.dropped.ids == {}
-    assert one.node.tables.dropped.work_for(1_000) == 0
-    assert table in one.node.registry.dropped_ids
+        harness.damage(harness.key(b"damaged", table_id))
+    harness.client.take()
+    harness.question(TableDrop(2, "carts"))
+    harness.get(table=table)
+    assert harness.node.registry.live(table) is None
+    harness.restart()  # The cleanup resumes after a restart.
+    assert table in harness.node.tables.dropped.ids
+    harness.advance(2 * SECOND)
+    assert harness.env.counters.dropped_records == MANY
+    assert harness.node.tables.dropped.ids == {}
+    rows = harness.store.scan(b"\x01", b"\x02", 1000)
+    assert [key for key, _ in rows] == [harness.key()], "records of other tables stay"
+    assert harness.store.get(harness.key(b"damaged", table)) is None
+    assert harness.store.get(harness.key(b"damaged")) == b""
+    harness.restart()
+    assert harness.node.tables.dropped.ids == {}
+    assert harness.node.tables.dropped.work_for(1_000) == 0
+    assert table in harness.node.registry.dropped_ids
 
 
 def test_cleanup_of_a_dropped_table_removes_its_hints() -> None:
     """The owner may never return, so the hints would otherwise occupy space indefinitely."""
-    one = OneNode(count=4)
-    table = one.create("carts")
+    harness = OneNode(count=4)
+    table = harness.create("carts")
     record = first_record(value(dot(8, 1), b"book"))
     keys = {}
     for table_id in (table, DEFAULT_TABLE_ID):
@@ -258,80 +264,80 @@ def test_cleanup_of_a_dropped_table_removes_its_hints() -> None:
         keys[table_id] = key, owners = next(
             (key, owners)
             for name in names
-            for key in [one.key(name, table_id)]
-            for owners in [one.ring.owners_of_engine_key(key)]
-            if one.me not in owners
+            for key in [harness.key(name, table_id)]
+            for owners in [harness.ring.owners_of_engine_key(key)]
+            if harness.me not in owners
         )
         copy = encode_stored_record(NO_LOCAL_DOT, b"a name", record)
-        assert one.node.hints.keep_hint(key, owners[0], 1, 0, copy) == OK
-    one.question(TableDrop(2, "carts"))
-    one.advance(2 * SECOND)
-    assert one.node.tables.dropped.ids == {}
-    assert not one.node.hints.holds(keys[table][0])
-    assert one.node.hints.holds(keys[DEFAULT_TABLE_ID][0])
-    assert one.node.hints.count == 1
+        assert harness.node.hints.keep_hint(key, owners[0], 1, 0, copy) == OK
+    harness.question(TableDrop(2, "carts"))
+    harness.advance(2 * SECOND)
+    assert harness.node.tables.dropped.ids == {}
+    assert not harness.node.hints.holds(keys[table][0])
+    assert harness.node.hints.holds(keys[DEFAULT_TABLE_ID][0])
+    assert harness.node.hints.count == 1
 
 
 def test_cleanup_of_a_dropped_table_pauses_while_the_engine_fails() -> None:
-    one = single_node()
-    create_table(one)
-    table_response(one, TableDrop(2, "carts"))
-    one.store.buffer.failed = "the engine has failed"
-    one.advance(2 * SECOND)
-    assert one.node.tables.dropped.ids != {}
-    one.store.buffer.failed = ""
+    harness = single_node()
+    create_table(harness)
+    table_response(harness, TableDrop(2, "carts"))
+    harness.store.buffer.failed = "the engine has failed"
+    harness.advance(2 * SECOND)
+    assert harness.node.tables.dropped.ids != {}
+    harness.store.buffer.failed = ""
 
     def fail(*_: object) -> list[tuple[bytes, bytes]]:
         raise EngineFailed("a bad disk")
 
-    scan = one.store.scan
-    one.store.scan = fail
-    one.advance(2 * SECOND)
-    assert one.node.tables.dropped.ids != {}
-    one.store.scan = scan
-    one.advance(2 * SECOND)
-    assert one.node.tables.dropped.ids == {}
+    scan = harness.store.scan
+    harness.store.scan = fail
+    harness.advance(2 * SECOND)
+    assert harness.node.tables.dropped.ids != {}
+    harness.store.scan = scan
+    harness.advance(2 * SECOND)
+    assert harness.node.tables.dropped.ids == {}
 
 
 def test_table_changes_are_refused_while_the_store_is_not_writable() -> None:
-    one = single_node()
-    one.store.buffer.failed = "the engine has failed"
-    refusal = refusal_of(one, TableCreate(1, "carts"))
+    harness = single_node()
+    harness.store.buffer.failed = "the engine has failed"
+    refusal = refusal_of(harness, TableCreate(1, "carts"))
     assert (refusal.code, refusal.text) == (OVERLOADED, "the engine has failed")
-    assert one.node.on_control(2, TablesUpdate(1, [])) is None, "so it is not confirmed either"
+    assert harness.node.on_control(2, TablesUpdate(1, [])) is None, "so it is not confirmed either"
 
 
 def test_learning_many_tables_does_not_rescan_the_registry(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Otherwise a new node would stall while it learns thousands of tables."""
-    one = OneNode().connect()
+    harness = OneNode().connect()
     tables = [TableSettings(f"t{number}", b"%08d" % number, 1, 1) for number in range(20)]
     tables.append(TableSettings("latest", b"latest!!", 1, 1, Resolution.LWW))
     with monkeypatch.context() as watched:
         watched.delattr(TableRegistry, "tables")
-        one.node.on_control(2, TablesUpdate(3, tables))
-    assert len(one.node.registry.tables()) == 22
-    assert one.store.get(KEY_LEASE), "for the one that lives by the clock"
+        harness.node.on_control(2, TablesUpdate(3, tables))
+    assert len(harness.node.registry.tables()) == 22
+    assert harness.store.get(KEY_LEASE), "for the one that lives by the clock"
 
 
 def test_rename_keeps_the_table_id_and_refuses_invalid_names() -> None:
-    one = single_node()
-    carts = create_table(one)
-    (renamed,) = table_response(one, TableSet(2, "carts", new_name="baskets")).tables
+    harness = single_node()
+    carts = create_table(harness)
+    (renamed,) = table_response(harness, TableSet(2, "carts", new_name="baskets")).tables
     assert (renamed.name, renamed.id) == ("baskets", carts.id)
-    assert [table.name for table in table_response(one, TableList(3)).tables] == [
+    assert [table.name for table in table_response(harness, TableList(3)).tables] == [
         "baskets",
         "default",
     ]
-    create_table(one)
+    create_table(harness)
     for name, new_name, text in (
         ("carts", "baskets", "already exists"),
         ("default", "carts", "cannot be renamed"),
         ("carts", "..", "special meaning in URL paths"),
         ("carts", "a b", "must be 1 to 128"),
     ):
-        response = refusal_of(one, TableSet(4, name, new_name=new_name))
+        response = refusal_of(harness, TableSet(4, name, new_name=new_name))
         assert response.code == BAD_REQUEST
         assert text in response.text
 
@@ -341,15 +347,15 @@ def test_table_change_does_not_wait_for_a_member_that_has_left() -> None:
     joined = next_epoch(
         topology, members=(*topology.members, Member(9, "i", "10.0.0.9", 7401)), next_member=10
     )
-    one = OneNode(topology=joined).connect()
-    one.question(TableCreate(1, "carts"))
-    one.sync()
-    one.learn(next_epoch(joined, members=topology.members))
-    assert 9 not in one.env.links
+    harness = OneNode(topology=joined).connect()
+    harness.question(TableCreate(1, "carts"))
+    harness.sync()
+    harness.learn(next_epoch(joined, members=topology.members))
+    assert 9 not in harness.env.links
     number = next(
-        message.number for _, message in one.env.sent if isinstance(message, TablesUpdate)
+        message.number for _, message in harness.env.sent if isinstance(message, TablesUpdate)
     )
     for member in (2, 3, 4):
-        assert one.client.take() == []
-        one.node.on_control(member, TablesUpdated(number))
-    assert pending_response(one).unreached == []
+        assert harness.client.take() == []
+        harness.node.on_control(member, TablesUpdated(number))
+    assert pending_response(harness).unreached == []

@@ -58,11 +58,11 @@ def test_table_is_loaded_after_restart_even_with_many_dropped_tables() -> None:
 
 def test_read_repair_does_not_write_to_a_dropped_table() -> None:
     """A late response to a get may deliver a record after the cleanup has finished."""
-    one = OneNode().connect()
+    harness = OneNode().connect()
     carts = TableSettings("carts", b"carts   ", 1, 1, version=(2, 1), dropped=True)
-    one.node.tables.on_update(TablesUpdate(1, [carts]))
+    harness.node.tables.on_update(TablesUpdate(1, [carts]))
     record = record_of_dots([dot(1, 1)], [dot(1, 1)])
     for table_id, is_kept in ((carts.id, False), (DEFAULT_TABLE_ID, True)):
-        key = engine_key(one.ring.hash_key, table_id, b"alice", b"")
-        one.node.replica.repair(key, encode_stored_record(NO_LOCAL_DOT, b"alice", record), 0)
-        assert (one.store.get(key) is not None) == is_kept
+        key = engine_key(harness.ring.hash_key, table_id, b"alice", b"")
+        harness.node.replica.repair(key, encode_stored_record(NO_LOCAL_DOT, b"alice", record), 0)
+        assert (harness.store.get(key) is not None) == is_kept

@@ -16,12 +16,12 @@ TABLES = (DEFAULT_TABLE_ID, OTHER)
 STEP = 8  # A small work budget, so that a scan takes many steps.
 
 
-def write(one: OneNode, random: Random, times: int = 200) -> None:
+def write(harness: OneNode, random: Random, times: int = 200) -> None:
     """Randomly create, overwrite and remove records of two tables."""
-    records = one.node.records
+    records = harness.node.records
     for _ in range(times):
         name = b"%d" % random.randrange(100)
-        key = one.node.requests.locator.engine_key(random.choice(TABLES), name, b"")
+        key = harness.node.requests.locator.engine_key(random.choice(TABLES), name, b"")
         stored = records.get(key)
         if stored and random.random() < 0.3:
             records.forget(key, stored)
@@ -32,12 +32,12 @@ def write(one: OneNode, random: Random, times: int = 200) -> None:
         records.write(key, stored, copy)
 
 
-def tracked_sizes(one: OneNode) -> list[tuple[int, int]]:
-    return [one.node.records.table_stats.of(table) for table in TABLES]
+def tracked_sizes(harness: OneNode) -> list[tuple[int, int]]:
+    return [harness.node.records.table_stats.of(table) for table in TABLES]
 
 
-def actual_sizes(one: OneNode) -> list[tuple[int, int]]:
-    rows = one.store.scan(SPACE_RECORDS, SPACE_HINTS, 10_000)
+def actual_sizes(harness: OneNode) -> list[tuple[int, int]]:
+    rows = harness.store.scan(SPACE_RECORDS, SPACE_HINTS, 10_000)
     record_sizes = [
         [len(copy) for key, copy in rows if key[TABLE_ID_OFFSET:][:8] == t] for t in TABLES
     ]
@@ -46,61 +46,61 @@ def actual_sizes(one: OneNode) -> list[tuple[int, int]]:
 
 def test_table_sizes_are_correct_after_random_writes_restarts_and_crashes() -> None:
     random = Random(1)
-    one = OneNode()
+    harness = OneNode()
     for clean in (True, False, True):
-        write(one, random)
-        assert tracked_sizes(one) == actual_sizes(one)
-        one.sync()
-        one.restart(clean)
+        write(harness, random)
+        assert tracked_sizes(harness) == actual_sizes(harness)
+        harness.sync()
+        harness.restart(clean)
         if not clean:
-            assert tracked_sizes(one) != actual_sizes(one)
-            while one.node.scrub.work_for(STEP):
+            assert tracked_sizes(harness) != actual_sizes(harness)
+            while harness.node.scrub.work_for(STEP):
                 # These writes land both before and after the position of the scan.
-                write(one, random, 1)
-        assert tracked_sizes(one) == actual_sizes(one)
+                write(harness, random, 1)
+        assert tracked_sizes(harness) == actual_sizes(harness)
 
 
 def test_checkpoint_without_sizes_causes_recount_but_keeps_merkle_trees() -> None:
     """Checkpoints of an earlier release contain no table sizes."""
-    one = OneNode()
-    write(one, Random(2))
-    one.node.records.table_stats.is_estimate = True
-    one.sync()
-    one.restart()
-    assert not one.node.records.trees.stale_count
-    while one.node.scrub.work_for(STEP):
+    harness = OneNode()
+    write(harness, Random(2))
+    harness.node.records.table_stats.is_estimate = True
+    harness.sync()
+    harness.restart()
+    assert not harness.node.records.trees.stale_count
+    while harness.node.scrub.work_for(STEP):
         pass
-    assert tracked_sizes(one) == actual_sizes(one)
+    assert tracked_sizes(harness) == actual_sizes(harness)
 
 
 def test_table_sizes_are_estimated_after_dropping_partitions_until_recounted() -> None:
-    one = OneNode()
-    write(one, Random(3), 1000)
-    before = tracked_sizes(one)
-    for partition in range(one.ring.partitions // 2):
-        one.node.records.drop(partition)
+    harness = OneNode()
+    write(harness, Random(3), 1000)
+    before = tracked_sizes(harness)
+    for partition in range(harness.ring.partitions // 2):
+        harness.node.records.drop(partition)
     for (records, _), (had, _), (left, _) in zip(
-        tracked_sizes(one), before, actual_sizes(one), strict=True
+        tracked_sizes(harness), before, actual_sizes(harness), strict=True
     ):
         assert abs(records - left) <= had // 4
-    one.node.scrub.on_timer()
-    while one.node.scrub.work_for(STEP):
+    harness.node.scrub.on_timer()
+    while harness.node.scrub.work_for(STEP):
         pass
-    assert tracked_sizes(one) == actual_sizes(one)
-    for partition in range(one.ring.partitions):
-        one.node.records.drop(partition)
-    assert tracked_sizes(one) == [(0, 0), (0, 0)]
+    assert tracked_sizes(harness) == actual_sizes(harness)
+    for partition in range(harness.ring.partitions):
+        harness.node.records.drop(partition)
+    assert tracked_sizes(harness) == [(0, 0), (0, 0)]
 
 
 def test_table_list_extrapolates_local_sizes_to_the_whole_cluster() -> None:
     for count, share in ((3, 1), (6, 2)):
-        one = OneNode(count=count)
-        write(one, Random(4))
-        one.question(TableList(1))
-        one.advance(RESPONSE_TIMEOUT_US)
-        response = one.client.message(TableAnswer)
+        harness = OneNode(count=count)
+        write(harness, Random(4))
+        harness.question(TableList(1))
+        harness.advance(RESPONSE_TIMEOUT_US)
+        response = harness.client.message(TableAnswer)
         assert response.about
-        (records, size), _ = tracked_sizes(one)
+        (records, size), _ = tracked_sizes(harness)
         ((table_id, reported, reported_size),) = response.sizes
         assert table_id == DEFAULT_TABLE_ID
         assert abs(reported - records * share) <= records * share // 4

@@ -15,31 +15,31 @@ from tests.support.fakes.recording import OneNode
 OWNER_CALLER = Caller(OWNER, 0)
 
 
-def send_as_owner(one: OneNode, change: UserChange | UserList) -> None:
-    access = Access(one.node, (b"secret",), is_required=True)
-    assert access.allowed(one.client, OWNER_CALLER, [encode(change)[LENGTH_BYTES:]]) == []
+def send_as_owner(harness: OneNode, change: UserChange | UserList) -> None:
+    access = Access(harness.node, (b"secret",), is_required=True)
+    assert access.allowed(harness.client, OWNER_CALLER, [encode(change)[LENGTH_BYTES:]]) == []
 
 
-def response_to(one: OneNode, change: UserChange | UserList) -> UserAnswer | ControlRefused:
-    send_as_owner(one, change)
-    response = one.client.message(UserAnswer | ControlRefused)
+def response_to(harness: OneNode, change: UserChange | UserList) -> UserAnswer | ControlRefused:
+    send_as_owner(harness, change)
+    response = harness.client.message(UserAnswer | ControlRefused)
     return response
 
 
 def test_users_survive_a_restart() -> None:
-    one = OneNode(count=1, n=1)
-    send_as_owner(one, UserChange(1, "shop", "add", [("orders*", AccessLevel.WRITE)]))
-    one.sync()
-    restarted = one.restart()
+    harness = OneNode(count=1, n=1)
+    send_as_owner(harness, UserChange(1, "shop", "add", [("orders*", AccessLevel.WRITE)]))
+    harness.sync()
+    restarted = harness.restart()
     registers = restarted.node.tables.users.all()
     assert [register.tables for register in registers] == ["", "orders*"]
     assert registers[0] == AclRegister("shop", "", 1, 1, 1)
 
 
 def test_invalid_user_change_is_refused_with_an_explanation() -> None:
-    one = OneNode(count=1, n=1, durable=False)
-    response_to(one, UserChange(1, "shop", "add"))
-    response_to(one, UserChange(1, "shop", "key"))
+    harness = OneNode(count=1, n=1, durable=False)
+    response_to(harness, UserChange(1, "shop", "add"))
+    response_to(harness, UserChange(1, "shop", "key"))
     for change, expected_text in [
         (UserChange(1, "shop", "add"), "user 'shop' already exists (allowed: nothing)"),
         (UserChange(1, "eve", "key"), "create it with kvorum user add"),
@@ -49,23 +49,25 @@ def test_invalid_user_change_is_refused_with_an_explanation() -> None:
         (UserChange(1, "shop", "set", [("a", 9)]), "9 is not a valid access level"),
         (UserChange(1, "shop", "bribe"), "unknown user operation"),
     ]:
-        response = response_to(one, change)
+        response = response_to(harness, change)
         assert isinstance(response, ControlRefused)
         assert expected_text in response.text
 
 
 def test_key_can_be_revoked_and_removed_user_is_no_longer_listed() -> None:
-    one = OneNode(count=1, n=1, durable=False)
-    response_to(one, UserChange(1, "shop", "add", [("orders", AccessLevel.WRITE), (REQUESTS, 5)]))
-    assert one.node.tables.users.limit("shop", REQUESTS) == 5
-    response_to(one, UserChange(1, "shop", "key"))
-    ended = response_to(one, UserChange(1, "shop", "end", serial=1))
+    harness = OneNode(count=1, n=1, durable=False)
+    response_to(
+        harness, UserChange(1, "shop", "add", [("orders", AccessLevel.WRITE), (REQUESTS, 5)])
+    )
+    assert harness.node.tables.users.limit("shop", REQUESTS) == 5
+    response_to(harness, UserChange(1, "shop", "key"))
+    ended = response_to(harness, UserChange(1, "shop", "end", serial=1))
     assert isinstance(ended, UserAnswer)
     assert (ended.users[0].first, ended.users[0].last) == (2, 2)
-    removed = response_to(one, UserChange(1, "shop", "remove"))
+    removed = response_to(harness, UserChange(1, "shop", "remove"))
     assert isinstance(removed, UserAnswer)
     assert removed.users == []
-    listed = response_to(one, UserList(1))
+    listed = response_to(harness, UserList(1))
     assert isinstance(listed, UserAnswer)
     assert listed.users == []
 
@@ -73,30 +75,30 @@ def test_key_can_be_revoked_and_removed_user_is_no_longer_listed() -> None:
 def test_user_change_is_refused_at_user_limit_without_rights_or_if_store_fails(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    one = OneNode(count=1, n=1)
+    harness = OneNode(count=1, n=1)
     monkeypatch.setattr(users, "USERS_MAX", 1)
-    one.node.tables.learn([], [AclRegister("shop", "", 1, 1, 1)])
+    harness.node.tables.learn([], [AclRegister("shop", "", 1, 1, 1)])
     for change, expected_text in [
         (UserChange(1, "eve", "add"), "its limit of 1 users"),
         (UserChange(1, "shop", "set"), "no rights were specified"),
     ]:
-        response = response_to(one, change)
+        response = response_to(harness, change)
         assert isinstance(response, ControlRefused)
         assert expected_text in response.text
-    one.store.buffer.fail("the engine has failed")
-    response = response_to(one, UserChange(1, "shop", "key"))
+    harness.store.buffer.fail("the engine has failed")
+    response = response_to(harness, UserChange(1, "shop", "key"))
     assert isinstance(response, ControlRefused)
     assert "the engine has failed" in response.text
 
 
 def test_concurrent_key_changes_each_return_their_own_key_unless_it_was_revoked() -> None:
-    one = OneNode(count=1, n=1)
+    harness = OneNode(count=1, n=1)
     for request, operation, serial in [(1, "add", 0), (2, "key", 0), (3, "end", 1), (4, "key", 0)]:
-        send_as_owner(one, UserChange(request, "shop", operation, serial=serial))
-    one.sync()  # The responses are sent only after this sync.
+        send_as_owner(harness, UserChange(request, "shop", operation, serial=serial))
+    harness.sync()  # The responses are sent only after this sync.
     keys = {
         response.request: (response.users[0].last, response.key)
-        for response in map(decode_control, one.client.take())
+        for response in map(decode_control, harness.client.take())
         if isinstance(response, UserAnswer)
     }
     assert keys == {

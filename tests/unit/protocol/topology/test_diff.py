@@ -70,10 +70,10 @@ def test_diff_with_wrong_base_or_invalid_partition_is_rejected() -> None:
 # Sending diffs between nodes.
 
 
-def node_at(topology: Topology, takes_changes: bool = True) -> OneNode:
-    one = OneNode(topology=topology, adopts=False)
-    one.node.peer_features.formats[2] = TOPOLOGY_FORMAT if takes_changes else FOUNDING_FORMAT
-    return one
+def node_at(topology: Topology, supports_diffs: bool = True) -> OneNode:
+    harness = OneNode(topology=topology, adopts=False)
+    harness.node.peer_features.formats[2] = TOPOLOGY_FORMAT if supports_diffs else FOUNDING_FORMAT
+    return harness
 
 
 def test_full_topology_is_sent_only_if_member_lacks_diff_support_or_is_far_behind() -> None:
@@ -81,17 +81,17 @@ def test_full_topology_is_sent_only_if_member_lacks_diff_support_or_is_far_behin
     epochs = [first]
     for _ in range(DIFF_BASES_MAX + 1):
         epochs.append(next_epoch(epochs[-1]))
-    new, old = node_at(first), node_at(first, takes_changes=False)
-    for one in (new, old):
-        one.learn(*epochs[1:])
+    new, old = node_at(first), node_at(first, supports_diffs=False)
+    for harness in (new, old):
+        harness.learn(*epochs[1:])
     late, latest = epochs[1].epoch, epochs[-1].epoch
     assert isinstance(new.node.topology_sync.topology_since(late, 2), TopologyDelta)
-    for one, epoch in ((new, late - 1), (new, 0), (old, late)):
-        assert one.node.topology_sync.topology_since(epoch, 2) == TopologyPush(
+    for harness, epoch in ((new, late - 1), (new, 0), (old, late)):
+        assert harness.node.topology_sync.topology_since(epoch, 2) == TopologyPush(
             encode_topology(epochs[-1])
         )
     request = PushPull(1, msgspec.structs.replace(news_of(2), topology_epoch=latest - 1))
-    responses = [one.node.on_control(2, request) for one in (new, old)]
+    responses = [harness.node.on_control(2, request) for harness in (new, old)]
     assert all(isinstance(response, PushPullResponse) for response in responses)
     assert [bool(response.change) for response in responses] == [True, False]
     assert [bool(response.document) for response in responses] == [False, True]
@@ -116,20 +116,20 @@ def test_node_without_the_base_of_a_diff_requests_the_missing_topology() -> None
     response = sender.node.on_control(2, wanted)
     assert isinstance(response, TopologyPush)
     assert forked.node.on_control(2, response) is None
-    for one in (outdated, forked):
-        assert one.node.ring.topology == last
-        assert one.node.on_control(2, change) is None, "it is not newer"
+    for harness in (outdated, forked):
+        assert harness.node.ring.topology == last
+        assert harness.node.on_control(2, change) is None, "it is not newer"
 
 
 def test_newer_epoch_in_gossip_triggers_a_diff_request_or_a_push_pull() -> None:
     _, joined, filled, *_ = some_epochs()
     for supports_diffs, request_type in ((True, TopologyPull), (False, PushPull)):
-        one = node_at(joined, supports_diffs)
-        one.env.sent.clear()
+        harness = node_at(joined, supports_diffs)
+        harness.env.sent.clear()
         news = msgspec.structs.replace(
             news_of(2),
             topology_epoch=filled.epoch,
-            tables_version=one.node.tables.version,
+            tables_version=harness.node.tables.version,
         )
-        one.node.on_control(2, Probe(1, 0, news))
-        assert [type(message) for _, message in one.env.sent] == [request_type]
+        harness.node.on_control(2, Probe(1, 0, news))
+        assert [type(message) for _, message in harness.env.sent] == [request_type]

@@ -36,31 +36,33 @@ def four() -> FourNodes:
     return FourNodes()
 
 
-def try_handshake(one: OneNode, other: OneNode) -> bool:
+def try_handshake(harness: OneNode, other: OneNode) -> bool:
     """Attempt a control handshake with ``other``, and return whether it succeeded."""
-    response = other.node.handshakes.on_hello(one.node.handshakes.hello(other.me, "control"))
+    response = other.node.handshakes.on_hello(harness.node.handshakes.hello(other.me, "control"))
     if isinstance(response, Reject):
-        one.node.on_reject(other.me, response)
-        one.sync()  # A topology from the rejection takes effect only after a sync.
+        harness.node.on_reject(other.me, response)
+        harness.sync()  # A topology from the rejection takes effect only after a sync.
         return False
-    return one.node.handshakes.on_welcome(other.me, response, one.env.now) == ""
+    return harness.node.handshakes.on_welcome(other.me, response, harness.env.now) == ""
 
 
-def declare_lost(one: OneNode, region: str) -> None:
+def declare_lost(harness: OneNode, region: str) -> None:
     # A node does not vote right after its start, because its disk may be outdated.
-    one.advance(STARTUP_WAIT_US)
-    one.question(RecoverQuery(1, [], [region]))
-    while not one.client.payloads:  # Any remaining voters must first write the decision to disk.
-        one.sync()
-        one.advance(SECOND // 4)
-    response = one.client.message(MemberChanged)
-    assert response.epoch <= one.node.ring.epoch
-    assert one.node.ring.topology.removals[-1] == region
-    assert one.node.ring.topology.regions == (REGIONS[region == "eu"],)
+    harness.advance(STARTUP_WAIT_US)
+    harness.question(RecoverQuery(1, [], [region]))
+    while (
+        not harness.client.payloads
+    ):  # Any remaining voters must first write the decision to disk.
+        harness.sync()
+        harness.advance(SECOND // 4)
+    response = harness.client.message(MemberChanged)
+    assert response.epoch <= harness.node.ring.epoch
+    assert harness.node.ring.topology.removals[-1] == region
+    assert harness.node.ring.topology.regions == (REGIONS[region == "eu"],)
 
 
-def is_fenced(one: OneNode) -> bool:
-    return one.node.fencing.by is not None
+def is_fenced(harness: OneNode) -> bool:
+    return harness.node.fencing.by is not None
 
 
 def test_node_of_lost_region_is_fenced_and_keeps_its_data(four: FourNodes) -> None:
@@ -122,16 +124,18 @@ def test_node_that_joined_only_the_lost_region_is_told_to_rejoin(
     extended = some_topology(member, n=2, regions=REGIONS)
     *others, newcomer = extended.members
     renamed = msgspec.structs.replace(newcomer, name="newcomer")
-    one = OneNode(member, topology=msgspec.structs.replace(extended, members=(*others, renamed)))
+    harness = OneNode(
+        member, topology=msgspec.structs.replace(extended, members=(*others, renamed))
+    )
     declare_lost(four.b, "eu")
-    assert not try_handshake(one, four.b)
-    one.put()
-    assert "This node is fenced" in one.client.refused().text
-    text = one.node.status(1).unwritable_reason
+    assert not try_handshake(harness, four.b)
+    harness.put()
+    assert "This node is fenced" in harness.client.refused().text
+    text = harness.node.status(1).unwritable_reason
     assert text.startswith("given up as lost by us at 2023-11-14 22:13 UTC: eu. The surviving")
     assert "Join this node again with an empty data directory" in text
-    one.restart()
-    assert is_fenced(one)
+    harness.restart()
+    assert is_fenced(harness)
 
 
 def test_fencing_spreads_between_nodes_of_the_lost_region(four: FourNodes) -> None:
@@ -148,8 +152,8 @@ def test_declaring_the_other_region_lost_lifts_fencing_and_splits_the_cluster(
 ) -> None:
     a, b, c, d = four.all
     declare_lost(b, "eu")
-    for one in (a, c):
-        try_handshake(one, b)
+    for harness in (a, c):
+        try_handshake(harness, b)
     declare_lost(a, "us")
     assert not is_fenced(a)
     assert a.store.get(KEY_FENCED_BY) is None
@@ -158,9 +162,9 @@ def test_declaring_the_other_region_lost_lifts_fencing_and_splits_the_cluster(
     assert try_handshake(c, a)
     assert not try_handshake(d, b)
     assert try_handshake(d, b)
-    for one, other in ((a, b), (b, a), (c, d), (d, c)):
-        assert not try_handshake(one, other)
-        assert not is_fenced(one)
+    for harness, other in ((a, b), (b, a), (c, d), (d, c)):
+        assert not try_handshake(harness, other)
+        assert not is_fenced(harness)
     a.put(w=1, durability=0)
     a.client.stored()
 

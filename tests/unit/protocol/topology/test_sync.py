@@ -22,8 +22,8 @@ def apply_topology(cluster: Cluster, topology: Topology, *members: int) -> None:
     cluster.settle()
 
 
-def partition_of(one: OneNode) -> int:
-    return one.ring.partition_of_engine_key(one.key())
+def partition_of(harness: OneNode) -> int:
+    return harness.ring.partition_of_engine_key(harness.key())
 
 
 def moving(cluster: Cluster, *next_owners: int) -> Topology:
@@ -106,58 +106,60 @@ def test_coordinator_with_outdated_topology_fetches_the_new_one_and_completes_pu
 
 @pytest.mark.parametrize("clean", [True, False])
 def test_restart_uses_stored_topology_unless_the_file_is_newer(clean: bool) -> None:
-    one = OneNode()
-    topology = next_epoch(one.topology)
-    one.learn(topology)
-    one.sync()
-    one.restart(clean=clean)
-    assert newest_topology(one.store, one.topology) == topology
-    newer = msgspec.structs.replace(one.topology, epoch=9)
-    assert newest_topology(one.store, newer) == newer
+    harness = OneNode()
+    topology = next_epoch(harness.topology)
+    harness.learn(topology)
+    harness.sync()
+    harness.restart(clean=clean)
+    assert newest_topology(harness.store, harness.topology) == topology
+    newer = msgspec.structs.replace(harness.topology, epoch=9)
+    assert newest_topology(harness.store, newer) == newer
 
 
 def test_only_address_changes_of_a_manually_edited_topology_apply_immediately() -> None:
-    one = OneNode()
-    moved = msgspec.structs.replace(one.topology.members[1], host="127.0.0.9")
-    members = (one.topology.members[0], moved, one.topology.members[2])
-    topology = msgspec.structs.replace(one.topology, epoch=2, members=members)
-    one.learn(topology)
-    assert one.node.ring.member(2) == moved
+    harness = OneNode()
+    moved = msgspec.structs.replace(harness.topology.members[1], host="127.0.0.9")
+    members = (harness.topology.members[0], moved, harness.topology.members[2])
+    topology = msgspec.structs.replace(harness.topology, epoch=2, members=members)
+    harness.learn(topology)
+    assert harness.node.ring.member(2) == moved
     other = some_topology(3, n=2)
     entries = tuple(msgspec.structs.replace(entry, epoch=3) for entry in other.partitions)
     owners = msgspec.structs.replace(topology, epoch=3, partitions=entries)
-    one.learn(owners)
-    assert one.node.ring.epoch == 2
-    assert "topology_waits" in one.env.events
+    harness.learn(owners)
+    assert harness.node.ring.epoch == 2
+    assert "topology_waits" in harness.env.events
 
 
-@pytest.mark.parametrize("kept", [None, b"no topology"])
-def test_topology_file_is_used_if_stored_topology_is_missing_or_invalid(kept: bytes | None) -> None:
-    one = OneNode()
-    if kept is None:
-        one.store.delete(KEY_TOPOLOGY)
+@pytest.mark.parametrize("stored", [None, b"no topology"])
+def test_topology_file_is_used_if_stored_topology_is_missing_or_invalid(
+    stored: bytes | None,
+) -> None:
+    harness = OneNode()
+    if stored is None:
+        harness.store.delete(KEY_TOPOLOGY)
     else:
-        one.store.put(KEY_TOPOLOGY, kept)
-    assert newest_topology(one.store, one.topology) == one.topology
+        harness.store.put(KEY_TOPOLOGY, stored)
+    assert newest_topology(harness.store, harness.topology) == harness.topology
 
 
 def test_topology_fetch_that_could_not_be_sent_can_be_retried_immediately() -> None:
-    one = OneNode()
-    one.env.unreachable[2] = None
-    assert one.node.membership.gossip.fetch_topology(2)
-    del one.env.unreachable[2]
-    assert one.node.membership.gossip.fetch_topology(2)
-    assert not one.node.membership.gossip.fetch_topology(2), "it has been asked"
+    harness = OneNode()
+    harness.env.unreachable[2] = None
+    assert harness.node.membership.gossip.fetch_topology(2)
+    del harness.env.unreachable[2]
+    assert harness.node.membership.gossip.fetch_topology(2)
+    assert not harness.node.membership.gossip.fetch_topology(2), "it has been asked"
 
 
 def test_new_topology_is_relayed_only_in_clusters_with_on_demand_members() -> None:
     for on_demand in ({}, {9: None}):
-        one = OneNode(count=9)
-        one.env.on_demand = on_demand
-        topology_sync = one.node.topology_sync
+        harness = OneNode(count=9)
+        harness.env.on_demand = on_demand
+        topology_sync = harness.node.topology_sync
         topology_sync.epochs.update(dict.fromkeys(range(2, 9), 1))
         topology_sync.epochs[8] = 2
-        topology_sync.learn_topology(encode_topology(next_epoch(one.topology)))
-        recipients = [member for member, sent in one.env.sent if isinstance(sent, TopologyPush)]
+        topology_sync.learn_topology(encode_topology(next_epoch(harness.topology)))
+        recipients = [member for member, sent in harness.env.sent if isinstance(sent, TopologyPush)]
         assert len({*recipients}) == (PUSH_FANOUT if on_demand else 0)
         assert not {8, 9} & {*recipients}, "they know it, or hear of it from their neighbours"
