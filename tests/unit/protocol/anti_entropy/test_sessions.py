@@ -130,10 +130,10 @@ def test_session_tracks_how_long_digests_have_been_equal() -> None:
     scenario.harness.advance(SECOND)
     scenario.receive_equal_digest()
     assert scenario.session.equal_for == SECOND + 2 * STEP_US
-    scenario.other()
+    scenario.receive_different_digest()
     assert scenario.session.equal_for == UNEQUAL
     scenario.harness.disconnect(2)
-    scenario.begin().equal()
+    scenario.begin().receive_equal_digest()
     assert scenario.session.equal_for >= 0
     scenario.harness.disconnect(2)
     assert scenario.session.equal_for == NOT_COMPARED
@@ -154,7 +154,7 @@ def test_node_that_is_catching_up_requests_digests_from_its_peers() -> None:
     scenario.harness.advance(2 * EARLY_ROUND_DELAY_US)
     assert scenario.sent() == [AntiEntropyDigest(1, scenario.digest, True, True)]
     scenario.receive_equal_digest()
-    assert scenario.harness.node.catch_up.count == 8, "member 3 has yet to be met"
+    assert scenario.harness.node.catch_up.count == 8, "member 3 is not synced yet"
     assert not scenario.harness.node.catch_up.waits_for(2)
     scenario.harness.connect(3)
     scenario.harness.advance(2 * EARLY_ROUND_DELAY_US)
@@ -199,7 +199,7 @@ def test_reconnect_abandons_query_sent_on_the_old_connection() -> None:
     assert isinstance(first, BlocksQuery)
     assert isinstance(second, BlocksQuery)
     assert scenario.receive(BlocksResponse(first.number, [0], [])) == [], (
-        "a late answer is not taken"
+        "a late response is ignored"
     )
     assert scenario.receive(BlocksResponse(second.number, [0], []))
 
@@ -228,7 +228,7 @@ def test_rounds_with_unreachable_peer_back_off() -> None:
         (True, -(1 << 60), 0), (False, -(1 << 60), 0),
         (False, 1 << 60, 2 * KEYS_MAX * RECORD_RECEIVED),
     ],
-    ids=["in runs", "one by one", "less than none", "none of an older peer", "too many"],
+    ids=["in runs", "one by one", "negative count", "negative count from older peer", "too many"],
 )  # fmt: skip
 def test_record_count_reported_by_peer_is_clamped_and_charged_to_background_budget(
     fills: bool, sent: int, units: int

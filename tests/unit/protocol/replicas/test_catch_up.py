@@ -55,7 +55,7 @@ def test_partition_is_caught_up_after_anti_entropy_with_every_other_owner() -> N
     scenario = CatchUpScenario()
     before = scenario.harness.env.counters.caught_up
     assert scenario.catch_up.on_synced(2, [0, 1]) == 0
-    assert scenario.catching_up == ALL, "member 3 may hold the only copy that had reached a disk"
+    assert scenario.catching_up == ALL, "member 3 may have the only durable record"
     assert scenario.catch_up.on_synced(3, [1, 2]) == 1
     assert scenario.catching_up == [0, 2, 3, 4, 5, 6, 7]
     assert scenario.catch_up.on_synced(3, [0]) == scenario.catch_up.on_synced(2, [2]) == 1
@@ -136,8 +136,8 @@ def test_complete_flag_is_stored_after_syncing_with_all_owners() -> None:
     scenario.catch_up.on_synced(3, [0, 2])
     assert scenario.harness.store.get(KEY_COMPLETE) == b"\x05"
     assert scenario.complete == 2
-    scenario.begin()
-    assert scenario.complete == 2, "the mark goes with the data"
+    scenario.restart()
+    assert scenario.complete == 2, "the flag is stored with the data"
 
 
 def test_cleared_complete_flags_stay_cleared_after_a_crash() -> None:
@@ -145,9 +145,9 @@ def test_cleared_complete_flags_stay_cleared_after_a_crash() -> None:
     assert scenario.complete == PARTITIONS
     scenario.catch_up.clear_complete_flags()
     assert scenario.complete == 0
-    assert scenario.behind == ALL
-    scenario.begin()
-    assert scenario.complete == 0, "nor has it after a crash"
+    assert scenario.catching_up == ALL
+    scenario.restart()
+    assert scenario.complete == 0, "the flags stay cleared after a crash"
 
 
 # Waiting for former owners.
