@@ -166,7 +166,7 @@ def test_indirect_cost_charged_by_a_task_counts_toward_the_share():
     share = scenario.background.spent * (10 + caused) // 10 * 4 * FULL_SHARE // SECOND
     assert 0.8 * MAX_SHARE // 4 < share < 1.1 * MAX_SHARE // 4
     scenario.run(SECOND // 2, LOW_LATENCY_US)
-    assert scenario.background.share > MAX_SHARE // 4, "it is taken, so it may grow"
+    assert scenario.background.share > MAX_SHARE // 4, "the share is used, so it may grow"
 
 
 def test_share_restarts_at_minimum_after_idle_period_if_clients_are_active():

@@ -32,9 +32,9 @@ def test_clock_offset_from_response_is_corrected_by_half_the_round_trip(
     clocks.on_response(2, sent_at, env.wall + 7_000)
     assert clocks.offsets == {2: 8_000}, "half the round trip is added"
     clocks.on_response(3, env.now + 10, env.wall)
-    assert clocks.offsets == {2: 8_000}, "an answer from before its question says nothing"
+    assert clocks.offsets == {2: 8_000}, "a response that predates its request is ignored"
     clocks.on_response(2, env.now - ROUND_TRIP_MAX_US - 1, env.wall)
-    assert clocks.offsets == {2: 8_000}, "one that took so long says too little"
+    assert clocks.offsets == {2: 8_000}, "a slow response is ignored"
     assert clocks.offset == 8_000
     assert not clocks.ours_is_skewed
     clocks.forget(2)
@@ -53,18 +53,18 @@ def test_unsolicited_message_gives_only_a_lower_bound_for_the_peer_clock(
     assert clocks.ours_is_skewed
     clocks.on_response(2, env.now, env.wall + 5)
     clocks.on_unsolicited(2, env.wall + SKEW + 1)
-    assert clocks.offsets == {2: 5}, "what was asked for is known better"
+    assert clocks.offsets == {2: 5}, "a measured offset takes precedence"
     assert not clocks.ours_is_skewed
 
 
 def test_ttl_corrected_for_skew_never_becomes_zero(
     env: RecordingEnvironment, clocks: PeerClocks
 ) -> None:
-    assert clocks.corrected_ttl(HOUR) == HOUR, "while nobody says that our clock is off"
+    assert clocks.corrected_ttl(HOUR) == HOUR, "no correction without skew"
     for member in (2, 3):
         clocks.on_response(member, env.now, env.wall - HOUR)
     assert clocks.ours_is_skewed
-    assert clocks.corrected_ttl(HOUR) == 1, "for 0 would be for ever"
+    assert clocks.corrected_ttl(HOUR) == 1, "a TTL of 0 would mean no expiry"
 
 
 def test_ttl_is_not_shortened_because_a_single_peer_has_a_slow_clock() -> None:

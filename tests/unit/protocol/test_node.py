@@ -54,7 +54,7 @@ def test_client_receives_topology_in_the_format_that_it_requests() -> None:
 def test_idle_links_are_probed() -> None:
     harness = OneNode().connect(2)
     harness.advance(2 * PROBE_INTERVAL_US)
-    assert len(harness.unanswered[(2, False)]) == 1, "one probe is under way, not two"
+    assert len(harness.unanswered[(2, False)]) == 1, "only one probe is in flight"
     assert (3, False) not in harness.unanswered
 
 
@@ -132,7 +132,7 @@ def test_clock_lease_is_renewed_when_half_of_it_is_used() -> None:
     assert lease_of(harness) == first
     harness.advance(harness.node.clock.lease_span // 2 + PROBE_INTERVAL_US)
     assert lease_of(harness) > first
-    assert harness.node.clock.lease == first, "not before it is on disk"
+    assert harness.node.clock.lease == first, "the new lease applies only once it is on disk"
     harness.sync()
     assert harness.node.clock.lease == lease_of(harness)
 

@@ -28,7 +28,7 @@ def test_local_write_does_not_count_toward_w_if_its_wal_append_failed() -> None:
     harness = with_full_disk()
     harness.accepts(2)
     harness.marks(2)
-    assert harness.client.take() == [], "one other owner and a write that no log has are not two"
+    assert harness.client.take() == [], "the unlogged local write must not count"
     harness.accepts(3)
     stored = harness.client.stored()
     assert sorted(ack.member for ack in stored.acks) == [2, 3]
@@ -80,7 +80,7 @@ def test_lww_puts_are_refused_after_a_clock_jump_until_it_is_corrected(step: int
     # Tables that do not resolve conflicts by timestamp still accept puts.
     harness.put(b"carol", durability=0, w=1)
     harness.client.stored()
-    assert harness.node.clock.last == last, "and draws the clock nowhere."
+    assert harness.node.clock.last == last, "the hybrid clock must not advance"
     harness.env.wall -= step
     harness.put(b"bob", table=table)
     harness.client.stored()

@@ -56,7 +56,7 @@ def test_replica_initializes_while_others_still_wait_for_their_generation() -> N
         for number in partitions.initializing
         if entries_of(topology, "us")[number].owners != (2,)
     ]
-    assert waiting[0] == 0, "the first one waits"
+    assert waiting[0] == 0, "partition 0 must be among those waiting"
     assert len(waiting) < len(partitions.initializing)
     nothing = partitions.bitmap(range(harness.ring.partitions))
     for member in (*LOCAL_PEERS, 2):

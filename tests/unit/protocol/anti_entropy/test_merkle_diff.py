@@ -106,7 +106,7 @@ class DiffScenario:
                 assert member == 2
                 assert isinstance(message, AntiEntropyMessage)
                 return message
-        raise AssertionError("it neither asks nor ends")
+        raise AssertionError("the diff neither sent a query nor finished")
 
     def expect_blocks_query(self) -> BlocksQuery:
         query = self.next_query()
@@ -171,7 +171,7 @@ def test_diff_sends_requested_records_and_waits_for_their_acks() -> None:
     counters = scenario.harness.env.counters
     assert counters.exchange_sent == 2
     assert counters.exchange_bytes == 2 * (len(keys[0]) + len(STORED_RECORD))
-    assert scenario.diff.work_for(AMPLE_BUDGET) == 1, "nothing more before they have been answered"
+    assert scenario.diff.work_for(AMPLE_BUDGET) == 1, "the diff must wait for the acks"
     scenario.harness.env.now += 5
     scenario.harness.answers(2, OK, NOT_ASSIGNED)
     assert scenario.resume_count == 1
@@ -208,10 +208,12 @@ def test_diff_sends_one_query_of_bounded_size_at_a_time() -> None:
 @pytest.mark.parametrize(
     ("took", "takes", "times"),
     [
-        (BASE_ROUND_TRIP_US, SIZE_FACTOR_MAX, 1), (3 * BASE_ROUND_TRIP_US, SIZE_FACTOR_MAX, 3),
-        (100 * BASE_ROUND_TRIP_US, SIZE_FACTOR_MAX, SIZE_FACTOR_MAX), (100 * BASE_ROUND_TRIP_US, 1, 1),
+        (BASE_ROUND_TRIP_US, SIZE_FACTOR_MAX, 1),
+        (3 * BASE_ROUND_TRIP_US, SIZE_FACTOR_MAX, 3),
+        (100 * BASE_ROUND_TRIP_US, SIZE_FACTOR_MAX, SIZE_FACTOR_MAX),
+        (100 * BASE_ROUND_TRIP_US, 1, 1),
     ],
-    ids=["a prompt peer", "a slow one", "a very slow one", "one that takes no longer queries"],
+    ids=["fast peer", "slow peer", "very slow peer", "peer without larger queries"],
 )  # fmt: skip
 def test_query_size_grows_with_round_trip_time(took: int, takes: int, times: int) -> None:
     scenario = DiffScenario(EVERYTHING).hold(

@@ -55,7 +55,7 @@ class Pair:
             if self.equal:
                 return self
             self.cluster.advance(SECOND // 10)
-        raise AssertionError("they do not become equal")
+        raise AssertionError("the replicas did not converge")
 
     def disconnect(self) -> None:
         self.cluster.lose(1, 2)
@@ -105,7 +105,7 @@ def test_partitions_that_caught_up_stay_caught_up_after_a_disconnect() -> None:
     two.catch_up.await_all()
     pair.reconnect()
     while two.catch_up.count > 5:
-        assert pair.sent < 400, "none counts before all have come"
+        assert pair.sent < 400, "no partition caught up before all records were sent"
         pair.cluster.advance(STEP_US)
         for number in range(400):
             name = b"more%d" % number
@@ -213,8 +213,8 @@ def test_one_difference_among_many_sort_keys_needs_few_queries(
 
     monkeypatch.setattr(AntiEntropyResponder, "queue_query", noted)
     pair = SortKeyPair(5_000, lacking=4_990).until_equal()
-    assert pair.sent <= 2, "once by each of the two descents"
-    assert len(queries) < 30, "without stretches it takes more than 150, with both descents"
+    assert pair.sent <= 2, "at most once by each node's diff"
+    assert len(queries) < 30, "without subranges, the two diffs need over 150 queries"
 
 
 @pytest.mark.parametrize("lacking", [0, 70, 129, 399])

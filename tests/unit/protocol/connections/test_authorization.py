@@ -298,7 +298,7 @@ def test_keys_of_a_rotated_secret_work_until_the_secret_is_removed() -> None:
     access.renew((b"new", SECRET), b"new")
     for caller in callers * 2:
         assert permission_errors(harness, access, caller, GET) == []
-    assert harness.env.events == ["old_key"], "as the user's key will end"
+    assert harness.env.events == ["old_key"], "the user's key depends on the old secret"
     harness.advance(60_000_000)
     assert permission_errors(harness, access, Caller("reader", 1), GET) == []
     assert harness.env.events.count("old_key") == 2

@@ -137,7 +137,7 @@ def test_new_connection_replaces_one_stalled_by_a_network_partition() -> None:
         node.peers.wait(STALLED_AFTER_US)
         node.connector.want()
         node.peers.wait(SECOND)
-        assert node.count == 1, "a member that is merely busy has confirmed what it was sent"
+        assert node.count == 1, "a busy member keeps its connection"
         first.held_up = True
         node.connector.want()
         node.peers.wait(0)
@@ -218,7 +218,7 @@ def peers_with_on_demand_member() -> FakePeers:
 def test_message_for_on_demand_member_is_queued_until_handshake_completes() -> None:
     peers = peers_with_on_demand_member()
     message = MoveProgressQuery()
-    assert not peers.send(2, message), "the connection to a neighbour is being opened, or lost"
+    assert not peers.send(2, message), "messages for a neighbor are not queued"
     assert peers.send(3, message)
     (connection,) = peers.dialled
     assert isinstance(connection, RecordingConnection)
@@ -239,7 +239,7 @@ def test_on_demand_connection_is_closed_after_idle_timeout() -> None:
     assert not connection.closed
     peers.wait(IDLE_TIMEOUT_US)
     assert connection.closed
-    assert peers.dialled == [connection], "nobody opens it again"
+    assert peers.dialled == [connection], "the connection is not reopened"
 
 
 def test_request_for_on_demand_member_opens_its_data_connection() -> None:

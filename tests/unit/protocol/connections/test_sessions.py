@@ -117,7 +117,7 @@ class FakeConnection(SessionConnection):
         self.reading = True
 
     def schedule_held_frames(self) -> None:
-        raise AssertionError("no session here asks for it")
+        raise AssertionError("no session in these tests defers frames")
 
     def end(self) -> None:
         self._close("after what was sent")
@@ -194,10 +194,10 @@ def test_control_connection_carries_requests_in_both_directions() -> None:
         assert response.partition == partition
         assert end.confirms_writes
         end.session.handle_frames([encode(response)[LENGTH_BYTES:]])
-        assert end.take() == [], "an answer needs none"
+        assert end.take() == [], "a response causes no further response"
     opened.end()
     accepted.session.on_invalid("malformed", b"")
-    assert accepted.take() == [], "the cause stands in the node's own log"
+    assert accepted.take() == [], "the cause is only logged locally"
 
 
 @pytest.mark.parametrize(("role", "waits"), [(ROLE_CONTROL, False), (ROLE_DATA, True)])
@@ -287,7 +287,7 @@ def test_stalled_forwarding_connection_is_kept_if_it_responds_again(
     (request,) = forwarding.old.take()
     forwarding.respond(request)
     client.found()
-    assert forwarding.harness.node.forwarder.is_stalled(2), "what is owed on it is still awaited"
+    assert forwarding.harness.node.forwarder.is_stalled(2), "a response is still pending"
     forwarding.respond(forwarding.pending[1])
     assert not forwarding.harness.node.forwarder.is_stalled(2)
 
@@ -342,7 +342,7 @@ def test_batches_are_held_back_while_the_output_queue_is_full() -> None:
     acceptor.harness.node.replica.saw_newer_topology = True
     accepted.session.handle_frames([])
     assert [item[0] for item in accepted.take()].count(BATCH_RESPONSE) == 2
-    assert acceptor.harness.env.sent[-1][0] == 1, "which has the newer topology"
+    assert acceptor.harness.env.sent[-1][0] == 1, "member 1 has the newer topology"
 
 
 def test_forwarding_connection_rejects_truncated_response() -> None:
@@ -455,7 +455,7 @@ def test_connection_is_closed_when_queued_output_exceeds_the_limit(end: str) -> 
     connection.paused = True
     large = frame(bytes(3 * OUTPUT_BYTES_MAX))
     connection.send(large)
-    assert not connection.closed, "one frame may have any length"
+    assert not connection.closed, "a single frame may have any length"
     connection.send(large)
     assert connection.ended == "it requested more data than can be queued for one connection"
 
@@ -532,7 +532,7 @@ def test_secure_node_requires_valid_credentials_except_on_an_open_port(
     connection.session.handle_frames([encode(StatusQuery(1))[LENGTH_BYTES:]])
     (payload,) = connection.take()
     refused = decode_control(payload)
-    assert isinstance(refused, ControlRefused) is bool(user), "shop may nothing yet"
+    assert isinstance(refused, ControlRefused) is bool(user), "shop has no rights yet"
 
 
 def test_responses_count_toward_the_byte_rate_limit_of_the_user() -> None:

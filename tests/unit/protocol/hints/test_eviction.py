@@ -90,9 +90,9 @@ def test_owner_that_times_out_does_not_count_toward_eviction() -> None:
     scenario.advance(2 * CHECK_INTERVAL_US)
     assert scenario.hints.count == 2
     later = scenario.pop_queries()
-    assert later == {}, "nothing could go; a pause follows"
+    assert later == {}, "eviction pauses after a round without success"
     scenario.respond(4, queries[4], ON_DISK, ON_DISK)
-    assert scenario.hints.count == 2, "an answer to an old question"
+    assert scenario.hints.count == 2, "a response to an old query is ignored"
 
 
 def test_eviction_moves_on_to_next_owner_if_no_hint_can_be_evicted() -> None:

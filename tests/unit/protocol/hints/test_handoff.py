@@ -135,7 +135,7 @@ def test_hint_rejected_by_owner_does_not_block_other_hints() -> None:
     assert scenario.hints.count == 1
     scenario.pass_time(12_000_000)
     scenario.credit(1)
-    assert scenario.sent() == scenario.keys[:1], "it is tried again after a while"
+    assert scenario.sent() == scenario.keys[:1], "the rejected hint is retried later"
 
 
 @pytest.mark.parametrize("end", ["mark", "loss"])
@@ -152,7 +152,7 @@ def test_sync_ack_or_disconnect_after_completed_delivery_has_no_effect(
     recipient = scenario.node.handoff._recipients[2]
     if end == "mark":
         scenario.marks(2)
-        assert recipient.credit_until > scenario.env.now, "no reason to ask for credit anew"
+        assert recipient.credit_until > scenario.env.now, "the credit is still valid"
     else:
         scenario.disconnect(2)
     assert scenario.hints.count == 1
@@ -188,7 +188,7 @@ def charged(harness: OneNode) -> int:
 def test_received_hints_are_charged_to_the_background_budget_of_the_receiver() -> None:
     harness = OneNode(count=5).connect()
     harness.node.on_control(2, HandoffOffer(1_000, 1_000))
-    assert charged(harness) == 0, "nothing has come yet"
+    assert charged(harness) == 0, "no hint has been received yet"
     harness.advance(1_000_000)
     harness.node.on_control(2, HandoffOffer(300, 1_000))
     assert charged(harness) == 700 * RECORD_RECEIVED
@@ -199,7 +199,7 @@ def test_received_hints_are_charged_to_the_background_budget_of_the_receiver() -
     harness.node.on_control(2, HandoffOffer(0, 0))
     assert charged(harness) == 1_010 * RECORD_RECEIVED
     harness.node.on_control(2, HandoffOffer(5, 1_000))
-    assert charged(harness) == 1_010 * RECORD_RECEIVED, "what it says now is another story"
+    assert charged(harness) == 1_010 * RECORD_RECEIVED, "a new offer is not charged"
 
 
 @pytest.mark.parametrize("offerers", [(2,), (2, 3, 4, 5)])

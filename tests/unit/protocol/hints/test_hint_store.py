@@ -79,7 +79,9 @@ def test_hint_index_is_rebuilt_incrementally_in_age_order_after_restart() -> Non
     keeper.sync()
     keeper.restart()
     assert not keeper.hints.loaded
-    assert sorted(keeper.hints.keys_of(partition)) == partition_keys, "asked before all is found"
+    assert sorted(keeper.hints.keys_of(partition)) == partition_keys, (
+        "the keys are available during loading"
+    )
     while not keeper.hints.loaded:
         keeper.hints.load()
     assert index() == before
@@ -208,7 +210,7 @@ def test_hint_is_neither_changed_nor_discarded_during_engine_outage() -> None:
         keeper.disconnect(3)
         keeper.disconnect(4)
         keeper.put(keeper.name, w=1, durability=0)
-        assert keeper.client.refused().text.startswith(OUTAGE_ERROR), "nor is a put coordinated"
+        assert keeper.client.refused().text.startswith(OUTAGE_ERROR), "puts are refused too"
     assert keeper.stored() == keeper.held
     assert keeper.env.counters.hints_damaged == 0
 

@@ -61,7 +61,7 @@ def test_explain_reports_unresponsive_owners_after_one_second() -> None:
     assert texts == {1: "", 2: "no answer within 1 s", 3: "not connected"}
     assert isinstance(read, LocalRead)
     harness.node.on_control(2, LocalRecord(read.request, 2, None))
-    assert harness.client.take() == [], "an answer after the second finds nobody"
+    assert harness.client.take() == [], "a response after the timeout is ignored"
 
 
 def test_explain_responds_immediately_in_a_single_node_cluster() -> None:

@@ -40,7 +40,7 @@ def test_member_is_suspected_if_neither_it_nor_any_helper_is_connected() -> None
     harness.env.unreachable.clear()
     harness.advance(harness.round)
     assert harness.env.counters.suspicions == 1
-    assert harness.detector.health == 1, "no helper could be asked"
+    assert harness.detector.health == 1, "no indirect probe could be sent"
 
 
 def test_member_is_probed_early_after_its_connection_is_lost() -> None:
@@ -56,7 +56,7 @@ def test_member_is_probed_early_after_its_connection_is_lost() -> None:
         target, probe = harness.next_probe()
         ack(harness, target, probe)
         prioritized.append(target in (17, 18))
-    assert prioritized == [False, True, False, True], "and the others have their turn, too"
+    assert prioritized == [False, True, False, True], "early and regular probes alternate"
 
 
 def test_confirmations_by_other_members_shorten_the_suspicion_timeout() -> None:

@@ -28,7 +28,7 @@ def test_new_node_does_not_rebroadcast_states_from_its_first_push_pull() -> None
     assert updates_for(harness, 5) == []
     harness.hear(2, PushPullResponse(6, news_of(2, initial_belief(3, incarnation=7))))
     assert updates_for(harness, 5) == [initial_belief(3, incarnation=7)], (
-        "but what was different it does"
+        "later changes are rebroadcast"
     )
 
 
@@ -74,7 +74,7 @@ def test_every_message_to_a_suspected_member_includes_the_suspicion() -> None:
     for _ in range(100):
         assert updates_for(harness, 3).count(suspicion) == 1
     harness.env.sent.clear()
-    assert updates_for(harness, 5) == [], "while others have long heard it often enough"
+    assert updates_for(harness, 5) == [], "the broadcast to other members has ended"
 
 
 def test_sender_of_outdated_state_receives_newer_state_in_the_response() -> None:
@@ -84,7 +84,7 @@ def test_sender_of_outdated_state_receives_newer_state_in_the_response() -> None
     response = harness.hear(2, Probe(1, 0, news_of(2, stale)))
     assert isinstance(response, ProbeAck)
     assert initial_belief(3, incarnation=4) in response.gossip.statuses
-    assert updates_for(harness, 2) == [], "once"
+    assert updates_for(harness, 2) == [], "this happens only once"
 
 
 def test_sender_state_that_names_another_member_is_ignored() -> None:

@@ -184,7 +184,7 @@ def test_second_process_for_a_member_is_accepted_after_the_first_fails_a_probe()
     handshakes.on_heard(2, first.nonce)
     harness.env.now += 60_000_000
     assert_rejected(harness, hello_from_member_2(start=second), "twice")
-    assert len(harness.env.sent) == 2, "it answered, and is asked again"
+    assert len(harness.env.sent) == 2, "the first process responded, so it is probed again"
     harness.env.now += 1_499_999
     assert_rejected(harness, hello_from_member_2(start=second), "twice")
     harness.env.now += 1
@@ -209,7 +209,7 @@ def test_restarted_node_keeps_running_until_peers_time_out_its_previous_process(
         for member in (harness, other):
             member.env.now += 100_000
         waited += 100_000
-    assert waited > DUPLICATE_TIMEOUT_US, "the story is about more than that"
+    assert waited > DUPLICATE_TIMEOUT_US, "the wait must exceed the usual timeout"
 
 
 def test_node_stops_if_it_keeps_being_rejected_as_a_duplicate() -> None:

@@ -16,7 +16,7 @@ def test_connections_to_a_dead_member_are_reset_once() -> None:
     harness.learn(initial_belief(3, state=MemberState.DEAD, by=2))
     assert harness.env.dropped == [3]
     harness.learn(initial_belief(3, state=MemberState.LEFT))
-    assert harness.env.dropped == [3], "once"
+    assert harness.env.dropped == [3], "this happens only once"
 
 
 def test_responsive_member_reported_dead_stays_connected_and_is_notified() -> None:
@@ -56,7 +56,7 @@ def test_newer_topology_is_recorded_and_logged() -> None:
     harness.learn(newer)
     assert "topology_learned" in harness.env.events
     assert harness.node.topology_sync.newest == newer
-    assert harness.ring.epoch == harness.topology.epoch, "this node goes on as it was started"
+    assert harness.ring.epoch == harness.topology.epoch, "the topology is not applied yet"
 
 
 def test_unchanged_foreign_or_malformed_topology_is_ignored() -> None:

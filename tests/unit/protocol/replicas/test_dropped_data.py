@@ -71,7 +71,7 @@ def test_merge_does_not_restore_data_dropped_after_the_expiry_grace_period(
     assert harness.node.merger.merge_received(
         other, encode_stored_record(NO_LOCAL_DOT, b"bob", without_data(with_data))
     )
-    assert data_of(harness, other) == [b""], "it goes where another owner has dropped it"
+    assert data_of(harness, other) == [b""], "data dropped by another owner is dropped here too"
 
 
 @pytest.mark.parametrize("make", [first_record, lww_record])

@@ -115,7 +115,7 @@ def records_set_aside(harness: OneNode) -> list[CopyAside]:
 # Consequences of finding that a replica is stale or incomplete.
 
 
-@pytest.mark.parametrize("late", [True, False], ids=["an ack comes late", "it is asked again"])
+@pytest.mark.parametrize("late", [True, False], ids=["an ack comes late", "the put is retried"])
 def test_put_does_not_count_local_write_after_replica_is_found_stale(late: bool) -> None:
     harness = OneNode().connect()
     harness.put(w=2, durability=0, counter=9)
@@ -133,10 +133,10 @@ def test_put_does_not_count_local_write_after_replica_is_found_stale(late: bool)
     if late:
         harness.accepts(2)
     assert harness.client.take() == []
-    assert harness.asked(3) == [] or late, "what was set aside is never sent on"
+    assert harness.asked(3) == [] or late, "a stale record is never replicated"
     harness.put(w=2, durability=0)
     harness.accepts(2)
-    assert isinstance(harness.client.outcome(), Stored), "a new put is none of its business"
+    assert isinstance(harness.client.outcome(), Stored), "a new put is not affected"
 
 
 def test_marking_all_partitions_stale_takes_linear_time() -> None:

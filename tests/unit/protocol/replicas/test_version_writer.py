@@ -50,8 +50,8 @@ def test_put_beyond_max_siblings_is_refused_until_siblings_are_merged() -> None:
     assert create_version(replica, table=table) == TOO_MANY_SIBLINGS
     assert "read the key, merge its values" in replica.refusal
     assert replica.copy == stored, "nothing was written"
-    assert replica.environment.counters.siblings_made == 1, "and none was made"
-    assert create_version(replica, contexts[0], table) == MINTED, "one for one adds nothing"
+    assert replica.environment.counters.siblings_made == 1, "the refused put created no sibling"
+    assert create_version(replica, contexts[0], table) == MINTED, "replacing a sibling is allowed"
     assert create_version(replica, replica.read(), table) == MINTED
 
 
@@ -59,7 +59,7 @@ def test_record_cannot_grow_past_the_size_limit_of_its_table() -> None:
     replica = OneReplica([])
     table = TableSettings("carts", TABLE_ID, 2, 2, max_record_bytes=1024)
     assert create_version(replica, table=table, value=b"x" * 2000) == MINTED, (
-        "a value alone always fits"
+        "a single value always fits"
     )
     assert create_version(replica, table=table) == TOO_LARGE
     assert "its table allows only 1024" in replica.refusal
@@ -190,7 +190,9 @@ def test_forged_contexts_cannot_grow_the_version_vector_past_its_limit() -> None
     assert outcome == TOO_LARGE
     assert "the context is too large to be stored" in replica.refusal
     assert head_of(replica.record)[3] <= VERSION_VECTOR_SIZE_MAX
-    assert create_version(replica, replica.read()) == MINTED, "who has read the key may go on"
+    assert create_version(replica, replica.read()) == MINTED, (
+        "a context from a read is still accepted"
+    )
     assert create_version(replica, b"") == MINTED
 
 
@@ -233,10 +235,10 @@ def test_record_size_limit_of_node_applies_even_if_table_allows_more() -> None:
     stored = replica.copy
     assert put(replica, bytes(4_000)) == TOO_LARGE
     assert "this node allows only 10000" in replica.refusal
-    assert put(replica, bytes(7_000), before) == TOO_LARGE, "nor by covering some"
+    assert put(replica, bytes(7_000), before) == TOO_LARGE, "even if the put replaces a sibling"
     assert replica.copy == stored, "nothing was written"
-    assert put(replica, bytes(3_000), before) == MINTED, "what makes it smaller is taken"
-    assert put(replica, bytes(20_000), replica.read()) == MINTED, "and one value alone"
+    assert put(replica, bytes(3_000), before) == MINTED, "a put that shrinks the record is accepted"
+    assert put(replica, bytes(20_000), replica.read()) == MINTED, "a single value always fits"
 
 
 HOUR = 3_600_000_000
@@ -273,7 +275,7 @@ def test_repeated_put_creates_no_sibling_with_or_without_context() -> None:
             _, after = replica.put(b"book", seen, put_id=put_id)
     assert read_values(replica) == [b"book"]
     replica.put(b"ink", after, put_id=OTHER)
-    assert read_values(replica) == [b"ink"], "its writer goes on from the answer to the repeat"
+    assert read_values(replica) == [b"ink"], "the context of the repeated put covers the value"
 
 
 def test_repeated_delete_keeps_value_written_in_between() -> None:

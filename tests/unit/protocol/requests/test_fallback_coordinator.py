@@ -88,7 +88,7 @@ def test_hint_whose_wal_write_failed_counts_after_sync_and_needs_no_other_fallba
     }
 
 
-@pytest.mark.parametrize("reaped", [True, False], ids=["a reap", "a raise only"])
+@pytest.mark.parametrize("reaped", [True, False], ids=["a reap", "a new generation only"])
 def test_hint_with_old_generation_is_resent_unless_tombstones_were_reaped(
     reaped: bool,
 ) -> None:
@@ -123,7 +123,7 @@ def test_local_hint_counts_toward_r_only_if_too_few_owners_are_available() -> No
     assert scenario.harness.client.take() == []
     scenario.harness.answers(scenario.owners[0], OK)
     result = scenario.harness.client.found()
-    assert result.values == (b"book",), "what it keeps is told in any case"
+    assert result.values == (b"book",), "the hint is still merged into the result"
     assert not result.fallback_read
     (repair,) = scenario.harness.asked(scenario.owners[0])
-    assert repair.op == OP_PUT, "an owner that was behind is mended"
+    assert repair.op == OP_PUT, "the outdated owner gets a read repair"

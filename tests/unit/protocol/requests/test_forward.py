@@ -121,7 +121,7 @@ def test_lost_connection_makes_put_unknown_but_get_is_retried_on_next_owner() ->
     outsider.harness.put(key=outsider.key)
     target = outsider.target
     outsider.close(5 if target != 5 else 2)
-    assert outsider.harness.client.take() == [], "another member's connection"
+    assert outsider.harness.client.take() == [], "closing another member's connection has no effect"
     outsider.close(target)
     outcome = outsider.harness.client.unknown()
     assert "closed before it responded" in outcome.text
@@ -193,7 +193,7 @@ def test_forwarded_request_fails_at_its_deadline(kind: str, sent: bool) -> None:
     outsider.harness.advance(DEADLINE_US)
     assert not outsider.forwarder.busy
     port = outsider.open(target)
-    assert port.take() == [], "what has been given up is not sent"
+    assert port.take() == [], "expired requests are not sent"
 
 
 def test_forwarder_rejects_frame_that_is_not_a_response() -> None:
@@ -216,7 +216,7 @@ def test_send_time_of_forwarded_put_is_converted_to_the_clock_of_the_owner() -> 
     outsider.open_all(clock_offset=-(1 << 62))
     harness.put(key=outsider.key)
     puts = [payload for port in outsider.ports.values() for payload in port.take()]
-    assert unpack_put(puts[0], 0)[14] == 0, "no clock goes below nought"
+    assert unpack_put(puts[0], 0)[14] == 0, "the send time is never negative"
 
 
 def test_owner_does_not_write_retry_of_a_put_that_it_forwarded_earlier() -> None:

@@ -66,7 +66,7 @@ def test_get_response_for_lww_table_has_the_lww_flag() -> None:
     harness.client.take()
     harness.answers(first, a_record(record))
     (payload,) = harness.client.take()
-    assert payload[1] & 2, "the flag of a table that keeps one winner"
+    assert payload[1] & 2, "the last-write-wins flag is set"
 
 
 def test_deferred_read_of_large_record_is_retried_on_the_large_connection() -> None:

@@ -68,7 +68,7 @@ def test_retried_put_does_not_delay_the_deadlines_of_other_requests() -> None:
         harness.advance(SECOND // 10)
     head.unknown()
     other.unknown()
-    assert retried.in_flight == 1, "its own time has begun anew"
+    assert retried.in_flight == 1, "the retry has a new deadline"
     for _ in range(50):
         harness.advance(SECOND // 10)
     retried.unknown()

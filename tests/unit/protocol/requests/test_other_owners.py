@@ -53,7 +53,7 @@ def test_put_includes_next_owners_and_lets_others_substitute_for_an_overdue_one(
     scenario.reassign(next_owners=(1, 4, 5), fallbacks=())
     assert scenario.asked(4) == scenario.asked(5) == [OP_PUT]
     harness.answers(2, OK)
-    assert harness.client.take() == [], "of the next owners, only this node has it"
+    assert harness.client.take() == [], "no other next owner has the write yet"
     link = harness.env.links[4]
     for batch in link.in_flight:
         batch.sent_at -= link.latency.timeout

@@ -127,7 +127,7 @@ def test_touch_changes_only_the_expiry_time() -> None:
         assert after.expiry - before.expiry == 58 * SECOND
         touch(harness, 0, table)
         assert isinstance(outcome(harness), Stored)
-        assert read_key(harness, table).siblings[0].expiry == 0, "as the table says"
+        assert read_key(harness, table).siblings[0].expiry == 0, "the table's default applies"
 
 
 def test_touch_skips_missing_value_and_refuses_key_with_siblings() -> None:

@@ -190,7 +190,7 @@ def test_completed_put_releases_large_record_and_can_still_be_retried() -> None:
     )
     harness.end_turn()
     retried = harness.client.stored()
-    assert retried.context == contexts[2], "the writer has seen no more than it had"
+    assert retried.context == contexts[2], "the retry returns the original context"
     assert retained_bytes(harness, 1) == 0
     harness.get(b"alice", r=1)
     result = harness.client.found()

@@ -203,188 +203,188 @@ class Scene:
 
 
 PUTS = """
-the second ack answers a put that needs no disk
+a put without durability succeeds at the second ack
     put; asks b c; waits; ok b; stored a:memory b:memory; ok c; waits
-one copy is enough for w=1, and the others get it all the same
+a put with w=1 succeeds locally and is still replicated
     put w=1; stored a; asks b c
-acks may come from memory where one disk is asked for
+durability=one is satisfied by the coordinator's disk
     put durability=one; ok b; waits; disk a; stored a:disk b:os
-the disk of a peer will do as well
+durability=one is satisfied by a peer's disk
     put durability=one; ok b; disk b; stored a:os b:disk; disk a; ok c; disk c; waits
-a quorum on disks waits for one mark
+durability=quorum waits until two of three replicas have synced
     put w=3 durability=quorum; ok b; ok c; disk a; waits; disk b; stored a b c
-all disks are waited for
+durability=all waits until all replicas have synced
     put w=3 durability=all; ok b; ok c; disk a; disk b; waits; disk c; stored a b c
-a put is unknown as soon as w is out of reach
+the outcome is unknown as soon as w cannot be reached
     put sloppy=0; full b; waits; dropped c; unknown 1 of w=2 nodes have the write
-a refusal after the answer changes nothing
+a refusal after the response has no effect
     put; ok b; stored a b; full c; waits
-a record in answer to a put is a refusal
+a record in response to a put counts as a refusal
     put w=3 sloppy=0; new b; unknown
-later means to ask again soon
+an owner that responds "later" is retried soon
     put w=3; ok c; later b; idle b; pass 20ms; asks b; ok b; stored a b c
-who was lost before its ack is asked again when it is back
+an owner that disconnects before its ack is retried when it reconnects
     put w=3 sloppy=0; ok c; lost b; back b; asks b; ok b; stored a b c
-who was lost before its mark is asked again, and what is on a disk stays there
+after a reconnect, only owners that have not synced are retried
     put w=3 durability=all sloppy=0; ok b; ok c; disk c; disk a; lost b c; back b c; asks b; idle c;
         ok b; disk b; stored a b c
-who refuses after a loss will bring no mark
+an owner that refuses after a reconnect cannot satisfy the durability
     put durability=quorum sloppy=0; ok b; full c; disk a; lost b; back b; waits; full b; unknown 2
         of w=2 nodes have the write, 1 of 2 on disk
-silence until the deadline is unknown, and late acks answer nobody
-    put w=3 durability=quorum sloppy=0; ok b; disk a; pass 5100ms; unknown too few replicas responded
-        in time (2 of w=3 nodes have the write, 1 of 2 on disk; ok c; disk c; waits
-a copy that was read under an older generation is read again, and sent again
+the outcome is unknown at the deadline, and late acks are ignored
+    put w=3 durability=quorum sloppy=0; ok b; disk a; pass 5100ms; unknown too few replicas
+        responded in time (2 of w=3 nodes have the write, 1 of 2 on disk; ok c; disk c; waits
+a record with an outdated reap generation is reread and resent
     put; stale b; asks b; ok b; stored a b
-a put that arrives again is not written again
+a retried put is not written again
     put counter=7; ok b; stored a b; put counter=7; stored a b
-a put that arrives again asks those once more that have refused
+a retried put is resent to the owners that refused it
     put counter=7 sloppy=0; full b; full c; unknown; put counter=7 sloppy=0; ok b; stored a b
-a put that arrives again asks those that came back after its deadline
+a retried put is sent to owners that reconnected after its deadline
     put counter=7 w=3 durability=all sloppy=0; disk a; ok c; lost b c; pass 5100ms; unknown; back b
         c; idle b c; put counter=7 w=3 durability=all sloppy=0; ok b; ok c; disk b; disk c; stored a
         b c
-no fallback is asked as long as all owners answer
+no fallback node is used while all owners respond
     put w=3; ok b; ok c; stored a b c; idle d e
-a fallback is asked at once for an owner that is away
+a hint is sent immediately for an unavailable owner
     without c; put w=3; hint d c; idle e; ok b; ok d; stored a b d*
-an owner that is silent for long counts if it answers after all
+an overdue owner still counts if it responds
     put w=3; silent c; hint d c; ok c; ok b; stored a b c
-a silent fallback is replaced for the same owner
+an overdue fallback node is replaced by the next one
     without c; put w=3; silent d; hint e c; ok e; ok b; stored a b e*
-a lost fallback is replaced, and asked again when it is back
+a disconnected fallback node is replaced, and is retried when it reconnects
     without c; put w=3; lost d; hint e c; back d; hint d c; ok d; ok e; stored a d* e*
-each of two absent owners has a fallback of its own
+two unavailable owners get separate fallback nodes
     without b c; put w=3; asks d e; ok d; waits; ok e; stored a d* e*
-an owner with a full disk is made up for
+a hint is sent for an owner with a full disk
     put w=3; full c; hint d c
-so is one that has yet to hear others
+a hint is sent for an owner that is still starting
     put w=3; starting c; hint d c
-an owner of a dropped table is not
+no hint is sent for an owner that has dropped the table
     put w=3; dropped c; idle d
-an answered put still sees to the owner that missed it
+a hint is sent for an overdue owner even after the put has succeeded
     put; ok b; stored a b; silent c; hint d c; ok d; waits
-the disk of a fallback is as good as an owner's
+the disk of a fallback node counts toward durability
     without b c; put durability=quorum; ok d; disk a; waits; disk d; stored a d*
-who is lost before its mark is made up for while a disk is wanted
+a hint is sent for an owner that disconnects while its sync is still needed
     put durability=all; ok b; lost b; hint d b
-who is lost before its mark is not made up for once the put is answered
+no hint is sent for an owner that disconnects after its ack and the response
     put durability=one; ok b; disk a; stored a b; lost b; idle d
-without fallbacks the put waits for one that comes
+a put waits until a fallback node becomes available
     without d e; put w=3; ok b; lost c; waits; back e; hint e c; ok e; stored a b e*
-a put is unknown as soon as everybody has refused
+the outcome is unknown as soon as all other nodes have refused
     put; full b; full c; full d; waits; full e; unknown
-later from a fallback means to ask it again
+a fallback node that responds "later" is retried
     without c; put w=3; later d; pass 20ms; hint d c; lost d; hint e c
-a put that arrives again asks fallbacks again
+a retried put is resent to fallback nodes
     without c; put counter=7 w=3; lost d e; pass 6000ms; unknown; back d; put counter=7 w=3; hint d
         c
-who has a hint with one fallback gets none with another
+a retried put sends no second hint for the same owner
     without c; put counter=7 w=3; ok d; dropped b; pass 6000ms; unknown; put counter=7 w=3; idle d
         e; ok b; stored a b d*
-a fallback without room is passed over by the next put, too
+a fallback node with a full hint store is also skipped by the next put
     without c; put; crowded d; hint e c; ok b; stored a b; ok e; put; idle d; hint e c
-what needs a fallback without room is overloaded
+a put is refused if it needs a fallback node and all hint stores are full
     without b c e; put; hint d b; crowded d; put; hint d c; crowded d; forget; put; refused the
         fallback nodes have no space for more hints; put w=1; stored a
-a fallback without room for one owner is asked for another
+a fallback node that is full for one owner is still used for another
     without c e; put w=3; crowded d; lost b; back c; takes c; put w=3; hint d b; takes c; ok d;
         stored a c d*
-an owner that owes answers is asked beside its fallback
+an owner that is already overdue gets both the put and a hint
     owes c; put; asks c; hint d c
-a put that too few could take is refused before it is written
+a put is refused before writing if too few nodes are available
     without b c d e; put; refused nothing was written; back e; put; asks e
-a strict put neither asks fallbacks nor counts them
+a strict put neither uses nor counts fallback nodes
     without c; put w=3 sloppy=0; refused nothing was written; put sloppy=0; silent b; idle d e
-the table says whether a put is strict if the request does not
+the table's sloppy setting applies if the request has none
     without c; put w=3 sloppy=255; hint d c
 """
 
 GETS = """
-the own copy and one other answer a get
+a get with r=2 reads the local replica and one other
     holds new; get; asks b; idle c; new b; found new a b
-one copy is here
+a get with r=1 reads only the local replica
     holds new; get r=1; found new a
-a key that nobody has is not found
+a key that no replica has is not found
     get r=3; none b; none c; found nothing a b c
-the better record wins, and whoever has less is sent it
+the newest record wins, and outdated replicas are repaired
     holds old; get r=3; new b; none c; found new a b c; idle b; mends c new; here new
-an older record that comes last changes nothing
+an older record that arrives last does not change the result
     get r=3; new b; old c; found new a b c; here new; mends c new
-concurrent records are merged for the client and sent to all
+concurrent records are merged, and all replicas are repaired
     get r=3; new b; beside c; found beside+new a b c; mends b beside+new; mends c beside+new; here
         beside+new
-another owner is asked beside a slow one, which is sent what it lacks
+a slow owner causes a hedged read, and is repaired when it responds
     get; idle c; pass 50ms; asks c; new c; found new a c; old b; mends b new; waits
-a repair that was read under an older generation is read again, and sent again
+a repair with an outdated reap generation is reread and resent
     holds new; get r=3; none b; new c; found new a b c; mends b new; stale b; mends b new
-a late answer that says the same mends nobody
+a late response with the same record causes no repair
     get; pass 50ms; new c; found new a c; new b; idle b
-a late answer that says more is merged in
+a late response with a concurrent record is merged
     get; pass 50ms; new c; found new a c; beside b; mends b beside+new; here beside+new
-whoever is silent is asked once
+an unresponsive owner is queried only once
     get r=3 sloppy=0; pass 2000ms; asks b c; refused 1 of r=3 responded
-a refused get still takes what comes late
+a refused get still uses late responses for read repair
     get r=3 sloppy=0; new b; pass 5100ms; refused; here new; old c; mends c new
-a lost owner is replaced by the next
+a disconnected owner is replaced by the next owner
     holds new; get; lost b; none c; found new a c
-a get is refused as soon as too few can answer
+a get is refused as soon as r cannot be reached
     get r=3 sloppy=0; none b; waits; damaged c; refused 2 of r=3 responded
-a damaged copy is sent what others hold
+a replica with a corrupt record is repaired
     holds new; get; damaged b; new c; found new a c; mends b new
-an answer that is not a record does not count
+a malformed record does not count toward r
     get; garbage b; waits; new c; found new a c
-an owner that cannot answer now is asked again
+an owner that responds "later" is retried
     get; later b; waits; pass 10ms; asks b; idle c; new b; found new a b
-an owner that cannot answer now is left alone once the get is answered
+an owner that responds "later" is not retried after the get has succeeded
     get; pass 50ms; new c; found new a c; later b; pass 10ms; idle b
-an own copy that is behind does not count
+a local replica that is catching up does not count toward r
     holds old; behind; get r=1; waits; asks b; idle c; new b; found new b; here new
-what an own copy that is behind holds is merged in
+the record of a local replica that is catching up is merged into the result
     holds new; behind; get; none b; waits; beside c; found beside+new b c; mends b beside+new; mends
         c beside+new
-alone, a node that is behind says that it may miss something
+an isolated node that is catching up warns that it may miss writes
     holds old; behind; without b c d e; get r=1; found old a may-miss
-it counts once nobody else is left to be waited for
+a local replica that is catching up counts once no other owner can respond
     holds old; behind; get sloppy=0; new b; waits; lost c; found new a b may-miss
-a get of all waits for the others first
+a get with r=n waits for the other owners before it counts a replica that is catching up
     holds old; behind; get r=3 sloppy=0; old b; waits; old c; found old a b c may-miss
-an owner that is behind does not count, and the next one is asked
+an owner that is catching up does not count, and the next owner is queried
     holds old; get; idle c; behind-old b; waits; asks c; new c; found new a c; mends b new
-what an owner that is behind holds is merged in
+the record of an owner that is catching up is merged into the result
     holds old; get; behind-beside b; new c; found beside+new a c; mends b beside+new; mends c
         beside+new
-an owner that has lost all of it is sent what is found
+an owner that is catching up and has no record is repaired
     holds new; get; behind-none b; new c; found new a c; mends b new; idle c
-where the last owner does not respond, one that is behind counts
+a replica that is catching up counts if the last owner does not respond
     holds old; behind; without d e; get; new b; waits; pass 2000ms; found new a b may-miss
-what was read before a reap round proves nothing
+a record that was read before a reap round is discarded
     behind; get; asks b c; stale b; beside c; none b; waits; none c; found nothing b c
-nor does it if its reader was behind
+a record from before a reap round is also discarded if its owner was catching up
     behind; get; asks b c; stale b; behind-beside c; none b; waits; none c; found nothing b c
-a fallback is asked only where those behind are too few
+fallback nodes are queried only if owners that are catching up cannot complete the quorum
     holds old; without c; get; behind-new b; found new a b may-miss; idle d; takes b; get r=3; asks
         d; idle e; behind-new b; waits; asks e; none d; none e; found new a d e fallback
-where all are behind they count, and the answer says so
+if all owners are catching up, they count and the response has a warning
     holds old; behind; get r=3; behind-beside b; waits; behind-new c; found beside+new a b c
         may-miss
-one that is behind makes up for one that fails
+an owner that is catching up substitutes for one that fails
     holds old; get sloppy=0; behind-new b; waits; damaged c; found new a b may-miss; mends c new
-a node that is behind does not save a get of all
+a get with r=n is refused if an owner is lost while the coordinator is catching up
     holds old; behind; get r=3 sloppy=0; old b; lost c; refused 1 of r=3 responded
-a get that finds its owners asks no fallback
+no fallback node is queried if enough owners are available
     without c; get; asks b; none b; found nothing a b; idle d
-short of owners it counts a fallback, and says so
+a fallback node counts if owners are missing, and the response says so
     without b c; get; asks d; new d; found new a d fallback
-what a fallback knew mends owners and not the other fallback
+a hint repairs owners but not other fallback nodes
     without b c; get r=3; new d; none e; found new a d e fallback; here new; idle d e
-a fallback whose hint is damaged does not count
+a fallback node with a corrupt hint does not count
     without b c; get; damaged d; asks e; none e; found nothing a e fallback
-an owner that is silent or lost is made up for
+fallback nodes substitute for an overdue or disconnected owner
     without c; get; silent b; asks d; lost b; asks e; none e; found nothing a e fallback
-a strict get asks owners only
+a strict get queries only owners
     without b c; get sloppy=0; refused 1 of r=2 responded; idle d
-a get is refused once no fallback is left
+a get is refused once no fallback node is left
     without b c e; get; waits; lost d; refused 1 of r=2 responded
 """
 

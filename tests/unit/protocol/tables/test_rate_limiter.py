@@ -124,7 +124,7 @@ def test_rate_limit_survives_rename_and_is_removed_when_table_is_dropped() -> No
     harness.restart()
     assert harness.node.limits.limited_tables == {table.id: subject_of(table.id)}
     table_response(harness, TableDrop(4, "baskets"))
-    assert harness.node.limits.limited_tables == {}, "requests are counted for nothing"
+    assert harness.node.limits.limited_tables == {}, "a dropped table needs no rate limiting"
     harness.restart()
     assert harness.node.limits.limited_tables == {}
 

@@ -83,7 +83,7 @@ def test_new_table_gets_default_settings_and_reaches_all_members() -> None:
     cluster[1].question(TableCreate(5, "carts", durability="all", max_siblings=7))
     assert cluster[1].client.take() == []
     cluster.settle()
-    assert cluster[1].client.take() == [], "it is not on this node's disk yet"
+    assert cluster[1].client.take() == [], "the table is not on this node's disk yet"
     cluster.sync()
     response = pending_response(cluster[1])
     (settings,) = response.tables
@@ -104,7 +104,7 @@ def test_members_that_do_not_confirm_a_change_are_reported_after_one_second() ->
     harness.advance(SECOND)
     assert pending_response(harness).unreached == [2, 3]
     harness.node.on_control(2, TablesUpdated(1))
-    assert harness.client.take() == [], "a confirmation after the second finds nobody"
+    assert harness.client.take() == [], "a late confirmation is ignored"
 
 
 def test_confirmation_of_a_full_table_sync_confirms_pending_changes() -> None:
@@ -304,7 +304,7 @@ def test_table_changes_are_refused_while_the_store_is_not_writable() -> None:
     harness.store.buffer.failed = "the engine has failed"
     refusal = refusal_of(harness, TableCreate(1, "carts"))
     assert (refusal.code, refusal.text) == (OVERLOADED, "the engine has failed")
-    assert harness.node.on_control(2, TablesUpdate(1, [])) is None, "so it is not confirmed either"
+    assert harness.node.on_control(2, TablesUpdate(1, [])) is None, "the update is not confirmed"
 
 
 def test_learning_many_tables_does_not_rescan_the_registry(
@@ -318,7 +318,7 @@ def test_learning_many_tables_does_not_rescan_the_registry(
         watched.delattr(TableRegistry, "tables")
         harness.node.on_control(2, TablesUpdate(3, tables))
     assert len(harness.node.registry.tables()) == 22
-    assert harness.store.get(KEY_LEASE), "for the one that lives by the clock"
+    assert harness.store.get(KEY_LEASE), "the last-write-wins table needs a clock lease"
 
 
 def test_rename_keeps_the_table_id_and_refuses_invalid_names() -> None:

@@ -112,13 +112,13 @@ def test_node_without_the_base_of_a_diff_requests_the_missing_topology() -> None
 
     since = sender.node.topology_sync.topology_since(filled.epoch, 2)
     wanted = forked.node.on_control(2, PushPullResponse(1, news_of(2), b"", since))
-    assert wanted == TopologyPull(0), "it has another topology of that epoch"
+    assert wanted == TopologyPull(0), "the node has a different topology for that epoch"
     response = sender.node.on_control(2, wanted)
     assert isinstance(response, TopologyPush)
     assert forked.node.on_control(2, response) is None
     for harness in (outdated, forked):
         assert harness.node.ring.topology == last
-        assert harness.node.on_control(2, change) is None, "it is not newer"
+        assert harness.node.on_control(2, change) is None, "a diff that is not newer is ignored"
 
 
 def test_newer_epoch_in_gossip_triggers_a_diff_request_or_a_push_pull() -> None:

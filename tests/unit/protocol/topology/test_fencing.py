@@ -78,7 +78,7 @@ def test_node_of_lost_region_is_fenced_and_keeps_its_data(four: FourNodes) -> No
     assert decode_topology(after.pop(KEY_FENCED_BY)) == b.node.ring.topology
     assert after == before
     assert a.node.ring.topology == TOPOLOGY
-    assert a.node.next_deadline() < 0, "nothing runs there any more"
+    assert a.node.next_deadline() < 0, "a fenced node runs no timers"
 
 
 def test_fenced_node_refuses_requests_and_names_the_surviving_region(four: FourNodes) -> None:
@@ -157,7 +157,7 @@ def test_declaring_the_other_region_lost_lifts_fencing_and_splits_the_cluster(
     declare_lost(a, "us")
     assert not is_fenced(a)
     assert a.store.get(KEY_FENCED_BY) is None
-    assert not try_handshake(c, a), "it has yet to put the new topology in force"
+    assert not try_handshake(c, a), "c has not applied the new topology yet"
     assert not is_fenced(c)
     assert try_handshake(c, a)
     assert not try_handshake(d, b)
@@ -177,8 +177,8 @@ def test_node_fenced_by_the_other_side_rejoins_its_own_region_after_a_split(
     declare_lost(b, "eu")
     try_handshake(c, b)
     assert is_fenced(c)
-    assert not try_handshake(a, c), "the caller cannot tell it"
-    assert not try_handshake(c, a), "so it asks itself"
+    assert not try_handshake(a, c), "c learns nothing from an inbound handshake"
+    assert not try_handshake(c, a), "c learns the topology from its own handshake"
     assert not is_fenced(c)
     assert try_handshake(c, a)
 

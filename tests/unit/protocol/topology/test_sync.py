@@ -101,7 +101,9 @@ def test_coordinator_with_outdated_topology_fetches_the_new_one_and_completes_pu
     cluster.advance(SECOND // 10)
     assert cluster[1].node.ring.epoch == moving_topology.epoch
     cluster[1].client.stored()
-    assert cluster.values(4) == cluster.values(5) == [b"book"], "the put went on under it"
+    assert cluster.values(4) == cluster.values(5) == [b"book"], (
+        "the put continued under the new topology"
+    )
 
 
 @pytest.mark.parametrize("clean", [True, False])
@@ -149,7 +151,7 @@ def test_topology_fetch_that_could_not_be_sent_can_be_retried_immediately() -> N
     assert harness.node.membership.gossip.fetch_topology(2)
     del harness.env.unreachable[2]
     assert harness.node.membership.gossip.fetch_topology(2)
-    assert not harness.node.membership.gossip.fetch_topology(2), "it has been asked"
+    assert not harness.node.membership.gossip.fetch_topology(2), "a fetch is already in flight"
 
 
 def test_new_topology_is_relayed_only_in_clusters_with_on_demand_members() -> None:
@@ -162,4 +164,4 @@ def test_new_topology_is_relayed_only_in_clusters_with_on_demand_members() -> No
         topology_sync.learn_topology(encode_topology(next_epoch(harness.topology)))
         recipients = [member for member, sent in harness.env.sent if isinstance(sent, TopologyPush)]
         assert len({*recipients}) == (PUSH_FANOUT if on_demand else 0)
-        assert not {8, 9} & {*recipients}, "they know it, or hear of it from their neighbours"
+        assert not {8, 9} & {*recipients}, "8 has the topology, and 9 is not a neighbor"
