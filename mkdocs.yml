@@ -4,7 +4,7 @@ docs_dir: docs
 site_dir: site
 theme:
   name: material
-  font: false            # Nothing is fetched from elsewhere but mermaid, by pages with diagrams.
+  font: false            # Do not load fonts from another site. Only pages with diagrams load mermaid.
 markdown_extensions:
   - admonition
   - attr_list
@@ -17,5 +17,49 @@ markdown_extensions:
         - name: mermaid
           class: mermaid
           format: !!python/name:pymdownx.superfences.fence_code_format
+nav:
+  - README.md
+  - Get started:
+      - Tutorial: tutorial.md
+      - Concepts: concepts.md
+      - Comparison: comparison.md
+      - Known limitations: limitations.md
+      - Glossary: glossary.md
+  - Write an application:
+      - Data modeling: data.md
+      - DynamoDB API: dynamodb.md
+      - Import and export: import.md
+      - Testing with failures: testing.md
+  - Run a cluster:
+      - Production checklist: operate/production.md
+      - Running a cluster: operate/cluster.md
+      - Security: operate/security.md
+      - Regions: operate/regions.md
+      - Backup and restore: operate/backup.md
+      - Upgrade and rollback: operate/upgrade.md
+      - Monitoring: operate/monitor.md
+      - Storage engines: operate/engines.md
+      - Operating systems: operate/systems.md
+  - Handle failures:
+      - Availability: operate/availability.md
+      - Alerts: operate/alerts.md
+      - Cluster status: operate/status.md
+      - Troubleshooting: operate/failures.md
+      - Disaster recovery: operate/disaster-recovery.md
+  - Reference:
+      - Command line: reference/cli.md
+      - Python client: reference/python.md
+      - HTTP API: reference/http.md
+      - Settings: reference/settings.md
+      - Metrics: reference/metrics.md
+      - Log events: reference/events.md
+      - Wire protocol: reference/wire.md
+      - Storage formats: reference/storage.md
+  - Internals:
+      - Tour of the source: internals/tour/README.md
+      - Architecture: internals/architecture.md
+      - Replication: internals/replication.md
+      - How kvorum is tested: internals/testing.md
+      - Releases: internals/releases.md
 validation:
   omitted_files: ignore
