@@ -1,4 +1,4 @@
-"""How a node asks the others on behalf of people."""
+"""The client through which a node's admin port queries the other nodes."""
 
 import asyncio
 from types import SimpleNamespace
@@ -13,7 +13,10 @@ from tests.support.fakes.recording import OneNode
 
 
 class PlayedClient:
-    """Of a cluster that changes over: ``a`` takes both, ``b`` TLS alone, and ``c`` has none yet."""
+    """A client of a cluster that is migrating to TLS.
+
+    Node a accepts both kinds of connection, b accepts only TLS, and c has no TLS yet.
+    """
 
     topology = None
     answer = OneNode().node.status(0)
@@ -29,7 +32,7 @@ class PlayedClient:
         return {name: refused if name == self._refuses else self.answer for name in "abc"}
 
     async def close(self) -> None:
-        """It has nothing open."""
+        """Do nothing, because the fake has no connections."""
 
     async def __aenter__(self) -> Self:
         return self

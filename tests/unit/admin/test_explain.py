@@ -1,4 +1,4 @@
-"""What an owner's copy means, judged alone."""
+"""How ``explain`` describes the state and durability of a single replica."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""People are told what one more failure would stop, and what to do before it comes."""
+"""The fault tolerance report says which requests another node failure would stop."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""What the administration port answers, with the cluster's part played by hand."""
+"""The HTTP handlers of the admin port, tested against a fake cluster."""
 
 import asyncio
 import json
@@ -25,7 +25,7 @@ JSON = {"content-type": "application/json"}
 
 
 class PlayedTable:
-    """One table whose key has two siblings; keeps what is put."""
+    """A table that returns two siblings for a key, and records the puts that it receives."""
 
     def __init__(self, sibling: bytes = b"book") -> None:
         self.sibling = sibling
@@ -49,7 +49,7 @@ class PlayedTable:
 
 
 class PlayedCluster:
-    """A cluster of one table."""
+    """A cluster with one table, in which only node a responds."""
 
     def __init__(self, one: OneNode, table: PlayedTable) -> None:
         self.topology = one.topology
@@ -298,7 +298,9 @@ def test_options_names_the_methods() -> None:
 
 
 def test_who_asks_for_health_stands_behind_nobody_else() -> None:
-    """A liveness probe that waits for hundreds of requests for metrics gets nodes killed."""
+    """A liveness probe that queued behind hundreds of metrics requests would get
+    the node killed.
+    """
     port = AdminPort(idle_node(OneNode().connect()), ADDRESS, cast(Cluster, object()))
     asyncio.run(port._start_lock.acquire())
     assert ask(port, "/health/live").status == 200

@@ -1,4 +1,4 @@
-"""What people are told of a value."""
+"""Formatting of a value's metadata for display."""
 
 from kvorum.admin.json_views import written_text
 from kvorum.model.quorum import Resolution

@@ -1,4 +1,4 @@
-"""Every figure that a node has is a metric, named by Prometheus' rules, and in the reference."""
+"""Every statistic of a node is exported as a documented metric with a conventional name."""
 
 import re
 from pathlib import Path
@@ -27,20 +27,21 @@ from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology
 
 NONE = 0
-# Fields of the status that are not figures: names, ids and texts, labels of others, or lists.
+# Status fields that have no gauge of their own: names, ids, texts, labels and lists.
 NO_FIGURES = (
     "backup_missing_regions",
     "request", "member", "name", "software", "protocol_version", "cluster_id", "store_id",
     "engine", "volatile", "unwritable_reason", "peers", "counters", "operations",
     "reaping_blocked", "background_share", "commands",
-    "records", "used_bytes", "memory_bytes", "disk_free_bytes",  # measured anew for each answer
+    # The four storage sizes above are measured again for each scrape.
+    "records", "used_bytes", "memory_bytes", "disk_free_bytes",
     "samples", "whole", "regions",
 )  # fmt: skip
 NO_PEER_FIGURES = ("member", "name", "belief", "equal_for")
 
 
 def samples(one: OneNode, path: str = "") -> dict[str, dict[tuple[tuple[str, str], ...], float]]:
-    """What a scrape brings: name -> labels -> value."""
+    """Scrape the node, and return the values by metric name and then by labels."""
     text = generate_latest(make_registry(idle_node(one, path=path))).decode()
     found: dict[str, dict[tuple[tuple[str, str], ...], float]] = {}
     for family in text_string_to_metric_families(text):
@@ -120,7 +121,7 @@ def test_every_counter_is_a_metric() -> None:
 def test_every_figure_of_the_status_is_a_metric(
     struct: type[msgspec.Struct], gauges: tuple[tuple[str, ...], ...], others: tuple[str, ...]
 ) -> None:
-    """Whoever adds a figure to the status says here what it is called for Prometheus."""
+    """A new numeric status field must be given a Prometheus name, or be listed as an exception."""
     fields = [field.name for field in msgspec.structs.fields(struct)]
     assert sorted([*(gauge[0] for gauge in gauges), *others]) == sorted(fields)
 

@@ -1,4 +1,4 @@
-"""No website can use the administration port through the browser of whoever runs the cluster."""
+"""A foreign website cannot use the admin port through an operator's browser."""
 
 import socket
 from typing import cast

@@ -1,4 +1,4 @@
-"""People are told what moves, and for about how long."""
+"""The status reports which partitions are being transferred, and the estimated time left."""
 
 import msgspec
 import pytest

@@ -1,4 +1,4 @@
-"""People are told how each region stands, and which of them do not hear each other."""
+"""The status reports the state of each region, and network partitions between regions."""
 
 import msgspec
 import pytest
@@ -21,7 +21,8 @@ from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology
 
 change = msgspec.structs.replace
-TWO = some_topology(6, 3, partitions=8, regions=("eu", "us"))  # a, c, e and b, d, f
+# The nodes a, c and e are in eu; b, d and f are in us.
+TWO = some_topology(6, 3, partitions=8, regions=("eu", "us"))
 ALL = b"\xff"
 PLAIN = TableSettings("default", b"default", 2, 2)
 
@@ -32,7 +33,10 @@ def answer() -> StatusAnswer:
 
 
 def statuses_of(topology: Topology, answer: StatusAnswer, cut: bool = False) -> Statuses:
-    """All nodes answer, and have everything; with ``cut`` they hear their own region only."""
+    """Return statuses in which all nodes are fully replicated.
+
+    With ``cut``, each node is connected only to the nodes of its own region.
+    """
     [peer, *_] = answer.peers
     return {
         me.name: change(

@@ -1,4 +1,4 @@
-"""What waits to be mended, out of what nodes say of themselves."""
+"""The report of pending repairs, which is built from the statuses of the nodes."""
 
 import msgspec
 from msgspec import to_builtins
@@ -10,7 +10,7 @@ from kvorum.errors import NoNodeReachable
 from kvorum.wire.messages import UNEQUAL, PeerStatus, StatusAnswer
 from tests.support.fakes.recording import WALL, OneNode
 
-# Counters of requests, of connections and of membership, and of what went wrong with them.
+# Counters that do not measure repair work: requests, connections, membership and their errors.
 NOT_WORK = {
     "puts", "gets", "puts_ok", "puts_refused", "puts_unknown", "gets_ok", "gets_refused",
     "gets_that_may_miss", "range_pages", "range_pages_refused",

@@ -8,7 +8,8 @@ from kvorum.wire.messages import LAG_UNKNOWN, RegionStatus
 from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology
 
-TWO = some_topology(4, 2, partitions=8, regions=("eu", "us"))  # a, c and b, d
+# The nodes a and c are in eu; b and d are in us.
+TWO = some_topology(4, 2, partitions=8, regions=("eu", "us"))
 
 
 def answers(**regions: RegionStatus):

@@ -1,4 +1,4 @@
-"""The samples of all nodes, added up."""
+"""The request history, which sums the samples of all nodes."""
 
 import asyncio
 

@@ -17,7 +17,8 @@ from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology
 
 ONE_REGION = some_topology(3, 3, partitions=8)
-TWO_REGIONS = some_topology(6, 3, partitions=8, regions=("eu", "us"))  # a, c, e and b, d, f
+# The nodes a, c and e are in eu; b, d and f are in us.
+TWO_REGIONS = some_topology(6, 3, partitions=8, regions=("eu", "us"))
 PLAIN = TableSettings("default", b"default", 2, 2)
 ATOMIC = replace(PLAIN, name="orders", resolution=Resolution.ATOMIC)
 

@@ -1,4 +1,4 @@
-"""Requests that coroutines answer take turns with the rest of the loop."""
+"""Requests that are handled by coroutines share the event loop fairly with other work."""
 
 import asyncio
 from collections import Counter
@@ -15,7 +15,7 @@ REQUESTS = 20
 
 
 async def all_at_once(answer: Callable[[int], Awaitable[HttpResponse]]) -> None:
-    """Begin requests with the numbers from 0 on, and return when all are answered."""
+    """Start ``REQUESTS`` requests, numbered from 0, and wait for all of their responses."""
     turn = asyncio.Lock()
     connection = SimpleNamespace(
         closed=False,

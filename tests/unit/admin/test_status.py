@@ -1,4 +1,4 @@
-"""What is said of a node for people."""
+"""The states and problems that the status reports for each node."""
 
 import msgspec
 
@@ -12,7 +12,7 @@ from tests.support.members import some_topology
 
 
 def test_days_are_not_told_in_seconds() -> None:
-    """A member that was gone for three days was "dead, for 259200 s"."""
+    """A node that has been down for three days must not be shown as "dead, for 259200 s"."""
     found = OneNode().connect().node.status(0)
     days = 3 * 86_400_000_000
     peer = msgspec.structs.replace(
@@ -27,7 +27,7 @@ def test_days_are_not_told_in_seconds() -> None:
 
 
 def test_a_node_is_not_at_fault_for_members_that_do_not_answer() -> None:
-    one = OneNode()  # connected to nobody
+    one = OneNode()  # This node has no connections to its peers.
     status = msgspec.structs.replace(one.node.status(0), uptime=STARTUP_GRACE_US)
     assert faults_of(status, ["b"]) == ["is not connected to node c"]
     assert faults_of(status, ["b", "c"]) == []

@@ -1,4 +1,4 @@
-"""Backups of a cluster whose owners differ, die and are written to, and their files."""
+"""Backups while replicas diverge, fail or receive writes, and the integrity of backup files."""
 
 import errno
 from collections.abc import Callable, Iterator
@@ -41,7 +41,7 @@ def client(cluster: Cluster) -> kvorum.Client:
 
 @pytest.fixture
 def asked(monkeypatch: pytest.MonkeyPatch) -> list[tuple[int, str]]:
-    """What members have been asked for by clients: their ids, and the kinds of questions."""
+    """Record the control requests of clients, as pairs of target member id and query type."""
     found: list[tuple[int, str]] = []
     honest = clients.submit
 
@@ -76,13 +76,13 @@ def place_of(cluster: Cluster, key: bytes) -> bytes:
 
 
 def held(cluster: Cluster) -> dict[bytes, bytes]:
-    """Return the records that node a has."""
+    """Return the records that are stored on node a."""
     store = process_of(cluster, "a").store
     return {key: record_of(store.get(place_of(cluster, key))) for key in KEYS}
 
 
 def receive(cluster: Cluster, node: str, key: bytes, record: bytes) -> None:
-    """Let one owner alone have a record."""
+    """Store a record on one node only."""
     process = process_of(cluster, node)
     copy = encode_stored_record(NO_LOCAL_DOT, key, record)
     with cluster.turns:
@@ -141,7 +141,7 @@ def test_what_no_node_will_answer_is_said_at_once(client: kvorum.Client, tmp_pat
 def test_what_is_written_meanwhile_is_copied_until_it_stands_still(
     cluster: Cluster, client: kvorum.Client, tmp_path: Path, rounds: int
 ) -> None:
-    """Two writes of one partition, the second after the first: the backup has no second alone."""
+    """The backup copies a partition again if it changed, and reports one that keeps changing."""
     table = cluster.client("b").table("default")
     left = iter(range(rounds))
 
@@ -179,7 +179,8 @@ def test_an_interrupted_backup_is_gone_on_with(
         find_backup(tmp_path)
     [data] = tmp_path.glob("*.data")
     with data.open("r+b") as stream:
-        stream.truncate(data.stat().st_size - 3)  # The last records did not get to the disk.
+        # Simulate that the last records did not reach the disk.
+        stream.truncate(data.stat().st_size - 3)
     asked.clear()
     back_up(client, tmp_path)
     assert records_in(tmp_path) == held(cluster)

@@ -1,4 +1,4 @@
-"""Backups that are removed when they are old, and what the others keep of them."""
+"""Pruning removes old backups, and keeps the data that the remaining backups depend on."""
 
 import os
 import shutil
@@ -23,8 +23,8 @@ from kvorum.testing import Cluster
 
 BEGUN = datetime(2026, 12, 1, tzinfo=UTC)
 HOUR = timedelta(hours=1)
-COLD = 30  # keys that are written once
-HOT = 5  # and those that change every hour
+COLD = 30  # The number of keys that are written only once.
+HOT = 5  # The number of keys that change every hour.
 HOURS = 8
 KEPT = 3
 CHANGES = ("os.rename", "os.remove", "os.mkdir", "os.truncate", "open")
@@ -33,13 +33,13 @@ Contents = dict[str, bytes]
 
 
 class History(NamedTuple):
-    """A folder with a backup of every hour, and what each must have."""
+    """A folder of hourly backups, with the expected contents of each backup."""
 
     folder: Path
-    held: dict[str, Contents]  # by the name of the manifest
+    held: dict[str, Contents]  # The expected records of each backup, by manifest name.
 
     def check(self) -> int:
-        """Compare every backup that is listed with what was there; return how many there are."""
+        """Verify every backup against its expected contents, and return the number of backups."""
         found = backups_in(self.folder)
         for path in found:
             with closing(Backup(path)) as backup:
@@ -49,7 +49,7 @@ class History(NamedTuple):
         return len(found)
 
     def trim(self, hours: float = HOURS - 0.5) -> int:
-        """Remove what had ended more than ``KEPT`` hours ago, so many hours after the beginning."""
+        """Prune backups older than ``KEPT`` hours, with the clock at ``hours`` after the start."""
         with closing(BackupRepository(self.folder, "", lambda: BEGUN + hours * HOUR)) as target:
             return remove_older(target, KEPT * HOUR)
 
@@ -71,7 +71,7 @@ def _made(tmp_path_factory: pytest.TempPathFactory) -> History:
 
 
 def back_up(client: kvorum.Client, folder: Path, hour: int, held: dict[str, Contents]) -> None:
-    """Change some keys, one of them for the last time, and make the backup of an hour."""
+    """Update the hot keys, write one new key, and make the backup for the given hour."""
     keys = [f"hot-{number}" for number in range(HOT)] + [f"once-{hour}"]
     keys += [f"cold-{number}" for number in range(COLD)] if not hour else []
     client.table("default").set_many([(key, b"%2d" % hour * 500) for key in keys], w=3)
@@ -101,7 +101,10 @@ def test_what_the_kept_ones_need_stays_and_the_rest_frees_its_space(history: His
 
 
 def killed_after(history: History, steps: int) -> bool:
-    """Trim in a process that is gone before it changes a file for so many times; False: it ends."""
+    """Prune in a child process that is killed after ``steps`` file system changes.
+
+    Return False if pruning finished before the process was killed.
+    """
     child = os.fork()
     if not child:
         left = iter(range(steps))
@@ -131,7 +134,8 @@ def is_written(details: tuple[object, ...]) -> bool:
 def test_whoever_is_killed_in_between_harms_no_backup(
     history: History, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(retention, "MIN_LIVE_FRACTION", 2.0)  # So that all there is will be copied.
+    # Force pruning to rewrite every data file.
+    monkeypatch.setattr(retention, "MIN_LIVE_FRACTION", 2.0)
     for steps in count():
         copy = History(tmp_path / f"{steps}", history.held)
         shutil.copytree(history.folder, copy.folder)
@@ -163,7 +167,7 @@ def test_a_backup_that_is_being_read_stays_until_then(history: History) -> None:
 
 
 def test_the_newest_complete_one_stays(history: History) -> None:
-    """It is the second; those after it were made while most owners were away."""
+    """The second backup is the newest complete one, because all later ones are incomplete."""
     for path in backups_in(history.folder)[2:]:
         manifest = retention.read_manifest(path)
         manifest.partitions_short = 1

@@ -1,4 +1,4 @@
-"""When backups are made by a service, on a clock that the tests move."""
+"""The schedule of the backup service, tested with a fake clock."""
 
 from collections.abc import Callable
 from contextlib import closing
@@ -18,12 +18,13 @@ HOUR = timedelta(hours=1)
 
 
 class Day:
-    """A clock, and what happens at some of its times."""
+    """A fake clock that runs the scheduler and records its attempts and errors."""
 
     def __init__(self, until: timedelta) -> None:
         self.now = BEGUN
         self._end = BEGUN + until
-        self.attempts: list[float] = []  # in hours
+        # The time of each backup attempt, in hours since the start.
+        self.attempts: list[float] = []
         self.told: list[str] = []
 
     def pause(self, seconds: float) -> None:
@@ -33,7 +34,9 @@ class Day:
             raise KeyboardInterrupt
 
     def run(self, folder: Path, attempt: Callable[[], object] = lambda: None) -> list[float]:
-        """Run a service until the end of the day; return the hours at which it made backups."""
+        """Run the scheduler until the end time, and return the hours at which it
+        attempted backups.
+        """
 
         def note() -> None:
             self.attempts.append((self.now - BEGUN) / HOUR)
@@ -121,7 +124,8 @@ def test_a_second_service_is_told(tmp_path: Path) -> None:
     with closing(BackupScheduler(tmp_path, HOUR, lambda: BEGUN, lambda seconds: None)):
         with pytest.raises(InUse, match="another service"):
             BackupScheduler(tmp_path, HOUR, lambda: BEGUN, lambda seconds: None)
-        BackupRepository(tmp_path, "its cluster").close()  # A backup by hand may go there.
+        # A manual backup into the same folder is still allowed.
+        BackupRepository(tmp_path, "its cluster").close()
     assert (tmp_path / CLAIM).exists()
     (tmp_path / "other").mkdir()
     (tmp_path / "other" / "letter.txt").touch()

@@ -1,4 +1,4 @@
-"""What ``kvorum status`` says of how equal two nodes are, and of what they run."""
+"""How ``kvorum status`` shows replica convergence, software versions and table sizes."""
 
 import msgspec
 import pytest

@@ -1,4 +1,4 @@
-"""A backup of a cluster that is written to, restored into one of another size."""
+"""Back up a cluster during writes, and restore the backup into a cluster of another size."""
 
 import threading
 from collections.abc import Iterator
@@ -48,7 +48,7 @@ def fill(client: Client) -> None:
 
 
 def check_seats(client: Client, name: str, expires_at: object) -> None:
-    """Check that an atomic table has the values of ``fill``, and goes on from them."""
+    """Check that an atomic table has the values that ``fill`` wrote, and accepts further writes."""
     seats = client.table(name)
     with pytest.raises(Conflict) as refused:
         seats.put("12A", b"ben", if_absent=True)
@@ -58,7 +58,7 @@ def check_seats(client: Client, name: str, expires_at: object) -> None:
 
 
 def contents(client: Client, name: str) -> dict[object, object]:
-    """Return of each key of a table all that a client can learn: contexts as what they cover."""
+    """Return the siblings of every record in a table, with the dots and clock of its context."""
     found: dict[object, object] = {}
     for row in client.table(name).records():
         seen = context_dots(row.found.context).runs, context_clock(row.found.context)
@@ -68,7 +68,7 @@ def contents(client: Client, name: str) -> dict[object, object]:
 
 @contextmanager
 def writing(cluster: Cluster) -> Iterator[None]:
-    """Somebody writes to a table of his own all the while."""
+    """Write continuously to a separate table in a background thread."""
     stopped = threading.Event()
     busy = cluster.client("b").table("busy")
 
@@ -89,7 +89,7 @@ def writing(cluster: Cluster) -> Iterator[None]:
 
 
 def interrupt(records: int) -> None:
-    """Press Ctrl-C when some records are written."""
+    """Simulate Ctrl-C at the first progress report of a restore."""
     raise KeyboardInterrupt
 
 

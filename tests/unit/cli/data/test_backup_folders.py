@@ -1,4 +1,4 @@
-"""Backup folders as real file systems, other programs and other users leave them."""
+"""Backup folders on unusual file systems, or shared with other programs and users."""
 
 import errno
 import fcntl
@@ -31,7 +31,7 @@ DAY = timedelta(days=1)
 
 @pytest.fixture
 def back_up(cluster, tmp_path):
-    """Return a function that changes a key and makes a backup dated so many days from now."""
+    """Return a function that changes a key and makes a backup dated ``days`` days from now."""
     set_cluster_time(cluster, datetime.now(UTC))
     client = cluster.client()
 
@@ -186,7 +186,7 @@ def test_share_without_locks_and_folder_sync_takes_one_backup_at_a_time(
         pytest.raises(InUse, match=LOCK),
     ):
         back_up(-9)
-    (tmp_path / LOCK).touch()  # A killed backup left it long ago.
+    (tmp_path / LOCK).touch()  # Simulate a lock file that a killed backup left behind long ago.
     os.utime(tmp_path / LOCK, (0, datetime.now(UTC).timestamp() - 2 * locks.ABANDONED_SECONDS))
     assert terminal.run("backup", str(tmp_path), "--keep", "1d") == 0
     assert not old.exists()

@@ -26,9 +26,10 @@ def _handler() -> Iterator[None]:
 
 @pytest.fixture
 def hours(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
-    """Let so many hours pass while commands sleep, and then stop them as systemd does."""
+    """Return a function that sets how many simulated hours pass before SIGTERM stops a command."""
     moment = datetime(2026, 12, 1, tzinfo=UTC)
-    set_cluster_time(cluster, moment + timedelta(days=1))  # Pruning trusts no later local clock.
+    # Pruning does not trust a local clock that is ahead of the cluster's clock.
+    set_cluster_time(cluster, moment + timedelta(days=1))
 
     def let_pass(count: float) -> None:
         end = moment + timedelta(hours=count)
@@ -80,7 +81,7 @@ def test_one_that_is_interrupted_in_a_backup_is_gone_on_with(
     assert not backups_in(tmp_path)
     monkeypatch.setattr(
         partition_copier.PartitionCopier, "_copy_leaves", None
-    )  # Nothing is read again.
+    )  # The resumed backup must not read any records again.
     assert terminal.run("backup", str(tmp_path), "--every", "1h") == 0
     assert len(backups_in(tmp_path)) == 1
 

@@ -1,4 +1,4 @@
-"""Backups that are found by the time at which they had ended."""
+"""Selecting a backup by its end time, including around daylight saving time changes."""
 
 import time
 from collections.abc import Iterator
@@ -13,7 +13,8 @@ from kvorum.testing import Cluster
 from tests.support.cluster_time import set_cluster_time
 from tests.support.command_line import Terminal
 
-BEGUN = datetime.fromisoformat("2026-10-25T00:30:00+00:00")  # 02:30, and an hour later again
+# This is 02:30 in Berlin. That local time occurs again an hour later, when summer time ends.
+BEGUN = datetime.fromisoformat("2026-10-25T00:30:00+00:00")
 
 
 @pytest.fixture(autouse=True)
@@ -27,7 +28,7 @@ def _berlin(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 @pytest.fixture
 def folder(cluster: Cluster, tmp_path: Path) -> Path:
-    """Three backups, half an hour apart, with as many values of one key."""
+    """A folder with three backups, half an hour apart, each with a different value of one key."""
     for number in range(3):
         cluster.client().table("default").set("alice", b"%d" % number)
         moment = BEGUN + number * timedelta(minutes=30, microseconds=1)
@@ -39,7 +40,7 @@ def folder(cluster: Cluster, tmp_path: Path) -> Path:
     ("at", "value"),
     [
         ("2026-10-25 02:59:59+02:00", b"0"),
-        ("2026-10-25T01:00:00Z", b"0"),  # The second one ended a moment later.
+        ("2026-10-25T01:00:00Z", b"0"),  # The second backup ended a microsecond after this time.
         ("2026-10-25T01:00:01Z", b"1"),
         ("2026-10-25 02:15+01:00", b"1"),
         ("2026-10-26", b"2"),

@@ -19,7 +19,10 @@ SECRET = b"secret"
 
 @pytest.fixture
 def new_cluster(monkeypatch):
-    """Start a cluster whose nodes manage users with a secret, as with TLS, or without one."""
+    """Return a function that starts a cluster.
+
+    With a secret, the nodes manage users as they do with TLS. With an empty secret, they do not.
+    """
 
     @contextmanager
     def start(secret=SECRET, seed=2):

@@ -1,4 +1,4 @@
-"""What the commands that write ask a client for."""
+"""How the key commands pass their arguments to the client, and report missing values."""
 
 from io import BytesIO, TextIOWrapper
 from typing import Any
@@ -18,7 +18,7 @@ Asked = list[tuple[tuple[Any, ...], dict[str, Any]]]
 
 @pytest.fixture
 def asked(terminal: Terminal, monkeypatch: pytest.MonkeyPatch) -> Asked:
-    """What commands have had tables write, all of which was refused."""
+    """Record the arguments of every put and delete, and make each of them fail."""
     found: Asked = []
 
     def refuse(_: object, *given: Any, **options: Any) -> None:

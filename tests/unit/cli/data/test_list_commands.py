@@ -1,4 +1,4 @@
-"""The commands that list a table, against a simulated cluster."""
+"""The keys, range, export and import commands, run against a simulated cluster."""
 
 import gzip
 import json
@@ -10,7 +10,8 @@ import pytest
 from kvorum.cli.importer import writer
 from tests.support.command_line import Terminal
 
-CENTURY = "3000000000"  # seconds; an import asks this machine's clock whether a value has expired
+# A TTL in seconds. It is this long because an import checks expiry against the real clock.
+CENTURY = "3000000000"
 
 
 def test_keys_are_listed_a_line_each(terminal: Terminal) -> None:

@@ -1,4 +1,4 @@
-"""What ends an import, what only one row, and where it goes on."""
+"""Error handling, retries, batching and resumption in ``kvorum import``."""
 
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -30,11 +30,11 @@ from kvorum.wire.client_frames import ABSOLUTE_EXPIRY
 
 
 class Refusing:
-    """A client that refuses the first requests, each with the next error, and grants all others."""
+    """A client that fails the first requests with the given errors, and accepts all later ones."""
 
     def __init__(self, *errors: KvorumError) -> None:
         self.errors = list(errors)
-        self.granted: list[tuple[bytes, bytes]] = []  # keys and values
+        self.granted: list[tuple[bytes, bytes]] = []  # The key and value of each accepted put.
         self.lifetimes: list[int] = []
         self.shown: list[int] = []
         self.said: list[str] = []

@@ -1,4 +1,4 @@
-"""What spreadsheets and people change in saving a file is named, and nothing else."""
+"""An import warns about data that a spreadsheet or an editor has probably altered."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Records in files: what export writes is read back, and so is what people and programs save."""
+"""Parsing of import files, whether written by ``kvorum export``, spreadsheets or other tools."""
 
 import gzip
 import io

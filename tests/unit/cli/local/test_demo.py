@@ -1,4 +1,4 @@
-"""What the demo loads."""
+"""The data set of ``kvorum demo``, and the files that a failed demo leaves behind."""
 
 import json
 import tempfile

@@ -1,4 +1,4 @@
-"""What ``kvorum up`` makes of its options before anything starts."""
+"""Option handling, port assignment and node discovery in ``kvorum up``."""
 
 import resource
 import socket
@@ -40,7 +40,7 @@ def test_a_file_is_no_directory(tmp_path: Path) -> None:
 
 
 def test_a_topology_that_does_not_fit_on_the_disk_is_not_kept_in_part(tmp_path: Path) -> None:
-    """The next start would take the half of it for the cluster's."""
+    """Otherwise the next start would use the partial file as the cluster's topology."""
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (100, before[1]))
     try:

@@ -1,4 +1,4 @@
-"""What a process of the load generator asks for, and how it draws its keys."""
+"""The requests, key distributions and latency histogram of the load generator."""
 
 import asyncio
 import pickle
@@ -18,7 +18,7 @@ LOAD = Load(["a:1"], "t", 4, 10, 0.5, "uniform", 1, 1, 1, 1.0, "quorum")
 
 
 class Table:
-    """Remembers with which durability puts came."""
+    """A fake table that records the durability level of each put."""
 
     def __init__(self) -> None:
         self.asked: list[object] = []
@@ -58,7 +58,7 @@ def test_uniform_draws_all_keys_alike_and_zipfian_few_of_them_most_of_the_time()
 
 
 def test_a_process_that_fails_last_ends_quietly(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever started it has given up on the first failure, and closed the pipe."""
+    """The parent process stops at the first failure of any worker, and closes the pipes."""
     ours, theirs = Pipe()
     ours.close()
 
@@ -66,7 +66,8 @@ def test_a_process_that_fails_last_ends_quietly(monkeypatch: pytest.MonkeyPatch)
         raise QuorumNotMet("no disk")
 
     monkeypatch.setattr(LoadGenerator, "run", refused)
-    monkeypatch.setattr("uvloop.new_event_loop", asyncio.new_event_loop)  # which leaves no pipe
+    # Use asyncio's event loop, because uvloop would leave a pipe open.
+    monkeypatch.setattr("uvloop.new_event_loop", asyncio.new_event_loop)
     generate(LOAD, 0, theirs)
 
     with pytest.raises(OSError, match="closed"):
@@ -78,7 +79,8 @@ def test_percentiles_are_exact() -> None:
     latencies = sorted(int(10 ** dice.uniform(0, 4)) for _ in range(5000))
     whole = Histogram()
     for part in (latencies[::2], latencies[1::2]):
-        whole.update(pickle.loads(pickle.dumps(Histogram(part))))  # as other processes send them
+        # Worker processes send their histograms in pickled form.
+        whole.update(pickle.loads(pickle.dumps(Histogram(part))))
     for percent in (0.02, 1, 50, 90, 99, 99.9, 100):
         assert whole.percentile(percent) == latencies[round(5000 * percent / 100) - 1]
     assert whole.mean == sum(latencies) / 5000
