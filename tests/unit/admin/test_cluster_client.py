@@ -12,7 +12,7 @@ from kvorum.wire.messages import StatusAnswer
 from tests.support.fakes.recording import OneNode
 
 
-class PlayedClient:
+class FakeClient:
     """A client of a cluster that is migrating to TLS.
 
     Node a accepts both kinds of connection, b accepts only TLS, and c has no TLS yet.
@@ -42,28 +42,28 @@ class PlayedClient:
 
 
 @pytest.mark.parametrize("plain_too", [True, False])
-def test_nodes_with_and_without_tls_are_asked_while_a_cluster_changes_over(
+def test_statuses_include_tls_and_plaintext_nodes_during_tls_migration(
     monkeypatch: pytest.MonkeyPatch, plain_too: bool
 ) -> None:
-    monkeypatch.setattr(cluster, "AsyncClient", PlayedClient)
+    monkeypatch.setattr(cluster, "AsyncClient", FakeClient)
 
     async def ask() -> cluster.Statuses:
         security: Any = SimpleNamespace(file="cluster.pem", plain_too=plain_too, new_files=0)
-        asking = cluster.Cluster("a:1", "", security)
-        _, statuses = await asking.statuses()
-        await asking.close()
+        cluster_client = cluster.Cluster("a:1", "", security)
+        _, statuses = await cluster_client.statuses()
+        await cluster_client.close()
         return statuses
 
-    answered = [isinstance(each, StatusAnswer) for each in asyncio.run(ask()).values()]
+    answered = [isinstance(status, StatusAnswer) for status in asyncio.run(ask()).values()]
     assert answered == [True, True, plain_too]
 
 
-def test_connections_with_a_certificate_from_long_ago_are_closed(
+def test_clients_with_outdated_certificates_are_closed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    open_now: list[PlayedClient] = []
+    open_now: list[FakeClient] = []
 
-    class CountedClient(PlayedClient):
+    class CountedClient(FakeClient):
         async def connect(self) -> Self:
             open_now.append(self)
             return self

@@ -13,20 +13,20 @@ from tests.support.fakes.recording import OneNode
     ("on_disk", "volatile", "durability"),
     [(True, False, "yes"), (False, False, "not yet"), (False, True, "never")],
 )
-def test_a_copy_is_on_disk_or_will_be_or_never(
+def test_replica_durability_is_yes_not_yet_or_never(
     on_disk: bool, volatile: bool, durability: str
 ) -> None:
     record = RECORDS["first"]
-    copy = LocalRecord(1, 1, record, on_disk=on_disk, volatile=volatile)
-    replica = _replica_document(OneNode().topology, copy, record, Resolution.SIBLINGS)
+    local_record = LocalRecord(1, 1, record, on_disk=on_disk, volatile=volatile)
+    replica = _replica_document(OneNode().topology, local_record, record, Resolution.SIBLINGS)
     assert (replica.state, replica.durability) == ("current", durability)
 
 
 @pytest.mark.parametrize("durable", [True, False])
-def test_a_node_says_whether_it_keeps_anything_on_a_disk(durable: bool) -> None:
-    one = OneNode(durable=durable).connect()
-    one.put(durability=0, w=1)
-    assert one.node.inspection.local_read(1, one.key()).volatile is not durable
+def test_local_read_reports_whether_the_node_is_volatile(durable: bool) -> None:
+    harness = OneNode(durable=durable).connect()
+    harness.put(durability=0, w=1)
+    assert harness.node.inspection.local_read(1, harness.key()).volatile is not durable
 
 
 @pytest.mark.parametrize(
@@ -39,8 +39,8 @@ def test_a_node_says_whether_it_keeps_anything_on_a_disk(durable: bool) -> None:
         ("lww", Resolution.ATOMIC, "1 value (atomic)"),
     ],
 )
-def test_values_are_called_by_what_their_table_does(
+def test_verdict_describes_values_according_to_the_resolution_mode(
     record: str, resolution: Resolution, what: str
 ) -> None:
-    told = verdict([], RECORDS[record], resolution)
-    assert told == f"merged from all replicas: {what}; all owners are up to date"
+    summary = verdict([], RECORDS[record], resolution)
+    assert summary == f"merged from all replicas: {what}; all owners are up to date"

@@ -11,7 +11,7 @@ from tests.support.members import some_topology
 
 
 def table(name: str = "default", **settings: Any) -> TableDescription:
-    usual: dict[str, Any] = {
+    defaults: dict[str, Any] = {
         "r": 2,
         "w": 2,
         "resolution": "siblings",
@@ -21,7 +21,7 @@ def table(name: str = "default", **settings: Any) -> TableDescription:
         "max_siblings": 100,
         "max_record_bytes": 1 << 20,
     }
-    return TableDescription(name, b"", **(usual | settings))
+    return TableDescription(name, b"", **(defaults | settings))
 
 
 PLAIN, ATOMIC = table(), table("seats", resolution="atomic")
@@ -53,7 +53,7 @@ NOTHING = "nothing can be read or written"
         (3, 3, 0, [PLAIN, STRICT], "If one node fails, requests for table orders are refused."),
     ],
 )  # fmt: skip
-def test_what_one_more_failure_stops_is_told(
+def test_report_describes_the_effect_of_one_more_node_failure(
     nodes: int, n: int, down: int, tables: list[TableDescription], text: str
 ) -> None:
     topology = some_topology(nodes, n=n)
@@ -61,7 +61,7 @@ def test_what_one_more_failure_stops_is_told(
     assert margin_of(topology, tables, up) == Margin(text, max(n - nodes, 0))
 
 
-def test_the_copies_of_a_node_that_is_given_up_do_not_count() -> None:
+def test_lost_node_does_not_count_as_a_replica() -> None:
     topology = some_topology(3)
     *others, lost = topology.members
     members = (*others, msgspec.structs.replace(lost, state="lost"))
@@ -70,7 +70,7 @@ def test_the_copies_of_a_node_that_is_given_up_do_not_count() -> None:
     assert "Each record has only 2 replicas instead of 3" in text
 
 
-def test_fewer_zones_than_copies_are_told_where_it_matters() -> None:
+def test_too_few_zones_are_reported_only_if_a_table_is_affected() -> None:
     topology = some_topology(6, zones=("north", "south"))
     up = range(7)
     assert margin_of(topology, [PLAIN], up).text == ""
@@ -81,9 +81,9 @@ def test_fewer_zones_than_copies_are_told_where_it_matters() -> None:
     assert margin_of(some_topology(6, zones=("a", "b", "c")), [PLAIN, ATOMIC], up).text == ""
 
 
-def test_who_gives_a_node_up_hears_before_what_stays() -> None:
-    told = margin_without(some_topology(3), [PLAIN], "c").text
-    assert told.startswith(
+def test_fault_tolerance_is_predicted_before_a_node_is_removed() -> None:
+    text = margin_without(some_topology(3), [PLAIN], "c").text
+    assert text.startswith(
         "Each record has only 2 replicas instead of 3. If one more node fails, nothing"
     )
     assert margin_without(some_topology(4), [PLAIN], "c") == Margin("", 0)

@@ -24,7 +24,7 @@ PUT = {"table": "default", "key": "alice", "context": "AQID", "value": "book, pe
 JSON = {"content-type": "application/json"}
 
 
-class PlayedTable:
+class FakeTable:
     """A table that returns two siblings for a key, and records the puts that it receives."""
 
     def __init__(self, sibling: bytes = b"book") -> None:
@@ -48,12 +48,12 @@ class PlayedTable:
         return Stored(b"\4", (Ack(1, "disk", False),), 1, 1, bytes(16))
 
 
-class PlayedCluster:
+class FakeCluster:
     """A cluster with one table, in which only node a responds."""
 
-    def __init__(self, one: OneNode, table: PlayedTable) -> None:
-        self.topology = one.topology
-        self._one = one
+    def __init__(self, harness: OneNode, table: FakeTable) -> None:
+        self.topology = harness.topology
+        self._one = harness
         self._table = table
 
     async def client(self) -> Any:
@@ -68,57 +68,57 @@ class PlayedCluster:
         return self.topology, answers
 
 
-def asked(
+def send_request(
     target: str,
-    one: OneNode | None = None,
-    table: PlayedTable | None = None,
+    harness: OneNode | None = None,
+    table: FakeTable | None = None,
     *,
     stopping: bool = False,
     events: tuple[Event, ...] = (),
     **request: Any,
 ) -> HttpResponse:
-    one = one or OneNode().connect()
-    node = idle_node(one, stopping=stopping, events=events)
-    cluster = cast(Cluster, PlayedCluster(one, table or PlayedTable()))
+    harness = harness or OneNode().connect()
+    node = idle_node(harness, stopping=stopping, events=events)
+    cluster = cast(Cluster, FakeCluster(harness, table or FakeTable()))
     return ask(AdminPort(node, ADDRESS, cluster), target, **request)
 
 
-def test_a_node_that_answers_lives_and_is_ready_while_it_can_serve() -> None:
-    assert asked("/health/live").json() == {"live": True}
-    assert asked("/health/ready").json() == {"ready": True, "reason": ""}
-    assert asked("/health").json()["node"] == "a"
+def test_healthy_node_is_live_and_ready() -> None:
+    assert send_request("/health/live").json() == {"live": True}
+    assert send_request("/health/ready").json() == {"ready": True, "reason": ""}
+    assert send_request("/health").json()["node"] == "a"
 
 
-def test_a_node_that_stops_or_is_alone_or_cannot_write_lives_but_is_not_ready() -> None:
-    for answer, reason in (
-        (asked("/health/ready", stopping=True), "the node is stopping"),
-        (asked("/health", OneNode()), "the node is not connected to any other node"),
-        (asked("/health/ready", _unwritable()), "the node refuses writes: it burns"),
+def test_stopping_isolated_or_unwritable_node_is_live_but_not_ready() -> None:
+    for response, reason in (
+        (send_request("/health/ready", stopping=True), "the node is stopping"),
+        (send_request("/health", OneNode()), "the node is not connected to any other node"),
+        (send_request("/health/ready", _unwritable_node()), "the node refuses writes: it burns"),
     ):
-        assert answer.status == 503
-        assert answer.json()["reason"] == reason
-    assert asked("/health/live", stopping=True).status == 200
+        assert response.status == 503
+        assert response.json()["reason"] == reason
+    assert send_request("/health/live", stopping=True).status == 200
 
 
-def _unwritable() -> OneNode:
-    one = OneNode().connect()
-    one.store.buffer.fail("it burns")
-    return one
+def _unwritable_node() -> OneNode:
+    harness = OneNode().connect()
+    harness.store.buffer.fail("it burns")
+    return harness
 
 
-def test_metrics_are_answered_in_the_format_that_is_asked_for() -> None:
-    plain = asked("/metrics")
+def test_metrics_format_follows_the_accept_header() -> None:
+    plain = send_request("/metrics")
     assert plain.headers["content-type"].startswith("text/plain; version=")
     assert b"kvorum_puts_total 0.0\n" in plain.body
-    openmetrics = asked("/metrics", headers={"accept": "application/openmetrics-text"})
+    openmetrics = send_request("/metrics", headers={"accept": "application/openmetrics-text"})
     assert openmetrics.headers["content-type"].startswith("application/openmetrics-text")
     assert openmetrics.body.endswith(b"# EOF\n")
 
 
-def test_the_overview_has_every_node_and_what_this_one_believes_of_the_others() -> None:
-    one = OneNode()
-    one.node.peer_features.commands[2] = "kvorum serve --name b"
-    document = asked("/api/overview", one).json()
+def test_overview_lists_all_nodes_and_the_local_view_of_membership() -> None:
+    harness = OneNode()
+    harness.node.peer_features.commands[2] = "kvorum serve --name b"
+    document = send_request("/api/overview", harness).json()
     nodes, believes = document["nodes"], document["believes"]
     assert nodes["a"]["answers"]
     assert nodes["a"]["counters"]["puts"] == 0
@@ -132,49 +132,49 @@ def test_the_overview_has_every_node_and_what_this_one_believes_of_the_others() 
     assert sorted(believes) == ["b", "c"]
 
 
-def test_the_status_is_the_one_of_the_command_line() -> None:
-    document = asked("/api/status").json()
+def test_status_endpoint_returns_the_command_line_status_document() -> None:
+    document = send_request("/api/status").json()
     assert document["nodes"]["a"]["uptime"] == 0
     assert document["partitions_by_owners_up"][1] == 8
 
 
-def test_the_topology_names_owners_by_id() -> None:
-    document = asked("/api/topology").json()
+def test_topology_lists_partition_owners_by_member_id() -> None:
+    document = send_request("/api/topology").json()
     assert [member["name"] for member in document["members"]] == ["a", "b", "c"]
     assert len(document["partitions"]) == 8
     assert sorted(document["partitions"][0]) == [1, 2, 3]
 
 
-def test_events_can_be_asked_for_from_one_on() -> None:
+def test_events_can_be_filtered_with_the_after_parameter() -> None:
     events = tuple(
         Event(number, WALL, number == 2, "peer_lost", {"member": number, "id": b"\1"})
         for number in (1, 2, 3)
     )
-    found = asked("/api/events?after=1", events=events).json()
-    assert [event["number"] for event in found] == [2, 3]
-    assert found[0]["warning"]
-    assert found[0]["detail"] == {"member": 2, "id": "b'\\x01'"}
-    assert asked("/api/events?after=x").json()["code"] == "bad_request"
+    returned_events = send_request("/api/events?after=1", events=events).json()
+    assert [event["number"] for event in returned_events] == [2, 3]
+    assert returned_events[0]["warning"]
+    assert returned_events[0]["detail"] == {"member": 2, "id": "b'\\x01'"}
+    assert send_request("/api/events?after=x").json()["code"] == "bad_request"
 
 
-def test_a_key_is_shown_with_its_siblings_and_its_context() -> None:
-    document = asked("/api/key?key=alice").json()
+def test_get_key_returns_siblings_and_context() -> None:
+    document = send_request("/api/key?key=alice").json()
     assert document["values"] == [{"text": "book"}, {"base64": "/w=="}]
     assert document["context"] == "AQID"
     assert document["replicas"] == ["a", "b"]
 
 
-def test_what_is_too_long_to_be_shown_is_not_shown() -> None:
-    answer = asked("/api/key?key=alice", table=PlayedTable(bytes(300_000)))
-    assert (answer.status, answer.json()["code"]) == (413, "too_large")
+def test_get_key_rejects_value_too_large_to_display() -> None:
+    response = send_request("/api/key?key=alice", table=FakeTable(bytes(300_000)))
+    assert (response.status, response.json()["code"]) == (413, "too_large")
 
 
-def test_a_put_goes_over_what_its_writer_has_seen() -> None:
-    table = PlayedTable()
-    answer = asked(
+def test_put_key_passes_on_the_callers_context() -> None:
+    table = FakeTable()
+    response = send_request(
         "/api/key", table=table, method="POST", headers=JSON, body=json.dumps(PUT).encode()
     )
-    assert answer.json()["acks"] == [{"node": "a", "level": "disk", "fallback": False}]
+    assert response.json()["acks"] == [{"node": "a", "level": "disk", "fallback": False}]
     ((key, value, options),) = table.puts
     assert (key, value) == (b"alice", b"book, pen")
     assert options["context"] == b"\1\2\3"
@@ -197,55 +197,55 @@ def test_a_put_goes_over_what_its_writer_has_seen() -> None:
         (JSON, json.dumps({**PUT, "context": "?"}), "--context is not valid"),
     ],
 )
-def test_a_body_that_cannot_be_is_refused(headers: dict[str, str], body: str, text: str) -> None:
-    table = PlayedTable()
-    answer = asked(
+def test_invalid_request_body_is_rejected(headers: dict[str, str], body: str, text: str) -> None:
+    table = FakeTable()
+    response = send_request(
         "/api/key", table=table, method="POST", headers=headers, body=body.encode("latin-1")
     )
-    assert (answer.status, answer.json()["code"]) == (400, "bad_request")
-    assert text.lower() in answer.json()["detail"].lower()
+    assert (response.status, response.json()["code"]) == (400, "bad_request")
+    assert text.lower() in response.json()["detail"].lower()
     assert table.puts == []
 
 
-def test_an_empty_context_is_refused_and_none_is_a_blind_put() -> None:
-    table = PlayedTable()
+def test_empty_context_is_rejected_and_missing_context_writes_blindly() -> None:
+    table = FakeTable()
     empty = json.dumps({**PUT, "context": ""}).encode()
-    answer = asked("/api/key", table=table, method="POST", headers=JSON, body=empty)
-    assert (answer.status, answer.json()["code"]) == (400, "bad_context")
+    response = send_request("/api/key", table=table, method="POST", headers=JSON, body=empty)
+    assert (response.status, response.json()["code"]) == (400, "bad_context")
     assert table.puts == []
     unset = json.dumps({name: PUT[name] for name in PUT if name != "context"}).encode()
-    asked("/api/key", table=table, method="POST", headers=JSON, body=unset)
+    send_request("/api/key", table=table, method="POST", headers=JSON, body=unset)
     ((_, _, options),) = table.puts
     assert options["context"] is None
 
 
 @pytest.mark.parametrize("headers", [JSON, {**JSON, "content-length": str(BODY_BYTES_MAX + 1)}])
-def test_a_body_that_is_too_long_is_not_gathered_nor_its_rest_waited_for(
+def test_oversized_body_is_rejected_and_the_connection_closed(
     headers: dict[str, str],
 ) -> None:
     body = bytes(0 if "content-length" in headers else BODY_BYTES_MAX + 1)
-    answer = asked("/api/key", method="POST", headers=headers, body=body)
-    assert (answer.status, answer.json()["code"]) == (413, "too_large")
-    assert answer.headers["connection"] == "close"
+    response = send_request("/api/key", method="POST", headers=headers, body=body)
+    assert (response.status, response.json()["code"]) == (413, "too_large")
+    assert response.headers["connection"] == "close"
 
 
-def test_a_failure_of_the_cluster_is_told_with_its_code() -> None:
-    answer = asked("/api/key?key=lost")
-    assert (answer.status, answer.json()["code"]) == (503, "quorum_not_met")
-    assert answer.headers["content-type"] == "application/problem+json"
+def test_cluster_errors_map_to_http_status_and_error_code() -> None:
+    response = send_request("/api/key?key=lost")
+    assert (response.status, response.json()["code"]) == (503, "quorum_not_met")
+    assert response.headers["content-type"] == "application/problem+json"
     body = json.dumps({**PUT, "key": "lost"}).encode()
-    answer = asked("/api/key", method="POST", headers=JSON, body=body)
-    assert (answer.status, answer.json()["code"]) == (504, "outcome_unknown")
+    response = send_request("/api/key", method="POST", headers=JSON, body=body)
+    assert (response.status, response.json()["code"]) == (504, "outcome_unknown")
 
 
-def test_what_is_not_there_is_a_problem_too() -> None:
-    assert asked("/nothing").json()["code"] == "not_found"
-    assert asked("/api/key").json()["detail"].startswith("the query must include a key")
-    answer = asked("/health", method="DELETE")
-    assert (answer.status, answer.json()["code"]) == (405, "method_not_allowed")
-    assert "GET" in answer.headers["allow"]
-    assert asked("/health/").status == 404, "one is sent elsewhere"
-    allowed = asked("/api/key", method="DELETE").headers["allow"]
+def test_unknown_path_wrong_method_and_missing_key_return_errors() -> None:
+    assert send_request("/nothing").json()["code"] == "not_found"
+    assert send_request("/api/key").json()["detail"].startswith("the query must include a key")
+    response = send_request("/health", method="DELETE")
+    assert (response.status, response.json()["code"]) == (405, "method_not_allowed")
+    assert "GET" in response.headers["allow"]
+    assert send_request("/health/").status == 404, "one is sent elsewhere"
+    allowed = send_request("/api/key", method="DELETE").headers["allow"]
     assert {"GET", "POST"} <= set(allowed.split(", "))
 
 
@@ -263,23 +263,23 @@ def test_what_is_not_there_is_a_problem_too() -> None:
         ("/api/events?after=-1", "after=-1: expected a whole number from 0"),
     ],
 )
-def test_a_query_that_cannot_be_meant_is_not_read_as_another(target: str, text: str) -> None:
-    answer = asked(target)
-    assert (answer.status, answer.json()["code"]) == (400, "bad_request")
-    assert text in answer.json()["detail"]
+def test_invalid_query_string_is_rejected(target: str, text: str) -> None:
+    response = send_request(target)
+    assert (response.status, response.json()["code"]) == (400, "bad_request")
+    assert text in response.json()["detail"]
 
 
-def test_every_error_has_a_code() -> None:
+def test_errors_map_to_problem_documents_with_a_code() -> None:
     for error, status, code in (
         (QuorumNotMet("it failed"), 503, "quorum_not_met"),
         (InUse("it failed"), 400, "bad_request"),
         (Refused("it failed"), 500, "failed"),
     ):
-        answer = answer_problem(problem_of(error))
-        assert (answer.status, json.loads(answer.body)["code"]) == (status, code)
+        response = answer_problem(problem_of(error))
+        assert (response.status, json.loads(response.body)["code"]) == (status, code)
 
 
-def test_bytes_are_given_as_text_hex_or_base64() -> None:
+def test_bytes_are_decoded_from_text_hex_or_base64() -> None:
     assert decoded("ü", "text", "key") == "ü".encode()
     assert decoded("00ff", "hex", "key") == b"\0\xff"
     assert decoded("AP8=", "base64", "key") == b"\0\xff"
@@ -287,17 +287,17 @@ def test_bytes_are_given_as_text_hex_or_base64() -> None:
         decoded("x", "hex", "key")
 
 
-def test_options_names_the_methods() -> None:
+def test_options_request_lists_allowed_methods() -> None:
     for path, methods in (
         ("/health/live", "GET, HEAD, OPTIONS"),
         ("*", "GET, HEAD, OPTIONS, POST"),
     ):
-        answer = asked(path, method="OPTIONS")
-        assert (answer.status, answer.headers["allow"], answer.body) == (204, methods, b"")
-    assert asked("/nothing", method="OPTIONS").status == 404
+        response = send_request(path, method="OPTIONS")
+        assert (response.status, response.headers["allow"], response.body) == (204, methods, b"")
+    assert send_request("/nothing", method="OPTIONS").status == 404
 
 
-def test_who_asks_for_health_stands_behind_nobody_else() -> None:
+def test_liveness_probe_does_not_wait_for_other_requests() -> None:
     """A liveness probe that queued behind hundreds of metrics requests would get
     the node killed.
     """

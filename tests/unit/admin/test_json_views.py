@@ -4,7 +4,7 @@ from kvorum.admin.json_views import written_text
 from kvorum.model.quorum import Resolution
 
 
-def test_a_row_of_a_log_is_no_time_though_its_number_looks_like_one() -> None:
+def test_raft_index_of_atomic_value_is_not_formatted_as_a_timestamp() -> None:
     clock = 1_766_451_687_000_000
     assert written_text(clock, Resolution.SIBLINGS) == "2025-12-23 01:01:27.000Z"
     assert written_text(clock, Resolution.ATOMIC) == f"row {clock}"

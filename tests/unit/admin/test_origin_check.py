@@ -20,22 +20,22 @@ PORT = AdminPort(
 )
 
 
-def asked(path: str = "/health", method: str = "GET", **headers: str) -> HttpResponse:
+def send_request(path: str = "/health", method: str = "GET", **headers: str) -> HttpResponse:
     named = {name.replace("_", "-"): value for name, value in headers.items()}
     return ask(PORT, path, method=method, headers=named)
 
 
-def test_addresses_and_what_the_node_goes_by_pass_and_any_other_host_is_misdirected() -> None:
+def test_only_ip_addresses_and_own_host_names_are_accepted_as_host() -> None:
     for host in ("127.0.0.1:7490", "db-1.internal:7490", socket.gethostname()):
-        assert asked("/api/about", host=host).status == 200
-    answer = asked("/api/about", host="evil.example:7490")
-    assert (answer.status, answer.json()["code"]) == (421, "forbidden")
+        assert send_request("/api/about", host=host).status == 200
+    response = send_request("/api/about", host="evil.example:7490")
+    assert (response.status, response.json()["code"]) == (421, "forbidden")
 
 
-def test_a_health_check_may_have_any_host_and_in_http_1_0_none() -> None:
-    assert asked(host="").status == 400
-    assert asked("/health/ready", host="name-of-a-cluster-in-envoy").status == 200
-    assert asked("/api/about", host="name-of-a-cluster-in-envoy").status == 421
+def test_health_check_accepts_any_host_and_none_in_http_1_0() -> None:
+    assert send_request(host="").status == 400
+    assert send_request("/health/ready", host="name-of-a-cluster-in-envoy").status == 200
+    assert send_request("/api/about", host="name-of-a-cluster-in-envoy").status == 421
     assert ask(PORT, "/health", headers={"host": ""}, version="1.0").status == 200
     origin = {"host": "", "origin": "http://evil.example"}
     assert ask(PORT, "/health", headers=origin, version="1.0").status == 403
@@ -44,37 +44,37 @@ def test_a_health_check_may_have_any_host_and_in_http_1_0_none() -> None:
 @pytest.mark.parametrize(
     "origin", ["http://evil.example", "null", "http://localhost:7490", "http://127.0.0.1:1", ""]
 )
-def test_a_foreign_origin_is_refused_and_none_at_all_is_no_browser(origin: str) -> None:
-    assert asked(origin=origin).status == (403 if origin else 200)
+def test_foreign_origin_is_rejected_and_missing_origin_is_accepted(origin: str) -> None:
+    assert send_request(origin=origin).status == (403 if origin else 200)
 
 
-def test_the_own_origin_passes() -> None:
-    assert asked(origin="http://127.0.0.1:7490").status == 200
-    assert asked(host="LOCALHOST:1", origin="http://localhost:1").status == 200
+def test_same_origin_request_is_accepted() -> None:
+    assert send_request(origin="http://127.0.0.1:7490").status == 200
+    assert send_request(host="LOCALHOST:1", origin="http://localhost:1").status == 200
 
 
 @pytest.mark.parametrize("site", ["cross-site", "same-site"])
-def test_what_the_browser_says_another_site_asked_for_is_refused(site: str) -> None:
-    assert asked("/api/status", sec_fetch_site=site).status == 403
-    assert asked("/", sec_fetch_site=site, sec_fetch_mode="no-cors").status == 403
-    assert asked("/", "POST", sec_fetch_site=site, sec_fetch_mode="navigate").status == 403
+def test_sec_fetch_site_of_another_site_is_rejected(site: str) -> None:
+    assert send_request("/api/status", sec_fetch_site=site).status == 403
+    assert send_request("/", sec_fetch_site=site, sec_fetch_mode="no-cors").status == 403
+    assert send_request("/", "POST", sec_fetch_site=site, sec_fetch_mode="navigate").status == 403
 
 
-def test_a_link_elsewhere_may_lead_to_the_page_and_the_page_may_ask() -> None:
-    assert asked("/", sec_fetch_site="cross-site", sec_fetch_mode="navigate").status == 200
-    assert asked("/api/about", sec_fetch_site="same-origin").status == 200
-    assert asked("/", sec_fetch_site="none").status == 200
+def test_cross_site_navigation_and_same_origin_fetch_are_accepted() -> None:
+    assert send_request("/", sec_fetch_site="cross-site", sec_fetch_mode="navigate").status == 200
+    assert send_request("/api/about", sec_fetch_site="same-origin").status == 200
+    assert send_request("/", sec_fetch_site="none").status == 200
 
 
-def test_every_answer_forbids_to_load_from_elsewhere_and_to_be_framed() -> None:
-    for answer in (asked(), asked("/", host="evil.example")):
-        assert answer.headers["content-security-policy"].startswith("default-src 'none'; ")
-        assert answer.headers["x-frame-options"] == "DENY"
-        assert answer.headers["cache-control"] == "no-store"
+def test_responses_forbid_external_resources_framing_and_caching() -> None:
+    for response in (send_request(), send_request("/", host="evil.example")):
+        assert response.headers["content-security-policy"].startswith("default-src 'none'; ")
+        assert response.headers["x-frame-options"] == "DENY"
+        assert response.headers["cache-control"] == "no-store"
 
 
 @pytest.mark.parametrize("path", ["/api/key", "/api/explain", "/api/keys", "/api/records"])
-def test_data_is_shown_to_those_who_may_read_its_table(path: str) -> None:
+def test_reading_data_requires_read_access_to_the_table(path: str) -> None:
     assert required_right("GET", path, {"table": "carts", "key": "a"}) == RequiredRight(
         AccessLevel.READ, "carts"
     )
@@ -82,11 +82,11 @@ def test_data_is_shown_to_those_who_may_read_its_table(path: str) -> None:
 
 
 @pytest.mark.parametrize("path", ["/api/key", "/api/delete", "/api/elements"])
-def test_data_is_changed_by_those_who_may_write(path: str) -> None:
+def test_changing_data_requires_write_access(path: str) -> None:
     assert required_right("POST", path, {}) == RequiredRight(AccessLevel.WRITE, EVERYTHING)
 
 
-def test_the_rest_is_for_monitoring() -> None:
+def test_other_pages_require_monitoring_access() -> None:
     assert (
         required_right("GET", "/browse", {})
         == required_right("GET", "/", {})

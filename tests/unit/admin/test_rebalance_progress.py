@@ -23,20 +23,20 @@ change = msgspec.structs.replace
     ("seconds", "text"),
     [(3, "a few seconds"), (62, "about 60 seconds"), (240, "about 4 minutes"), (9000, "about 2 h")],
 )
-def test_a_time_that_nobody_knows_well_is_told_roughly(seconds: int, text: str) -> None:
+def test_estimated_duration_is_rounded(seconds: int, text: str) -> None:
     assert rough_duration_text(seconds).startswith(text)
 
 
-def test_a_node_that_joins_and_one_that_does_not_answer_are_seen_in_the_copies() -> None:
+def test_progress_counts_transferred_unreachable_and_lagging_replicas() -> None:
     first = some_topology(4, partitions=8)
-    there = OneNode().connect().node.status(0)
+    template = OneNode().connect().node.status(0)
     statuses = {
-        "a": change(there, member=1, records=6000, partitions_owned=6, partitions_behind=1),
+        "a": change(template, member=1, records=6000, partitions_owned=6, partitions_behind=1),
         "b": NoNodeReachable("no answer"),
-        "c": change(there, member=3, partitions_behind=0, records=6000, partitions_owned=6),
-        "d": change(there, member=4, partitions_behind=0, records=6000, partitions_owned=6),
+        "c": change(template, member=3, partitions_behind=0, records=6000, partitions_owned=6),
+        "d": change(template, member=4, partitions_behind=0, records=6000, partitions_owned=6),
         "e": change(
-            there,
+            template,
             member=5,
             partitions_owned=0,
             partitions_behind=0,
@@ -59,10 +59,12 @@ def test_a_node_that_joins_and_one_that_does_not_answer_are_seen_in_the_copies()
     )
 
 
-def test_people_are_told_for_whom_a_node_that_leaves_has_to_wait() -> None:
+def test_progress_names_unreachable_nodes_that_block_a_leaving_node() -> None:
     first = some_topology(4, partitions=8)
-    there = OneNode().connect().node.status(0)
-    statuses = {name: change(there, member=at) for at, name in enumerate("abcd", 1)}
+    template = OneNode().connect().node.status(0)
+    statuses = {
+        name: change(template, member=member_id) for member_id, name in enumerate("abcd", 1)
+    }
     members = (*first.members[:3], change(first.members[3], state="leaving"))
     leaving = successor_of(first, 1, members)
     assert moves_of(leaving, statuses).awaited == ()

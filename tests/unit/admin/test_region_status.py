@@ -22,8 +22,8 @@ from tests.support.members import some_topology
 
 change = msgspec.structs.replace
 # The nodes a, c and e are in eu; b, d and f are in us.
-TWO = some_topology(6, 3, partitions=8, regions=("eu", "us"))
-ALL = b"\xff"
+TWO_REGIONS = some_topology(6, 3, partitions=8, regions=("eu", "us"))
+ALL_PARTITIONS = b"\xff"
 PLAIN = TableSettings("default", b"default", 2, 2)
 
 
@@ -44,7 +44,7 @@ def statuses_of(topology: Topology, answer: StatusAnswer, cut: bool = False) -> 
             member=me.id,
             name=me.name,
             uptime=STARTUP_GRACE_US,
-            whole=ALL,
+            whole=ALL_PARTITIONS,
             partitions_behind=0,
             partitions_owned=8,
             peers=[
@@ -63,36 +63,36 @@ def statuses_of(topology: Topology, answer: StatusAnswer, cut: bool = False) -> 
     }
 
 
-def test_one_region_is_not_told(answer: StatusAnswer) -> None:
+def test_single_region_cluster_has_no_region_report(answer: StatusAnswer) -> None:
     topology = some_topology(3)
     assert regions_of(topology, statuses_of(topology, answer)) == []
 
 
-def test_regions_that_do_not_hear_each_other_are_told_and_their_nodes_are_well(
+def test_network_partition_between_regions_is_reported_and_nodes_stay_up(
     answer: StatusAnswer,
 ) -> None:
-    regions = regions_of(TWO, statuses_of(TWO, answer))
-    assert [(one.name, one.nodes, one.partitions_whole) for one in regions] == [
+    regions = regions_of(TWO_REGIONS, statuses_of(TWO_REGIONS, answer))
+    assert [(region.name, region.nodes, region.partitions_whole) for region in regions] == [
         ("eu", 3, 8),
         ("us", 3, 8),
     ]
     assert connectivity_text(regions) == ""
-    cut = statuses_of(TWO, answer, cut=True)
-    text = connectivity_text(regions_of(TWO, cut))
+    cut = statuses_of(TWO_REGIONS, answer, cut=True)
+    text = connectivity_text(regions_of(TWO_REGIONS, cut))
     assert (
         text == "regions eu and us cannot reach each other, so replication between them is paused"
     )
-    assert set(states_of(TWO, cut).values()) == {"up"}
+    assert set(states_of(TWO_REGIONS, cut).values()) == {"up"}
 
 
-def test_a_region_that_was_given_up_and_lives_is_not_said_to_go_on(answer: StatusAnswer) -> None:
-    seen = statuses_of(TWO, answer, cut=True)
+def test_running_region_that_was_declared_lost_is_reported_as_fenced(answer: StatusAnswer) -> None:
+    statuses = statuses_of(TWO_REGIONS, answer, cut=True)
     reason = "given up as lost by us at 2026-12-23 10:40 UTC. This node serves nobody"
     for name in "ace":
-        one = seen[name]
+        one = statuses[name]
         assert isinstance(one, StatusAnswer)
-        seen[name] = change(one, writable=False, unwritable_reason=reason)
-    regions = regions_of(TWO, seen)
+        statuses[name] = change(one, writable=False, unwritable_reason=reason)
+    regions = regions_of(TWO_REGIONS, statuses)
     assert [one.text for one in regions] == [
         reason.partition(". ")[0],
         "continues without the lost region",
@@ -100,31 +100,38 @@ def test_a_region_that_was_given_up_and_lives_is_not_said_to_go_on(answer: Statu
     assert connectivity_text(regions) == ""
 
 
-def test_a_region_of_which_nobody_answers_is_no_reason_to_do_anything(
+def test_unreachable_region_does_not_count_as_missing_replicas(
     answer: StatusAnswer,
 ) -> None:
-    seen = statuses_of(TWO, answer, cut=True)
-    seen |= dict.fromkeys("bdf", NoNodeReachable("no answer"))
-    [eu, us] = regions_of(TWO, seen)
+    statuses = statuses_of(TWO_REGIONS, answer, cut=True)
+    statuses |= dict.fromkeys("bdf", NoNodeReachable("no answer"))
+    [eu, us] = regions_of(TWO_REGIONS, statuses)
     assert (eu.text, us.text) == ("unknown", "unreachable")
     assert connectivity_text([eu, us]) == "region us is unreachable"
-    assert coverage_of(TWO, seen) == [0, 0, 0, 8]
-    assert moves_of(TWO, seen).missing == 0
-    assert margin_of(TWO, [PLAIN], [1, 3, 5]).text == ""
-    assert margin_of(TWO, [PLAIN], [1, 3, 4, 6]).text.startswith("Region eu: All tables")
+    assert coverage_of(TWO_REGIONS, statuses) == [0, 0, 0, 8]
+    assert moves_of(TWO_REGIONS, statuses).missing == 0
+    assert margin_of(TWO_REGIONS, [PLAIN], [1, 3, 5]).text == ""
+    assert margin_of(TWO_REGIONS, [PLAIN], [1, 3, 4, 6]).text.startswith("Region eu: All tables")
 
 
-def test_how_far_a_region_is_behind_is_what_the_others_tell(answer: StatusAnswer) -> None:
+def test_replication_lag_and_tombstone_growth_come_from_other_regions(answer: StatusAnswer) -> None:
     def of_us(behind: int, kept: int = 0) -> Statuses:
-        seen = statuses_of(TWO, answer)
-        told = [RegionStatus("us", behind, kept)]
-        there = change(answer, name="a", member=1, whole=ALL, regions=told, disk_free_bytes=10**12)
-        before = seen["a"]
+        statuses = statuses_of(TWO_REGIONS, answer)
+        region_statuses = [RegionStatus("us", behind, kept)]
+        status_of_a = change(
+            answer,
+            name="a",
+            member=1,
+            whole=ALL_PARTITIONS,
+            regions=region_statuses,
+            disk_free_bytes=10**12,
+        )
+        before = statuses["a"]
         assert isinstance(before, StatusAnswer)
-        return {**seen, "a": change(there, peers=before.peers)}
+        return {**statuses, "a": change(status_of_a, peers=before.peers)}
 
-    assert regions_of(TWO, of_us(90_000))[1].text == "0.1 s"
-    assert regions_of(TWO, of_us(90_000_000))[1].text == "1 min 30 s"
+    assert regions_of(TWO_REGIONS, of_us(90_000))[1].text == "0.1 s"
+    assert regions_of(TWO_REGIONS, of_us(90_000_000))[1].text == "1 min 30 s"
     assert tombstone_growth_text(of_us(90_000_000, 10**9)) == ""
     assert tombstone_growth_text(of_us(24 * 3_600_000_000, 10**9)) == (
         "node a keeps 1.0 GB of tombstones until region us has caught up; at this rate, its disk "
@@ -132,13 +139,13 @@ def test_how_far_a_region_is_behind_is_what_the_others_tell(answer: StatusAnswer
     )
 
 
-def test_a_new_region_tells_how_long_it_takes(answer: StatusAnswer) -> None:
-    seen = statuses_of(TWO, answer)
+def test_new_region_reports_estimated_time_to_catch_up(answer: StatusAnswer) -> None:
+    statuses = statuses_of(TWO_REGIONS, answer)
     for name in "bdf":
-        one = seen[name]
-        assert isinstance(one, StatusAnswer)
-        seen[name] = change(one, whole=b"\x07", partitions_behind=5, records=8_000_000)
-    us = regions_of(TWO, seen)[1]
+        status = statuses[name]
+        assert isinstance(status, StatusAnswer)
+        statuses[name] = change(status, whole=b"\x07", partitions_behind=5, records=8_000_000)
+    us = regions_of(TWO_REGIONS, statuses)[1]
     assert us.partitions_whole == 3
     assert us.text.endswith("minutes left; other regions serve some reads")
-    assert planned_transfers(TWO) == {}
+    assert planned_transfers(TWO_REGIONS) == {}

@@ -34,25 +34,27 @@ def peer(name: str, hints: int = 0, waiting: int = 0, equal_for: int = 0) -> Pee
 
 
 def status(*peers: PeerStatus, **fields: int) -> StatusAnswer:
-    found = OneNode().connect().node.status(0)
-    return msgspec.structs.replace(found, peers=list(peers), **fields)
+    template = OneNode().connect().node.status(0)
+    return msgspec.structs.replace(template, peers=list(peers), **fields)
 
 
-def test_every_counter_is_one_of_some_work_or_of_none() -> None:
+def test_every_counter_is_classified_as_repair_work_or_not() -> None:
     shown = [counter for counters in WORK.values() for counter in counters]
     assert len(set(shown)) == len(shown)
     assert set(shown).isdisjoint(NOT_WORK)
     assert {*shown, *NOT_WORK} == set(MEANINGS)
 
 
-def test_hints_are_told_by_keeper_and_owner_the_oldest_first() -> None:
+def test_hints_are_listed_by_holder_and_owner_oldest_first() -> None:
     statuses: Statuses = {
         "a": status(peer("b", 3, 5_000), peer("c", 2, 90_000), hints=4, hint_bytes=50),
         "b": status(peer("a"), peer("c", 1, 70_000), hints=1, hint_bytes=10),
         "c": NoNodeReachable("Connection refused"),
     }
     document = to_builtins(repairs_document(statuses, WALL))
-    assert [(one["keeper"], one["owner"], one["hints"]) for one in document["owed"]] == [
+    assert [
+        (backlog["keeper"], backlog["owner"], backlog["hints"]) for backlog in document["owed"]
+    ] == [
         ("a", "c", 2),
         ("b", "c", 1),
         ("a", "b", 3),
@@ -61,10 +63,10 @@ def test_hints_are_told_by_keeper_and_owner_the_oldest_first() -> None:
     assert (document["hints"], document["hint_bytes"]) == (5, 60)
     assert document["hints_oldest_us"] == 90_000
     assert document["at_us"] == WALL
-    assert [one.keeper for one in hints_owed(statuses)] == ["a", "a", "b"]
+    assert [backlog.keeper for backlog in hints_owed(statuses)] == ["a", "a", "b"]
 
 
-def test_what_nodes_have_to_do_and_where_copies_differ() -> None:
+def test_report_lists_pending_work_and_diverged_replicas() -> None:
     statuses: Statuses = {
         "a": status(peer("b", equal_for=UNEQUAL), partitions_behind=3),
         "b": status(peer("a", equal_for=9)),
@@ -76,7 +78,7 @@ def test_what_nodes_have_to_do_and_where_copies_differ() -> None:
     assert list(document["to_do"]) == ["a", "b"]
 
 
-def test_counters_are_added_up_over_the_nodes_and_an_older_one_may_lack_some() -> None:
+def test_counters_are_summed_across_nodes_and_may_be_missing_on_older_ones() -> None:
     first, second = status(), status()
     first.counters["hints_handed"] = 5
     second.counters = {"hints_handed": 2}
@@ -88,7 +90,7 @@ def test_counters_are_added_up_over_the_nodes_and_an_older_one_may_lack_some() -
     }
 
 
-def test_a_large_cluster_makes_no_large_document() -> None:
+def test_report_is_truncated_for_a_large_cluster() -> None:
     many = [peer(str(number), 1, number, UNEQUAL) for number in range(ROWS_MAX + 7)]
     document = to_builtins(repairs_document({"a": status(*many)}, WALL))
     for name in ("owed", "differ"):

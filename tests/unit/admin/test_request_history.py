@@ -13,15 +13,18 @@ from tests.support.fakes.recording import WALL, OneNode
 NOW = WALL // INTERVAL
 
 
-def test_nodes_are_added_up_and_those_without_samples_are_named() -> None:
+def test_history_sums_samples_and_names_nodes_without_any() -> None:
     status = OneNode().node.status(0)
-    one, other = Sample(NOW - 3, 1, 2, 3, 4, [6]), Sample(NOW - 3, 10, 20, 30, 40, [0, 60])
+    sample_of_a, sample_of_b = (
+        Sample(NOW - 3, 1, 2, 3, 4, [6]),
+        Sample(NOW - 3, 10, 20, 30, 40, [0, 60]),
+    )
     unfinished = Sample(NOW, 1, 1, 1, 1, [3])
     document = asyncio.run(
         history_document(
             {
-                "a": msgspec.structs.replace(status, samples=[one, unfinished]),
-                "b": msgspec.structs.replace(status, samples=[other]),
+                "a": msgspec.structs.replace(status, samples=[sample_of_a, unfinished]),
+                "b": msgspec.structs.replace(status, samples=[sample_of_b]),
                 "old": status,
                 "c": NoNodeReachable("Connection refused"),
             },
@@ -35,7 +38,7 @@ def test_nodes_are_added_up_and_those_without_samples_are_named() -> None:
     assert DURATION_BOUNDS[0] < sample.median_us < sample.p99_us < DURATION_BOUNDS[1]
 
 
-def test_a_percentile_lies_in_the_bucket_that_has_it() -> None:
+def test_percentile_falls_within_its_histogram_bucket() -> None:
     assert percentile([], 50) == 0
     assert percentile([0, 10], 100) == DURATION_BOUNDS[1]
     slowest = [0] * len(DURATION_BOUNDS) + [1]

@@ -80,7 +80,7 @@ def test_healthy_cluster_is_safe(topology: Topology) -> None:
         (peer_b(hints=1), "still has hinted writes to deliver to b"),
     ],
 )
-def test_each_weakness_of_a_node_is_an_obstacle(changes: dict[str, Any], expected: str) -> None:
+def test_any_degraded_node_makes_a_restart_unsafe(changes: dict[str, Any], expected: str) -> None:
     [reason] = reasons(ONE_REGION, healthy(ONE_REGION, **changes))
     assert reason.startswith(f"node a {expected}")
 
@@ -94,13 +94,13 @@ def test_unreachable_node_in_another_region_is_reported_once() -> None:
 
 
 @pytest.mark.parametrize("field", ["next_owners", "last_owners", "keepers"])
-def test_every_phase_of_rebalancing_is_an_obstacle(field: str) -> None:
+def test_every_phase_of_rebalancing_makes_a_restart_unsafe(field: str) -> None:
     first, *others = ONE_REGION.partitions
     moving = replace(ONE_REGION, partitions=(replace(first, **{field: (1,)}), *others))
     assert reasons(moving, healthy(moving)) == ["rebalancing is in progress for 1 partition"]
 
 
-def test_membership_and_primary_region_changes_are_obstacles() -> None:
+def test_membership_or_primary_region_change_makes_a_restart_unsafe() -> None:
     a, b, c = ONE_REGION.members
     members = (a, replace(b, state="leaving"), replace(c, state="lost"), replace(a, id=4, name="d"))
     changing = replace(ONE_REGION, members=members)
@@ -128,7 +128,7 @@ def test_fallback_nodes_do_not_make_a_single_replica_safe() -> None:
     assert reasons(topology, healthy(topology), PLAIN) == ["each partition has only one replica"]
 
 
-def test_missing_replicas_are_an_obstacle() -> None:
+def test_missing_replicas_make_a_restart_unsafe() -> None:
     topology = replace(ONE_REGION, n=4)
     assert reasons(topology, healthy(topology)) == ["partitions have only 3 of 4 replicas"]
 
@@ -136,7 +136,7 @@ def test_missing_replicas_are_an_obstacle() -> None:
 @pytest.mark.parametrize(
     ("lag", "expected"), [(LAG_UNKNOWN, "is not known yet"), (2 * LAG_MAX_US, "is 20 s")]
 )
-def test_unknown_or_large_lag_is_an_obstacle(lag: int, expected: str) -> None:
+def test_unknown_or_large_replication_lag_makes_a_restart_unsafe(lag: int, expected: str) -> None:
     statuses = healthy(TWO_REGIONS, regions=[RegionStatus("us", lag, 0, LAG_UNKNOWN, LAG_UNKNOWN)])
     [reason] = reasons(TWO_REGIONS, statuses)
     assert reason.startswith(f"the replication lag of region us {expected}")

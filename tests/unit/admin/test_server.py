@@ -14,9 +14,9 @@ from kvorum.http.exchange import HttpResponse
 REQUESTS = 20
 
 
-async def all_at_once(answer: Callable[[int], Awaitable[HttpResponse]]) -> None:
+async def run_concurrent_requests(answer: Callable[[int], Awaitable[HttpResponse]]) -> None:
     """Start ``REQUESTS`` requests, numbered from 0, and wait for all of their responses."""
-    turn = asyncio.Lock()
+    start_lock = asyncio.Lock()
     connection = SimpleNamespace(
         closed=False,
         advancing=True,
@@ -27,18 +27,18 @@ async def all_at_once(answer: Callable[[int], Awaitable[HttpResponse]]) -> None:
     async def numbered(number: int, body: bytes) -> HttpResponse:
         return await answer(number)
 
-    made = [
-        CoroutineExchange(cast(HttpConnection, connection), partial(numbered, number), turn)
+    exchanges = [
+        CoroutineExchange(cast(HttpConnection, connection), partial(numbered, number), start_lock)
         for number in range(REQUESTS)
     ]
-    for each in made:
-        each.begin()
+    for exchange in exchanges:
+        exchange.begin()
     async with asyncio.timeout(5):
-        while not all(each.done for each in made):
+        while not all(exchange.done for exchange in exchanges):
             await asyncio.sleep(0)
 
 
-def test_one_request_begins_in_a_turn_in_the_order_of_arrival() -> None:
+def test_one_request_starts_per_event_loop_iteration_in_arrival_order() -> None:
     turns = 0
     begun: list[tuple[int, int]] = []
 
@@ -54,14 +54,14 @@ def test_one_request_begins_in_a_turn_in_the_order_of_arrival() -> None:
 
     async def scene() -> None:
         asyncio.get_running_loop().call_soon(turn)
-        await all_at_once(answer)
+        await run_concurrent_requests(answer)
 
     asyncio.run(scene())
     assert [number for number, _ in begun] == list(range(REQUESTS))
     assert max(Counter(at for _, at in begun).values()) == 1
 
 
-def test_one_that_waits_for_others_keeps_nobody() -> None:
+def test_waiting_request_does_not_block_other_requests() -> None:
     answered: list[int] = []
     others = asyncio.Event()
 
@@ -73,24 +73,24 @@ def test_one_that_waits_for_others_keeps_nobody() -> None:
             others.set()
         return HttpResponse(200, b"")
 
-    asyncio.run(all_at_once(answer))
+    asyncio.run(run_concurrent_requests(answer))
     assert answered == [*range(1, REQUESTS), 0]
 
 
-def test_the_answer_to_whoever_has_gone_is_nobodys() -> None:
-    asked = asyncio.Event()
+def test_response_is_dropped_if_the_client_has_disconnected() -> None:
+    handler_called = asyncio.Event()
     connection: Any = SimpleNamespace(closed=False)
 
     async def answer(body: bytes) -> HttpResponse:
         connection.closed = True
-        asked.set()
+        handler_called.set()
         return HttpResponse(200, b"")
 
     async def scene() -> None:
-        made = CoroutineExchange(connection, answer, asyncio.Lock())
-        made.begin()
-        await asked.wait()
+        exchange = CoroutineExchange(connection, answer, asyncio.Lock())
+        exchange.begin()
+        await handler_called.wait()
         await asyncio.sleep(0)
-        assert not made.done
+        assert not exchange.done
 
     asyncio.run(scene())

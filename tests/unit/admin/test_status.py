@@ -11,69 +11,71 @@ from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology
 
 
-def test_days_are_not_told_in_seconds() -> None:
+def test_long_durations_are_shown_in_days() -> None:
     """A node that has been down for three days must not be shown as "dead, for 259200 s"."""
-    found = OneNode().connect().node.status(0)
+    status = OneNode().connect().node.status(0)
     days = 3 * 86_400_000_000
     peer = msgspec.structs.replace(
-        found.peers[0], belief="dead", believed_for=days, hints=2, hints_waiting=days
+        status.peers[0], belief="dead", believed_for=days, hints=2, hints_waiting=days
     )
-    told = problems_of(msgspec.structs.replace(found, peers=[peer]))
-    assert f"has considered node {peer.name} down for 3 d 0 h" in told
+    problems = problems_of(msgspec.structs.replace(status, peers=[peer]))
+    assert f"has considered node {peer.name} down for 3 d 0 h" in problems
     assert (
         f"has been unable to deliver hinted writes to node {peer.name} for 3 d 0 h (2 waiting)"
-        in told
+        in problems
     )
 
 
-def test_a_node_is_not_at_fault_for_members_that_do_not_answer() -> None:
-    one = OneNode()  # This node has no connections to its peers.
-    status = msgspec.structs.replace(one.node.status(0), uptime=STARTUP_GRACE_US)
+def test_node_is_not_blamed_for_missing_connections_to_unreachable_peers() -> None:
+    harness = OneNode()  # This node has no connections to its peers.
+    status = msgspec.structs.replace(harness.node.status(0), uptime=STARTUP_GRACE_US)
     assert faults_of(status, ["b"]) == ["is not connected to node c"]
     assert faults_of(status, ["b", "c"]) == []
     assert "is not connected to node b" in problems_of(status)
 
 
-def test_nodes_that_have_just_started_are_in_no_trouble_until_they_are_connected() -> None:
+def test_missing_connections_are_not_a_problem_during_the_startup_grace_period() -> None:
     change = msgspec.structs.replace
     alone = change(OneNode().node.status(0), partitions_behind=0, partitions_not_ready=0)
-    well = change(
+    healthy = change(
         OneNode().connect().node.status(0),
         partitions_behind=0,
         partitions_not_ready=0,
         uptime=STARTUP_GRACE_US,
     )
-    missing = change(well, peers=[change(well.peers[0], connected=False), *well.peers[1:]])
-    name = well.peers[0].name
-    statuses = {"a": missing, "b": well, "c": well, name: alone}
+    missing = change(healthy, peers=[change(healthy.peers[0], connected=False), *healthy.peers[1:]])
+    name = healthy.peers[0].name
+    statuses = {"a": missing, "b": healthy, "c": healthy, name: alone}
     assert set(states_of(some_topology(3), statuses).values()) == {"up"}
     late = change(alone, uptime=STARTUP_GRACE_US)
     assert states_of(some_topology(3), {**statuses, name: late})["a"] == "has trouble"
 
 
-def test_a_node_that_joins_or_catches_up_is_in_no_trouble() -> None:
+def test_joining_or_catching_up_node_is_not_reported_as_faulty() -> None:
     first = some_topology(3, partitions=8)
     joined = successor_of(first, 1, (*first.members, Member(4, "d", "127.0.0.1", 7404)))
     change = msgspec.structs.replace
-    well = change(OneNode().connect().node.status(0), partitions_behind=0, partitions_not_ready=0)
-    coming = change(well, partitions_owned=0, partitions_coming=6, partitions_behind=6)
-    statuses = {"a": well, "b": change(well, partitions_behind=3), "c": well}
+    healthy = change(
+        OneNode().connect().node.status(0), partitions_behind=0, partitions_not_ready=0
+    )
+    coming = change(healthy, partitions_owned=0, partitions_coming=6, partitions_behind=6)
+    statuses = {"a": healthy, "b": change(healthy, partitions_behind=3), "c": healthy}
     silent = NoNodeReachable("Connection refused")
     up = {"a": "up", "b": "catches up", "c": "up"}
     assert states_of(joined, {**statuses, "d": silent}) == {**up, "d": "joins"}
     assert states_of(joined, {**statuses, "d": coming}) == {**up, "d": "joins"}
     assert problems_of(coming) == ["is receiving partitions: 0 of 6 are complete"]
-    dead = change(well.peers[0], name="d", belief="dead")
-    believed = {**statuses, "a": change(well, peers=[dead]), "d": silent}
+    dead = change(healthy.peers[0], name="d", belief="dead")
+    believed = {**statuses, "a": change(healthy, peers=[dead]), "d": silent}
     assert states_of(joined, believed)["d"] == "no answer"
 
 
-def test_nothing_is_missing_in_a_cluster_that_has_just_begun() -> None:
+def test_new_cluster_reports_no_missing_replicas() -> None:
     topology = some_topology(3, partitions=8)
     status = OneNode().connect().node.status(0)
     new = msgspec.structs.replace(
         status, start_count=1, partitions_owned=8, partitions_behind=8, partitions_coming=0
     )
     assert moves_of(topology, dict.fromkeys("abc", new)).missing == 0
-    again = msgspec.structs.replace(new, start_count=2)
-    assert moves_of(topology, dict.fromkeys("abc", again)).missing == 24
+    restarted = msgspec.structs.replace(new, start_count=2)
+    assert moves_of(topology, dict.fromkeys("abc", restarted)).missing == 24

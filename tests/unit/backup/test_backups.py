@@ -42,16 +42,16 @@ def client(cluster: Cluster) -> kvorum.Client:
 @pytest.fixture
 def asked(monkeypatch: pytest.MonkeyPatch) -> list[tuple[int, str]]:
     """Record the control requests of clients, as pairs of target member id and query type."""
-    found: list[tuple[int, str]] = []
-    honest = clients.submit
+    requests: list[tuple[int, str]] = []
+    original_submit = clients.submit
 
     def submit(cluster: Cluster, shell: Any, made: list[Any], call: Any) -> None:
-        asks = [each for each in made if isinstance(each, ControlRequest)]
-        found.extend((ask.target, type(ask.query).__name__) for ask in asks)
-        honest(cluster, shell, made, call)
+        asks = [request for request in made if isinstance(request, ControlRequest)]
+        requests.extend((ask.target, type(ask.query).__name__) for ask in asks)
+        original_submit(cluster, shell, made, call)
 
     monkeypatch.setattr(clients, "submit", submit)
-    return found
+    return requests
 
 
 def back_up(client: kvorum.Client, folder: Path, **options: Any) -> Manifest:
@@ -62,23 +62,23 @@ def back_up(client: kvorum.Client, folder: Path, **options: Any) -> Manifest:
 def records_in(source: Path) -> dict[bytes, bytes]:
     with closing(Backup(find_backup(source))) as backup:
         rows = [row for content in backup.contents for row in backup.rows(content)]
-    found = {row.partition_key: row.record for row in rows}
-    assert len(found) == len(rows)
-    return found
+    records = {row.partition_key: row.record for row in rows}
+    assert len(records) == len(rows)
+    return records
 
 
 def process_of(cluster: Cluster, node: str) -> Any:
     return cluster._machine(node).process
 
 
-def place_of(cluster: Cluster, key: bytes) -> bytes:
+def engine_key_of(cluster: Cluster, key: bytes) -> bytes:
     return engine_key(process_of(cluster, "a").node.ring.hash_key, DEFAULT_TABLE_ID, key, b"")
 
 
-def held(cluster: Cluster) -> dict[bytes, bytes]:
+def stored_records(cluster: Cluster) -> dict[bytes, bytes]:
     """Return the records that are stored on node a."""
     store = process_of(cluster, "a").store
-    return {key: record_of(store.get(place_of(cluster, key))) for key in KEYS}
+    return {key: record_of(store.get(engine_key_of(cluster, key))) for key in KEYS}
 
 
 def receive(cluster: Cluster, node: str, key: bytes, record: bytes) -> None:
@@ -86,20 +86,22 @@ def receive(cluster: Cluster, node: str, key: bytes, record: bytes) -> None:
     process = process_of(cluster, node)
     copy = encode_stored_record(NO_LOCAL_DOT, key, record)
     with cluster.turns:
-        process.run_turn(partial(process.node.merger.merge_received, place_of(cluster, key), copy))
+        process.run_turn(
+            partial(process.node.merger.merge_received, engine_key_of(cluster, key), copy)
+        )
 
 
-def test_what_any_owner_has_is_there_and_copied_once(
+def test_backup_merges_all_replicas_and_later_copies_only_changes(
     cluster: Cluster, client: kvorum.Client, tmp_path: Path
 ) -> None:
     new, sibling = (first_record(value(dot(store, 1), b"new")) for store in (1, 2))
     receive(cluster, "b", b"new", new)
     receive(cluster, "c", KEYS[0], sibling)
-    wanted = held(cluster) | {b"new": new}
-    wanted[KEYS[0]] = merge(wanted[KEYS[0]], sibling)
+    expected = stored_records(cluster) | {b"new": new}
+    expected[KEYS[0]] = merge(expected[KEYS[0]], sibling)
 
     first = back_up(client, tmp_path)
-    assert records_in(tmp_path) == wanted
+    assert records_in(tmp_path) == expected
     assert (first.records, first.partitions_short, first.partitions_moving) == (41, 0, 0)
     assert [table["name"] for table in first.tables] == ["default"]
 
@@ -107,12 +109,12 @@ def test_what_any_owner_has_is_there_and_copied_once(
     client.table("default").put(KEYS[1], b"changed", w=3)
     second = back_up(client, tmp_path)
     assert 0 < second.copied_bytes < first.bytes / 5
-    assert records_in(tmp_path) == wanted | {KEYS[1]: held(cluster)[KEYS[1]]}
+    assert records_in(tmp_path) == expected | {KEYS[1]: stored_records(cluster)[KEYS[1]]}
     assert back_up(client, tmp_path).copied_bytes == 0
     assert len({path.name for path in tmp_path.glob("*.data")} - files) == 1, "nothing, no file"
 
 
-def test_a_majority_of_the_owners_is_enough_and_less_only_if_wanted(
+def test_backup_needs_a_majority_of_owners_unless_incomplete_is_allowed(
     cluster: Cluster,
     client: kvorum.Client,
     asked: list[tuple[int, str]],
@@ -121,7 +123,7 @@ def test_a_majority_of_the_owners_is_enough_and_less_only_if_wanted(
 ) -> None:
     cluster.kill("b")
     back_up(client, tmp_path)
-    assert records_in(tmp_path) == held(cluster)
+    assert records_in(tmp_path) == stored_records(cluster)
     assert asked.count((2, "HashesQuery")) == 1, "it is waited for again and again"
     cluster.kill("c")
     monkeypatch.setattr(partition_copier, "MAJORITY_TIMEOUT_SECONDS", 0)
@@ -130,7 +132,9 @@ def test_a_majority_of_the_owners_is_enough_and_less_only_if_wanted(
     assert back_up(client, tmp_path, allow_incomplete=True).partitions_short == 16
 
 
-def test_what_no_node_will_answer_is_said_at_once(client: kvorum.Client, tmp_path: Path) -> None:
+def test_permanent_error_fails_the_backup_immediately(
+    client: kvorum.Client, tmp_path: Path
+) -> None:
     refused = BadRequest("this client may not read everything")
     cast(Any, client)._run_many = lambda asks, _: [refused] * len(asks)
     with pytest.raises(BadRequest):
@@ -138,7 +142,7 @@ def test_what_no_node_will_answer_is_said_at_once(client: kvorum.Client, tmp_pat
 
 
 @pytest.mark.parametrize("rounds", [1, 1000])
-def test_what_is_written_meanwhile_is_copied_until_it_stands_still(
+def test_partition_written_during_backup_is_recopied_until_stable(
     cluster: Cluster, client: kvorum.Client, tmp_path: Path, rounds: int
 ) -> None:
     """The backup copies a partition again if it changed, and reports one that keeps changing."""
@@ -157,10 +161,10 @@ def test_what_is_written_meanwhile_is_copied_until_it_stands_still(
     assert manifest.partitions_moving == (rounds > 1)
     found = records_in(tmp_path)
     assert found.keys() == {*KEYS}
-    assert (found == held(cluster)) == (rounds == 1)
+    assert (found == stored_records(cluster)) == (rounds == 1)
 
 
-def test_an_interrupted_backup_is_gone_on_with(
+def test_interrupted_backup_is_resumed(
     cluster: Cluster,
     client: kvorum.Client,
     asked: list[tuple[int, str]],
@@ -183,13 +187,13 @@ def test_an_interrupted_backup_is_gone_on_with(
         stream.truncate(data.stat().st_size - 3)
     asked.clear()
     back_up(client, tmp_path)
-    assert records_in(tmp_path) == held(cluster)
+    assert records_in(tmp_path) == stored_records(cluster)
     read = [kind for _, kind in asked if kind == "CopyQuery"]
     assert 1 <= len(read) <= 6, "all is read again"
     assert len([*tmp_path.glob("*.data")]) == 1
 
 
-def test_what_interrupted_backups_have_copied_does_not_fill_the_disk_for_ever(
+def test_repeatedly_failing_backups_do_not_accumulate_data_files(
     client: kvorum.Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(file: DataFile) -> None:
@@ -204,31 +208,33 @@ def test_what_interrupted_backups_have_copied_does_not_fill_the_disk_for_ever(
     assert back_up(client, tmp_path).records == len(KEYS)
 
 
-def test_what_somebody_has_removed_is_copied_again(
+def test_deleted_data_file_is_copied_again_by_the_next_backup(
     cluster: Cluster, client: kvorum.Client, tmp_path: Path
 ) -> None:
     back_up(client, tmp_path)
     [data] = tmp_path.glob("*.data")
     data.unlink()
     back_up(client, tmp_path)
-    assert records_in(tmp_path) == held(cluster)
+    assert records_in(tmp_path) == stored_records(cluster)
 
 
-def test_any_damage_is_found(client: kvorum.Client, tmp_path: Path) -> None:
+def test_verify_detects_flipped_bits_truncation_and_missing_files(
+    client: kvorum.Client, tmp_path: Path
+) -> None:
     back_up(client, tmp_path)
     manifest = find_backup(tmp_path)
     with closing(Backup(manifest)) as backup:
         assert check_backup(backup) == (len(KEYS), 0, [])
     for path in (manifest, manifest.with_suffix(".index"), manifest.with_suffix(".data")):
-        whole = path.read_bytes()
-        for at in range(0, len(whole), len(whole) // 60):
-            path.write_bytes(whole[:at] + bytes((whole[at] ^ 4,)) + whole[at + 1 :])
+        original = path.read_bytes()
+        for at in range(0, len(original), len(original) // 60):
+            path.write_bytes(original[:at] + bytes((original[at] ^ 4,)) + original[at + 1 :])
             assert is_damaged(manifest), f"byte {at} of {path.suffix}"
-        path.write_bytes(whole[:-1])
+        path.write_bytes(original[:-1])
         assert is_damaged(manifest) or path == manifest, "a line end is no loss"
         path.unlink()
         assert path == manifest or is_damaged(manifest)
-        path.write_bytes(whole)
+        path.write_bytes(original)
     assert not is_damaged(manifest)
 
 
@@ -255,7 +261,7 @@ def backups_of_another_cluster(path: Path) -> None:
     BackupRepository(path, "another").close()
 
 
-def a_strange_marker(path: Path) -> None:
+def an_invalid_marker(path: Path) -> None:
     path.mkdir()
     a_file(path / MARKER)
 
@@ -266,10 +272,10 @@ def a_strange_marker(path: Path) -> None:
         (a_file, "not a folder"),
         (a_folder_with_other_files, "specify an empty or a new folder"),
         (backups_of_another_cluster, "another cluster"),
-        (a_strange_marker, MARKER),
+        (an_invalid_marker, MARKER),
     ],
 )
-def test_what_is_no_place_for_a_backup_is_refused(
+def test_unsuitable_backup_destination_is_rejected(
     client: kvorum.Client, tmp_path: Path, there: Callable[[Path], None], text: str
 ) -> None:
     there(tmp_path / "backups")
@@ -279,7 +285,9 @@ def test_what_is_no_place_for_a_backup_is_refused(
         find_backup(tmp_path / "backups")
 
 
-def test_two_backups_at_a_time_go_into_two_folders(client: kvorum.Client, tmp_path: Path) -> None:
+def test_concurrent_backup_into_the_same_folder_is_rejected(
+    client: kvorum.Client, tmp_path: Path
+) -> None:
     with (
         closing(BackupRepository(tmp_path, client.topology.cluster_id.hex())),
         pytest.raises(InUse),
@@ -288,7 +296,7 @@ def test_two_backups_at_a_time_go_into_two_folders(client: kvorum.Client, tmp_pa
     back_up(client, tmp_path)
 
 
-def test_records_of_one_leaf_may_be_more_than_fits_in_memory(tmp_path: Path) -> None:
+def test_merkle_leaf_can_span_several_frames_of_a_data_file(tmp_path: Path) -> None:
     def rows() -> Iterator[tuple[bytes, bytes]]:
         for number in range(6):
             record = first_record(value(dot(1, 1), b"%d" % number * (FRAME_BYTES // 3)))

@@ -21,7 +21,7 @@ from kvorum.backup.repository import Backup, BackupRepository, backups_in, check
 from kvorum.backup.retention import remove_older
 from kvorum.testing import Cluster
 
-BEGUN = datetime(2026, 12, 1, tzinfo=UTC)
+START = datetime(2026, 12, 1, tzinfo=UTC)
 HOUR = timedelta(hours=1)
 COLD = 30  # The number of keys that are written only once.
 HOT = 5  # The number of keys that change every hour.
@@ -36,21 +36,23 @@ class History(NamedTuple):
     """A folder of hourly backups, with the expected contents of each backup."""
 
     folder: Path
-    held: dict[str, Contents]  # The expected records of each backup, by manifest name.
+    expected: dict[str, Contents]  # The expected records of each backup, by manifest name.
 
     def check(self) -> int:
         """Verify every backup against its expected contents, and return the number of backups."""
-        found = backups_in(self.folder)
-        for path in found:
+        manifests = backups_in(self.folder)
+        for path in manifests:
             with closing(Backup(path)) as backup:
                 assert not check_backup(backup).damaged
                 rows = [row for content in backup.contents for row in backup.rows(content)]
-            assert {row.partition_key.decode(): row.record for row in rows} == self.held[path.name]
-        return len(found)
+            assert {row.partition_key.decode(): row.record for row in rows} == self.expected[
+                path.name
+            ]
+        return len(manifests)
 
-    def trim(self, hours: float = HOURS - 0.5) -> int:
+    def prune(self, hours: float = HOURS - 0.5) -> int:
         """Prune backups older than ``KEPT`` hours, with the clock at ``hours`` after the start."""
-        with closing(BackupRepository(self.folder, "", lambda: BEGUN + hours * HOUR)) as target:
+        with closing(BackupRepository(self.folder, "", lambda: START + hours * HOUR)) as target:
             return remove_older(target, KEPT * HOUR)
 
     def size(self) -> int:
@@ -60,43 +62,45 @@ class History(NamedTuple):
 @pytest.fixture(scope="module")
 def _made(tmp_path_factory: pytest.TempPathFactory) -> History:
     folder = tmp_path_factory.mktemp("made") / "backups"
-    held: dict[str, Contents] = {}
+    expected: dict[str, Contents] = {}
     with Cluster() as cluster:
         client = cluster.client()
         for hour in range(HOURS):
-            back_up(client, folder, hour, held)
+            back_up(client, folder, hour, expected)
     marker = folder / "kvorum-backup.json"
     marker.write_text(marker.read_text().replace(client.topology.cluster_id.hex(), ""))
-    return History(folder, held)
+    return History(folder, expected)
 
 
-def back_up(client: kvorum.Client, folder: Path, hour: int, held: dict[str, Contents]) -> None:
+def back_up(client: kvorum.Client, folder: Path, hour: int, expected: dict[str, Contents]) -> None:
     """Update the hot keys, write one new key, and make the backup for the given hour."""
     keys = [f"hot-{number}" for number in range(HOT)] + [f"once-{hour}"]
     keys += [f"cold-{number}" for number in range(COLD)] if not hour else []
     client.table("default").set_many([(key, b"%2d" % hour * 500) for key in keys], w=3)
-    path, _ = make_backup(client, folder, "a test", now=lambda: BEGUN + hour * HOUR)
+    path, _ = make_backup(client, folder, "a test", now=lambda: START + hour * HOUR)
     with closing(Backup(path)) as backup:
         rows = [row for content in backup.contents for row in backup.rows(content)]
-    held[path.name] = {row.partition_key.decode(): row.record for row in rows}
-    assert len(held[path.name]) == COLD + HOT + hour + 1
+    expected[path.name] = {row.partition_key.decode(): row.record for row in rows}
+    assert len(expected[path.name]) == COLD + HOT + hour + 1
 
 
 @pytest.fixture
 def history(_made: History, tmp_path: Path) -> History:
     shutil.copytree(_made.folder, tmp_path / "backups")
-    return History(tmp_path / "backups", _made.held)
+    return History(tmp_path / "backups", _made.expected)
 
 
-def test_what_the_kept_ones_need_stays_and_the_rest_frees_its_space(history: History) -> None:
+def test_pruning_frees_space_and_keeps_data_that_remaining_backups_need(history: History) -> None:
     before = history.size()
-    assert history.trim() == HOURS - KEPT
+    assert history.prune() == HOURS - KEPT
     assert history.check() == KEPT
-    one = max(sum(map(len, each.values())) for each in history.held.values())
+    largest_backup_bytes = max(
+        sum(map(len, contents.values())) for contents in history.expected.values()
+    )
     changes = KEPT * (HOT + 1) * 1100
-    assert history.size() < 1.5 * (one + changes) < before
-    assert history.trim() == 0
-    assert history.trim(1000) == KEPT - 1, "the newest one always stays"
+    assert history.size() < 1.5 * (largest_backup_bytes + changes) < before
+    assert history.prune() == 0
+    assert history.prune(1000) == KEPT - 1, "the newest one always stays"
     assert history.check() == 1
 
 
@@ -107,17 +111,17 @@ def killed_after(history: History, steps: int) -> bool:
     """
     child = os.fork()
     if not child:
-        left = iter(range(steps))
+        remaining_steps = iter(range(steps))
 
         def look(event: str, details: tuple[object, ...]) -> None:
             if event not in CHANGES or (event == "open" and not is_written(details)):
                 return
-            if next(left, None) is None:
+            if next(remaining_steps, None) is None:
                 os._exit(9)
 
         sys.addaudithook(look)
         try:
-            history.trim()
+            history.prune()
             os._exit(0)
         finally:
             os._exit(1)
@@ -131,18 +135,18 @@ def is_written(details: tuple[object, ...]) -> bool:
     return isinstance(flags, int) and bool(flags & (os.O_WRONLY | os.O_RDWR))
 
 
-def test_whoever_is_killed_in_between_harms_no_backup(
+def test_crash_at_any_step_of_pruning_damages_no_backup(
     history: History, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Force pruning to rewrite every data file.
     monkeypatch.setattr(retention, "MIN_LIVE_FRACTION", 2.0)
     for steps in count():
-        copy = History(tmp_path / f"{steps}", history.held)
+        copy = History(tmp_path / f"{steps}", history.expected)
         shutil.copytree(history.folder, copy.folder)
         if not killed_after(copy, steps):
             break
         assert copy.check() >= KEPT
-        copy.trim()
+        copy.prune()
         assert copy.check() == KEPT
         assert not [*copy.folder.rglob("*.part")]
         assert len([*copy.folder.glob("*.old")]) == 1
@@ -150,70 +154,72 @@ def test_whoever_is_killed_in_between_harms_no_backup(
     assert steps > 30
 
 
-def test_many_old_files_become_few(history: History, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pruning_merges_many_old_data_files(
+    history: History, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(retention, "ORPHANED_FILES_MAX", 4)
     monkeypatch.setattr(retention, "MIN_LIVE_FRACTION", 0.0)
-    history.trim()
+    history.prune()
     assert len([*history.folder.glob("*.old")]) == 3
     assert history.check() == KEPT
 
 
-def test_a_backup_that_is_being_read_stays_until_then(history: History) -> None:
+def test_backup_is_not_pruned_while_it_is_being_read(history: History) -> None:
     third = backups_in(history.folder)[2]
     with closing(Backup(third)) as reader:
-        assert history.trim() == 2
+        assert history.prune() == 2
         assert not check_backup(reader).damaged
-    assert history.trim() == HOURS - KEPT - 2
+    assert history.prune() == HOURS - KEPT - 2
 
 
-def test_the_newest_complete_one_stays(history: History) -> None:
+def test_newest_complete_backup_is_never_pruned(history: History) -> None:
     """The second backup is the newest complete one, because all later ones are incomplete."""
     for path in backups_in(history.folder)[2:]:
         manifest = retention.read_manifest(path)
         manifest.partitions_short = 1
         path.write_bytes(retention.pack_manifest(manifest))
-    assert history.trim() == 1
+    assert history.prune() == 1
     assert history.check() == HOURS - 1
 
 
 @pytest.mark.parametrize("number", [3, HOURS - 2, HOURS - 1])
-def test_the_others_outlive_one_that_somebody_removes_by_hand(
+def test_manually_deleting_a_manifest_does_not_damage_other_backups(
     history: History, number: int
 ) -> None:
-    history.trim(2)
+    history.prune(2)
     path = backups_in(history.folder)[number]
     path.unlink()
     path.with_suffix(".index").unlink(missing_ok=True)
     assert history.check() == HOURS - 1
-    history.trim()
+    history.prune()
     assert history.check() == KEPT - (number >= HOURS - KEPT)
 
 
-def test_nothing_goes_while_it_is_unknown_what_a_backup_needs(history: History) -> None:
+def test_damaged_manifest_prevents_pruning(history: History) -> None:
     path = backups_in(history.folder)[-2]
     path.write_text(path.read_text().replace("a test", "a text"))
-    names = {each.name for each in history.folder.iterdir()}
+    names = {entry.name for entry in history.folder.iterdir()}
     with pytest.raises(BackupDamaged, match=path.name):
-        history.trim()
-    assert {each.name for each in history.folder.iterdir()} == names
+        history.prune()
+    assert {entry.name for entry in history.folder.iterdir()} == names
 
 
-def test_a_damaged_index_is_found(history: History) -> None:
-    history.trim()
+def test_damaged_index_of_a_pruned_backup_is_detected(history: History) -> None:
+    history.prune()
     oldest = backups_in(history.folder)[0]
     index = history.folder / OLDER / oldest.stem
-    whole = index.read_bytes()
-    for at in range(0, len(whole), 40):
-        index.write_bytes(whole[:at] + bytes((whole[at] ^ 4,)) + whole[at + 1 :])
+    original = index.read_bytes()
+    for at in range(0, len(original), 40):
+        index.write_bytes(original[:at] + bytes((original[at] ^ 4,)) + original[at + 1 :])
         with pytest.raises(BackupDamaged):
             Backup(oldest)
 
 
 @pytest.mark.parametrize("has_places", [True, False])
-def test_one_damaged_place_of_an_old_file_costs_what_stands_there(
+def test_damaged_frame_in_an_old_data_file_affects_only_its_own_records(
     history: History, monkeypatch: pytest.MonkeyPatch, has_places: bool
 ) -> None:
-    history.trim()
+    history.prune()
     file = max(history.folder.glob("*.old"), key=lambda path: path.stat().st_size)
     assert file.with_suffix(".places").exists()
     if not has_places:
@@ -221,27 +227,27 @@ def test_one_damaged_place_of_an_old_file_costs_what_stands_there(
     with closing(DataFile(file, 0)) as opened:
         contents = [*opened.scan_snapshots()]
     assert len(contents) > COLD / 2
-    whole = file.read_bytes()
+    original = file.read_bytes()
     second = contents[1].offset
     for at in (*range(second, second + 32), second + 100):
-        file.write_bytes(whole[:at] + bytes((whole[at] ^ 4,)) + whole[at + 1 :])
+        file.write_bytes(original[:at] + bytes((original[at] ^ 4,)) + original[at + 1 :])
         with closing(Backup(backups_in(history.folder)[0])) as backup:
             assert check_backup(backup).damaged == 1, f"byte {at - second} of a frame"
     monkeypatch.setattr(retention, "MIN_LIVE_FRACTION", 2.0)
     for _ in range(3):
-        history.trim()
+        history.prune()
         with closing(Backup(backups_in(history.folder)[0])) as backup:
             assert check_backup(backup).damaged == 1
         assert len([*history.folder.glob("*.old*")]) <= 3, "what is damaged, and the others"
 
 
-def test_later_backups_copy_nothing_again(tmp_path: Path) -> None:
+def test_backups_remain_incremental_after_pruning(tmp_path: Path) -> None:
     history = History(tmp_path / "backups", {})
     with Cluster() as cluster:
         client = cluster.client()
         for hour in range(2 * HOURS):
-            back_up(client, history.folder, hour, history.held)
-            now = partial(datetime.fromtimestamp, (BEGUN + hour * HOUR).timestamp(), UTC)
+            back_up(client, history.folder, hour, history.expected)
+            now = partial(datetime.fromtimestamp, (START + hour * HOUR).timestamp(), UTC)
             with closing(
                 BackupRepository(history.folder, client.topology.cluster_id.hex(), now)
             ) as target:
@@ -251,7 +257,7 @@ def test_later_backups_copy_nothing_again(tmp_path: Path) -> None:
             assert history.check() == min(hour + 1, KEPT)
 
 
-def test_a_backup_in_many_files_is_read_with_few_open(
+def test_reading_a_backup_limits_the_number_of_open_files(
     history: History, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kvorum.backup.repository.OPEN_MAX", 2)

@@ -15,7 +15,9 @@ from tests.support.fakes.recording import OneNode
     ("equal_for", "text"),
     [(UNEQUAL, "not"), (NOT_COMPARED, "unknown"), (0, "0 s"), (90_000_000, "1 min 30 s")],
 )
-def test_unequal_is_told_from_not_compared(equal_for: int, text: str) -> None:
+def test_diverged_replicas_are_distinguished_from_uncompared_ones(
+    equal_for: int, text: str
+) -> None:
     assert _equality_text(equal_for) == text
 
 
@@ -25,7 +27,7 @@ def test_only_a_node_that_reports_pure_python_counts_as_not_compiled():
     assert not is_pure("kvorum 0.1.0.dev0")
 
 
-def test_which_node_runs_what_is_told_where_they_differ() -> None:
+def test_software_is_listed_per_node_only_if_nodes_differ() -> None:
     answer = OneNode().connect().node.status(0)
     old = msgspec.structs.replace(answer, software="kvorum 1", engine="lmdb")
     new = msgspec.structs.replace(answer, software="kvorum 2", engine="memory", volatile=True)
@@ -42,9 +44,7 @@ def test_which_node_runs_what_is_told_where_they_differ() -> None:
     [(None, "unknown"), (0, "all tables are empty"), (3, "default (about 3, 30 B)")],
     ids=["an older node", "empty", "some"],
 )
-def test_a_node_that_does_not_count_records_is_not_taken_for_an_empty_one(
-    records: int | None, text: str
-) -> None:
+def test_unknown_record_count_is_not_shown_as_empty(records: int | None, text: str) -> None:
     size = None if records is None else 10 * records
     table = TableDescription(
         "default",
@@ -63,7 +63,7 @@ def test_a_node_that_does_not_count_records_is_not_taken_for_an_empty_one(
     assert _tables_text([table]).endswith(text)
 
 
-def test_who_may_not_see_the_status_is_told_so_and_of_no_missing_nodes() -> None:
+def test_missing_permission_is_reported_instead_of_unreachable_nodes() -> None:
     refused, absent = NotAllowed("shop may nothing"), NoNodeReachable("Connection refused")
     with pytest.raises(NotAllowed):
         _check_rights({"a": absent, "b": refused})

@@ -59,11 +59,11 @@ def check_seats(client: Client, name: str, expires_at: object) -> None:
 
 def contents(client: Client, name: str) -> dict[object, object]:
     """Return the siblings of every record in a table, with the dots and clock of its context."""
-    found: dict[object, object] = {}
+    records: dict[object, object] = {}
     for row in client.table(name).records():
         seen = context_dots(row.found.context).runs, context_clock(row.found.context)
-        found[row.key, row.sort_key] = (row.found.siblings, seen)
-    return found
+        records[row.key, row.sort_key] = (row.found.siblings, seen)
+    return records
 
 
 @contextmanager
@@ -93,21 +93,23 @@ def interrupt(records: int) -> None:
     raise KeyboardInterrupt
 
 
-def test_a_restored_cluster_holds_what_was_there(
+def test_restore_into_a_smaller_cluster_preserves_records_and_table_settings(
     terminal: Terminal, cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     client, folder = cluster.client(), str(tmp_path / "backups")
     fill(client)
-    wanted = {name: contents(client, name) for name in TABLES}
+    expected = {name: contents(client, name) for name in TABLES}
     expires_at = client.table("seats").get("12A").expires_at
-    assert len(wanted["carts"]) == KEYS + 3
-    told = []
+    assert len(expected["carts"]) == KEYS + 3
+    reports = []
     with writing(cluster):
         for _ in range(2):
             assert terminal.run("backup", folder, "--json") == 0
-            told.append(terminal.document())
-    assert [each["partitions_short"] for each in told] == [0, 0]
-    assert told[1]["copied_bytes"] < told[1]["bytes"] / 2, "only what has changed is copied again"
+            reports.append(terminal.document())
+    assert [report["partitions_short"] for report in reports] == [0, 0]
+    assert reports[1]["copied_bytes"] < reports[1]["bytes"] / 2, (
+        "only what has changed is copied again"
+    )
 
     monkeypatch.setattr("kvorum.testing.cluster.DEFAULT_N", 2)
     with Cluster(2) as smaller:
@@ -119,17 +121,17 @@ def test_a_restored_cluster_holds_what_was_there(
         assert "carts" not in [table.name for table in client.tables()], "half of it is there"
         assert terminal.run("restore", folder) == 0
         for name in TABLES:
-            assert contents(client, name) == wanted[name]
+            assert contents(client, name) == expected[name]
             assert not client.table(name).get("gone")
-        there = {table.name: table for table in client.tables()}
-        assert {*there} == {"busy", "seats", *TABLES}
+        tables = {table.name: table for table in client.tables()}
+        assert {*tables} == {"busy", "seats", *TABLES}
         check_seats(client, "seats", expires_at)
-        assert there["default"].max_siblings == 100
-        assert (there["carts"].w, there["carts"].max_siblings) == (2, 7)
+        assert tables["default"].max_siblings == 100
+        assert (tables["carts"].w, tables["carts"].max_siblings) == (2, 7)
         for name in ("carts", "seats"):
             options = ("--table", name, "--as", f"{name}-old")
             assert terminal.run("restore", folder, *options) == 0
-        assert contents(client, "carts-old") == wanted["carts"]
+        assert contents(client, "carts-old") == expected["carts"]
         check_seats(client, "seats-old", expires_at)
         for options in ((), ("--table", "carts")):
             assert terminal.run("restore", folder, *options) == 2

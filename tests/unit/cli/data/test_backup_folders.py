@@ -210,18 +210,20 @@ def test_unreadable_backup_is_named_and_does_not_prevent_new_ones(
     assert f"{forbidden}: Permission denied. It belongs to the user" in terminal.stderr
     assert terminal.run("backup", "verify", str(tmp_path)) == 0
     assert terminal.run("backup", "list", str(tmp_path), "--json") == 0
-    assert ["unreadable" in each for each in terminal.document()] == [True, False]
+    assert ["unreadable" in entry for entry in terminal.document()] == [True, False]
 
 
 def test_root_gives_new_files_to_the_owner_of_the_folder(terminal, back_up, tmp_path, monkeypatch):
     if os.geteuid() == 0:
         os.chown(tmp_path, 1, 1)
-    owner, given = tmp_path.stat().st_uid, {}
+    owner, new_owners = tmp_path.stat().st_uid, {}
     monkeypatch.setattr(os, "geteuid", lambda: 0)
-    monkeypatch.setattr(os, "fchown", lambda file, uid, _: given.update({os.fstat(file)[1]: uid}))
+    monkeypatch.setattr(
+        os, "fchown", lambda file, uid, _: new_owners.update({os.fstat(file)[1]: uid})
+    )
     back_up(-10)
     assert terminal.run("backup", str(tmp_path), "--keep", "1d") == 0
-    assert {given.get(path.stat().st_ino) for path in tmp_path.iterdir()} == {owner}
+    assert {new_owners.get(path.stat().st_ino) for path in tmp_path.iterdir()} == {owner}
 
 
 @pytest.mark.parametrize("form", ["stem", "name"])

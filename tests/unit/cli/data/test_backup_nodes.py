@@ -14,12 +14,12 @@ KEY = "k" * 27
 
 def test_service_uses_the_members_that_it_learned_while_waiting(cluster, monkeypatch):
     monkeypatch.setattr(backup_nodes, "REFRESH_SECONDS", 0)
-    following, fresh = (ClusterTracker(cluster.address("a")) for _ in range(2))
-    following.refresh()
+    tracker, fresh = (ClusterTracker(cluster.address("a")) for _ in range(2))
+    tracker.refresh()
     cluster.kill("a")
     with pytest.raises(NoNodeReachable):
         fresh.connect()
-    with following.connect() as client:
+    with tracker.connect() as client:
         assert client.status("b").name == "b"
 
 
@@ -33,19 +33,19 @@ def test_credentials_are_kept_for_the_new_addresses(cluster, monkeypatch):
         return cluster.client()
 
     monkeypatch.setattr(backup_nodes, "connect_to", connect_to)
-    following = ClusterTracker(
+    tracker = ClusterTracker(
         format_connection_url(cluster.address("a"), b"\x30\x00", "backup.1", KEY)
     )
-    following.connect()
-    following.connect()
+    tracker.connect()
+    tracker.connect()
     assert len(tried[-1].addresses) == 3
     assert tried[-1][1:] == (True, b"\x30\x00", "backup.1", KEY)
 
 
 def test_another_cluster_at_the_old_addresses_is_not_backed_up(cluster, monkeypatch):
-    following = ClusterTracker(cluster.address("a"))
-    following.connect().close()
+    tracker = ClusterTracker(cluster.address("a"))
+    tracker.connect().close()
     with Cluster(seed=2) as other:
         connect_commands_to(other, monkeypatch)
         with pytest.raises(backup_nodes.SettingsInvalid, match="a different cluster"):
-            following.connect()
+            tracker.connect()

@@ -87,7 +87,7 @@ def test_backup_during_a_network_partition_is_shown_as_incomplete_everywhere(
     assert terminal.run("backup", "list", folder) == 0
     assert terminal.stdout.count(b"(incomplete: region us)") == 1
     assert terminal.run("backup", "list", folder, "--json") == 0
-    assert [each["complete"] for each in terminal.document()] == [True, False]
+    assert [entry["complete"] for entry in terminal.document()] == [True, False]
     terminal.run("status")
     assert b"incomplete (may lack writes from us); last complete backup: " in terminal.stdout
 

@@ -46,7 +46,7 @@ def hours(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Callable[[float]
     return let_pass
 
 
-def test_it_keeps_what_it_should_until_a_signal_ends_it(
+def test_service_makes_and_prunes_backups_until_sigterm(
     terminal: Terminal, hours: Callable[[float], None], tmp_path: Path
 ) -> None:
     hours(9.5)
@@ -66,7 +66,7 @@ def test_service_reads_m_as_minutes(
     assert len(backups_in(tmp_path)) == 3
 
 
-def test_one_that_is_interrupted_in_a_backup_is_gone_on_with(
+def test_service_resumes_an_interrupted_backup(
     terminal: Terminal,
     hours: Callable[[float], None],
     cluster: Cluster,
@@ -86,7 +86,7 @@ def test_one_that_is_interrupted_in_a_backup_is_gone_on_with(
     assert len(backups_in(tmp_path)) == 1
 
 
-def test_a_full_disk_is_said_and_tried_again(
+def test_service_reports_a_full_disk_and_retries(
     terminal: Terminal,
     hours: Callable[[float], None],
     cluster: Cluster,
@@ -104,14 +104,14 @@ def test_a_full_disk_is_said_and_tried_again(
 
     monkeypatch.setattr(DataFile, "sync", sync)
     assert terminal.run("backup", str(tmp_path), "--every", "1h", "--keep", "2h", "--json") == 0
-    told = [json.loads(line) for line in terminal.stdout.splitlines()]
-    assert ["failed" in each for each in told] == [False, True, True, False]
-    assert "No space left" in told[1]["failed"]
-    assert told[1]["again_at"] == "2026-12-01T01:00:10+00:00"
-    assert terminal.run("backup", "verify", told[0]["backup"]) == 0
+    reports = [json.loads(line) for line in terminal.stdout.splitlines()]
+    assert ["failed" in report for report in reports] == [False, True, True, False]
+    assert "No space left" in reports[1]["failed"]
+    assert reports[1]["again_at"] == "2026-12-01T01:00:10+00:00"
+    assert terminal.run("backup", "verify", reports[0]["backup"]) == 0
 
 
-def test_a_backup_that_cannot_be_removed_delays_no_other(
+def test_pruning_failure_does_not_delay_later_backups(
     terminal: Terminal, hours: Callable[[float], None], tmp_path: Path
 ) -> None:
     hours(0.5)
@@ -124,7 +124,7 @@ def test_a_backup_that_cannot_be_removed_delays_no_other(
     assert terminal.stdout.count(b"no older backup was removed") == 4
 
 
-def test_the_nodes_know_how_old_the_last_backup_is(
+def test_status_shows_the_age_of_the_last_backup(
     terminal: Terminal,
     hours: Callable[[float], None],
     cluster: Cluster,
@@ -157,7 +157,7 @@ def test_the_nodes_know_how_old_the_last_backup_is(
         (("--keep", "0d"), "as 90min"),
     ],
 )
-def test_what_cannot_be_meant_is_refused(
+def test_invalid_every_and_keep_options_are_rejected(
     terminal: Terminal, tmp_path: Path, options: tuple[str, ...], text: str
 ) -> None:
     assert terminal.run("backup", str(tmp_path / "new"), *options) == 2

@@ -14,7 +14,7 @@ from tests.support.cluster_time import set_cluster_time
 from tests.support.command_line import Terminal
 
 # This is 02:30 in Berlin. That local time occurs again an hour later, when summer time ends.
-BEGUN = datetime.fromisoformat("2026-10-25T00:30:00+00:00")
+START = datetime.fromisoformat("2026-10-25T00:30:00+00:00")
 
 
 @pytest.fixture(autouse=True)
@@ -31,7 +31,7 @@ def folder(cluster: Cluster, tmp_path: Path) -> Path:
     """A folder with three backups, half an hour apart, each with a different value of one key."""
     for number in range(3):
         cluster.client().table("default").set("alice", b"%d" % number)
-        moment = BEGUN + number * timedelta(minutes=30, microseconds=1)
+        moment = START + number * timedelta(minutes=30, microseconds=1)
         make_backup(cluster.client(), tmp_path, "a test", now=lambda moment=moment: moment)
     return tmp_path
 
@@ -46,7 +46,7 @@ def folder(cluster: Cluster, tmp_path: Path) -> Path:
         ("2026-10-26", b"2"),
     ],
 )
-def test_the_newest_backup_that_had_ended_comes_back(
+def test_restore_at_selects_the_newest_backup_that_ended_by_then(
     terminal: Terminal, cluster: Cluster, folder: Path, at: str, value: bytes
 ) -> None:
     name = "then-" + "".join(letter for letter in at if letter.isalnum())
@@ -67,14 +67,16 @@ def test_the_newest_backup_that_had_ended_comes_back(
         ("0001-01-01", "2026-12-20 10:14"),
     ],
 )
-def test_another_time_is_refused_with_what_there_is(
+def test_restore_at_rejects_ambiguous_invalid_or_too_early_times(
     terminal: Terminal, folder: Path, at: str, text: str
 ) -> None:
     assert terminal.run("restore", str(folder), "--at", at, "--table", "default") == 2
     assert text in terminal.stderr
 
 
-def test_a_list_has_the_times_that_a_restore_takes(terminal: Terminal, folder: Path) -> None:
+def test_times_printed_by_backup_list_are_accepted_by_restore_at(
+    terminal: Terminal, folder: Path
+) -> None:
     damaged = sorted(folder.glob("2*.json"))[1]
     damaged.write_text(damaged.read_text().replace("a test", "a text"))
     assert terminal.run("backup", "list", str(folder)) == 0
@@ -86,16 +88,18 @@ def test_a_list_has_the_times_that_a_restore_takes(terminal: Terminal, folder: P
         assert terminal.run("restore", str(folder), *options) == 0
         assert name in terminal.stderr
     assert terminal.run("backup", "list", str(folder), "--json") == 0
-    assert [("damaged" in each) for each in terminal.document()] == [False, True, False]
+    assert [("damaged" in entry) for entry in terminal.document()] == [False, True, False]
 
 
-def test_a_single_backup_has_no_other_times(terminal: Terminal, folder: Path) -> None:
+def test_restore_at_and_backup_list_reject_a_manifest_path(
+    terminal: Terminal, folder: Path
+) -> None:
     manifest = next(folder.glob("2*.json"))
     assert terminal.run("restore", str(manifest), "--at", "2026-10-26") == 2
     assert terminal.run("backup", "list", str(manifest)) == 2
 
 
-def test_durations_have_their_unit() -> None:
+def test_durations_require_a_unit_and_times_default_to_local_zone() -> None:
     assert (Duration("90min"), Duration("1h"), Duration("30 d")) == (5400, 3600, 30 * 86_400)
     for text in ("", "1", "0h", "-1h", "1.5h", "1month", "h"):
         with pytest.raises(ValueError, match="90min"):
@@ -103,12 +107,12 @@ def test_durations_have_their_unit() -> None:
     assert Moment("2026-12-20 10:14") == Moment("2026-12-20T09:14Z")
 
 
-def test_older_backups_are_removed_if_that_is_wanted(
+def test_keep_option_removes_older_backups(
     terminal: Terminal, cluster: Cluster, folder: Path
 ) -> None:
     set_cluster_time(cluster, datetime.now().astimezone())
     assert terminal.run("backup", str(folder), "--keep", "4w") == 0
     assert "3 older backups removed" in terminal.stderr
-    [left] = folder.glob("2*.json")
-    assert left.name in terminal.stdout.decode()
+    [remaining] = folder.glob("2*.json")
+    assert remaining.name in terminal.stdout.decode()
     assert terminal.run("backup", "verify", str(folder)) == 0

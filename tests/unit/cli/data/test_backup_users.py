@@ -78,8 +78,8 @@ def first(new_cluster, tmp_path):
 
 def test_restore_brings_back_users_but_no_revoked_key(first, new_cluster):
     with new_cluster() as cluster:
-        done = kvorum("restore", str(first), "--json")
-        assert json.loads(done.out)["users"] == ["rotated-later", "shop"]
+        result = kvorum("restore", str(first), "--json")
+        assert json.loads(result.out)["users"] == ["rotated-later", "shop"]
         client = cluster.client()
         assert client.users()[1] == ("shop", {"orders": "write"}, (2,), {"requests": 500})
         assert [table.limits for table in client.tables()] == [{}, {"requests": 700}]
@@ -96,8 +96,8 @@ def test_restore_brings_back_users_but_no_revoked_key(first, new_cluster):
 )
 def test_restore_says_when_the_old_keys_do_not_apply(first, new_cluster, secret, warning):
     with new_cluster(secret) as cluster:
-        done = kvorum("restore", str(first), "--only-users")
-        assert (done.code, warning in done.err) == (0, True)
+        result = kvorum("restore", str(first), "--only-users")
+        assert (result.code, warning in result.err) == (0, True)
         assert "shop" in cluster._machine("b").process.node.tables.users.users()
 
 
@@ -114,12 +114,16 @@ def test_backup_of_an_earlier_release_says_that_it_has_no_users(first, new_clust
         del fields[name]
     first.write_text(json.dumps(fields))
     with new_cluster():
-        done = kvorum("restore", str(first))
-        assert f"they come from {later.name}" in done.err
+        result = kvorum("restore", str(first))
+        assert f"they come from {later.name}" in result.err
     later.unlink()
     with new_cluster():
-        done = kvorum("restore", str(first))
-        assert (done.code, "contains no users" in done.err, "--keys" in done.err) == (0, True, True)
+        result = kvorum("restore", str(first))
+        assert (result.code, "contains no users" in result.err, "--keys" in result.err) == (
+            0,
+            True,
+            True,
+        )
 
 
 def test_users_are_private_checksummed_and_stored_without_keys(first):

@@ -43,7 +43,7 @@ def test_restore_resolves_locks_and_leaves_out_deleted_and_expired_items():
         rows=lambda content: rows,
     )
     restored = TableRestore(None, backup, lambda count: None)._rows(RECORD)
-    assert {each.key: each.values[0].data for each in restored} == {
+    assert {item.key: item.values[0].data for item in restored} == {
         b"committed": b'{"new":1}',
         b"aborted": b'{"old":1}',
         b"undecided": b'{"old":1}',

@@ -13,26 +13,26 @@ from tests.support.command_line import Terminal
 from tests.support.command_line import kvorum as typed
 
 STANDARD_INPUT = bytes(range(256)) + b"\n"
-Asked = list[tuple[tuple[Any, ...], dict[str, Any]]]
+WriteCalls = list[tuple[tuple[Any, ...], dict[str, Any]]]
 
 
 @pytest.fixture
-def asked(terminal: Terminal, monkeypatch: pytest.MonkeyPatch) -> Asked:
+def asked(terminal: Terminal, monkeypatch: pytest.MonkeyPatch) -> WriteCalls:
     """Record the arguments of every put and delete, and make each of them fail."""
-    found: Asked = []
+    calls: WriteCalls = []
 
-    def refuse(_: object, *given: Any, **options: Any) -> None:
-        found.append((given, options))
+    def refuse(_: object, *positional: Any, **options: Any) -> None:
+        calls.append((positional, options))
         raise QuorumNotMet("remembered")
 
     for name in ("put", "delete"):
         monkeypatch.setattr(kvorum.Table, name, refuse)
-    return found
+    return calls
 
 
 @pytest.mark.parametrize("command", [["put", "k", "v"], ["delete", "k"]])
-def test_a_write_may_be_sent_again_only_if_somebody_says_so(
-    command: list[str], terminal: Terminal, asked: Asked
+def test_retry_and_sloppy_options_are_passed_to_the_client(
+    command: list[str], terminal: Terminal, asked: WriteCalls
 ) -> None:
     for more in ([], ["--retry"], ["--sloppy"], ["--strict"]):
         assert terminal.run(*command, "--blind", *more) == 1
@@ -55,32 +55,32 @@ def test_a_write_may_be_sent_again_only_if_somebody_says_so(
         (["ff00", "v", "--hex-key"], b"\xff\x00", b"v"),
     ],
 )
-def test_data_of_the_command_line_is_taken_as_it_stands(
+def test_keys_and_values_are_taken_literally_from_the_command_line(
     arguments: list[str],
     key: bytes,
     value: bytes,
     terminal: Terminal,
-    asked: Asked,
+    asked: WriteCalls,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("sys.stdin", TextIOWrapper(BytesIO(STANDARD_INPUT)))
     assert terminal.run("put", "--blind", *arguments) == 1
-    assert [given for given, _ in asked] == [(key, value)]
+    assert [positional for positional, _ in asked] == [(key, value)]
 
 
 @pytest.mark.parametrize(
     "arguments", [["get", "-x"], ["get", "--raw"], ["trace", "put", "k", "-v"]]
 )
-def test_who_gives_data_that_looks_like_an_option_is_told_where_it_goes(
+def test_data_that_looks_like_an_option_suggests_double_dash(
     arguments: list[str],
 ) -> None:
-    code, _, said = typed(*arguments, "--json")
-    assert (code, "put arguments that begin with a dash after --" in said) == (2, True)
+    code, _, stderr = typed(*arguments, "--json")
+    assert (code, "put arguments that begin with a dash after --" in stderr) == (2, True)
 
 
 @pytest.mark.parametrize("command", ["get", "delete"])
 @pytest.mark.parametrize("known", [0, FOUND])
-def test_nothing_found_without_the_owners_is_not_told_as_nothing_there(
+def test_not_found_warns_if_too_few_owners_responded(
     command: str, known: int, terminal: Terminal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     found = Found([], b"", known | MAY_MISS | FALLBACK_READ, 4, (4, 5))
@@ -92,6 +92,6 @@ def test_nothing_found_without_the_owners_is_not_told_as_nothing_there(
 
 
 @pytest.mark.parametrize("command", ["get", "delete"])
-def test_what_has_no_value_is_named_whole(command: str, terminal: Terminal) -> None:
+def test_not_found_message_names_key_and_sort_key(command: str, terminal: Terminal) -> None:
     assert terminal.run(command, "alice", "--sort-key", "2026") == 3
     assert "'alice' with sort key '2026' has no value" in terminal.stderr

@@ -14,7 +14,7 @@ from tests.support.command_line import Terminal
 CENTURY = "3000000000"
 
 
-def test_keys_are_listed_a_line_each(terminal: Terminal) -> None:
+def test_keys_prints_one_key_per_line(terminal: Terminal) -> None:
     for key in ("list/b", "list/a", "list/two\nlines", "other"):
         assert terminal.run("put", key, "v") == 0
     assert terminal.run("keys", "--prefix", "list/") == 0
@@ -25,7 +25,7 @@ def test_keys_are_listed_a_line_each(terminal: Terminal) -> None:
     assert "no-such" in terminal.stderr
 
 
-def test_the_records_of_a_key_come_in_order(terminal: Terminal) -> None:
+def test_range_prints_records_in_sort_key_order(terminal: Terminal) -> None:
     for month in ("2026-10", "2026-11", "2026-12"):
         assert terminal.run("put", "sensor", f"v {month}", "--sort-key", month) == 0
     assert terminal.run("range", "sensor", "--from", "2026-11", "--reverse") == 0
@@ -38,7 +38,7 @@ def test_the_records_of_a_key_come_in_order(terminal: Terminal) -> None:
     assert terminal.stdout == b'1\t{"pen": 2}\n'
 
 
-def test_a_table_goes_out_and_comes_in_whole(terminal: Terminal, tmp_path: Path) -> None:
+def test_export_and_import_round_trip_a_table(terminal: Terminal, tmp_path: Path) -> None:
     for table in ("source", "copy"):
         assert terminal.run("table", "create", table) == 0
     source = ("--table", "source")
@@ -61,7 +61,7 @@ def test_a_table_goes_out_and_comes_in_whole(terminal: Terminal, tmp_path: Path)
     assert sorted(terminal.stdout.splitlines()) == exported, "to the microsecond"
 
 
-def test_an_interrupted_import_goes_on_where_it_stopped(
+def test_interrupted_import_resumes_where_it_stopped(
     terminal: Terminal, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
@@ -71,10 +71,10 @@ def test_an_interrupted_import_goes_on_where_it_stopped(
     saved.write_text("key,value\n" + "".join(f"on/{number},v\n" for number in range(6)))
     write = writer.RowWriter.write
 
-    def interrupt(loading: writer.RowWriter, rows: Any) -> bool:
-        if loading.done.written == 4:
+    def interrupt(row_writer: writer.RowWriter, rows: Any) -> bool:
+        if row_writer.done.written == 4:
             raise KeyboardInterrupt
-        return write(loading, rows)
+        return write(row_writer, rows)
 
     for changes, note in (("", "resuming after line 5"), ("x", "has changed")):
         with monkeypatch.context() as patched:
@@ -90,7 +90,7 @@ def test_an_interrupted_import_goes_on_where_it_stopped(
     assert terminal.run("get", "on/0x") == 0
 
 
-def test_rows_that_cannot_be_written_are_named(terminal: Terminal, tmp_path: Path) -> None:
+def test_import_reports_line_numbers_of_rejected_rows(terminal: Terminal, tmp_path: Path) -> None:
     saved = tmp_path / "stock.csv"
     long_key = "k" * 5000
     saved.write_text(f"key,value\nstock/a,1\n,2\n{long_key},3\nstock/a,4\nstock/b,5\n")
@@ -108,7 +108,9 @@ def test_rows_that_cannot_be_written_are_named(terminal: Terminal, tmp_path: Pat
     assert (document["written"], document["failed"]) == (2, 2)
 
 
-def test_a_file_of_own_columns_becomes_documents(terminal: Terminal, tmp_path: Path) -> None:
+def test_import_turns_custom_csv_columns_into_json_documents(
+    terminal: Terminal, tmp_path: Path
+) -> None:
     saved = tmp_path / "stock.csv"
     saved.write_text("sku,name,price\nown/book,Book,12.5\nown/pen,Pencil,1\nown/pen,Pen,2\n")
     assert terminal.run("import", str(saved)) == 1
@@ -127,7 +129,9 @@ def test_a_file_of_own_columns_becomes_documents(terminal: Terminal, tmp_path: P
 
 
 @pytest.mark.parametrize("form", ["csv", "jsonl"])
-def test_counters_come_in_as_they_went_out(terminal: Terminal, tmp_path: Path, form: str) -> None:
+def test_export_and_import_round_trip_counters(
+    terminal: Terminal, tmp_path: Path, form: str
+) -> None:
     saved = tmp_path / f"views.{form}"
     views = ("--table", f"views.{form}")
     assert terminal.run("table", "create", views[1], "--resolution", "counter") == 0
@@ -147,7 +151,7 @@ def test_counters_come_in_as_they_went_out(terminal: Terminal, tmp_path: Path, f
     assert "line 1: the value of a counter must be a single integer" in terminal.stderr
 
 
-def test_a_packed_export_is_imported(terminal: Terminal, tmp_path: Path) -> None:
+def test_export_and_import_round_trip_a_gzip_file(terminal: Terminal, tmp_path: Path) -> None:
     saved = tmp_path / "table.csv.gz"
     assert terminal.run("put", "packed", "+49 30") == 0
     assert terminal.run("export", str(saved), "--prefix", "packed") == 0
@@ -158,17 +162,21 @@ def test_a_packed_export_is_imported(terminal: Terminal, tmp_path: Path) -> None
     assert terminal.stdout == b"+49 30\n"
 
 
-def test_an_export_into_a_file_that_is_named_like_a_table_says_how_to_export_the_table(
+def test_export_to_a_file_named_like_a_table_suggests_the_table_option(
     terminal: Terminal, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
     assert terminal.run("table", "create", "seats.all") == 0
-    for words, is_told in (("seats.all",), True), (("seats",), False), (("-t", "seats.all"), False):
+    for words, expects_hint in (
+        (("seats.all",), True),
+        (("seats",), False),
+        (("-t", "seats.all"), False),
+    ):
         assert terminal.run("export", *words) == 0
-        assert ("kvorum export --table seats.all" in terminal.stderr) is is_told
+        assert ("kvorum export --table seats.all" in terminal.stderr) is expects_hint
 
 
-def test_a_file_stays_as_it_was_until_an_export_is_whole(
+def test_failed_export_leaves_the_existing_file_unchanged(
     terminal: Terminal, tmp_path: Path
 ) -> None:
     saved = tmp_path / "table.csv"

@@ -29,28 +29,28 @@ from kvorum.errors import (
 from kvorum.wire.client_frames import ABSOLUTE_EXPIRY
 
 
-class Refusing:
+class FailingClient:
     """A client that fails the first requests with the given errors, and accepts all later ones."""
 
     def __init__(self, *errors: KvorumError) -> None:
         self.errors = list(errors)
-        self.granted: list[tuple[bytes, bytes]] = []  # The key and value of each accepted put.
-        self.lifetimes: list[int] = []
-        self.shown: list[int] = []
-        self.said: list[str] = []
+        self.accepted: list[tuple[bytes, bytes]] = []  # The key and value of each accepted put.
+        self.ttls: list[int] = []
+        self.progress_counts: list[int] = []
+        self.messages: list[str] = []
         self.answers_at_once = False
 
-    def _run_many(self, made: Iterable[Any], return_exceptions: bool, window: int) -> list[Any]:
+    def _run_many(self, requests: Iterable[Any], return_exceptions: bool, window: int) -> list[Any]:
         answers: list[Any] = []
-        for put in made:
+        for put in requests:
             if self.errors:
                 error = self.errors.pop(0)
                 answers.append(error)
                 if self.answers_at_once:
                     put.fail(error)
             else:
-                self.granted.append((put.partition_key, put.value))
-                self.lifetimes.append(put.options.ttl)
+                self.accepted.append((put.partition_key, put.value))
+                self.ttls.append(put.options.ttl)
                 answers.append(())
         return answers
 
@@ -59,156 +59,161 @@ def rows(*keys: bytes, data: bytes = b"v", first: int = 7) -> list[Row]:
     return [Row(line, key, b"", [RowValue(data, "", 0)]) for line, key in enumerate(keys, first)]
 
 
-def loading(client: Refusing) -> RowWriter:
+def make_writer(client: FailingClient) -> RowWriter:
     return RowWriter(
         cast(Client, client),
         "default",
         False,
         ImportProgress(),
-        client.shown.append,
-        client.said.append,
+        client.progress_counts.append,
+        client.messages.append,
     )
 
 
-def test_a_row_that_is_refused_is_noted_and_the_others_are_written() -> None:
-    one = loading(Refusing(TooLarge("the value has 9 bytes")))
-    assert one.write(iter(rows(b"a", b"b", b"c")))
-    assert (one.done.written, one.done.failed, one.done.line) == (2, 1, 9)
-    assert one.done.problems == [(7, "the value has 9 bytes")]
-    assert not one.write(iter([]))
+def test_rejected_row_is_recorded_and_other_rows_are_written() -> None:
+    row_writer = make_writer(FailingClient(TooLarge("the value has 9 bytes")))
+    assert row_writer.write(iter(rows(b"a", b"b", b"c")))
+    assert (row_writer.done.written, row_writer.done.failed, row_writer.done.line) == (2, 1, 9)
+    assert row_writer.done.problems == [(7, "the value has 9 bytes")]
+    assert not row_writer.write(iter([]))
 
 
-def test_a_user_without_the_right_to_write_ends_the_import() -> None:
-    one = loading(Refusing(NotAllowed("you may not write here")))
+def test_missing_permission_or_unknown_table_aborts_the_import() -> None:
+    row_writer = make_writer(FailingClient(NotAllowed("you may not write here")))
     with pytest.raises(CommandFailed, match="line 7: you may not"):
-        one.write(iter(rows(b"a", b"b")))
-    assert one.done.line == 0, "they are written again"
+        row_writer.write(iter(rows(b"a", b"b")))
+    assert row_writer.done.line == 0, "they are written again"
     with pytest.raises(UnknownTable):
-        loading(Refusing(UnknownTable("there is no such table"))).write(iter(rows(b"a")))
+        make_writer(FailingClient(UnknownTable("there is no such table"))).write(iter(rows(b"a")))
 
 
 @pytest.mark.parametrize(
     "error",
     [Overloaded("full"), QuorumNotMet("too few"), NoNodeReachable("gone"), OutcomeUnknown("late")],
 )
-def test_a_cluster_that_takes_nothing_now_is_waited_for(
+def test_transient_errors_are_retried_with_backoff_until_a_timeout(
     monkeypatch: pytest.MonkeyPatch, error: KvorumError
 ) -> None:
     pauses: list[float] = []
     monkeypatch.setattr(writer, "sleep", pauses.append)
-    client = Refusing(*[error] * 4)
-    one = loading(client)
-    assert one.write(iter(rows(b"a", b"b")))
-    assert sorted(client.granted) == [(b"a", b"v"), (b"b", b"v")]
+    client = FailingClient(*[error] * 4)
+    row_writer = make_writer(client)
+    assert row_writer.write(iter(rows(b"a", b"b")))
+    assert sorted(client.accepted) == [(b"a", b"v"), (b"b", b"v")]
     assert pauses == [0.1, 0.2, 0.4], "one row after the other is tried until one is taken"
     monkeypatch.setattr(writer, "FIRST_WRITE_TIMEOUT_SECONDS", -60)
     with pytest.raises(CommandFailed, match=f"line 7: .*: {error}"):
-        loading(Refusing(error)).write(iter(rows(b"a")))
+        make_writer(FailingClient(error)).write(iter(rows(b"a")))
 
 
-def test_who_waits_for_long_is_told_why_and_when_it_is_over(
+def test_long_stall_and_recovery_are_reported(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(writer, "REPORT_STALL_AFTER_SECONDS", 0)
     monkeypatch.setattr(writer, "sleep", lambda _: None)
-    client = Refusing(*[QuorumNotMet("too few")] * 3)
-    assert loading(client).write(iter(rows(b"a")))
-    assert client.said == [
+    client = FailingClient(*[QuorumNotMet("too few")] * 3)
+    assert make_writer(client).write(iter(rows(b"a")))
+    assert client.messages == [
         "waiting for the cluster: too few",
         "the cluster is accepting writes again",
     ]
 
 
-def test_no_more_rows_are_sent_where_some_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_import_pauses_when_overloaded_or_throttled(monkeypatch: pytest.MonkeyPatch) -> None:
     pauses: list[float] = []
     monkeypatch.setattr(writer, "sleep", pauses.append)
     monkeypatch.setattr(writer, "GROUP_ROWS", 2)
-    client = Refusing(Overloaded("full"), Throttled("over the limit", 700))
+    client = FailingClient(Overloaded("full"), Throttled("over the limit", 700))
     client.answers_at_once = True
-    one, given = loading(client), iter(rows(b"a", b"b", b"c", b"d"))
-    assert one.write(given)
-    assert sorted(client.granted) == [(b"a", b"v"), (b"b", b"v")]
-    assert one.write(given)
-    assert len(client.granted) == 4
+    row_writer, input_rows = make_writer(client), iter(rows(b"a", b"b", b"c", b"d"))
+    assert row_writer.write(input_rows)
+    assert sorted(client.accepted) == [(b"a", b"v"), (b"b", b"v")]
+    assert row_writer.write(input_rows)
+    assert len(client.accepted) == 4
     client.errors = [Throttled("over the limit", 700)]
-    assert one.write(iter(rows(b"e")))
+    assert row_writer.write(iter(rows(b"e")))
     assert pauses == [0.1, 0.7]
 
 
-def test_a_row_that_is_taken_late_does_not_replace_a_later_one(
+def test_retried_row_does_not_overwrite_a_later_row_with_the_same_key(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(writer, "sleep", lambda _: None)
     monkeypatch.setattr(writer, "GROUP_ROWS", 1)
-    client = Refusing(Overloaded("full"), Overloaded("full"))
-    one = loading(client)
-    assert one.write(iter([*rows(b"a", b"b"), *rows(b"a", data=b"last", first=9)]))
-    assert client.granted == [(b"a", b"last"), (b"b", b"v")]
+    client = FailingClient(Overloaded("full"), Overloaded("full"))
+    row_writer = make_writer(client)
+    assert row_writer.write(iter([*rows(b"a", b"b"), *rows(b"a", data=b"last", first=9)]))
+    assert client.accepted == [(b"a", b"last"), (b"b", b"v")]
 
 
-def test_a_value_expires_at_the_moment_that_the_file_names() -> None:
+def test_import_preserves_absolute_expiry_and_uses_a_ttl_for_older_nodes() -> None:
     moment = time_ns() // 1000 + 3_600_000_001
     row = Row(7, b"a", b"", [RowValue(b"v", "", moment)])
-    client = Refusing()
-    assert loading(client).write(iter([row]))
-    assert client.lifetimes == [ABSOLUTE_EXPIRY + moment]
+    client = FailingClient()
+    assert make_writer(client).write(iter([row]))
+    assert client.ttls == [ABSOLUTE_EXPIRY + moment]
     older = BadRequest(f"a time to live of {ABSOLUTE_EXPIRY + moment} us; at most 1")
-    client = Refusing(older, older)
-    assert loading(client).write(iter([row, Row(8, b"b", b"", row.values)]))
-    assert len(client.lifetimes) == 2
-    for ttl in client.lifetimes:
+    client = FailingClient(older, older)
+    assert make_writer(client).write(iter([row, Row(8, b"b", b"", row.values)]))
+    assert len(client.ttls) == 2
+    for ttl in client.ttls:
         assert 0 < ttl <= 3_600_000_001, "a node that is too old for a moment has a time to live"
 
 
-def test_a_step_is_bounded_and_of_equal_keys_the_later_row_stays(
+def test_batch_size_is_bounded_and_the_last_duplicate_key_wins(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    client = Refusing()
-    one = loading(client)
-    given: Iterator[Row | BadRow]
-    given = iter([*rows(b"a", b"b"), BadRow(9, "no key"), *rows(b"a", data=b"last", first=10)])
-    assert one.write(given)
-    assert client.granted == [(b"a", b"last"), (b"b", b"v")]
-    assert (one.done.written, one.done.failed, one.done.replaced, one.done.line) == (2, 1, 1, 10)
+    client = FailingClient()
+    row_writer = make_writer(client)
+    input_rows: Iterator[Row | BadRow]
+    input_rows = iter([*rows(b"a", b"b"), BadRow(9, "no key"), *rows(b"a", data=b"last", first=10)])
+    assert row_writer.write(input_rows)
+    assert client.accepted == [(b"a", b"last"), (b"b", b"v")]
+    assert (
+        row_writer.done.written,
+        row_writer.done.failed,
+        row_writer.done.replaced,
+        row_writer.done.line,
+    ) == (2, 1, 1, 10)
     monkeypatch.setattr(writer, "STEP_SECONDS", 3600)
     many = [b"%d" % number for number in range(WINDOW + GROUP_ROWS)]
-    assert one.write(iter(rows(*many)))
-    assert client.shown[-2:] == [2 + GROUP_ROWS] * 2
+    assert row_writer.write(iter(rows(*many)))
+    assert client.progress_counts[-2:] == [2 + GROUP_ROWS] * 2
     large = iter(rows(b"a", b"b", b"c", data=b"x" * (STEP_BYTES // 2 + 1)))
-    assert one.write(large)
-    assert one.done.line == 8
+    assert row_writer.write(large)
+    assert row_writer.done.line == 8
     monkeypatch.setattr(writer, "STEP_SECONDS", 0)
-    assert one.write(iter(rows(*many)))
-    assert one.done.line == 6 + GROUP_ROWS
+    assert row_writer.write(iter(rows(*many)))
+    assert row_writer.done.line == 6 + GROUP_ROWS
 
 
-def test_rows_before_a_place_that_cannot_be_read_are_written() -> None:
+def test_rows_before_a_parse_error_are_written() -> None:
     def broken() -> Any:
         yield from rows(b"a")
         raise CommandFailed("line 8: is a quote missing?")
 
-    client = Refusing()
+    client = FailingClient()
     with pytest.raises(CommandFailed, match="quote"):
-        loading(client).write(broken())
-    assert client.granted == [(b"a", b"v")]
+        make_writer(client).write(broken())
+    assert client.accepted == [(b"a", b"v")]
 
 
-def test_a_mark_holds_as_long_as_what_was_read_is_the_same(
+def test_resume_point_is_valid_while_the_imported_prefix_is_unchanged(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     path = tmp_path / "table.csv"
     path.write_bytes(b"0123456789")
-    mark = ResumePoint(str(path), b"table")
+    resume_point = ResumePoint(str(path), b"table")
     with path.open("rb") as file:
-        assert mark.find(file) == (None, False)
+        assert resume_point.find(file) == (None, False)
         counted = CountedFile(file)
         assert counted.read(5) == b"01234"
         done = ImportProgress(3, 2, 0, 1, [(2, "the key is empty")])
-        mark.note(done, counted)
-        assert not mark.is_saved, "most imports end soon"
-        mark.write()
-    for content, found in (
+        resume_point.note(done, counted)
+        assert not resume_point.is_saved, "most imports end soon"
+        resume_point.write()
+    for content, expected in (
         (b"0123456789", (done, False)),
         (b"01234, and more", (done, False)),
         (b"x123456789", (None, True)),
@@ -216,9 +221,9 @@ def test_a_mark_holds_as_long_as_what_was_read_is_the_same(
     ):
         path.write_bytes(content)
         with path.open("rb") as file:
-            assert ResumePoint(str(path), b"table").find(file) == found
+            assert ResumePoint(str(path), b"table").find(file) == expected
             assert ResumePoint(str(path), b"another table").find(file) == (None, False)
             assert file.read() == content
-    mark.remove()
-    assert not mark.is_saved
+    resume_point.remove()
+    assert not resume_point.is_saved
     assert not list((tmp_path / "state" / "kvorum" / "imports").iterdir())

@@ -5,13 +5,13 @@ import pytest
 from kvorum.cli.importer.data_warnings import DataWarnings
 
 
-def doubts_about(*rows: tuple[str, str], from_table: bool = True) -> list[str]:
-    doubts = DataWarnings()
+def warnings_for(*rows: tuple[str, str], from_table: bool = True) -> list[str]:
+    warnings = DataWarnings()
     for line, (key, value) in enumerate(rows, 2):
-        doubts.check_key(line, key.encode())
+        warnings.check_key(line, key.encode())
         if from_table:
-            doubts.check_cells(line, key, {"key": key, "value": value})
-    return [f"{doubt.line}: {doubt.text}, {doubt.rows}" for doubt in doubts.all()]
+            warnings.check_cells(line, key, {"key": key, "value": value})
+    return [f"{warning.line}: {warning.text}, {warning.rows}" for warning in warnings.all()]
 
 
 @pytest.mark.parametrize(
@@ -22,10 +22,10 @@ def doubts_about(*rows: tuple[str, str], from_table: bool = True) -> list[str]:
         "\u22125", "\uff11\uff12\uff0e\uff15", "TRUE",
     ],
 )  # fmt: skip
-def test_numbers_and_dates_as_spreadsheets_spell_them_are_named(cell: str) -> None:
-    assert repr(cell) in doubts_about(("key", cell))[0]
-    assert repr(cell) in doubts_about((cell, "value"))[0]
-    assert not doubts_about(("key", cell), from_table=False), "no spreadsheet saves JSON"
+def test_warns_about_numbers_and_dates_in_spreadsheet_formats(cell: str) -> None:
+    assert repr(cell) in warnings_for(("key", cell))[0]
+    assert repr(cell) in warnings_for((cell, "value"))[0]
+    assert not warnings_for(("key", cell), from_table=False), "no spreadsheet saves JSON"
 
 
 @pytest.mark.parametrize(
@@ -35,42 +35,42 @@ def test_numbers_and_dates_as_spreadsheets_spell_them_are_named(cell: str) -> No
         "45321", "#1", "(a)", "12-", "12-Bar", "true",
     ],
 )  # fmt: skip
-def test_other_text_is_not(cell: str) -> None:
-    assert not doubts_about(("key", cell))
+def test_ordinary_text_causes_no_warning(cell: str) -> None:
+    assert not warnings_for(("key", cell))
 
 
-def test_a_cell_that_excel_may_have_cut_is_named() -> None:
-    [doubt] = doubts_about(("page", "x" * 32_767), ("other", "x" * 32_766))
-    assert "32,767 characters, which is Excel's limit" in doubt
-    assert doubts_about(("smiles", "😀" * 16_383 + "x")), "it counts some characters twice"
-    assert not doubts_about(("page", "x" * 32_768))
+def test_warns_about_cell_that_excel_may_have_truncated() -> None:
+    [warning] = warnings_for(("page", "x" * 32_767), ("other", "x" * 32_766))
+    assert "32,767 characters, which is Excel's limit" in warning
+    assert warnings_for(("smiles", "😀" * 16_383 + "x")), "it counts some characters twice"
+    assert not warnings_for(("page", "x" * 32_768))
 
 
-def test_a_number_in_a_column_of_dates_is_named() -> None:
+def test_warns_about_serial_number_in_a_date_column() -> None:
     dates = [("a", "2024-01-31"), ("b", "2024-02-29T12:00:00Z"), ("c", "45321"), ("d", "45322")]
-    [doubt] = doubts_about(*dates)
-    assert doubt.startswith("4: '45321' may be the date 2024-01-30")
-    assert doubt.endswith(", 2")
-    assert doubts_about(*dates[2:], ("e", "45323")), "all of them may be dates"
-    assert not doubts_about(*dates[2:], ("e", "12"), ("f", "x")), "zip codes, perhaps"
+    [warning] = warnings_for(*dates)
+    assert warning.startswith("4: '45321' may be the date 2024-01-30")
+    assert warning.endswith(", 2")
+    assert warnings_for(*dates[2:], ("e", "45323")), "all of them may be dates"
+    assert not warnings_for(*dates[2:], ("e", "12"), ("f", "x")), "zip codes, perhaps"
 
 
-def test_sums_and_errors_of_formulas_are_named() -> None:
+def test_warns_about_total_rows_and_formula_errors() -> None:
     rows = [("a", "1"), ("b", "2"), ("Grand total", "3"), ("Summe:", "3"), ("c", "#DIV/0!")]
-    total, error = doubts_about(*rows)
+    total, error = warnings_for(*rows)
     assert total.startswith("4: the row with key 'Grand total' may be a total")
     assert total.endswith(", 2")
     assert error.startswith("6: '#DIV/0!'")
-    assert not doubts_about(("total", "of what"), ("sum/a", "1"))
+    assert not warnings_for(("total", "of what"), ("sum/a", "1"))
 
 
-def test_keys_that_nobody_would_type_so_are_named() -> None:
+def test_warns_about_stray_spaces_invisible_characters_and_unnormalized_keys() -> None:
     for row in (("alice ", ""), ("alice", " v")):
-        assert f"{row[0]!r} has a leading or trailing space" in doubts_about(row)[0]
+        assert f"{row[0]!r} has a leading or trailing space" in warnings_for(row)[0]
     for from_table in (True, False):
-        assert "normal form (NFC)" in doubts_about(("ko\u0308ln", ""), from_table=from_table)[0]
-        assert "invisible character" in doubts_about(("a\u00a0b", ""), from_table=from_table)[0]
-        assert not doubts_about(("köln", ""), from_table=from_table)
+        assert "normal form (NFC)" in warnings_for(("ko\u0308ln", ""), from_table=from_table)[0]
+        assert "invisible character" in warnings_for(("a\u00a0b", ""), from_table=from_table)[0]
+        assert not warnings_for(("köln", ""), from_table=from_table)
     undecodable = DataWarnings()
     undecodable.check_key(2, b"\xff")
     assert not undecodable.all()

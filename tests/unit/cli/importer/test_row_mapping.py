@@ -19,20 +19,24 @@ from kvorum.wire.client_frames import FOUND
 
 HOUR = 3_600_000_000
 HEADER = csv_line(COLUMNS)
-ANY = Columns()
+DEFAULT_COLUMNS = Columns()
 
 
 def record(key: bytes, *values: bytes, sort_key: bytes = b"", expiry: int = 0) -> Record[bytes]:
     versions = [
-        Value(pack_value(bytes([at + 1]) * 16, at + 1, expiry, b"p" * 16, False, b"text/x", value))
-        for at, value in enumerate(values)
+        Value(
+            pack_value(
+                bytes([index + 1]) * 16, index + 1, expiry, b"p" * 16, False, b"text/x", value
+            )
+        )
+        for index, value in enumerate(values)
     ]
     return Record(key, sort_key, Found(versions, b"context", FOUND, 1, (1,)))
 
 
 def read(
     data: bytes,
-    columns: Columns = ANY,
+    columns: Columns = DEFAULT_COLUMNS,
     encoding: str = "",
     kind: FormatName | None = None,
     doubts: DataWarnings | None = None,
@@ -42,19 +46,19 @@ def read(
     )
 
 
-def pairs(data: bytes, columns: Columns = ANY, encoding: str = "") -> Any:
+def read_pairs(data: bytes, columns: Columns = DEFAULT_COLUMNS, encoding: str = "") -> Any:
     rows = read(data, columns, encoding)
     assert all(isinstance(row, Row) for row in rows), rows
     return {row.key.decode(): row.values[0].data.decode() for row in rows}
 
 
-def chosen(key: str | None = None, value: str | None = None, **others: str) -> Columns:
+def select_columns(key: str | None = None, value: str | None = None, **others: str) -> Columns:
     return choose_columns(
         key, others.get("sort_key"), value, others.get("expires_at"), others.get("numbers", "")
     )
 
 
-def test_record_lines_keep_all_of_a_record() -> None:
+def test_json_lines_round_trip_all_fields_of_a_record() -> None:
     records = [
         record(b"a", b"one", expiry=HOUR + 1),
         record(b"\xff", b"\x00\xff", sort_key=b"below"),
@@ -82,23 +86,25 @@ def test_record_lines_keep_all_of_a_record() -> None:
         ("'=x", "''=x"), ("-5.25", ""), ("'quoted'", ""), ("", ""), (" spaces ", ""),
     ],
 )  # fmt: skip
-def test_only_a_spreadsheet_gets_quotes_before_formulas(value: str, cell: str) -> None:
+def test_formulas_are_escaped_only_in_csv_for_spreadsheets(value: str, cell: str) -> None:
     data = csv_lines(record(b"k", value.encode()), False)
     assert data.decode() == f"k,,{value},text/x,,,\r\n", "a pipe carries values as they are"
-    assert pairs(HEADER + data) == {"k": value}
+    assert read_pairs(HEADER + data) == {"k": value}
     data = csv_lines(record(b"k", value.encode()), True)
     ending = f"{cell},text/x,,,quoted" if cell else f"{value},text/x,,,"
     assert data.decode() == f"k,,{ending}\r\n"
-    assert pairs(HEADER + data) == {"k": value}
+    assert read_pairs(HEADER + data) == {"k": value}
 
 
-def test_csv_of_older_versions_has_quotes_and_does_not_say_so() -> None:
+def test_escaped_formulas_are_unescaped_in_csv_from_older_releases() -> None:
     header = b"key,sort_key,value,content_type,expires_at,sibling\r\n"
-    assert pairs(header + b"'+49,,'@ann,,,\r\nb,,''=x,,,\r\n") == {"+49": "@ann", "b": "'=x"}
-    assert pairs(b"id,value\nb,'+1\n", chosen("id", "value")) == {"b": "'+1"}, "nobody put it there"
+    assert read_pairs(header + b"'+49,,'@ann,,,\r\nb,,''=x,,,\r\n") == {"+49": "@ann", "b": "'=x"}
+    assert read_pairs(b"id,value\nb,'+1\n", select_columns("id", "value")) == {"b": "'+1"}, (
+        "nobody put it there"
+    )
 
 
-def test_csv_keeps_bytes_that_are_no_text() -> None:
+def test_csv_round_trips_binary_data_as_base64() -> None:
     lines = csv_lines(record(b"k", b"\xff", sort_key=b"\xfe"), False)
     assert lines == b"k,/g==,/w==,text/x,,,base64 sort_key value\r\n"
     [row] = read(HEADER + lines)
@@ -109,8 +115,8 @@ def test_csv_keeps_bytes_that_are_no_text() -> None:
 
 def test_csv_keeps_siblings_expiry_and_content_types() -> None:
     records = [record(b"a", b"one", expiry=HOUR + 1), record(b"b", b"1", b"", b"3", sort_key=b"s")]
-    data = HEADER + b"".join(csv_lines(one, True) for one in records) + b"c,,1,,,,\r\n"
-    siblings = [RowValue(each, "text/x", 0) for each in (b"1", b"", b"3")]
+    data = HEADER + b"".join(csv_lines(exported, True) for exported in records) + b"c,,1,,,,\r\n"
+    siblings = [RowValue(value, "text/x", 0) for value in (b"1", b"", b"3")]
     assert read(data) == [
         Row(2, b"a", b"", [RowValue(b"one", "text/x", HOUR + 1)]),
         Row(3, b"b", b"s", siblings),
@@ -118,7 +124,7 @@ def test_csv_keeps_siblings_expiry_and_content_types() -> None:
     ]
 
 
-def test_siblings_are_counted_as_spreadsheets_spell_numbers() -> None:
+def test_sibling_numbers_are_accepted_in_spreadsheet_formats() -> None:
     for second in ("2.0", "2,00", "2E+00"):
         [row] = read(f"key;value;sibling\na;x;1\na;y;{second}\n".encode())
         assert len(row.values) == 2
@@ -145,21 +151,21 @@ PLAIN = "key,value\nä,1\nb,two words\n"
         .replace(b"b,two words", b"two words,b,,"),
     ],
 )  # fmt: skip
-def test_csv_is_read_as_spreadsheets_save_it(saved: bytes) -> None:
-    assert pairs(saved) == {"ä": "1", "b": "two words"}
+def test_csv_is_read_in_common_encodings_delimiters_and_line_endings(saved: bytes) -> None:
+    assert read_pairs(saved) == {"ä": "1", "b": "two words"}
 
 
-def test_record_lines_are_read_as_editors_save_them() -> None:
+def test_json_lines_are_read_in_common_encodings_and_line_endings() -> None:
     text = '\n{"key": "ä", "value": "1"}\n\n  {"value": {"text": "2"}, "key": "b"}'
     for encoding in ("utf-8-sig", "utf-16", "utf-16-be"):
         for end in ("\n", "\r\n"):
             data = text.replace("\n", end).encode(encoding)
-            assert pairs(data) == {"ä": "1", "b": "2"}
-            assert pairs(gzip.compress(data)) == {"ä": "1", "b": "2"}
+            assert read_pairs(data) == {"ä": "1", "b": "2"}
+            assert read_pairs(gzip.compress(data)) == {"ä": "1", "b": "2"}
 
 
-def test_a_code_page_is_asked_for_and_taken() -> None:
-    assert pairs(PLAIN.encode("cp1252"), encoding="cp1252") == {"ä": "1", "b": "two words"}
+def test_legacy_code_page_requires_the_encoding_option() -> None:
+    assert read_pairs(PLAIN.encode("cp1252"), encoding="cp1252") == {"ä": "1", "b": "two words"}
     [bad, good] = read(PLAIN.encode("cp1252"))
     assert (bad.line, "--encoding" in bad.cause, good.key) == (2, True, b"b")
     [bad] = read('{"key": "ä", "value": ""}'.encode("cp1252"))
@@ -198,14 +204,14 @@ def test_a_code_page_is_asked_for_and_taken() -> None:
         ('{"a":' * 5000 + "1", "recursion"),
     ],
 )
-def test_a_bad_line_is_named_and_the_next_is_read(line: str, cause: str) -> None:
+def test_invalid_json_line_is_reported_and_parsing_continues(line: str, cause: str) -> None:
     *bad, good = read(f'{line}\n{{"key": "b", "value": ""}}'.encode())
-    assert {each.line for each in bad} == {1}
+    assert {row.line for row in bad} == {1}
     assert cause in bad[0].cause
     assert good.key == b"b"
 
 
-def test_a_bad_row_of_csv_is_named_by_its_line() -> None:
+def test_invalid_csv_row_is_reported_with_its_line_number() -> None:
     rows = read(b'key,value\na,"1\n2"\nb\n,5\nc,1,5\nd,1\n')
     assert [(type(row), row.line) for row in rows] == [
         (Row, 2),
@@ -227,60 +233,60 @@ def test_a_bad_row_of_csv_is_named_by_its_line() -> None:
 @pytest.mark.parametrize(
     ("data", "columns", "cause"),
     [
-        (b"id,name\na,1\n", chosen(), "header.*'id', 'name'; .*add --key id"),
-        (b"id,name\na,1\n", chosen("sku"), "header with the columns 'sku'"),
+        (b"id,name\na,1\n", select_columns(), "header.*'id', 'name'; .*add --key id"),
+        (b"id,name\na,1\n", select_columns("sku"), "header with the columns 'sku'"),
         (
             b"id,name\na,1\n",
-            chosen("id", numbers="price"),
+            select_columns("id", numbers="price"),
             "line 1 lacks the column 'price'; it has 'id'",
         ),
         (
             b"id,PRICE\na,1\n",
-            chosen("id", numbers="price"),
+            select_columns("id", numbers="price"),
             "line 1 lacks the column 'price'; it has 'id', 'PRICE'",
         ),
-        (b"Key,Name\na,1\n", chosen(), "--key Key"),
-        (b"a,1\nb,2\n", chosen(), "the header line key,value above it"),
-        (b"a: 1\n", chosen(), "separated by a comma"),
-        (b"key,value,price\na,1,2\n", chosen(), "'price'.*--value value"),
-        (b"id,name,name\na,1,2\n", chosen("id"), "two columns are named 'name'"),
-        (b'key,value\na,"1\nb,2\n', chosen(), "line 2.*quote"),
-        (b'{"id": 1, "name": "Ann"}', chosen("id", expires_at="until"), "'until'"),
-        (b"PK\x03\x04" + bytes(26) + b"[Content_Types].xml", chosen(), "workbook"),
-        (gzip.compress(b"\xd0\xcf\x11\xe0" + bytes(512), mtime=0), chosen(), "workbook"),
-        (b"PK\x03\x04" + bytes(26) + b"stock.csv", chosen(), "zip archive. Use: unzip"),
+        (b"Key,Name\na,1\n", select_columns(), "--key Key"),
+        (b"a,1\nb,2\n", select_columns(), "the header line key,value above it"),
+        (b"a: 1\n", select_columns(), "separated by a comma"),
+        (b"key,value,price\na,1,2\n", select_columns(), "'price'.*--value value"),
+        (b"id,name,name\na,1,2\n", select_columns("id"), "two columns are named 'name'"),
+        (b'key,value\na,"1\nb,2\n', select_columns(), "line 2.*quote"),
+        (b'{"id": 1, "name": "Ann"}', select_columns("id", expires_at="until"), "'until'"),
+        (b"PK\x03\x04" + bytes(26) + b"[Content_Types].xml", select_columns(), "workbook"),
+        (gzip.compress(b"\xd0\xcf\x11\xe0" + bytes(512), mtime=0), select_columns(), "workbook"),
+        (b"PK\x03\x04" + bytes(26) + b"stock.csv", select_columns(), "zip archive. Use: unzip"),
         (
             gzip.compress(b"stock.csv".ljust(257, b"\0") + b"ustar", mtime=0),
-            chosen(),
+            select_columns(),
             "tar archive",
         ),
-        (gzip.compress(b"key,value\n" * 1000, mtime=0)[:-20], chosen(), "cannot be read"),
-        (b"<!DOCTYPE html>", chosen(), "HTML"),
+        (gzip.compress(b"key,value\n" * 1000, mtime=0)[:-20], select_columns(), "cannot be read"),
+        (b"<!DOCTYPE html>", select_columns(), "HTML"),
         (
             b'// exported\n[{"key": "a", "value": 1}]',
-            chosen(),
+            select_columns(),
             "JSON begins on line 2.*// exported",
         ),
         (
             b'/* exported */ [{"key": "a"}]',
-            chosen(),
+            select_columns(),
             "JSON on line 1 is preceded by '/. exported ./'",
         ),
-        (b'```json\n{\n  "key": "a"\n}\n```\n', chosen(), "JSON begins on line 2"),
+        (b'```json\n{\n  "key": "a"\n}\n```\n', select_columns(), "JSON begins on line 2"),
     ],
 )
-def test_a_file_that_cannot_be_read_is_named_for_what_it_is(
+def test_unreadable_file_error_explains_the_cause(
     data: bytes, columns: Columns, cause: str
 ) -> None:
     with pytest.raises(CommandFailed, match=cause):
         read(data, columns)
 
 
-def test_the_format_shows_at_the_beginning() -> None:
+def test_format_is_detected_from_the_start_of_the_file() -> None:
     assert read(b"") == read(b" \n\n") == []
     with pytest.raises(CommandFailed, match="--format csv"):
         read(b"key,value\na,1\n", kind="jsonl")
-    assert pairs(b"[Stock]\nkey,value\na,1\n") == {"a": "1"}
+    assert read_pairs(b"[Stock]\nkey,value\na,1\n") == {"a": "1"}
 
 
 STOCK = """\
@@ -290,9 +296,9 @@ pen,"Pen, red",,'+1,7
 """
 
 
-def test_columns_become_a_document_whose_cells_stay_text() -> None:
-    doubts = DataWarnings()
-    rows = read(STOCK.encode(), chosen("sku"), doubts=doubts)
+def test_csv_columns_become_a_json_document_of_strings() -> None:
+    warnings = DataWarnings()
+    rows = read(STOCK.encode(), select_columns("sku"), doubts=warnings)
     assert [(row.key, row.values) for row in rows] == [
         (
             b"book",
@@ -314,47 +320,49 @@ def test_columns_become_a_document_whose_cells_stay_text() -> None:
             ],
         ),
     ]
-    assert doubts.numbers == ["price"]
+    assert warnings.numbers == ["price"]
 
 
-def test_numbers_are_asked_for_and_checked() -> None:
-    rows = read(STOCK.encode(), chosen("sku", numbers="price, id"))
+def test_numbers_option_converts_and_validates_columns() -> None:
+    rows = read(STOCK.encode(), select_columns("sku", numbers="price, id"))
     assert "id must be a number such as 1234.5, but is '00123456789012345'" in rows[0].cause
     assert rows[1].values[0].data == b'{"name":"Pen, red","price":null,"phone":"\'+1","id":7}'
     with pytest.raises(SettingsInvalid, match="--numbers"):
-        chosen("sku", "price", numbers="price")
+        select_columns("sku", "price", numbers="price")
 
 
-def test_one_column_becomes_the_value_and_what_is_left_out_is_counted() -> None:
-    doubts = DataWarnings()
+def test_value_option_selects_one_column_and_omitted_columns_are_counted() -> None:
+    warnings = DataWarnings()
     table = b",when,SKU ,price,until\n0,1,book,10,1893456000\n1,2,book,11,\n"
-    columns = chosen("sku", "price", sort_key="when", expires_at="until")
-    assert read(table, columns, doubts=doubts) == [
+    columns = select_columns("sku", "price", sort_key="when", expires_at="until")
+    assert read(table, columns, doubts=warnings) == [
         Row(2, b"book", b"1", [RowValue(b"10", "", 1893456000_000_000)]),
         Row(3, b"book", b"2", [RowValue(b"11", "", 0)]),
     ]
-    assert doubts.left_out == {"": 2}
-    doubts = DataWarnings()
+    assert warnings.left_out == {"": 2}
+    warnings = DataWarnings()
     documents = b'{"sku": 7, "price": {"eur": 1.10}, "x": 1}\n{"sku": "b", "price": "1", "y": 1}'
-    assert [row.values[0] for row in read(documents, chosen("sku", "price"), doubts=doubts)] == [
+    assert [
+        row.values[0] for row in read(documents, select_columns("sku", "price"), doubts=warnings)
+    ] == [
         RowValue(b'{"eur":1.10}', "application/json", 0),
         RowValue(b"1", "", 0),
     ]
-    assert doubts.left_out == {"x": 1, "y": 1}
+    assert warnings.left_out == {"x": 1, "y": 1}
 
 
-def test_a_column_of_another_program_is_not_taken_for_one_of_ours() -> None:
+def test_foreign_column_named_sibling_is_treated_as_data() -> None:
     table = b"id,name,sibling\n1,Ann,Tom\n"
-    assert pairs(table, chosen("id", "name")) == {"1": "Ann"}
-    assert pairs(table, chosen("id")) == {"1": '{"name":"Ann","sibling":"Tom"}'}
+    assert read_pairs(table, select_columns("id", "name")) == {"1": "Ann"}
+    assert read_pairs(table, select_columns("id")) == {"1": '{"name":"Ann","sibling":"Tom"}'}
     ours = HEADER + csv_lines(record(b"k", b"=1", b"+2"), True)
-    assert len(read(ours, chosen("key", "value"))[0].values) == 2
+    assert len(read(ours, select_columns("key", "value"))[0].values) == 2
 
 
-def test_the_numbers_of_rows_are_passed_over_or_taken_as_keys() -> None:
+def test_unnamed_row_number_column_is_ignored_unless_it_is_the_key() -> None:
     table = b'"","key","value"\n"1","book","10"\n'
-    assert pairs(table) == {"book": "10"}
-    assert pairs(table, chosen("", "value")) == {"1": "10"}
+    assert read_pairs(table) == {"book": "10"}
+    assert read_pairs(table, select_columns("", "value")) == {"1": "10"}
 
 
 DOCUMENTS = ('{"id":1,"price":2.50,"of":[{"x":1},\n{"x":2}]}', '{"id":"b"}', '{"id":{"$oid":"c"}}')
@@ -384,41 +392,41 @@ DOCUMENTS = ('{"id":1,"price":2.50,"of":[{"x":1},\n{"x":2}]}', '{"id":"b"}', '{"
         '{"PutRequest":{"Item":{"id":{"S":"c"}}}}]}',
     ],
 )
-def test_documents_are_read_as_programs_write_them(text: str) -> None:
-    assert pairs(text.encode(), chosen("id")) == {
+def test_json_documents_are_read_from_lines_arrays_and_dynamodb_output(text: str) -> None:
+    assert read_pairs(text.encode(), select_columns("id")) == {
         "1": '{"price":2.50,"of":[{"x":1},{"x":2}]}',
         "b": "{}",
         "c": "{}",
     }
 
 
-def test_documents_of_mongodb_have_no_types() -> None:
+def test_mongodb_extended_json_types_are_unwrapped() -> None:
     text = (
         '{"_id":{"$oid":"64b7"},"price":{"$numberDecimal":"2.50"},"at":[{"$date":"2026-01-01"}],'
         '"in":{"n":{"$numberLong":"7"},"cost":"{\\"$oid\\"}","b":{"$binary":{"base64":"AA=="}}},'
         '"no":{"$numberDouble":"NaN"}}'
     )
-    assert pairs(text.encode(), chosen("_id")) == {
+    assert read_pairs(text.encode(), select_columns("_id")) == {
         "64b7": '{"price":2.50,"at":["2026-01-01"],"in":{"n":7,"cost":"{\\"$oid\\"}",'
         '"b":{"$binary":{"base64":"AA=="}}},"no":{"$numberDouble":"NaN"}}'
     }
 
 
-def test_pairs_of_etcd_are_read_and_those_of_consul_asked_about() -> None:
+def test_etcd_export_is_decoded_and_consul_export_gets_a_base64_hint() -> None:
     etcd = b'{"header":{"revision":5},"kvs":[{"key":"YQ==","value":"AP8="},{"key":"Yg=="}]}'
     assert [(row.key, row.values[0].data) for row in read(etcd)] == [(b"a", b"\0\xff"), (b"b", b"")]
     consul = b'[{"key":"a","flags":0,"value":"NQ=="}]'
     [bad] = read(consul)
     assert "{key, value: {base64: .value}}" in bad.cause
-    doubts = DataWarnings()
-    [row] = read(consul, chosen(value="value"), doubts=doubts)
+    warnings = DataWarnings()
+    [row] = read(consul, select_columns(value="value"), doubts=warnings)
     assert row.values[0].data == b"NQ=="
-    assert "base64" in doubts.all()[0].text
+    assert "base64" in warnings.all()[0].text
 
 
-def test_fields_that_are_called_as_a_type_are_no_item_of_dynamodb() -> None:
+def test_fields_named_like_dynamodb_types_are_not_unwrapped() -> None:
     stock = b'{"id":"shirt","sizes":{"S":1},"M":{"S":"x"}}'
-    assert pairs(stock, chosen("id")) == {"shirt": '{"sizes":{"S":1},"M":{"S":"x"}}'}
+    assert read_pairs(stock, select_columns("id")) == {"shirt": '{"sizes":{"S":1},"M":{"S":"x"}}'}
 
 
 @pytest.mark.parametrize(
@@ -429,12 +437,12 @@ def test_fields_that_are_called_as_a_type_are_no_item_of_dynamodb() -> None:
         ('{"name":"a"}', "must be a string or a number"),
     ],
 )
-def test_an_object_is_taken_for_a_key_only_if_it_names_a_type(key: str, cause: str) -> None:
-    [bad] = read(f'{{"id":{key},"price":5}}'.encode(), chosen("id"))
+def test_json_object_without_a_type_tag_is_rejected_as_key(key: str, cause: str) -> None:
+    [bad] = read(f'{{"id":{key},"price":5}}'.encode(), select_columns("id"))
     assert cause in bad.cause
 
 
-def test_documents_and_numbers_are_values_too() -> None:
+def test_json_objects_and_arrays_are_accepted_as_values() -> None:
     lines = b'{"key": "ann", "value": {"name": "Ann"}}\n{"key": 7, "value": [1, 2.0]}'
     assert [row.values for row in read(lines)] == [
         [RowValue(b'{"name":"Ann"}', "application/json", 0)],

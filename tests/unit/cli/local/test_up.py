@@ -23,23 +23,26 @@ from tests.support.members import some_topology
 @pytest.mark.parametrize(
     "command", [["up"], ["serve", "--name", "a", "--topology", "topology.json"]]
 )
-def test_an_empty_name_is_no_directory(
+def test_empty_data_directory_name_is_rejected(
     command: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    code, _, said = kvorum(*command, "--data", "", "--json")
-    assert (code, "--data '': must name a directory" in said) == (2, True)
+    code, _, output = kvorum(*command, "--data", "", "--json")
+    assert (code, "--data '': must name a directory" in output) == (2, True)
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_file_is_no_directory(tmp_path: Path) -> None:
+def test_regular_file_is_rejected_as_data_directory(tmp_path: Path) -> None:
     file = tmp_path / "file"
     file.write_text("precious")
-    code, _, said = kvorum("up", "--data", str(file))
-    assert (code, "is a file, not a directory. Choose a directory with --data" in said) == (2, True)
+    code, _, output = kvorum("up", "--data", str(file))
+    assert (code, "is a file, not a directory. Choose a directory with --data" in output) == (
+        2,
+        True,
+    )
 
 
-def test_a_topology_that_does_not_fit_on_the_disk_is_not_kept_in_part(tmp_path: Path) -> None:
+def test_full_disk_leaves_no_partial_topology_file(tmp_path: Path) -> None:
     """Otherwise the next start would use the partial file as the cluster's topology."""
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (100, before[1]))
@@ -55,17 +58,21 @@ def test_a_topology_that_does_not_fit_on_the_disk_is_not_kept_in_part(tmp_path: 
     ("nodes", "http", "admin"),
     [(3, 7481, 7491), (10, 7481, 7491), (11, 7481, 7492), (80, 7481, 7561), (81, 7482, 7563)],
 )
-def test_the_ports_of_many_nodes_keep_apart(nodes: int, http: int, admin: int) -> None:
+def test_default_port_ranges_do_not_overlap_with_many_nodes(
+    nodes: int, http: int, admin: int
+) -> None:
     assert default_ports(7401, nodes) == (http, admin)
 
 
-def test_the_help_tells_where_the_ports_of_many_nodes_are() -> None:
-    said = " ".join(kvorum("up", "--help").out.split())
-    assert "--port plus 80, or with more than 80 nodes the port after the last native port" in said
-    assert "--port plus 90, or with more than 10 nodes the port after the last HTTP port" in said
+def test_help_explains_the_default_ports_for_many_nodes() -> None:
+    output = " ".join(kvorum("up", "--help").out.split())
+    assert (
+        "--port plus 80, or with more than 80 nodes the port after the last native port" in output
+    )
+    assert "--port plus 90, or with more than 10 nodes the port after the last HTTP port" in output
 
 
-def test_who_loses_a_node_is_told_how_to_bring_it_back(
+def test_dead_node_report_includes_the_restart_command(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     folder = tmp_path / "my data"
@@ -79,17 +86,17 @@ def test_who_loses_a_node_is_told_how_to_bring_it_back(
     )
 
 
-def test_nodes_keep_their_ports_when_one_between_them_has_left(tmp_path: Path) -> None:
+def test_nodes_keep_their_ports_after_another_node_leaves(tmp_path: Path) -> None:
     topology = local_topology(tmp_path, 4, "lmdb", 7401, 32)
     ports = further_ports(tmp_path, list(topology.members), 7401, None, None, 0)
-    assert ports == [NodePorts(7491 + at, 7481 + at) for at in range(4)]
+    assert ports == [NodePorts(7491 + index, 7481 + index) for index in range(4)]
     with LocalCluster(topology, tmp_path, "lmdb", (), ports) as cluster:
         save_ports(tmp_path, cluster.processes.values())
     staying = [member for member in topology.members if member.name != "c"]
-    kept = further_ports(tmp_path, staying, 7401, None, None, 0)
-    assert kept == [ports[0], ports[1], ports[3]]
+    reused_ports = further_ports(tmp_path, staying, 7401, None, None, 0)
+    assert reused_ports == [ports[0], ports[1], ports[3]]
     chosen = further_ports(tmp_path, staying, 7401, 7600, 0, 8000)
-    assert chosen == [NodePorts(0, 7600 + at, 8000 + at) for at in range(3)]
+    assert chosen == [NodePorts(0, 7600 + index, 8000 + index) for index in range(3)]
 
 
 @pytest.fixture
@@ -99,7 +106,7 @@ def node_c(tmp_path: Path) -> Iterator[NodeProcess]:
         yield cluster.processes["c"]
 
 
-def test_a_node_that_was_started_again_by_hand_is_found_by_its_lock(node_c: NodeProcess) -> None:
+def test_manually_restarted_node_is_detected_by_its_store_lock(node_c: NodeProcess) -> None:
     store = node_c.data / "store"
     store.mkdir(parents=True)
     assert not node_c.runs_elsewhere()
@@ -118,7 +125,7 @@ def test_a_node_that_was_started_again_by_hand_is_found_by_its_lock(node_c: Node
     assert not node_c.pid_file.exists()
 
 
-def test_one_that_keeps_its_data_in_memory_is_found_by_its_port(tmp_path: Path) -> None:
+def test_running_in_memory_node_is_detected_by_its_port(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
         topology = local_topology(tmp_path, 1, "memory", port, 32)
@@ -128,16 +135,16 @@ def test_one_that_keeps_its_data_in_memory_is_found_by_its_port(tmp_path: Path) 
             assert not cluster.processes["a"].runs_elsewhere()
 
 
-def test_a_cluster_that_runs_is_scaled_by_the_command_of_another_release() -> None:
+def test_scale_request_format_is_compatible_across_releases() -> None:
     answer = b'{"id": "1", "nodes": {"b": {"pid": 7}}, "problems": []}'
     assert msgspec.json.decode(answer, type=ScaleRequest).nodes == {"b": {"pid": 7}}
-    told = msgspec.json.decode(msgspec.json.encode(ScaleRequest("1", 2, ["eu", "us"])))
-    assert told == {"id": "1", "more": 2, "regions": ["eu", "us"], "nodes": {}, "problems": []}
+    encoded = msgspec.json.decode(msgspec.json.encode(ScaleRequest("1", 2, ["eu", "us"])))
+    assert encoded == {"id": "1", "more": 2, "regions": ["eu", "us"], "nodes": {}, "problems": []}
 
 
-def test_each_region_of_a_new_cluster_has_nodes_of_its_own(tmp_path: Path) -> None:
+def test_new_cluster_creates_the_given_number_of_nodes_in_each_region(tmp_path: Path) -> None:
     topology = local_topology(tmp_path, 2, "lmdb", 7401, 32, ["eu", "us"])
-    assert [(each.name, each.region) for each in topology.members] == [
+    assert [(member.name, member.region) for member in topology.members] == [
         ("a", "eu"),
         ("b", "eu"),
         ("c", "us"),
@@ -151,15 +158,15 @@ def test_each_region_of_a_new_cluster_has_nodes_of_its_own(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("regions", ["eu,EU", "eu,eu", "eu,,us", "eu us"])
-def test_regions_are_names_with_commas_between_them(regions: str, tmp_path: Path) -> None:
-    code, _, said = kvorum("up", "--regions", regions, "--data", str(tmp_path / "new"))
-    assert (code, f"--regions {regions!r}: " in said) == (2, True)
+def test_invalid_region_list_is_rejected(regions: str, tmp_path: Path) -> None:
+    code, _, output = kvorum("up", "--regions", regions, "--data", str(tmp_path / "new"))
+    assert (code, f"--regions {regions!r}: " in output) == (2, True)
 
 
-def test_either_all_first_nodes_have_a_region_or_none(tmp_path: Path) -> None:
+def test_init_requires_a_region_for_all_nodes_or_for_none(tmp_path: Path) -> None:
     file = str(tmp_path / "topology.json")
     a, b = "--node=a=10.0.0.1:7401", "--node=b=10.0.0.2:7401"
-    code, _, said = kvorum("init", file, f"{a},region=eu", b)
-    assert (code, "node b has no region, but other nodes have one" in said) == (2, True)
-    code, said, _ = kvorum("init", file, f"{a},region=eu", f"{b},region=us")
-    assert (code, "n=2 in each region, 1024 partitions" in said) == (0, True)
+    code, _, output = kvorum("init", file, f"{a},region=eu", b)
+    assert (code, "node b has no region, but other nodes have one" in output) == (2, True)
+    code, output, _ = kvorum("init", file, f"{a},region=eu", f"{b},region=us")
+    assert (code, "n=2 in each region, 1024 partitions" in output) == (0, True)

@@ -17,27 +17,27 @@ from kvorum.errors import QuorumNotMet
 LOAD = Load(["a:1"], "t", 4, 10, 0.5, "uniform", 1, 1, 1, 1.0, "quorum")
 
 
-class Table:
+class FakeTable:
     """A fake table that records the durability level of each put."""
 
     def __init__(self) -> None:
-        self.asked: list[object] = []
+        self.durabilities: list[object] = []
 
     async def get_many(self, keys: list[str]) -> list[SimpleNamespace]:
         return [SimpleNamespace(context=b"") for _ in keys]
 
     async def put_many(self, items: Iterable[Any], **options: object) -> list[SimpleNamespace]:
         stored = [SimpleNamespace(context=b"") for _ in items]
-        self.asked += [options["durability"]] * len(stored)
+        self.durabilities += [options["durability"]] * len(stored)
         return stored
 
     async def put(self, key: str, value: bytes, **options: object) -> SimpleNamespace:
-        self.asked.append(options["durability"])
+        self.durabilities.append(options["durability"])
         return SimpleNamespace(context=b"")
 
 
-def test_every_put_asks_for_the_durability_of_the_load() -> None:
-    table = Table()
+def test_every_put_uses_the_configured_durability() -> None:
+    table = FakeTable()
     generator = LoadGenerator(LOAD, 0, cast(Any, None))
 
     async def load() -> None:
@@ -45,19 +45,24 @@ def test_every_put_asks_for_the_durability_of_the_load() -> None:
         await generator.put(cast(Any, table), 0)
 
     asyncio.run(load())
-    assert table.asked == ["quorum"] * 5
+    assert table.durabilities == ["quorum"] * 5
 
 
-def test_uniform_draws_all_keys_alike_and_zipfian_few_of_them_most_of_the_time() -> None:
-    for distribution, most in (("uniform", range(80, 130)), ("zipfian", range(400, 2_000))):
+def test_uniform_keys_are_even_and_zipfian_keys_are_skewed() -> None:
+    for distribution, expected_peak in (
+        ("uniform", range(80, 130)),
+        ("zipfian", range(400, 2_000)),
+    ):
         draw = key_chooser(distribution, 100, random.Random(1))
-        drawn = Counter(draw() for _ in range(10_000))
-        assert min(drawn) == 0, distribution
-        assert max(drawn) == 99
-        assert max(drawn.values()) in most
+        counts = Counter(draw() for _ in range(10_000))
+        assert min(counts) == 0, distribution
+        assert max(counts) == 99
+        assert max(counts.values()) in expected_peak
 
 
-def test_a_process_that_fails_last_ends_quietly(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failing_worker_exits_quietly_if_the_parent_has_closed_the_pipe(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The parent process stops at the first failure of any worker, and closes the pipes."""
     ours, theirs = Pipe()
     ours.close()
@@ -75,13 +80,13 @@ def test_a_process_that_fails_last_ends_quietly(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_percentiles_are_exact() -> None:
-    dice = random.Random(1)
-    latencies = sorted(int(10 ** dice.uniform(0, 4)) for _ in range(5000))
-    whole = Histogram()
+    generator = random.Random(1)
+    latencies = sorted(int(10 ** generator.uniform(0, 4)) for _ in range(5000))
+    merged = Histogram()
     for part in (latencies[::2], latencies[1::2]):
         # Worker processes send their histograms in pickled form.
-        whole.update(pickle.loads(pickle.dumps(Histogram(part))))
+        merged.update(pickle.loads(pickle.dumps(Histogram(part))))
     for percent in (0.02, 1, 50, 90, 99, 99.9, 100):
-        assert whole.percentile(percent) == latencies[round(5000 * percent / 100) - 1]
-    assert whole.mean == sum(latencies) / 5000
+        assert merged.percentile(percent) == latencies[round(5000 * percent / 100) - 1]
+    assert merged.mean == sum(latencies) / 5000
     assert (Histogram().percentile(50), Histogram().mean) == (0, 0)
