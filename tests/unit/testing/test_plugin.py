@@ -50,7 +50,7 @@ def test_the_plugin(tmp_path: Path) -> None:
     for text in (
         "1 failed, 3 passed, 2 errors",
         "its speed is meaningless",
-        "does not know 5, node",
+        "does not accept 5, node",
         "--kvorum-seed 7 repeats them",
         "kill b",
     ):

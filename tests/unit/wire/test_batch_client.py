@@ -329,7 +329,7 @@ def test_a_batch_out_of_its_order_ends_the_connection(numbers: tuple[int, ...]) 
     server = BatchServer(answers, large=False)
     for number in numbers[:-1]:
         server.on_batch(batch_payload(entry(), number=number))
-    text = f"batch {numbers[-1]} but expected batch {len(numbers)} was due"
+    text = f"received batch {numbers[-1]}, but expected batch {len(numbers)}"
     with pytest.raises(FrameInvalid, match=text):
         server.on_batch(batch_payload(entry(), number=numbers[-1]))
     assert len(answers.asked) == len(numbers) - 1, "nothing of it was done"
