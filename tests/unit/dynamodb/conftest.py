@@ -1,4 +1,4 @@
-"""What tests of streams begin with."""
+"""Fixtures for the DynamoDB Streams tests."""
 
 import pytest
 
@@ -7,5 +7,5 @@ from tests.support.fakes.streams import StreamedTable
 
 @pytest.fixture
 def table() -> StreamedTable:
-    """A table with a stream, at a node of its own."""
+    """A table with a stream enabled, on a new single-node cluster."""
     return StreamedTable()

@@ -1,4 +1,4 @@
-"""Conditions, projections and key conditions: what they mean, and how wrong ones are refused."""
+"""Tests for parsing, evaluating and validating condition, projection and key expressions."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""The older parameters mean the same as the expressions that have replaced them."""
+"""Tests that legacy parameters such as ``Expected`` behave like the equivalent expressions."""
 
 from typing import Any
 

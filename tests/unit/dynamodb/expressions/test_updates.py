@@ -1,4 +1,4 @@
-"""Updates: what they make of an item, and how wrong ones are refused."""
+"""Tests for applying update expressions to items, and for rejecting invalid updates."""
 
 from copy import deepcopy
 from typing import Any

@@ -1,4 +1,7 @@
-"""Writes that are too long for the leader's loop: a thread of the asked node does them, in turn."""
+"""Tests for writes that would block the leader's event loop for too long.
+
+The node that received the request evaluates such writes in a worker thread, one at a time.
+"""
 
 import gc
 import json
@@ -21,7 +24,7 @@ ADD = (
 
 @pytest.fixture
 def node(monkeypatch: pytest.MonkeyPatch) -> DynamoNode:
-    """A node with a table, to which all items are long."""
+    """A node with one table, patched so that every write is evaluated in a worker thread."""
     node = DynamoNode()
     node.boto3().create_table(**TABLE)
     monkeypatch.setattr(leader_functions, "has_many_values", lambda *_: True)
@@ -101,7 +104,7 @@ def test_the_values_of_a_batch_come_one_after_another(node: DynamoNode) -> None:
     for key in keys:
         node.boto3().put_item(TableName="tab", Item=key | {"x": {"S": "x" * 200_000}})
     client = node.client()
-    client.connection.output_bytes_max = 300_000  # in one turn
+    client.connection.output_bytes_max = 300_000  # Output limit per event loop iteration.
     deletes = [{"DeleteRequest": {"Key": key}} for key in keys]
     body = json.dumps({"RequestItems": {"tab": deletes}}).encode()
     answer = node.answer_to(node.sent("BatchWriteItem", body, client))
@@ -113,7 +116,7 @@ def test_a_transaction_reads_its_items_in_shares(node: DynamoNode) -> None:
     for key in keys:
         node.boto3().put_item(TableName="tab", Item=key | {"x": {"S": "x" * 200_000}})
     client = node.client()
-    client.connection.output_bytes_max = 17 * 200_000  # in one turn
+    client.connection.output_bytes_max = 17 * 200_000  # Output limit per event loop iteration.
     gets = [{"Get": {"TableName": "tab", "Key": key}} for key in keys]
     body = json.dumps({"TransactItems": gets}).encode()
     answer = node.answer_to(node.sent("TransactGetItems", body, client))

@@ -1,4 +1,4 @@
-"""DynamoDB's API as boto3 sees it: items, pages and batches, and what is refused."""
+"""Tests for DynamoDB's item, query, scan and batch operations, mostly through boto3."""
 
 import gzip
 import json
@@ -25,7 +25,7 @@ def key(number: int, partition: str = "a") -> dict[str, Any]:
 
 @pytest.fixture(scope="module")
 def node() -> DynamoNode:
-    """A node with a table ``tab``, whose items ``a`` have the sort keys from -5 to 4."""
+    """A node with a table ``tab`` that has the sort keys -5 to 4 under partition key ``a``."""
     node = DynamoNode()
     client = node.boto3()
     client.create_table(**table("tab", "p s:N"))
@@ -41,7 +41,7 @@ def client(node: DynamoNode) -> Any:
 
 @pytest.fixture(params=[False, True], ids=["short", "long"])
 def either_way(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
-    """Have leaders do the work of writes at once, or leave it to the node that was asked."""
+    """Run the test twice: with writes evaluated by the leader, and by the receiving node."""
     monkeypatch.setattr(leader_functions, "has_many_values", lambda *_: request.param)
     return str(request.param)
 
@@ -161,7 +161,8 @@ def test_a_long_answer_comes_in_parts(node: DynamoNode, monkeypatch: pytest.Monk
     monkeypatch.setattr(batch, "LARGE_WORK_BYTES", 0)
     monkeypatch.setattr(api_call, "LARGE_WORK_BYTES", 0)
     client = node.sent("BatchGetItem", body)
-    assert node.call("DescribeEndpoints", b"{}").status == 200  # Others go first.
+    # This request is served while the batch is still in progress.
+    assert node.call("DescribeEndpoints", b"{}").status == 200
     parts = node.answer_to(client)
     assert parts.json() == whole.json()
     assert parts.headers["x-amz-crc32"] == str(zlib.crc32(parts.body))

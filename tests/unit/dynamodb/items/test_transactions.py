@@ -1,4 +1,4 @@
-"""Transactions by DynamoDB's API: all or none, in one moment, whoever dies in between."""
+"""Tests that DynamoDB transactions are atomic and isolated, even if a coordinator crashes."""
 
 import json
 from random import Random
@@ -31,7 +31,7 @@ def create(client: Any) -> None:
 
 @pytest.fixture
 def client() -> Any:
-    """A client of a node with a bank."""
+    """A boto3 client for a node with a table of bank accounts."""
     client = DynamoNode().boto3()
     create(client)
     return client
@@ -53,9 +53,10 @@ def change(number: int, by: int) -> dict[str, Any]:
 
 
 def replayed(node: DynamoNode) -> list[dict[str, Any]]:
-    """Return the items that the records of the only stream make, each on top of the one before.
+    """Replay the only stream and return the resulting items, checking every old image.
 
-    A reader may have to end a transaction first, and is told of it a moment later.
+    A reader may first have to resolve an abandoned transaction, whose records appear a moment
+    later. A shard is therefore finished only after two empty responses in a row.
     """
     streams = node.boto3("dynamodbstreams")
     arn = streams.list_streams()["Streams"][0]["StreamArn"]
@@ -81,7 +82,8 @@ def replayed(node: DynamoNode) -> list[dict[str, Any]]:
 
 
 def test_all_or_none(client: Any) -> None:
-    unused = {"TableName": "bank", "ExpressionAttributeNames": {"#n": "n"}}  # without expressions
+    # No expression uses this placeholder.
+    unused = {"TableName": "bank", "ExpressionAttributeNames": {"#n": "n"}}
     put = {"Put": unused | {"Item": account(9) | {"n": {"N": "7"}}}}
     client.transact_write_items(TransactItems=[change(0, -30), change(1, 30), put])
     with pytest.raises(ClientError) as failure:
@@ -104,7 +106,7 @@ def test_all_or_none(client: Any) -> None:
 
 
 def shuffled(part: Any) -> Any:
-    """Return JSON that means the same: members of objects and sets come in another order."""
+    """Return equivalent JSON with the members of objects and sets in reverse order."""
     if isinstance(part, dict):
         members = [(name, shuffled(each)) for name, each in reversed(part.items())]
         return {name: each[::-1] if name in SETS else each for name, each in members}
@@ -117,7 +119,8 @@ def test_a_repeated_token_is_known_in_any_form_of_its_contents(
 ) -> None:
     node = DynamoNode()
     create(node.boto3())
-    if older is not None:  # The cluster has a node of an older version, which is asked, too.
+    # Simulate a node of an older version, which handles one of the two attempts.
+    if older is not None:
         node.one.node.peer_features.any_first_index[node.one.node.me] = False
     sets = {"tags": {"SS": ["b", "a"]}, "sizes": {"NS": ["10", "9.0"]}}
     more = sets | {"m": {"M": {"x": {"N": "1"}, "a": {"S": ""}}}}
@@ -151,7 +154,8 @@ def test_a_transaction_costs_twice_and_its_repetition_is_a_read(client: Any) -> 
     }
     (told,) = client.transact_write_items(**same)["ConsumedCapacity"]
     assert told["Table"]["WriteCapacityUnits"] == 2
-    assert told["GlobalSecondaryIndexes"]["by-n"]["CapacityUnits"] == 2  # a delete and a put
+    # One delete and one put of an index entry.
+    assert told["GlobalSecondaryIndexes"]["by-n"]["CapacityUnits"] == 2
     assert told["WriteCapacityUnits"] == told["CapacityUnits"] == 4
     (told,) = client.transact_write_items(**same)["ConsumedCapacity"]
     assert told["ReadCapacityUnits"] == told["CapacityUnits"] == 2
@@ -221,7 +225,8 @@ def test_others_go_first_between_the_large_items_of_a_transaction(
     client.transact_write_items(
         TransactItems=[{"Put": {"TableName": "bank", "Item": item}} for item in items]
     )
-    assert len(pauses) >= 2 * (len(items) - 1)  # while they are locked, and unlocked
+    # The call yields between items both while locking and while unlocking them.
+    assert len(pauses) >= 2 * (len(items) - 1)
 
 
 def test_a_transaction_has_one_to_a_hundred_writes_of_one_kind_each() -> None:
@@ -257,7 +262,7 @@ def test_statements_are_done_together(client: Any) -> None:
 
 
 class Schedule:
-    """Calls at one node that go on in any order; some never do, like those of a node that dies."""
+    """Interleaves a node's API calls at random, and drops some to simulate coordinator crashes."""
 
     def __init__(self, seed: int, patch: pytest.MonkeyPatch) -> None:
         self.random = Random(seed)
@@ -276,7 +281,7 @@ class Schedule:
         return client
 
     def run(self, deaths: int) -> None:
-        """Let all calls go on until none does; some of them die on the way."""
+        """Run the calls until the node is idle, dropping up to ``crashes`` of them on the way."""
         idle = 0
         while idle < 100:
             idle = 0 if self.waiting else idle + 1
@@ -288,14 +293,15 @@ class Schedule:
                     self.honest(call)
             self.node.turns.end()
             if deaths and self.random.random() < 0.01:
-                self.node.pass_time(25_000_000)  # Others take those for dead that only wait.
+                # Exceed the transaction timeout, so that slow transactions look abandoned.
+                self.node.pass_time(25_000_000)
             if not self.waiting or self.random.random() < 0.2:
                 self.node.step()
                 self.node.turns.end()
 
 
 def bereft(steps: int, *changes: dict[str, Any]) -> DynamoNode:
-    """Return a node with the bank some time after the one has died that had begun a transaction."""
+    """Return a node on which a transaction was abandoned after ``steps`` and has timed out."""
     with pytest.MonkeyPatch.context() as patch:
         schedule = Schedule(0, patch)
         schedule.send("TransactWriteItems", [*changes])
@@ -344,7 +350,8 @@ def test_sums_are_right_in_any_order(seed: int, monkeypatch: pytest.MonkeyPatch)
         schedule.send("TransactWriteItems", [change(one, -amount), change(other, amount)])
         readers.append(schedule.send("TransactGetItems", gets))
     schedule.run(deaths=3)
-    schedule.node.pass_time(60_000_000)  # Others may end what the dead have begun.
+    # Let abandoned transactions time out, so that other calls can resolve them.
+    schedule.node.pass_time(60_000_000)
     readers.append(schedule.send("TransactGetItems", gets))
     schedule.run(deaths=0)
     sums = []

@@ -1,4 +1,4 @@
-"""PartiQL statements through boto3: they read pages and write single items."""
+"""Tests for executing PartiQL statements through boto3."""
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from typing import Any
@@ -12,7 +12,7 @@ from tests.support.fakes.dynamodb import DynamoNode, index, table
 
 @pytest.fixture(scope="module")
 def client() -> Any:
-    """A client of a node with a table ``songs``: bands a and b have the songs 0 to 4."""
+    """A client for a table ``songs`` in which bands ``a`` and ``b`` each have songs 0 to 4."""
     client = DynamoNode().boto3()
     client.create_table(
         **table("songs", "band song:N", GlobalSecondaryIndexes=[index("by_song", "song", "band")])
@@ -27,7 +27,7 @@ def client() -> Any:
 
 
 def found(client: Any, statement: str, **options: Any) -> list[str]:
-    """Return the keys that all pages of a SELECT have, such as ``a1``."""
+    """Read all pages of a SELECT and return the items' keys as strings such as ``a1``."""
     keys: list[str] = []
     while True:
         page = client.execute_statement(Statement=statement, **options)

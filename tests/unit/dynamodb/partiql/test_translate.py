@@ -1,4 +1,4 @@
-"""PartiQL statements become the reads and writes of the API."""
+"""Tests for translating PartiQL statements into DynamoDB reads and writes."""
 
 from typing import Any
 

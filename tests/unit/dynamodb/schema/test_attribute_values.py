@@ -1,4 +1,4 @@
-"""Attribute values: their normal form, their sizes, and what is refused."""
+"""Tests for the normalization, size calculation and validation of attribute values."""
 
 from decimal import Decimal
 from typing import Any
@@ -122,11 +122,11 @@ def test_values_may_be_32_levels_deep() -> None:
 
 def test_the_size_counts_names_and_contents() -> None:
     item = {
-        "é": {"S": "é"},  # 4
-        "b": {"B": "YWI="},  # 3
-        "n": {"N": "-123.40"},  # 1 + 1 + 3 + 1
-        "l": {"L": [{"BOOL": True}, {"NULL": True}]},  # 1 + 3 + 2 * 2
-        "m": {"M": {"abc": {"SS": ["x", "yz"]}}},  # 1 + 3 + 1 + 3 + 3
+        "é": {"S": "é"},  # 4 bytes
+        "b": {"B": "YWI="},  # 3 bytes
+        "n": {"N": "-123.40"},  # 1 + 1 + 3 + 1 bytes
+        "l": {"L": [{"BOOL": True}, {"NULL": True}]},  # 1 + 3 + 2 * 2 bytes
+        "m": {"M": {"abc": {"SS": ["x", "yz"]}}},  # 1 + 3 + 1 + 3 + 3 bytes
     }
     assert size_of(checked_item(item)) == 4 + 3 + 6 + 8 + 11
 
