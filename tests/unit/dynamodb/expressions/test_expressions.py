@@ -46,18 +46,18 @@ FALSE = [
 ]  # fmt: skip
 
 
-def places() -> Placeholders:
+def placeholders() -> Placeholders:
     return Placeholders(NAMES, VALUES)
 
 
 @pytest.mark.parametrize(
     ("text", "expected"), [*((text, True) for text in TRUE), *((text, False) for text in FALSE)]
 )
-def test_a_condition_holds_or_not(text: str, expected: bool) -> None:
-    assert parse_condition(text, places()).holds(ITEM) is expected
+def test_condition_expression_evaluates_against_item(text: str, expected: bool) -> None:
+    assert parse_condition(text, placeholders()).holds(ITEM) is expected
 
 
-def test_the_length_of_a_string_is_counted_in_utf_16() -> None:
+def test_size_function_counts_string_length_in_utf16_code_units() -> None:
     condition = parse_condition("size(s) = :n", Placeholders(None, {":n": {"N": "6"}}))
     assert condition.holds(ITEM)
 
@@ -131,8 +131,8 @@ REFUSED = {
 
 
 @pytest.mark.parametrize(("text", "expected"), REFUSED.items(), ids=lambda text: text[:40])
-def test_a_wrong_condition_is_refused(text: str, expected: str) -> None:
-    message = refusal(parse_condition, text, places(), "FilterExpression")
+def test_invalid_condition_expression_is_rejected(text: str, expected: str) -> None:
+    message = refusal(parse_condition, text, placeholders(), "FilterExpression")
     assert message == f"Invalid FilterExpression: {expected}"
 
 
@@ -147,8 +147,8 @@ PROJECTIONS: dict[str, Any] = {
 
 
 @pytest.mark.parametrize(("text", "expected"), PROJECTIONS.items())
-def test_a_projection_keeps_the_structure_around_its_parts(text: str, expected: Any) -> None:
-    assert parse_projection(text, places()).of(ITEM) == expected
+def test_projection_preserves_nesting_of_selected_paths(text: str, expected: Any) -> None:
+    assert parse_projection(text, placeholders()).of(ITEM) == expected
 
 
 @pytest.mark.parametrize(
@@ -160,8 +160,8 @@ def test_a_projection_keeps_the_structure_around_its_parts(text: str, expected: 
          " one: [m, b], path two: [m, [1]]"),
     ],
 )  # fmt: skip
-def test_paths_of_a_projection_must_not_contradict_each_other(text: str, expected: str) -> None:
-    message = refusal(parse_projection, text, places())
+def test_projection_rejects_overlapping_or_conflicting_paths(text: str, expected: str) -> None:
+    message = refusal(parse_projection, text, placeholders())
     assert message == f"Invalid ProjectionExpression: Two document paths {expected}"
 
 
@@ -189,26 +189,26 @@ NOT_RANGES = {
 
 
 @pytest.mark.parametrize(("text", "expected"), RANGES.items())
-def test_a_key_condition_is_a_range_of_sort_keys(text: str, expected: KeyRange) -> None:
-    condition = key_condition(parse_key_condition(text, places()))
+def test_key_condition_translates_to_sort_key_range(text: str, expected: KeyRange) -> None:
+    condition = key_condition(parse_key_condition(text, placeholders()))
     assert condition.range(NUMBERS) == expected
 
 
-def test_a_key_condition_may_ask_for_a_prefix() -> None:
-    root = parse_key_condition("p = :1 AND begins_with(s, :x)", places())
+def test_begins_with_key_condition_translates_to_prefix_range() -> None:
+    root = parse_key_condition("p = :1 AND begins_with(s, :x)", placeholders())
     condition = key_condition(root)
     assert condition.range(STRINGS) == KeyRange([ONE], prefix={"S": "x"})
 
 
 @pytest.mark.parametrize(("text", "expected"), NOT_RANGES.items())
-def test_a_key_condition_that_names_no_range_is_refused(text: str, expected: str) -> None:
+def test_key_condition_that_is_not_a_key_range_is_rejected(text: str, expected: str) -> None:
     def read() -> None:
-        key_condition(parse_key_condition(text, places())).range(NUMBERS)
+        key_condition(parse_key_condition(text, placeholders())).range(NUMBERS)
 
     assert refusal(read) == expected
 
 
-def test_each_placeholder_must_be_used() -> None:
+def test_unused_placeholders_are_rejected() -> None:
     used = Placeholders({"#n": "n", "#a": "a"}, {":1": ONE, ":2": TWO})
     parse_condition("#n = :1", used)
     unused = "Value provided in ExpressionAttribute%s unused in expressions: keys: {%s}"
@@ -242,11 +242,11 @@ PLACEHOLDERS: list[tuple[Any, Any, str]] = [
 
 
 @pytest.mark.parametrize(("names", "values", "expected"), PLACEHOLDERS)
-def test_wrong_placeholders_are_refused(names: Any, values: Any, expected: str) -> None:
+def test_invalid_placeholders_are_rejected(names: Any, values: Any, expected: str) -> None:
     assert refusal(check_placeholders, names, values) == expected
 
 
-def test_expressions_do_not_go_with_older_parameters() -> None:
+def test_mixing_expression_and_legacy_parameters_is_rejected() -> None:
     def check(**request: Any) -> str:
         expressions = ["ProjectionExpression", "ConditionExpression"]
         return refusal(check_parameters, request, expressions, ["Expected"])

@@ -20,7 +20,7 @@ def condition(operator: str, *values: Any) -> dict[str, Any]:
     return {"ComparisonOperator": operator, "AttributeValueList": list(values)}
 
 
-HOLDS: list[tuple[str, dict[str, Any], bool]] = [
+FILTER_CASES: list[tuple[str, dict[str, Any], bool]] = [
     ("n", condition("EQ", ONE), True),
     ("n", condition("NE", TWO), True),
     ("absent", condition("NE", TWO), True),
@@ -37,21 +37,23 @@ HOLDS: list[tuple[str, dict[str, Any], bool]] = [
 ]
 
 
-@pytest.mark.parametrize(("name", "test", "expected"), HOLDS)
-def test_a_filter_compares_attributes(name: str, test: dict[str, Any], expected: bool) -> None:
-    found = legacy_parameters.filter_condition({name: test}, None)
-    assert found.holds(ITEM) is expected
-    assert found.attributes == [name]
+@pytest.mark.parametrize(("name", "test", "expected"), FILTER_CASES)
+def test_legacy_filter_evaluates_comparison_operators(
+    name: str, test: dict[str, Any], expected: bool
+) -> None:
+    parsed = legacy_parameters.filter_condition({name: test}, None)
+    assert parsed.holds(ITEM) is expected
+    assert parsed.attributes == [name]
 
 
-def test_conditions_are_joined_by_the_operator() -> None:
+def test_expected_conditions_are_combined_by_conditional_operator() -> None:
     expected: dict[str, Any] = {"n": {"Value": ONE}, "s": {"Exists": False}}
     assert legacy_parameters.expected_condition(expected, "OR").holds(ITEM)
     assert not legacy_parameters.expected_condition(expected, None).holds(ITEM)
     assert legacy_parameters.expected_condition({}, None).holds(ITEM)
 
 
-NOT_EXPECTED: list[tuple[dict[str, Any], str]] = [
+INVALID_EXPECTED: list[tuple[dict[str, Any], str]] = [
     ({}, "Value must be provided when Exists is null for Attribute: a"),
     ({"Exists": True}, "Value must be provided when Exists is true for Attribute: a"),
     ({"Exists": False, "Value": ONE}, "Value cannot be used when Exists is false for Attribute: a"),
@@ -75,21 +77,21 @@ NOT_EXPECTED: list[tuple[dict[str, Any], str]] = [
 ]
 
 
-@pytest.mark.parametrize(("expected", "message"), NOT_EXPECTED)
-def test_wrong_expectations_are_refused(expected: dict[str, Any], message: str) -> None:
+@pytest.mark.parametrize(("expected", "message"), INVALID_EXPECTED)
+def test_invalid_expected_parameter_is_rejected(expected: dict[str, Any], message: str) -> None:
     assert refusal(legacy_parameters.expected_condition, {"a": expected}, None) == INVALID + message
 
 
-def test_key_conditions_are_ranges() -> None:
+def test_legacy_key_conditions_translate_to_key_range() -> None:
     conditions = {"p": condition("EQ", ONE), "s": condition("GT", TWO)}
-    found = legacy_parameters.key_condition(conditions).range(NUMBERS)
-    assert found == KeyRange([ONE], low=TWO, low_included=False)
+    key_range = legacy_parameters.key_condition(conditions).range(NUMBERS)
+    assert key_range == KeyRange([ONE], low=TWO, low_included=False)
     assert refusal(legacy_parameters.key_condition, {"p": condition("NE", ONE)}) == (
         "Attempted conditional constraint is not an indexable operation"
     )
 
 
-def test_attribute_updates_change_whole_attributes() -> None:
+def test_attribute_updates_apply_to_top_level_attributes() -> None:
     update = legacy_parameters.attribute_updates(
         {
             "a.b": {"Value": X},
@@ -108,7 +110,7 @@ def test_attribute_updates_change_whole_attributes() -> None:
     assert refusal(update.apply, {"n": X}) == "Type mismatch for attribute to update"
 
 
-WRONG_UPDATES: list[tuple[dict[str, Any], str]] = [
+INVALID_UPDATES: list[tuple[dict[str, Any], str]] = [
     ({"Action": "ADD"}, "Only DELETE action is allowed when no attribute value is specified"),
     ({"Action": "ADD", "Value": X}, "ADD action is not supported for the type S"),
     (
@@ -118,26 +120,26 @@ WRONG_UPDATES: list[tuple[dict[str, Any], str]] = [
 ]
 
 
-@pytest.mark.parametrize(("update", "message"), WRONG_UPDATES)
-def test_wrong_attribute_updates_are_refused(update: dict[str, Any], message: str) -> None:
+@pytest.mark.parametrize(("update", "message"), INVALID_UPDATES)
+def test_invalid_attribute_updates_are_rejected(update: dict[str, Any], message: str) -> None:
     assert refusal(legacy_parameters.attribute_updates, {"a": update}) == INVALID + message
 
 
-def test_no_parameter_takes_a_name_that_no_attribute_has() -> None:
+def test_legacy_parameters_reject_oversized_attribute_name() -> None:
     name = "x" * 65_536
-    for call, given in (
+    for call, argument in (
         (legacy_parameters.attributes_to_get, [name]),
         (legacy_parameters.attribute_updates, {name: {"Value": ONE}}),
     ):
-        assert refusal(call, given).startswith("Attribute name is too large")
-    for call, wanted in (
+        assert refusal(call, argument).startswith("Attribute name is too large")
+    for call, comparison in (
         (legacy_parameters.expected_condition, {"Exists": False}),
         (legacy_parameters.filter_condition, condition("NULL")),
     ):
-        assert refusal(call, {name: wanted}, None).startswith("Attribute name is too large")
+        assert refusal(call, {name: comparison}, None).startswith("Attribute name is too large")
 
 
-def test_attributes_to_get_are_names_and_not_paths() -> None:
+def test_attributes_to_get_treats_dotted_name_as_one_attribute() -> None:
     assert legacy_parameters.attributes_to_get(["a.b", "absent"]).of(ITEM) == {"a.b": TWO}
     assert refusal(legacy_parameters.attributes_to_get, ["a", "a"]) == (
         f"{INVALID}Duplicate value in attribute name: a"

@@ -40,14 +40,16 @@ def parsed(text: str) -> Update:
 
 
 @pytest.mark.parametrize(("text", "changes"), CHANGES.items())
-def test_an_update_changes_what_it_names(text: str, changes: dict[str, Any]) -> None:
+def test_update_expression_changes_only_the_named_attributes(
+    text: str, changes: dict[str, Any]
+) -> None:
     before = deepcopy(ITEM)
     expected = {name: value for name, value in (ITEM | changes).items() if value is not None}
     assert parsed(text).apply(ITEM) == expected
     assert before == ITEM
 
 
-def test_an_update_tells_which_parts_it_touches() -> None:
+def test_update_reports_old_and_new_values_of_updated_paths() -> None:
     update = parsed("SET m.n = :2, l[5] = :1 REMOVE s")
     assert update.old_parts(ITEM) == {"m": {"M": {"n": ONE}}, "s": {"S": "x"}}
     assert update.new_parts(update.apply(ITEM)) == {"m": {"M": {"n": TWO}}}
@@ -85,7 +87,7 @@ REFUSED = {
 
 
 @pytest.mark.parametrize(("text", "expected"), REFUSED.items())
-def test_a_wrong_update_is_refused(text: str, expected: str) -> None:
+def test_invalid_update_expression_is_rejected(text: str, expected: str) -> None:
     assert refusal(parsed, text) == f"Invalid UpdateExpression: {expected}"
 
 
@@ -106,11 +108,11 @@ FAILING = {
 
 
 @pytest.mark.parametrize(("text", "expected"), FAILING.items())
-def test_an_update_that_does_not_fit_the_item_fails(text: str, expected: str) -> None:
+def test_update_fails_if_path_or_operand_is_invalid_for_the_item(text: str, expected: str) -> None:
     assert refusal(parsed(text).apply, ITEM) == expected
 
 
-def test_an_update_cannot_nest_values_too_deeply() -> None:
+def test_update_that_exceeds_nesting_limit_is_rejected() -> None:
     value: dict[str, Any] = ONE
     for _ in range(31):
         value = {"L": [value]}
@@ -118,7 +120,7 @@ def test_an_update_cannot_nest_values_too_deeply() -> None:
     assert refusal(update.apply, ITEM).startswith("Nesting Levels have exceeded supported limits")
 
 
-def test_a_value_that_no_item_can_have_is_refused_even_if_it_is_not_needed() -> None:
+def test_oversized_operand_is_rejected_even_if_unused() -> None:
     long = {"S": "x" * 409_601}
     update = parse_update("SET n = if_not_exists(n, :long)", Placeholders(None, {":long": long}))
     assert refusal(update.apply, ITEM, 500_000).startswith("Item size to update has exceeded")
@@ -133,7 +135,7 @@ def test_a_value_that_no_item_can_have_is_refused_even_if_it_is_not_needed() -> 
     ],
     ids=lambda text: text[:20],
 )
-def test_a_few_words_cannot_make_a_huge_item(text: str) -> None:
+def test_update_that_copies_attributes_beyond_item_size_limit_is_rejected(text: str) -> None:
     item = ITEM | {"l": {"L": [ONE] * 70_000}}
     message = "Item size to update has exceeded the maximum allowed size"
     assert refusal(parsed(text).apply, item) == message

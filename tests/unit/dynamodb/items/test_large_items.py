@@ -32,36 +32,38 @@ def node(monkeypatch: pytest.MonkeyPatch) -> DynamoNode:
 
 
 @pytest.mark.parametrize("leaving", [0, 1, 2])
-def test_who_leaves_the_queue_holds_up_and_breaks_nobody(node: DynamoNode, leaving: int) -> None:
+def test_disconnect_of_queued_client_does_not_affect_other_large_writes(
+    node: DynamoNode, leaving: int
+) -> None:
     clients = [node.sent("UpdateItem", ADD) for _ in range(3)]
     clients.pop(leaving).connection.connection_lost(ConnectionResetError())
     assert [node.answer_to(client).status for client in clients] == [200, 200]
     assert node.call("UpdateItem", ADD).status == 200
 
 
-def test_a_write_ends_although_others_keep_changing_its_item(
+def test_large_write_fails_with_503_if_item_keeps_changing(
     node: DynamoNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patch:
         patch.setattr(writes, "outcome_of", lambda *_: leader_functions.NO_OUTCOME)
-        answer = node.call("UpdateItem", ADD)
-    assert answer.status == 503
-    assert b"The item is being changed too often" in answer.body
+        response = node.call("UpdateItem", ADD)
+    assert response.status == 503
+    assert b"The item is being changed too often" in response.body
     assert b'"n":{"N":"1"}' in node.call("UpdateItem", ADD).body
 
 
 @pytest.mark.parametrize(("comparisons", "is_long"), [(3, False), (100, True)])
-def test_many_comparisons_of_a_large_item_are_long(
+def test_condition_with_many_comparisons_of_large_item_runs_in_thread(
     monkeypatch: pytest.MonkeyPatch, comparisons: int, is_long: bool
 ) -> None:
     client = DynamoNode().boto3()
     client.create_table(**TABLE)
     client.put_item(TableName="tab", Item={"p": {"S": "a"}, "x": {"S": "x" * 300_000}})
-    left = list[bytes]()
+    offloaded = list[bytes]()
     monkeypatch.setattr(
         writes,
         "outcome_of",
-        lambda *call: left.append(call[0]) or leader_functions.outcome_of(*call),
+        lambda *call: offloaded.append(call[0]) or leader_functions.outcome_of(*call),
     )
     client.update_item(
         TableName="tab",
@@ -69,11 +71,11 @@ def test_many_comparisons_of_a_large_item_are_long(
         ExpressionAttributeValues={":y": {"S": "y"}},
         ConditionExpression=" AND ".join(["NOT contains(x, :y)"] * comparisons),
     )
-    assert bool(left) is is_long
+    assert bool(offloaded) is is_long
 
 
 @pytest.mark.parametrize("error", [AssertionError, MemoryError])
-def test_what_goes_wrong_in_a_thread_ends_one_request(
+def test_exception_in_worker_thread_fails_only_its_own_request(
     node: DynamoNode, monkeypatch: pytest.MonkeyPatch, error: type[Exception]
 ) -> None:
     def broken(*_: Any) -> bytes:
@@ -85,21 +87,21 @@ def test_what_goes_wrong_in_a_thread_ends_one_request(
     assert node.call("UpdateItem", ADD).status == 200
 
 
-def test_a_request_that_a_thread_has_worked_on_leaves_no_garbage() -> None:
+def test_request_processed_in_thread_is_freed_without_garbage_collection() -> None:
     node = DynamoNode()
     node.boto3().create_table(**TABLE)
     item = {"p": {"S": "a"}, "x": {"L": [{"N": "1"}] * 6000}}
     gc.collect()
     gc.disable()
     try:
-        answer = node.call("PutItem", json.dumps({"TableName": "tab", "Item": item}).encode())
-        left = [each for each in gc.get_objects() if type(each) is ApiCall]
+        response = node.call("PutItem", json.dumps({"TableName": "tab", "Item": item}).encode())
+        leaked = [instance for instance in gc.get_objects() if type(instance) is ApiCall]
     finally:
         gc.enable()
-    assert (answer.status, left) == (200, [])
+    assert (response.status, leaked) == (200, [])
 
 
-def test_the_values_of_a_batch_come_one_after_another(node: DynamoNode) -> None:
+def test_batch_delete_of_large_items_stays_within_output_limit(node: DynamoNode) -> None:
     keys = [{"p": {"S": str(number)}} for number in range(5)]
     for key in keys:
         node.boto3().put_item(TableName="tab", Item=key | {"x": {"S": "x" * 200_000}})
@@ -107,11 +109,11 @@ def test_the_values_of_a_batch_come_one_after_another(node: DynamoNode) -> None:
     client.connection.output_bytes_max = 300_000  # Output limit per event loop iteration.
     deletes = [{"DeleteRequest": {"Key": key}} for key in keys]
     body = json.dumps({"RequestItems": {"tab": deletes}}).encode()
-    answer = node.answer_to(node.sent("BatchWriteItem", body, client))
-    assert answer.body == b'{"UnprocessedItems":{}}'
+    response = node.answer_to(node.sent("BatchWriteItem", body, client))
+    assert response.body == b'{"UnprocessedItems":{}}'
 
 
-def test_a_transaction_reads_its_items_in_shares(node: DynamoNode) -> None:
+def test_transact_get_of_large_items_stays_within_output_limit(node: DynamoNode) -> None:
     keys = [{"p": {"S": str(number)}} for number in range(20)]
     for key in keys:
         node.boto3().put_item(TableName="tab", Item=key | {"x": {"S": "x" * 200_000}})
@@ -119,18 +121,20 @@ def test_a_transaction_reads_its_items_in_shares(node: DynamoNode) -> None:
     client.connection.output_bytes_max = 17 * 200_000  # Output limit per event loop iteration.
     gets = [{"Get": {"TableName": "tab", "Key": key}} for key in keys]
     body = json.dumps({"TransactItems": gets}).encode()
-    answer = node.answer_to(node.sent("TransactGetItems", body, client))
-    assert len(answer.json()["Responses"]) == len(keys)
+    response = node.answer_to(node.sent("TransactGetItems", body, client))
+    assert len(response.json()["Responses"]) == len(keys)
 
 
-def test_others_go_first_after_a_question_that_took_long(
+def test_batch_yields_to_event_loop_after_each_slow_internal_request(
     node: DynamoNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(api_call, "perf_counter", count(step=0.01).__next__)
-    ask, turns = ApiCall._send, list[int]()
+    original_send, send_times = ApiCall._send, list[int]()
     monkeypatch.setattr(
-        ApiCall, "_send", lambda call, frame: turns.append(node.one.env.now) or ask(call, frame)
+        ApiCall,
+        "_send",
+        lambda call, frame: send_times.append(node.one.env.now) or original_send(call, frame),
     )
     puts = [{"PutRequest": {"Item": {"p": {"S": str(number)}}}} for number in range(9)]
     node.call("BatchWriteItem", json.dumps({"RequestItems": {"tab": puts}}).encode())
-    assert len(turns) == len(set(turns)) == len(puts)
+    assert len(send_times) == len(set(send_times)) == len(puts)

@@ -48,20 +48,20 @@ def either_way(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) 
 
 @pytest.mark.usefixtures("either_way")
 def test_writes_return_what_they_are_asked_for(client: Any) -> None:
-    this = {"TableName": "tab", "Key": key(1, "b")}
+    target = {"TableName": "tab", "Key": key(1, "b")}
     written = client.put_item(TableName="tab", Item=key(1, "b") | {"x": {"S": "old"}})
     assert "Attributes" not in written
     added = {"UpdateExpression": "ADD n :one REMOVE x", "ExpressionAttributeValues": ONE}
-    answers = [
-        client.update_item(**this, **added, ReturnValues=returned).get("Attributes")
+    attributes = [
+        client.update_item(**target, **added, ReturnValues=returned).get("Attributes")
         for returned in ("UPDATED_OLD", "UPDATED_NEW", "ALL_NEW", "ALL_OLD")
     ]
     two, three = {"n": {"N": "2"}}, {"n": {"N": "3"}}
-    assert answers == [{"x": {"S": "old"}}, two, key(1, "b") | three, key(1, "b") | three]
-    gone = client.delete_item(**this, ReturnValues="ALL_OLD", ReturnConsumedCapacity="TOTAL")
-    assert gone["Attributes"] == key(1, "b") | {"n": {"N": "4"}}
-    assert gone["ConsumedCapacity"] == {"TableName": "tab", "CapacityUnits": 1.0}
-    assert "Item" not in client.get_item(**this)
+    assert attributes == [{"x": {"S": "old"}}, two, key(1, "b") | three, key(1, "b") | three]
+    deleted = client.delete_item(**target, ReturnValues="ALL_OLD", ReturnConsumedCapacity="TOTAL")
+    assert deleted["Attributes"] == key(1, "b") | {"n": {"N": "4"}}
+    assert deleted["ConsumedCapacity"] == {"TableName": "tab", "CapacityUnits": 1.0}
+    assert "Item" not in client.get_item(**target)
 
 
 @pytest.mark.parametrize(
@@ -74,18 +74,18 @@ def test_writes_return_what_they_are_asked_for(client: Any) -> None:
         ({"UpdateExpression": "REMOVE x.y, z[0]"}, False),
     ],
 )
-def test_an_update_makes_an_item_unless_it_only_removes(
+def test_update_creates_missing_item_unless_it_only_removes_attributes(
     client: Any, update: dict[str, Any], is_made: bool
 ) -> None:
-    this = {"TableName": "tab", "Key": key(1, "made")}
-    told = client.update_item(**this, **update, ReturnValues="ALL_NEW")
-    assert told.get("Attributes") == (key(1, "made") if is_made else None)
-    assert client.delete_item(**this, ReturnValues="ALL_OLD").get("Attributes") == (
+    target = {"TableName": "tab", "Key": key(1, "made")}
+    response = client.update_item(**target, **update, ReturnValues="ALL_NEW")
+    assert response.get("Attributes") == (key(1, "made") if is_made else None)
+    assert client.delete_item(**target, ReturnValues="ALL_OLD").get("Attributes") == (
         key(1, "made") if is_made else None
     )
 
 
-def test_a_condition_that_fails_shows_the_item(client: Any) -> None:
+def test_failed_condition_check_returns_the_item_on_request(client: Any) -> None:
     with pytest.raises(ClientError) as failure:
         client.delete_item(
             TableName="tab",
@@ -98,105 +98,113 @@ def test_a_condition_that_fails_shows_the_item(client: Any) -> None:
     assert failure.value.response["Error"]["Code"] == "ConditionalCheckFailedException"
 
 
-def test_a_repeated_call_counts_once(node: DynamoNode, client: Any, either_way: str) -> None:
+def test_sdk_retry_of_update_is_applied_once(
+    node: DynamoNode, client: Any, either_way: str
+) -> None:
     body = (
         b'{"TableName": "tab", "Key": {"p": {"S": "c"}, "s": {"N": "1"}},'
         b' "ReturnValues": "ALL_OLD", "UpdateExpression": "ADD n :o",'
         b' "ExpressionAttributeValues": {":o": {"N": "1"}}}'
     )
     first, second = f"8865bdaf-0001-{either_way}", f"8865bdaf-0002-{either_way}"
-    answers = [
+    bodies = [
         node.call(
             "UpdateItem", body, Amz_Sdk_Invocation_Id=call, Amz_Sdk_Request=f"attempt={attempt}"
         ).body
         for call, attempt in ((first, 1), (second, 1), (first, 2))
     ]
-    assert answers[0] == answers[2] == b"{}"
-    assert b'"n":{"N":"1"}' in answers[1]
+    assert bodies[0] == bodies[2] == b"{}"
+    assert b'"n":{"N":"1"}' in bodies[1]
     assert client.get_item(TableName="tab", Key=key(1, "c"))["Item"]["n"] == {"N": "2"}
     assert sorted(b'"n"' in reply.body for reply in node.call_twice("UpdateItem", body)) == [1, 1]
-    gone = client.delete_item(TableName="tab", Key=key(1, "c"), ReturnValues="ALL_OLD")
-    assert gone["Attributes"]["n"] == {"N": "4"}
+    deleted = client.delete_item(TableName="tab", Key=key(1, "c"), ReturnValues="ALL_OLD")
+    assert deleted["Attributes"]["n"] == {"N": "4"}
 
 
-def test_large_items_of_a_batch_come_and_go_in_portions(
+def test_batch_get_returns_unprocessed_keys_above_response_size_limit(
     client: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     items = [key(number, "batch") | {"x": {"S": "x" * 390_000}} for number in range(4)]
     writes = [{"PutRequest": {"Item": item}} for item in items]
-    told = client.batch_write_item(RequestItems={"tab": writes}, ReturnConsumedCapacity="TOTAL")
-    assert told["UnprocessedItems"] == {}
-    assert told["ConsumedCapacity"] == [{"TableName": "tab", "CapacityUnits": 4 * 381.0}]
+    response = client.batch_write_item(RequestItems={"tab": writes}, ReturnConsumedCapacity="TOTAL")
+    assert response["UnprocessedItems"] == {}
+    assert response["ConsumedCapacity"] == [{"TableName": "tab", "CapacityUnits": 4 * 381.0}]
     keys = {"tab": {"Keys": [key(number, "batch") for number in range(4)]}}
     assert client.batch_get_item(RequestItems=keys)["Responses"]["tab"] == items
     monkeypatch.setattr(batch, "RESPONSE_BYTES_MAX", 1 << 20)
-    told = client.batch_get_item(RequestItems=keys)
-    assert told["Responses"]["tab"] == items[:2]
-    assert told["UnprocessedKeys"] == {"tab": {"Keys": keys["tab"]["Keys"][2:]}}
+    response = client.batch_get_item(RequestItems=keys)
+    assert response["Responses"]["tab"] == items[:2]
+    assert response["UnprocessedKeys"] == {"tab": {"Keys": keys["tab"]["Keys"][2:]}}
 
 
-def test_a_batch_that_comes_too_early_as_a_whole_is_refused(node: DynamoNode, client: Any) -> None:
+def test_fully_throttled_batch_raises_throughput_exceeded(node: DynamoNode, client: Any) -> None:
     client.create_table(**table("slow", "id"))
-    (stored,) = [each.name for each in node.one.node.registry.tables() if ".slow." in each.name]
+    (stored,) = [
+        storage_table.name
+        for storage_table in node.one.node.registry.tables()
+        if ".slow." in storage_table.name
+    ]
     node.one.question(TableSet(1, stored, limits=[(REQUESTS, 2)]))
     node.pass_time(1_000_000)
     items = [{"id": {"S": str(number)}} for number in range(3)]
     writes = {"slow": [{"PutRequest": {"Item": item}} for item in items]}
-    left = client.batch_write_item(RequestItems=writes)["UnprocessedItems"]
-    assert left == {"slow": writes["slow"][2:]}
-    for call, asked in (
-        (client.batch_write_item, left),
+    unprocessed = client.batch_write_item(RequestItems=writes)["UnprocessedItems"]
+    assert unprocessed == {"slow": writes["slow"][2:]}
+    for call, request_items in (
+        (client.batch_write_item, unprocessed),
         (client.batch_get_item, {"slow": {"Keys": items}}),
     ):
         with pytest.raises(ClientError, match="ProvisionedThroughputExceededException"):
-            call(RequestItems=asked)
+            call(RequestItems=request_items)
     node.pass_time(1_000_000)
-    assert client.batch_write_item(RequestItems=left)["UnprocessedItems"] == {}
+    assert client.batch_write_item(RequestItems=unprocessed)["UnprocessedItems"] == {}
 
 
-def test_a_long_answer_comes_in_parts(node: DynamoNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_response_built_in_chunks_has_same_body_and_valid_crc32(
+    node: DynamoNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
     keys = {"Keys": [key(number) for number in (1, 9, 2)]}
     body = json.dumps({"RequestItems": {"tab": keys}, "ReturnConsumedCapacity": "TOTAL"}).encode()
-    whole = node.call("BatchGetItem", body)
+    unchunked = node.call("BatchGetItem", body)
     monkeypatch.setattr(batch, "LARGE_WORK_BYTES", 0)
     monkeypatch.setattr(api_call, "LARGE_WORK_BYTES", 0)
     client = node.sent("BatchGetItem", body)
     # This request is served while the batch is still in progress.
     assert node.call("DescribeEndpoints", b"{}").status == 200
-    parts = node.answer_to(client)
-    assert parts.json() == whole.json()
-    assert parts.headers["x-amz-crc32"] == str(zlib.crc32(parts.body))
+    chunked = node.answer_to(client)
+    assert chunked.json() == unchunked.json()
+    assert chunked.headers["x-amz-crc32"] == str(zlib.crc32(chunked.body))
 
 
-def test_a_table_named_by_its_arn_is_told_so(client: Any) -> None:
+def test_response_names_table_by_arn_if_request_did(client: Any) -> None:
     arn = client.describe_table(TableName="tab")["Table"]["TableArn"]
     item, total = key(1, "arn"), {"ReturnConsumedCapacity": "TOTAL"}
     written = client.batch_write_item(RequestItems={arn: [{"PutRequest": {"Item": item}}]}, **total)
     read = client.batch_get_item(RequestItems={arn: {"Keys": [item]}}, **total)
     assert read["Responses"] == {arn: [item]}
-    one = client.get_item(TableName=arn, Key=item, **total)
+    fetched = client.get_item(TableName=arn, Key=item, **total)
     page = client.scan(TableName=arn, Limit=1, **total)
     updated = client.update_item(TableName=arn, Key=item, **total)
     capacities = [
         *written["ConsumedCapacity"],
         *read["ConsumedCapacity"],
-        one["ConsumedCapacity"],
+        fetched["ConsumedCapacity"],
         page["ConsumedCapacity"],
         updated["ConsumedCapacity"],
     ]
-    assert {each["TableName"] for each in capacities} == {arn}
+    assert {capacity["TableName"] for capacity in capacities} == {arn}
 
 
-def test_long_and_packed_requests_are_taken(node: DynamoNode, client: Any) -> None:
+def test_large_gzip_request_is_accepted_unless_truncated(node: DynamoNode, client: Any) -> None:
     item = key(1, "long") | {"x": {"L": [{"N": str(number)} for number in range(3000)]}}
     body = gzip.compress(json.dumps({"TableName": "tab", "Item": item}).encode())
     assert node.call("PutItem", body, Content_Encoding="gzip").body == b"{}"
-    found = client.query(
+    response = client.query(
         TableName="tab",
         KeyConditionExpression="p = :p",
         ExpressionAttributeValues={":p": {"S": "long"}},
     )
-    assert found["Items"] == [item]
+    assert response["Items"] == [item]
     assert node.call("PutItem", body[:-9], Content_Encoding="gzip").status == 400
 
 
@@ -221,7 +229,7 @@ def test_a_client_that_goes_takes_its_requests_along(node: DynamoNode, operation
         ("p = :p AND s = :b", {":b": {"N": "3.0"}}, True, [3]),
     ],
 )
-def test_a_query_finds_a_range_page_by_page(
+def test_query_paginates_over_sort_key_range(
     client: Any, condition: str, values: dict[str, Any], forward: bool, found: Any
 ) -> None:
     pages = client.get_paginator("query").paginate(
@@ -234,7 +242,7 @@ def test_a_query_finds_a_range_page_by_page(
     assert [int(item["s"]["N"]) for page in pages for item in page["Items"]] == list(found)
 
 
-def test_others_go_first_while_a_large_page_is_read(node: DynamoNode, client: Any) -> None:
+def test_large_query_does_not_block_other_requests(node: DynamoNode, client: Any) -> None:
     for first in range(0, 200, 25):
         writes = [{"PutRequest": {"Item": key(n, "many")}} for n in range(first, first + 25)]
         client.batch_write_item(RequestItems={"tab": writes})
@@ -248,10 +256,10 @@ def test_others_go_first_while_a_large_page_is_read(node: DynamoNode, client: An
     assert node.answer_to(reading).json()["Count"] == 200
 
 
-def test_segments_of_a_scan_have_each_item_once(client: Any) -> None:
+def test_parallel_scan_segments_return_each_item_once(client: Any) -> None:
     writes = [{"PutRequest": {"Item": key(n, f"scanned {n}")}} for n in range(25)]
     assert client.batch_write_item(RequestItems={"tab": writes})["UnprocessedItems"] == {}
-    found = [
+    scanned = [
         item["p"]["S"]
         for segment in range(3)
         for page in client.get_paginator("scan").paginate(
@@ -264,13 +272,13 @@ def test_segments_of_a_scan_have_each_item_once(client: Any) -> None:
         )
         for item in page["Items"]
     ]
-    assert sorted(found) == sorted(f"scanned {n}" for n in range(25))
+    assert sorted(scanned) == sorted(f"scanned {n}" for n in range(25))
     keys = [key(n, f"scanned {n}") for n in range(20, 30)]
-    answer = client.batch_get_item(RequestItems={"tab": {"Keys": keys}})
-    assert [int(item["s"]["N"]) for item in answer["Responses"]["tab"]] == list(range(20, 25))
+    response = client.batch_get_item(RequestItems={"tab": {"Keys": keys}})
+    assert [int(item["s"]["N"]) for item in response["Responses"]["tab"]] == list(range(20, 25))
 
 
-def test_an_exception_in_an_operation_is_answered(
+def test_unexpected_exception_returns_internal_server_error(
     node: DynamoNode, client: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def broken(call: Any) -> Any:
@@ -278,25 +286,29 @@ def test_an_exception_in_an_operation_is_answered(
         raise ZeroDivisionError
 
     monkeypatch.setitem(routes.OPERATIONS, b"ListTables", broken)
-    answer = node.call("ListTables", b"{}")
-    assert answer.status == 500
-    assert b"#InternalServerError" in answer.body
+    response = node.call("ListTables", b"{}")
+    assert response.status == 500
+    assert b"#InternalServerError" in response.body
 
 
-NO_SET = {
+EMPTY_SET_UPDATE = {
     "Key": key(1),
     "UpdateExpression": "SET x = :x",
     "ExpressionAttributeValues": {":x": {"SS": []}},
 }
 
 
-def test_writes_of_single_items_count_what_is_malformed(client: Any) -> None:
+def test_single_item_write_errors_start_with_validation_error_count(client: Any) -> None:
     parameters = {"TableName": "tab", "ReturnValues": "ALL_NEW"}
     update = {"Key": key(1), "UpdateExpression": "SET"}
-    for call, given, text in (
+    for call, arguments, text in (
         (client.put_item, {"Item": key(1)}, "ReturnValues can only be ALL_OLD or NONE"),
         (client.put_item, {"Item": key(1) | {"x": {"SS": []}}}, "One or more parameter values"),
-        (client.update_item, NO_SET, "One or more parameter values were invalid: An string set "),
+        (
+            client.update_item,
+            EMPTY_SET_UPDATE,
+            "One or more parameter values were invalid: An string set ",
+        ),
         (client.update_item, update, "Invalid UpdateExpression: Syntax error"),
         (
             client.delete_item,
@@ -305,7 +317,7 @@ def test_writes_of_single_items_count_what_is_malformed(client: Any) -> None:
         ),
     ):
         with pytest.raises(ClientError) as failure:
-            call(**parameters | given)
+            call(**parameters | arguments)
         message = failure.value.response["Error"]["Message"]
         assert message.startswith(f"1 validation error detected: {text}")
     with pytest.raises(ClientError, match=r"\): Invalid FilterExpression: Syntax error"):
@@ -426,12 +438,14 @@ REFUSED: list[tuple[str, dict[str, Any], str]] = [
 
 
 @pytest.mark.parametrize(("operation", "request_", "text"), REFUSED)
-def test_a_wrong_request_is_refused_in_the_words_of_the_service(
+def test_invalid_request_is_rejected_with_aws_error_message(
     node: DynamoNode, operation: str, request_: dict[str, Any], text: str
 ) -> None:
     parameters = {} if "RequestItems" in request_ else {"TableName": "tab"}
     call = getattr(node.boto3(checked=False), operation)
     with pytest.raises(ClientError) as failure:
-        call(**{name: each for name, each in (parameters | request_).items() if each is not None})
+        call(
+            **{name: value for name, value in (parameters | request_).items() if value is not None}
+        )
     assert text in failure.value.response["Error"]["Message"]
     assert failure.value.response["Error"]["Code"] == "ValidationException"

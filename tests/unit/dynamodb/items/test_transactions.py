@@ -19,7 +19,7 @@ ACCOUNTS = 4
 BALANCE = 100
 
 
-def create(client: Any) -> None:
+def create_bank(client: Any) -> None:
     stream = {"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"}
     indexes = [index("by-n", "n")]
     client.create_table(
@@ -33,7 +33,7 @@ def create(client: Any) -> None:
 def client() -> Any:
     """A boto3 client for a node with a table of bank accounts."""
     client = DynamoNode().boto3()
-    create(client)
+    create_bank(client)
     return client
 
 
@@ -41,7 +41,7 @@ def account(number: int) -> dict[str, Any]:
     return {"id": {"S": f"account {number}"}}
 
 
-def change(number: int, by: int) -> dict[str, Any]:
+def balance_update(number: int, by: int) -> dict[str, Any]:
     update = {
         "TableName": "bank",
         "Key": account(number),
@@ -52,7 +52,7 @@ def change(number: int, by: int) -> dict[str, Any]:
     return {"Update": update}
 
 
-def replayed(node: DynamoNode) -> list[dict[str, Any]]:
+def replay_stream(node: DynamoNode) -> list[dict[str, Any]]:
     """Replay the only stream and return the resulting items, checking every old image.
 
     A reader may first have to resolve an abandoned transaction, whose records appear a moment
@@ -67,64 +67,66 @@ def replayed(node: DynamoNode) -> list[dict[str, Any]]:
         )["ShardIterator"]
         is_last = False
         while True:
-            answer = streams.get_records(ShardIterator=iterator)
-            if is_last and not answer["Records"]:
+            response = streams.get_records(ShardIterator=iterator)
+            if is_last and not response["Records"]:
                 break
-            is_last = not answer["Records"]
+            is_last = not response["Records"]
             node.pass_time(1_000_000)
-            for record in [each["dynamodb"] for each in answer["Records"]]:
+            for record in [event["dynamodb"] for event in response["Records"]]:
                 key = record["Keys"]["id"]["S"]
                 assert items.pop(key, None) == record.get("OldImage")
                 if "NewImage" in record:
                     items[key] = record["NewImage"]
-            iterator = answer["NextShardIterator"]
+            iterator = response["NextShardIterator"]
     return list(items.values())
 
 
-def test_all_or_none(client: Any) -> None:
+def test_transact_write_is_atomic_and_idempotent(client: Any) -> None:
     # No expression uses this placeholder.
     unused = {"TableName": "bank", "ExpressionAttributeNames": {"#n": "n"}}
     put = {"Put": unused | {"Item": account(9) | {"n": {"N": "7"}}}}
-    client.transact_write_items(TransactItems=[change(0, -30), change(1, 30), put])
+    client.transact_write_items(TransactItems=[balance_update(0, -30), balance_update(1, 30), put])
     with pytest.raises(ClientError) as failure:
-        client.transact_write_items(TransactItems=[change(0, 80), change(1, -200), put])
+        client.transact_write_items(
+            TransactItems=[balance_update(0, 80), balance_update(1, -200), put]
+        )
     assert "specific reasons [None, ConditionalCheckFailed, None]" in str(failure.value)
     reasons = failure.value.response["CancellationReasons"]
     assert [reason["Code"] for reason in reasons] == ["None", "ConditionalCheckFailed", "None"]
     gets = [{"Get": unused | {"Key": account(number)}} for number in (0, 1, 9, 10)]
-    found = client.transact_get_items(TransactItems=gets)["Responses"]
-    assert [each["Item"]["n"]["N"] for each in found[:3]] == ["70", "130", "7"]
-    assert found[3] == {}
-    same = {"TransactItems": [change(0, 1)], "ClientRequestToken": "once"}
+    responses = client.transact_get_items(TransactItems=gets)["Responses"]
+    assert [response["Item"]["n"]["N"] for response in responses[:3]] == ["70", "130", "7"]
+    assert responses[3] == {}
+    same = {"TransactItems": [balance_update(0, 1)], "ClientRequestToken": "once"}
     client.transact_write_items(**same)
     client.transact_write_items(**same)
     assert client.get_item(TableName="bank", Key=account(0))["Item"]["n"] == {"N": "71"}
     with pytest.raises(ClientError, match="same client token"):
-        client.transact_write_items(TransactItems=[change(0, 2)], ClientRequestToken="once")
+        client.transact_write_items(TransactItems=[balance_update(0, 2)], ClientRequestToken="once")
     with pytest.raises(ClientError, match="cannot include multiple operations on one item"):
-        client.transact_write_items(TransactItems=[change(0, 1), change(0, 2)])
+        client.transact_write_items(TransactItems=[balance_update(0, 1), balance_update(0, 2)])
 
 
-def shuffled(part: Any) -> Any:
+def reordered(document: Any) -> Any:
     """Return equivalent JSON with the members of objects and sets in reverse order."""
-    if isinstance(part, dict):
-        members = [(name, shuffled(each)) for name, each in reversed(part.items())]
-        return {name: each[::-1] if name in SETS else each for name, each in members}
-    return [shuffled(each) for each in part] if isinstance(part, list) else part
+    if isinstance(document, dict):
+        members = [(name, reordered(member)) for name, member in reversed(document.items())]
+        return {name: member[::-1] if name in SETS else member for name, member in members}
+    return [reordered(member) for member in document] if isinstance(document, list) else document
 
 
 @pytest.mark.parametrize("older", [None, 0, 1], ids=["shuffled", "older first", "older then"])
-def test_a_repeated_token_is_known_in_any_form_of_its_contents(
+def test_client_request_token_matches_regardless_of_member_order(
     older: int | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = DynamoNode()
-    create(node.boto3())
+    create_bank(node.boto3())
     # Simulate a node of an older version, which handles one of the two attempts.
     if older is not None:
         node.one.node.peer_features.any_first_index[node.one.node.me] = False
     sets = {"tags": {"SS": ["b", "a"]}, "sizes": {"NS": ["10", "9.0"]}}
     more = sets | {"m": {"M": {"x": {"N": "1"}, "a": {"S": ""}}}}
-    items = [change(0, -30), {"Put": {"TableName": "bank", "Item": account(9) | more}}]
+    items = [balance_update(0, -30), {"Put": {"TableName": "bank", "Item": account(9) | more}}]
     statement = "UPDATE bank SET n = n + 1, m = ? WHERE id = 'account 1'"
     for operation, contents in (
         ("TransactWriteItems", {"TransactItems": items}),
@@ -135,33 +137,37 @@ def test_a_repeated_token_is_known_in_any_form_of_its_contents(
             },
         ),
     ):
-        wish = {"ClientRequestToken": operation} | contents
-        for attempt, body in enumerate((wish, shuffled(wish) if older is None else wish)):
+        original = {"ClientRequestToken": operation} | contents
+        for attempt, body in enumerate(
+            (original, reordered(original) if older is None else original)
+        ):
             with monkeypatch.context() as patch:
                 if attempt == older:
                     patch.setattr(attribute_values, "in_order", lambda kind, members: members)
                     patch.setattr(transactions, "encode_in_order", encode)
                 assert node.call(operation, json.dumps(body).encode()).status == 200
-    found = [node.boto3().get_item(TableName="bank", Key=account(n))["Item"]["n"] for n in (0, 1)]
-    assert found == [{"N": "70"}, {"N": "101"}]
+    balances = [
+        node.boto3().get_item(TableName="bank", Key=account(n))["Item"]["n"] for n in (0, 1)
+    ]
+    assert balances == [{"N": "70"}, {"N": "101"}]
 
 
-def test_a_transaction_costs_twice_and_its_repetition_is_a_read(client: Any) -> None:
+def test_transaction_consumes_double_capacity_and_retry_consumes_read_capacity(client: Any) -> None:
     same = {
-        "TransactItems": [change(0, 1)],
+        "TransactItems": [balance_update(0, 1)],
         "ClientRequestToken": "once",
         "ReturnConsumedCapacity": "INDEXES",
     }
-    (told,) = client.transact_write_items(**same)["ConsumedCapacity"]
-    assert told["Table"]["WriteCapacityUnits"] == 2
+    (capacity,) = client.transact_write_items(**same)["ConsumedCapacity"]
+    assert capacity["Table"]["WriteCapacityUnits"] == 2
     # One delete and one put of an index entry.
-    assert told["GlobalSecondaryIndexes"]["by-n"]["CapacityUnits"] == 2
-    assert told["WriteCapacityUnits"] == told["CapacityUnits"] == 4
-    (told,) = client.transact_write_items(**same)["ConsumedCapacity"]
-    assert told["ReadCapacityUnits"] == told["CapacityUnits"] == 2
+    assert capacity["GlobalSecondaryIndexes"]["by-n"]["CapacityUnits"] == 2
+    assert capacity["WriteCapacityUnits"] == capacity["CapacityUnits"] == 4
+    (capacity,) = client.transact_write_items(**same)["ConsumedCapacity"]
+    assert capacity["ReadCapacityUnits"] == capacity["CapacityUnits"] == 2
 
 
-def test_local_indexes_cost_twice_too() -> None:
+def test_transaction_consumes_double_capacity_for_local_indexes() -> None:
     client = DynamoNode().boto3()
     indexes = [index("album", "Artist", "AlbumTitle")]
     client.create_table(
@@ -177,15 +183,15 @@ def test_local_indexes_cost_twice_too() -> None:
         "ExpressionAttributeValues": {":new": {"S": "new"}},
     }
     delete = {"TableName": "Music", "Key": songs[1]}
-    (told,) = client.transact_write_items(
+    (capacity,) = client.transact_write_items(
         TransactItems=[{"Update": update}, {"Delete": delete}], ReturnConsumedCapacity="INDEXES"
     )["ConsumedCapacity"]
-    assert told["Table"]["WriteCapacityUnits"] == 4
-    assert told["LocalSecondaryIndexes"]["album"]["WriteCapacityUnits"] == 6
-    assert told["CapacityUnits"] == 10
+    assert capacity["Table"]["WriteCapacityUnits"] == 4
+    assert capacity["LocalSecondaryIndexes"]["album"]["WriteCapacityUnits"] == 6
+    assert capacity["CapacityUnits"] == 10
 
 
-def test_a_transaction_has_four_megabytes_at_most(client: Any) -> None:
+def test_transaction_larger_than_4_mb_is_rejected(client: Any) -> None:
     large = {"text": {"S": "x" * 390_000}}
     puts = [{"Put": {"TableName": "bank", "Item": account(n) | large}} for n in range(11)]
     gets = [{"Get": {"TableName": "bank", "Key": account(n)}} for n in range(11)]
@@ -199,10 +205,10 @@ def test_a_transaction_has_four_megabytes_at_most(client: Any) -> None:
     assert len(client.transact_get_items(TransactItems=gets[1:])["Responses"]) == 10
 
 
-def test_an_item_that_does_not_fit_its_table_cancels_a_transaction(client: Any) -> None:
+def test_key_type_mismatch_cancels_transaction(client: Any) -> None:
     wrong = {"Put": {"TableName": "bank", "Item": {"id": {"N": "1"}}}}
     with pytest.raises(ClientError, match=r"\[None, ValidationError, ValidationErr") as failure:
-        client.transact_write_items(TransactItems=[change(0, 1), wrong, wrong])
+        client.transact_write_items(TransactItems=[balance_update(0, 1), wrong, wrong])
     assert "Type mismatch for key id" in failure.value.response["CancellationReasons"][1]["Message"]
     get = {"Get": {"TableName": "bank", "Key": account(0)}}
     other = {"Get": {"TableName": "bank", "Key": {"id": {"N": "1"}}}}
@@ -212,11 +218,11 @@ def test_an_item_that_does_not_fit_its_table_cancels_a_transaction(client: Any) 
         client.transact_get_items(TransactItems=[get, get])
 
 
-def test_others_go_first_between_the_large_items_of_a_transaction(
+def test_transaction_yields_to_event_loop_between_large_items(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     client = DynamoNode().boto3()
-    create(client)
+    create_bank(client)
     items = [account(number) | {"text": {"S": "x" * 390_000}} for number in range(4)]
     pauses, pause = list[float](), ApiCall.pause
     monkeypatch.setattr(
@@ -229,7 +235,7 @@ def test_others_go_first_between_the_large_items_of_a_transaction(
     assert len(pauses) >= 2 * (len(items) - 1)
 
 
-def test_a_transaction_has_one_to_a_hundred_writes_of_one_kind_each() -> None:
+def test_transaction_allows_at_most_100_items_with_one_action_each() -> None:
     client = DynamoNode().boto3(checked=False)
     put = {"Put": {"TableName": "bank", "Item": account(0)}}
     for items, refusal in (
@@ -241,35 +247,37 @@ def test_a_transaction_has_one_to_a_hundred_writes_of_one_kind_each() -> None:
             client.transact_write_items(TransactItems=items)
 
 
-def test_statements_are_done_together(client: Any) -> None:
+def test_execute_transaction_applies_statements_atomically(client: Any) -> None:
 
     def execute(*statements: str) -> list[dict[str, Any]]:
-        asked = [{"Statement": statement} for statement in statements]
-        answers: list[dict[str, Any]] = client.execute_transaction(TransactStatements=asked)[
+        requests = [{"Statement": statement} for statement in statements]
+        responses: list[dict[str, Any]] = client.execute_transaction(TransactStatements=requests)[
             "Responses"
         ]
-        return answers
+        return responses
 
-    take = "UPDATE bank SET n = n - 5 WHERE id = 'account 0'"
+    withdraw = "UPDATE bank SET n = n - 5 WHERE id = 'account 0'"
     rich = "EXISTS(SELECT * FROM bank WHERE id = 'account 1' AND n > {})"
     insert = "INSERT INTO bank VALUE {'id': 'new', 'n': 5}"
-    assert execute(take, rich.format(50), insert) == []
+    assert execute(withdraw, rich.format(50), insert) == []
     for wrong, reason in ((rich.format(500), "ConditionalCheckFailed"), (insert, "DuplicateItem")):
         with pytest.raises(ClientError, match=f"\\[None, {reason}\\]"):
-            execute(take, wrong)
-    found = execute(*[f"SELECT n FROM bank WHERE id = '{name}'" for name in ("account 0", "new")])
-    assert [each["Item"]["n"]["N"] for each in found] == ["95", "5"]
+            execute(withdraw, wrong)
+    selected = execute(
+        *[f"SELECT n FROM bank WHERE id = '{name}'" for name in ("account 0", "new")]
+    )
+    assert [response["Item"]["n"]["N"] for response in selected] == ["95", "5"]
 
 
-class Schedule:
+class RandomScheduler:
     """Interleaves a node's API calls at random, and drops some to simulate coordinator crashes."""
 
     def __init__(self, seed: int, patch: pytest.MonkeyPatch) -> None:
         self.random = Random(seed)
         self.node = DynamoNode()
-        create(self.node.boto3())
+        create_bank(self.node.boto3())
         self.waiting: list[ApiCall] = []
-        self.honest = ApiCall._run_next_step
+        self.run_step = ApiCall._run_next_step
         patch.setattr(ApiCall, "_run_next_step", lambda call: self.waiting.append(call))
         self.open: list[Client] = []
 
@@ -290,7 +298,7 @@ class Schedule:
                 if deaths and self.random.random() < 0.03:
                     deaths -= 1
                 else:
-                    self.honest(call)
+                    self.run_step(call)
             self.node.turns.end()
             if deaths and self.random.random() < 0.01:
                 # Exceed the transaction timeout, so that slow transactions look abandoned.
@@ -300,14 +308,14 @@ class Schedule:
                 self.node.turns.end()
 
 
-def bereft(steps: int, *changes: dict[str, Any]) -> DynamoNode:
+def node_with_abandoned_transaction(steps: int, *changes: dict[str, Any]) -> DynamoNode:
     """Return a node on which a transaction was abandoned after ``steps`` and has timed out."""
     with pytest.MonkeyPatch.context() as patch:
-        schedule = Schedule(0, patch)
+        schedule = RandomScheduler(0, patch)
         schedule.send("TransactWriteItems", [*changes])
         for _ in range(steps):
             if schedule.waiting:
-                schedule.honest(schedule.waiting.pop())
+                schedule.run_step(schedule.waiting.pop())
             schedule.node.turns.end()
         schedule.waiting.clear()
     schedule.node.pass_time(25_000_000)
@@ -315,16 +323,16 @@ def bereft(steps: int, *changes: dict[str, Any]) -> DynamoNode:
 
 
 @pytest.mark.parametrize("steps", range(1, 12))
-def test_a_stream_tells_what_a_transaction_did_whose_node_has_died(steps: int) -> None:
-    node = bereft(steps, change(0, -1), change(1, 1))
-    told = replayed(node)
-    held = node.boto3().scan(TableName="bank")["Items"]
-    assert sorted(map(str, told)) == sorted(map(str, held))
+def test_stream_matches_table_after_transaction_coordinator_crashes(steps: int) -> None:
+    node = node_with_abandoned_transaction(steps, balance_update(0, -1), balance_update(1, 1))
+    streamed = replay_stream(node)
+    stored = node.boto3().scan(TableName="bank")["Items"]
+    assert sorted(map(str, streamed)) == sorted(map(str, stored))
 
 
 @pytest.mark.parametrize("steps", range(1, 12))
-def test_a_repeated_call_counts_once_whatever_locks_it_met(steps: int) -> None:
-    node = bereft(steps, change(0, 1))
+def test_retried_batch_is_applied_once_despite_abandoned_locks(steps: int) -> None:
+    node = node_with_abandoned_transaction(steps, balance_update(0, 1))
     updates = [f"UPDATE bank SET n = n + 5 WHERE id = 'account {number}'" for number in (0, 1)]
     body = json.dumps({"Statements": [{"Statement": update} for update in updates]}).encode()
     for attempt in (1, 2):
@@ -334,20 +342,24 @@ def test_a_repeated_call_counts_once_whatever_locks_it_met(steps: int) -> None:
             Amz_Sdk_Invocation_Id="one",
             Amz_Sdk_Request=f"attempt={attempt}",
         )
-    held = node.boto3().get_item(TableName="bank", Key=account(1))["Item"]
-    assert held["n"] == {"N": str(BALANCE + 5)}
+    stored = node.boto3().get_item(TableName="bank", Key=account(1))["Item"]
+    assert stored["n"] == {"N": str(BALANCE + 5)}
 
 
 @pytest.mark.parametrize("seed", range(16))
-def test_sums_are_right_in_any_order(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    schedule = Schedule(seed, monkeypatch)
+def test_transfers_preserve_total_balance_under_random_interleaving_and_crashes(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    schedule = RandomScheduler(seed, monkeypatch)
     random = schedule.random
     gets = [{"Get": {"TableName": "bank", "Key": account(each)}} for each in range(ACCOUNTS)]
     readers = []
     for _ in range(10):
-        one, other = random.sample(range(ACCOUNTS), 2)
+        payer, payee = random.sample(range(ACCOUNTS), 2)
         amount = random.randrange(1, 60)
-        schedule.send("TransactWriteItems", [change(one, -amount), change(other, amount)])
+        schedule.send(
+            "TransactWriteItems", [balance_update(payer, -amount), balance_update(payee, amount)]
+        )
         readers.append(schedule.send("TransactGetItems", gets))
     schedule.run(deaths=3)
     # Let abandoned transactions time out, so that other calls can resolve them.
@@ -364,12 +376,12 @@ def test_sums_are_right_in_any_order(seed: int, monkeypatch: pytest.MonkeyPatch)
     assert set(sums) == {ACCOUNTS * BALANCE}
     monkeypatch.undo()
     client = schedule.node.boto3()
-    held = client.scan(TableName="bank")["Items"]
+    stored = client.scan(TableName="bank")["Items"]
     listed = client.scan(TableName="bank", IndexName="by-n")["Items"]
-    assert sum(int(item["n"]["N"]) for item in held) == ACCOUNTS * BALANCE
-    assert sorted(map(str, listed)) == sorted(map(str, held))
-    told = replayed(schedule.node)
-    assert sorted(map(str, told)) == sorted(map(str, held))
+    assert sum(int(item["n"]["N"]) for item in stored) == ACCOUNTS * BALANCE
+    assert sorted(map(str, listed)) == sorted(map(str, stored))
+    streamed = replay_stream(schedule.node)
+    assert sorted(map(str, streamed)) == sorted(map(str, stored))
     client.update_item(
         TableName="bank",
         Key=account(0),

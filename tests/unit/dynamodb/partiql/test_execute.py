@@ -26,7 +26,7 @@ def client() -> Any:
     return client
 
 
-def found(client: Any, statement: str, **options: Any) -> list[str]:
+def selected_keys(client: Any, statement: str, **options: Any) -> list[str]:
     """Read all pages of a SELECT and return the items' keys as strings such as ``a1``."""
     keys: list[str] = []
     while True:
@@ -55,27 +55,30 @@ READS = {
 
 @pytest.mark.parametrize(("statement", "expected"), READS.items())
 @pytest.mark.parametrize("options", [{}, {"Limit": 1}, {"Limit": 5}, {"Limit": 7}])
-def test_a_select_reads_partitions_in_pages(
+def test_select_paginates_across_partition_keys(
     client: Any, statement: str, expected: list[str], options: Any
 ) -> None:
-    assert found(client, statement, **options) == expected
+    assert selected_keys(client, statement, **options) == expected
 
 
-def test_a_select_tells_what_all_its_partitions_take(client: Any) -> None:
+def test_select_sums_consumed_capacity_over_partition_keys(client: Any) -> None:
     for source, name in (("songs", ""), ("songs.by_song", "by_song")):
         key = "song IN [1, 2]" if name else "band IN ['a', 'b']"
-        told = client.execute_statement(
+        capacity = client.execute_statement(
             Statement=f"SELECT * FROM {source} WHERE {key}", ReturnConsumedCapacity="INDEXES"
         )["ConsumedCapacity"]
-        own = told["GlobalSecondaryIndexes"][name] if name else told["Table"]
-        assert told["CapacityUnits"] == own["CapacityUnits"] == 1
+        source_capacity = capacity["GlobalSecondaryIndexes"][name] if name else capacity["Table"]
+        assert capacity["CapacityUnits"] == source_capacity["CapacityUnits"] == 1
 
 
-def test_a_select_without_a_partition_reads_the_table(client: Any) -> None:
-    assert sorted(found(client, "SELECT * FROM songs WHERE song > 3", Limit=3)) == ["a4", "b4"]
+def test_select_without_partition_key_scans_the_table(client: Any) -> None:
+    assert sorted(selected_keys(client, "SELECT * FROM songs WHERE song > 3", Limit=3)) == [
+        "a4",
+        "b4",
+    ]
 
 
-def test_writes_return_what_they_are_asked_for(client: Any) -> None:
+def test_write_statements_honor_returning_clause(client: Any) -> None:
     def items(statement: str) -> Any:
         return client.execute_statement(Statement=statement)["Items"]
 
@@ -101,7 +104,7 @@ FAILURES = {
 
 
 @pytest.mark.parametrize(("statement", "expected"), FAILURES.items())
-def test_a_statement_that_cannot_be_carried_out_fails(
+def test_failed_statement_returns_matching_error_code(
     client: Any, statement: str, expected: str
 ) -> None:
     with pytest.raises(ClientError) as caught:
@@ -109,12 +112,12 @@ def test_a_statement_that_cannot_be_carried_out_fails(
     assert caught.value.response["Error"]["Code"] == expected
 
 
-def test_an_unknown_index_is_not_named(client: Any) -> None:
+def test_unknown_index_error_omits_the_index_name(client: Any) -> None:
     with pytest.raises(ClientError, match=r"does not have the specified index$"):
         client.execute_statement(Statement='SELECT * FROM "songs"."none"')
 
 
-def test_a_token_belongs_to_its_statement(client: Any) -> None:
+def test_next_token_is_rejected_if_altered_or_from_another_statement(client: Any) -> None:
     page = client.execute_statement(Statement="SELECT * FROM songs", Limit=1)
     with pytest.raises(ClientError, match="NextToken does not match request"):
         client.execute_statement(Statement="SELECT song FROM songs", NextToken=page["NextToken"])
@@ -125,8 +128,8 @@ def test_a_token_belongs_to_its_statement(client: Any) -> None:
             client.execute_statement(Statement="SELECT * FROM songs", NextToken=token)
 
 
-def test_each_statement_of_a_batch_has_its_own_answer(client: Any) -> None:
-    answer = client.batch_execute_statement(
+def test_batch_returns_one_response_per_statement(client: Any) -> None:
+    response = client.batch_execute_statement(
         Statements=[
             {"Statement": "SELECT song FROM songs WHERE band = 'a' AND song = 1"},
             {"Statement": "SELECT song FROM songs WHERE band = 'a' AND song = 99"},
@@ -134,19 +137,21 @@ def test_each_statement_of_a_batch_has_its_own_answer(client: Any) -> None:
             {"Statement": "SELECT"},
         ]
     )
-    first, second, *wrong = answer["Responses"]
+    first, second, *invalid = response["Responses"]
     assert first == {"TableName": "songs", "Item": {"song": {"N": "1"}}}
     assert second == {"TableName": "songs"}
-    assert [each["Error"]["Code"] for each in wrong] == ["ValidationError", "ValidationError"]
+    assert [result["Error"]["Code"] for result in invalid] == ["ValidationError", "ValidationError"]
 
 
-def test_a_batch_names_each_item_once_and_tells_what_it_took(client: Any) -> None:
+def test_batch_reports_capacity_and_rejects_duplicate_keys_or_mixed_statements(client: Any) -> None:
     def execute(*statements: str) -> Any:
-        asked = [{"Statement": f"{each} WHERE band = 'a' AND song = 0"} for each in statements]
-        return client.batch_execute_statement(Statements=asked, ReturnConsumedCapacity="TOTAL")
+        requests = [
+            {"Statement": f"{statement} WHERE band = 'a' AND song = 0"} for statement in statements
+        ]
+        return client.batch_execute_statement(Statements=requests, ReturnConsumedCapacity="TOTAL")
 
-    told = execute("SELECT * FROM songs")["ConsumedCapacity"]
-    assert told == [{"TableName": "songs", "CapacityUnits": 0.5}]
+    capacity = execute("SELECT * FROM songs")["ConsumedCapacity"]
+    assert capacity == [{"TableName": "songs", "CapacityUnits": 0.5}]
     with pytest.raises(ClientError, match="item keys contains duplicates"):
         execute("SELECT * FROM songs", "SELECT band FROM songs")
     with pytest.raises(ClientError, match="Read and write requests together"):

@@ -27,10 +27,10 @@ CONDITIONS = {
 
 
 @pytest.mark.parametrize(("where", "expected"), CONDITIONS.items())
-def test_where_is_a_condition(where: str, expected: bool) -> None:
-    found = parse_statement(f"select * from T where {where}").where
-    assert found is not None
-    assert found.holds(ITEM) is expected
+def test_where_clause_evaluates_as_condition(where: str, expected: bool) -> None:
+    condition = parse_statement(f"select * from T where {where}").where
+    assert condition is not None
+    assert condition.holds(ITEM) is expected
 
 
 PARTITIONS: dict[str, list[str] | None] = {
@@ -44,14 +44,16 @@ PARTITIONS: dict[str, list[str] | None] = {
 
 
 @pytest.mark.parametrize(("where", "expected"), PARTITIONS.items())
-def test_where_may_confine_a_read_to_partitions(where: str, expected: list[str] | None) -> None:
+def test_where_clause_on_partition_key_translates_to_key_conditions(
+    where: str, expected: list[str] | None
+) -> None:
     statement = parse_statement(f'SELECT * FROM "T"."I" WHERE {where} ORDER BY sk DESC;')
     assert (statement.table, statement.index_name, statement.order) == ("T", "I", (("sk", True),))
     partitions = statement.partitions("pk", "sk")
-    assert expected == (partitions and [Expressions().text(each) for each in partitions])
+    assert expected == (partitions and [Expressions().text(partition) for partition in partitions])
 
 
-def test_conditions_and_changes_become_expressions() -> None:
+def test_update_statement_translates_to_update_and_condition_expressions() -> None:
     statement = parse_statement(
         "UPDATE T SET a.b[0] = size(c) + ? SET s = set_add(s, <<'y'>>), d = list_append(d, [2])"
         " REMOVE e WHERE pk = 'a' AND (c IN [1, 2] OR NOT (a BETWEEN 1 AND 2 AND d IS MISSING))",
@@ -68,12 +70,12 @@ def test_conditions_and_changes_become_expressions() -> None:
     assert list(expressions.names.values()) == ["a", "b", "c", "s", "d", "e", "pk"]
 
 
-def test_columns_are_named_by_the_end_of_their_path() -> None:
+def test_selected_column_is_named_after_last_path_component() -> None:
     statement = parse_statement("SELECT pk, m.a[0], absent FROM T")
     assert statement.row(ITEM) == {"pk": A, "a[0]": TWO}
 
 
-def test_an_item_is_written_as_literals_and_parameters() -> None:
+def test_insert_builds_item_from_literals_and_parameters() -> None:
     text = "INSERT INTO T VALUE {'pk': ?, 'm': {'l': [-1.50, TRUE, NULL, 'it''s']}, 's': <<1, 2>>}"
     assert parse_statement(text, [A]) == Statement(
         "INSERT",
@@ -120,13 +122,13 @@ REFUSED = {
 
 
 @pytest.mark.parametrize(("text", "expected"), REFUSED.items(), ids=lambda text: text[:30])
-def test_a_wrong_statement_is_refused(text: str, expected: str) -> None:
+def test_malformed_statement_is_rejected(text: str, expected: str) -> None:
     with pytest.raises(Failure) as caught:
         parse_statement(text)
     assert caught.value.message == expected
 
 
-def test_a_statement_names_a_bounded_number_of_values() -> None:
+def test_statement_with_too_many_partition_keys_or_in_values_is_rejected() -> None:
     equal = " OR ".join(f"pk = {number}" for number in range(51))
     with pytest.raises(Failure, match="at most 50 partition keys"):
         parse_statement(f"SELECT * FROM T WHERE {equal}").partitions("pk", None)
@@ -134,7 +136,7 @@ def test_a_statement_names_a_bounded_number_of_values() -> None:
         parse_statement(f"SELECT * FROM T WHERE a IN [{', '.join('1' * 101)}]")
 
 
-def test_a_write_needs_the_whole_key() -> None:
+def test_write_statement_requires_equality_on_all_key_attributes() -> None:
     statement = parse_statement("DELETE FROM T WHERE pk = 'a' AND sk > 1")
     with pytest.raises(Failure, match="does not contain a mandatory equality on all key"):
         statement.key(["pk", "sk"])

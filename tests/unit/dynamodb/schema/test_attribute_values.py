@@ -74,12 +74,12 @@ def nested(levels: int) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(("text", "expected"), NORMAL.items())
-def test_equal_numbers_have_one_normal_form(text: str, expected: str) -> None:
+def test_equal_numbers_normalize_to_the_same_text(text: str, expected: str) -> None:
     assert numbers.normal(text) == numbers.normal(expected) == expected
 
 
 @pytest.mark.parametrize(("text", "expected"), NOT_NUMBERS.items())
-def test_what_is_not_a_number_is_refused(text: str, expected: str) -> None:
+def test_malformed_or_out_of_range_number_is_rejected(text: str, expected: str) -> None:
     assert refusal(numbers.normal, text) == expected
 
 
@@ -94,7 +94,7 @@ def decimals() -> st.SearchStrategy[Decimal]:
 
 
 @given(decimals(), decimals())
-def test_sortable_bytes_have_the_order_of_the_numbers(one: Decimal, other: Decimal) -> None:
+def test_sortable_encoding_preserves_numeric_order(one: Decimal, other: Decimal) -> None:
     first, second = numbers.normal(str(one)), numbers.normal(str(other))
     assert Decimal(first) == one
     assert (numbers.sortable(first) < numbers.sortable(second)) == (one < other)
@@ -105,22 +105,22 @@ def test_sortable_bytes_have_the_order_of_the_numbers(one: Decimal, other: Decim
     ("size", "texts"),
     [(1, "0"), (2, "1 12 10 1200 0.12"), (3, "-1 120 1.2 0.012 12000 1234"), (4, "-123 1.234")],
 )
-def test_each_pair_of_digits_counts_a_byte(size: int, texts: str) -> None:
+def test_number_size_counts_one_byte_per_digit_pair(size: int, texts: str) -> None:
     assert {numbers.size(text) for text in texts.split()} == {size}
 
 
 @pytest.mark.parametrize(("value", "expected"), REFUSED)
-def test_a_wrong_value_is_refused(value: dict[str, Any], expected: str) -> None:
+def test_invalid_attribute_value_is_rejected(value: dict[str, Any], expected: str) -> None:
     assert refusal(checked, value) == expected
 
 
-def test_values_may_be_32_levels_deep() -> None:
+def test_nesting_is_limited_to_32_levels() -> None:
     assert checked(nested(32)) == typed(nested(32)) == nested(32)
     for call in (checked, typed):
         assert refusal(call, nested(33)).startswith("Nesting Levels have exceeded supported limits")
 
 
-def test_the_size_counts_names_and_contents() -> None:
+def test_item_size_includes_attribute_names_and_values() -> None:
     item = {
         "é": {"S": "é"},  # 4 bytes
         "b": {"B": "YWI="},  # 3 bytes
@@ -146,7 +146,7 @@ UNREADABLE: list[tuple[Any, str]] = [
 
 
 @pytest.mark.parametrize(("value", "expected"), UNREADABLE)
-def test_json_of_other_types_is_refused(value: Any, expected: str) -> None:
+def test_wrong_json_type_raises_serialization_exception(value: Any, expected: str) -> None:
     with pytest.raises(msgspec.ValidationError):
         msgspec.convert(value, AttributeValue)
     with pytest.raises(Failure) as caught:
@@ -165,7 +165,7 @@ NOT_BINARY = {
 
 
 @pytest.mark.parametrize(("text", "expected"), NOT_BINARY.items())
-def test_binary_content_has_one_form(text: str, expected: str) -> None:
+def test_invalid_or_non_canonical_base64_is_rejected(text: str, expected: str) -> None:
     for call in (checked, typed):
         assert refusal(call, {"BS": [text]}, name="SerializationException") == expected
 
@@ -178,18 +178,16 @@ def test_binary_content_has_one_form(text: str, expected: str) -> None:
         ("BS", ["/w==", "AA=="], ["AA==", "/w=="]),
     ],
 )
-def test_the_members_of_a_set_are_in_the_order_of_their_values(
-    kind: str, given: list[str], kept: list[str]
-) -> None:
+def test_set_members_are_sorted_by_value(kind: str, given: list[str], kept: list[str]) -> None:
     assert checked({kind: given}) == {kind: kept}
 
 
-def test_unknown_and_empty_members_of_a_value_are_left_out() -> None:
+def test_unknown_and_null_fields_of_attribute_value_are_ignored() -> None:
     assert typed({"S": "a", "N": None, "X": 1}) == {"S": "a"}
     assert msgspec.convert({"S": "a", "X": 1}, AttributeValue) == {"S": "a"}
 
 
-def test_a_long_request_is_read_as_deep_as_values_may_be() -> None:
+def test_large_request_has_the_same_nesting_limit() -> None:
     values = b",".join([b'{"S":"a"}'] * QUOTES_MAX)
     body = b'{"TableName":"tab","Item":{"p":%b{"L":[%b]}%b}}'
     assert decode(PutItem, body % (b'{"L":[' * 30, values, b"]}" * 30)).table_name == "tab"
@@ -206,7 +204,7 @@ def test_a_long_request_is_read_as_deep_as_values_may_be() -> None:
     ],
     ids=["a long text", "without end", "many values"],
 )
-def test_what_no_request_can_have_is_refused_before_it_is_read(
+def test_incremental_parser_rejects_oversized_strings_and_too_many_values(
     monkeypatch: pytest.MonkeyPatch, json: bytes
 ) -> None:
     monkeypatch.setattr(incremental_json, "VALUES_MAX", 3)
