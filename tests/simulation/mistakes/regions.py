@@ -186,7 +186,7 @@ def follows_the_higher_epoch(patch: Patch) -> None:
         return topology.epoch > other.epoch
 
     patch.setattr(sync, "is_newer", is_newer)
-    patch.setattr(sync, "is_declared_lost", lambda topology, before, member: False)
+    patch.setattr(sync, "is_fenced_by", lambda topology, before, member: False)
     patch.setattr(handshake, "lineage_id", lambda topology: topology.cluster_id)
 
 
