@@ -15,10 +15,13 @@ MADE: Final = {
     "api/sync_table_methods.py": "api/async_table_methods.py",
     "api/sync_admin_methods.py": "api/async_admin_methods.py",
     "feed.py": "async_feed.py",
+    "locks/lease.py": "locks/async_lease.py",
+    "locks/lock.py": "locks/async_lock.py",
 }
 RULES: Final = (
     (r"\basync def\b", "def"),
     (r"\bawait ", ""),
+    (r"(?m)^( +)async with (?=.*:$)", r"\1with "),
     # async generators lack "yield from"
     (r"\bfor (\w+) in (.+):\n +yield \1\n", r"yield from \2\n"),
     (r"\bAsync(\w+)", r"\1"),

@@ -23,6 +23,8 @@ from kvorum.errors import (
     BadRequest,
     Conflict,
     KvorumError,
+    LockLost,
+    LockTimeout,
     NoNodeReachable,
     NotAllowed,
     OutcomeUnknown,
@@ -56,6 +58,8 @@ if TYPE_CHECKING:
     from kvorum.client.feed import ChangeFeed
     from kvorum.client.inspection_results import AsideCopy, LocalCopy, TableDescription
     from kvorum.client.listing import Record
+    from kvorum.client.locks.async_lock import AsyncLock
+    from kvorum.client.locks.lock import Lock
     from kvorum.client.results import Ack, Found, Sibling, Stored
     from kvorum.client.sync_client import Client, Table
 
@@ -69,6 +73,8 @@ _LAZY_IMPORTS: Final = {
     "Change": "kvorum.client.changes",
     "ChangeFeed": "kvorum.client.feed",
     "AsyncChangeFeed": "kvorum.client.async_feed",
+    "Lock": "kvorum.client.locks.lock",
+    "AsyncLock": "kvorum.client.locks.async_lock",
     "Record": "kvorum.client.listing",
     **dict.fromkeys(("Counter", "ElementTable", "Map", "Set"), "kvorum.client.api.crdt_types"),
     **dict.fromkeys(
@@ -211,6 +217,7 @@ __all__ = [
     "AsyncClient",
     "AsyncCounter",
     "AsyncElementTable",
+    "AsyncLock",
     "AsyncMap",
     "AsyncSet",
     "AsyncTable",
@@ -226,6 +233,9 @@ __all__ = [
     "Found",
     "KvorumError",
     "LocalCopy",
+    "Lock",
+    "LockLost",
+    "LockTimeout",
     "Map",
     "NoNodeReachable",
     "NotAllowed",

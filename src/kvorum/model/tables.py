@@ -42,6 +42,11 @@ DEFAULT_TABLE_ID: Final = b"default\0"
 # The tables in which consumers of change feeds store their positions (``client/changes.py``).
 CONSUMERS: Final = "kvorum.consumers"
 LEGACY_CONSUMERS: Final = "consumers"
+LOCKS: Final = "kvorum.locks"  # The default table of ``client.lock``.
+LEASES: Final = "kvorum.leases"  # Decides which process of a consumer or trigger is active.
+DEAD_LETTERS: Final = "kvorum.dead-letters"  # The changes that triggers have failed to handle.
+# Clients create these tables on first use, for which the right to write to them is enough.
+CREATED_ON_FIRST_USE: Final = (CONSUMERS, LEGACY_CONSUMERS, LOCKS, LEASES, DEAD_LETTERS)
 
 MAX_SIBLINGS: Final = 100
 MAX_ELEMENTS: Final = 1000  # The default ``max_siblings`` of a new set or map table.

@@ -9,7 +9,7 @@ feature supplies its own. A request without a handler is refused.
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
-from kvorum.model.tables import CONSUMERS, LEGACY_CONSUMERS
+from kvorum.model.tables import CREATED_ON_FIRST_USE
 from kvorum.model.users import EVERYTHING, MONITOR, AccessLevel
 from kvorum.protocol.environment import ClientChannel
 
@@ -63,13 +63,13 @@ def right_to_create(shared: "SharedState", name: str) -> RequiredRight:
     """Return the right needed to create a table with this name.
 
     If the table exists, the request changes nothing, and read access is enough, because
-    applications send it at every start. A user who may write to the table of consumer positions may
-    also create that table.
+    applications send it at every start. A user who may write to one of the tables that clients
+    create on first use may also create that table.
     """
     if shared.registry.by_name(name) is not None:
         return RequiredRight(AccessLevel.READ, name)
     return RequiredRight(
-        AccessLevel.WRITE if name in (CONSUMERS, LEGACY_CONSUMERS) else AccessLevel.ADMIN, name
+        AccessLevel.WRITE if name in CREATED_ON_FIRST_USE else AccessLevel.ADMIN, name
     )
 
 

@@ -1,6 +1,7 @@
 """The blocking client for a simulated cluster. Virtual time advances while a call waits."""
 
 from collections.abc import Iterable
+from threading import Event
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from kvorum.client.api.sync_table_methods import Calls
@@ -95,6 +96,12 @@ class SimulatedClient(Client):
     @override
     def _idle(self, duration: int) -> None:
         self._pause(duration, is_idle=True)
+
+    @override
+    def _idle_unless(self, stopped: Event, duration: int) -> None:
+        call = Call()
+        start_timer(self.cluster, self._shell, duration, call)
+        self.cluster.turns.wait_until(lambda: not call.open or stopped.is_set(), is_idle=True)
 
     def _pause(self, duration: int, is_idle: bool) -> None:
         call = Call()

@@ -7,11 +7,11 @@ file.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Unpack, overload
 
 from kvorum.client.api.async_table_methods import AsyncCalls
-from kvorum.client.arguments import JSON, Codec, Key, MemberAction, V
+from kvorum.client.arguments import JSON, Codec, Key, Lifetime, MemberAction, V
 from kvorum.client.inspection_results import decode_aside, decode_copies, describe_tables
 from kvorum.client.ops import control_requests
 from kvorum.client.results import BaseClient
@@ -26,7 +26,7 @@ from kvorum.client.users import (
 from kvorum.errors import BadRequest, KvorumError
 from kvorum.model.cluster.regions import view_of
 from kvorum.model.cluster.topology import Topology
-from kvorum.model.tables import TableChanges, TableOptions
+from kvorum.model.tables import LOCKS, TableChanges, TableOptions
 from kvorum.wire.messages import ExplainAnswer, StatusAnswer
 from kvorum.wire.messages.membership_changes import JoinAnswer
 from kvorum.wire.messages.tracing import TraceAnswer
@@ -34,6 +34,7 @@ from kvorum.wire.messages.tracing import TraceAnswer
 if TYPE_CHECKING:
     from kvorum.client.api.crdt_types import AsyncCounter, AsyncElementTable, AsyncMap, AsyncSet
     from kvorum.client.inspection_results import AsideCopy, LocalCopy, TableDescription
+    from kvorum.client.locks.async_lock import AsyncLock
 
 
 class AsyncStoreCalls(BaseClient, AsyncCalls):
@@ -94,6 +95,29 @@ class AsyncStoreCalls(BaseClient, AsyncCalls):
         from kvorum.client.api.crdt_types import AsyncCounter, AsyncElementTable
 
         return AsyncElementTable(AsyncCounter, self, name, JSON)
+
+    def lock(
+        self,
+        name: str,
+        *,
+        ttl_seconds: Lifetime = 30,
+        timeout_seconds: Lifetime | None = None,
+        on_lost: Callable[[], object] | None = None,
+        table: str = LOCKS,
+    ) -> AsyncLock:
+        """Return a distributed lock. Entering it as a context manager waits until it is acquired.
+
+        - ``ttl_seconds``: how long the lock stays taken after its holder has crashed. A running
+          holder renews the lock in the background, so its work may take longer than this.
+        - ``timeout_seconds``: how long to wait before raising ``LockTimeout``. With 0, the lock is
+          tried once. The default is to wait indefinitely, also during an outage.
+        - ``on_lost``: a function that is called without arguments, in the background thread or
+          task, when a renewal finds that the lock is lost.
+        - ``table``: the atomic table in which ``name`` is the key. It is created on first use.
+        """
+        from kvorum.client.locks.async_lock import AsyncLock
+
+        return AsyncLock(self, name, table, ttl_seconds, timeout_seconds, on_lost)
 
     async def create_table(
         self, name: str, *, limits: Mapping[str, int] | None = None, **options: Unpack[TableOptions]

@@ -11,6 +11,8 @@ from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from threading import Event
+
     from kvorum.client.core.session import ClientSession
 
 
@@ -49,6 +51,10 @@ class Runtime(BaseRuntime):
     def _idle(self, duration: int) -> None:
         """Pause in the background. Unlike ``_sleep``, this does not drive a simulated clock."""
         self._sleep(duration)
+
+    def _idle_unless(self, stopped: Event, duration: int) -> None:
+        """Pause like ``_idle``, but return as soon as ``stopped`` is set."""
+        stopped.wait(duration / 1_000_000)
 
     def _wait_for_feeds(self) -> None:
         """Do nothing, because ``changes()`` returns only when the feed has started."""

@@ -1,0 +1,290 @@
+"""A lease on a key of an atomic table; ``lease.py`` is generated from this file.
+
+Every write of a lease is a conditional put, so a former holder cannot overwrite its successor. A
+lease whose holder has died ends in one of two ways:
+
+- Without a payload, the record has a time to live, and the nodes let it expire.
+- A payload must survive for the next holder, so its record does not expire. A waiting process takes
+  the lease when it has seen the same version of the record for a full time to live.
+
+The holder counts the time to live from the moment at which it *sent* its last successful write, and
+subtracts a margin for clock errors. It therefore gives up before another process can take over.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+from kvorum.client.api.async_table_methods import AsyncTableCalls
+from kvorum.client.arguments import BYTES, PutOptions, absent_context
+from kvorum.client.locks.lease_record import LeaseRecord
+from kvorum.client.locks.renewal import AsyncRenewal
+from kvorum.client.ops import control_requests, requests
+from kvorum.client.results import Found, Stored
+from kvorum.errors import (
+    TRANSIENT_ERRORS,
+    BadRequest,
+    Conflict,
+    KvorumError,
+    LockLost,
+    UnknownTable,
+)
+from kvorum.model.quorum import Resolution
+from kvorum.model.tables import TableOptions
+
+if TYPE_CHECKING:
+    from kvorum.client.api.async_table_methods import AsyncCalls
+
+RENEWALS_PER_TTL: Final = 3
+CLOCK_MARGIN_DIVISOR: Final = 10  # The holder does not rely on the last tenth of the time to live.
+RETRY_PAUSE_US: Final = 100_000
+# Expiry does not wake a long poll at once, so a waiting process also reads the key this often.
+LONGEST_WAIT_US: Final = 1_000_000
+RELEASE_TIMEOUT_US: Final = 3_000_000  # Kept short, so that an outage does not delay a shutdown.
+
+logger: Final = logging.getLogger("kvorum.locks")
+
+
+class AsyncLease:
+    """The exclusive right to a key, renewed in the background until it is released or lost.
+
+    An object stands for one acquisition. To acquire the lease again, create a new object.
+    """
+
+    def __init__(
+        self,
+        client: AsyncCalls,
+        table: str,
+        key: str,
+        ttl_us: int,
+        *,
+        description: str = "",
+        on_lost: Callable[[], object] | None = None,
+    ) -> None:
+        self.table = table
+        self.key = key
+        self.payload = b""  # After ``acquire``, the payload that the previous holder has left.
+        self.token = 0  # The index of the write that acquired the lease.
+        self.other_holder = ""  # The description of the holder that ``acquire`` last waited for.
+        self.loss: str | None = None  # Why the lease was lost, once that has been noticed.
+        self._client = client
+        self._ttl_us = ttl_us
+        self._description = description
+        self._on_lost = on_lost
+        self._holder = client._draw_id().hex()
+        self._process = os.getpid()
+        self._renewal = AsyncRenewal(client)
+        self._context = b""
+        self._valid_until = 0
+        self._is_released = False
+        # The version of another holder's record, and when this process first saw it.
+        self._observed = (b"", 0)
+
+    @property
+    def remaining_us(self) -> int:
+        """How long the lease remains valid without another renewal; 0 if it is not held."""
+        if self._is_released or self._process != os.getpid():
+            return 0
+        if self.token and self.loss is None and self._client._now() >= self._valid_until:
+            self.loss = "it could not be renewed within its time to live"
+        return 0 if self.loss else max(0, self._valid_until - self._client._now())
+
+    def check(self) -> None:
+        """Raise ``LockLost`` unless the lease is held. This sends no request."""
+        if not self.remaining_us:
+            raise self._lost_error()
+
+    def _lost_error(self) -> LockLost:
+        state = f"was lost, because {self.loss}" if self.loss else "is not held"
+        return LockLost(f"the lock {self.key!r} {state}; another process may hold it now")
+
+    # Acquiring.
+
+    async def acquire(self, timeout_us: int | None = None) -> bool:
+        """Wait for the lease, and return False if it is still taken after the timeout.
+
+        Transient errors are retried, and raised after the timeout. The table is created if needed.
+        """
+        assert not self.token, "a lease object is acquired only once"
+        client = self._client
+        deadline = None if timeout_us is None else client._now() + timeout_us
+        has_warned = False
+        while True:
+            try:
+                return await self._acquire(deadline)
+            except TRANSIENT_ERRORS as error:
+                if deadline is not None and client._now() >= deadline:
+                    raise
+                if not has_warned:
+                    logger.warning("cannot acquire the lock %r, retrying: %s", self.key, error)
+                    has_warned = True
+                await client._idle(RETRY_PAUSE_US + client._random_below(RETRY_PAUSE_US))
+
+    async def _acquire(self, deadline: int | None) -> bool:
+        client = self._client
+        table = AsyncTableCalls(client, self.table, BYTES)
+        try:
+            found = await table.get(self.key)
+        except UnknownTable:
+            options = TableOptions(resolution="atomic", ttl_seconds=0)
+            await client._run(control_requests.make_create_table(self.table, options))
+            found = await table.get(self.key)
+        if found.resolution is not Resolution.ATOMIC:
+            raise BadRequest(
+                f"the table {self.table!r} cannot hold locks, because it is not atomic; use a "
+                'table that was created with resolution="atomic"'
+            )
+        while True:
+            payload = self._payload_if_free(found)
+            if payload is not None:
+                self._context = found.context if found else absent_context(None)
+                try:
+                    stored = await self._put(payload, client._timeout)
+                except Conflict as conflict:
+                    found = conflict.found
+                    continue
+                if client._now() >= self._valid_until:  # The response took too long.
+                    found = await table.get(self.key)
+                    continue
+                self.token = stored.index
+                self._renewal.start(self._renew, self._time_to_renewal())
+                return True
+            wait = LONGEST_WAIT_US if deadline is None else deadline - client._now()
+            if wait <= 0:
+                return False
+            found = await table.wait(self.key, found, min(wait, LONGEST_WAIT_US) / 1_000_000)
+
+    def _payload_if_free(self, found: Found[bytes]) -> bytes | None:
+        """Return the payload to take over, or None if another process holds the lease."""
+        if not found:
+            return b""
+        record = LeaseRecord.decode(found.data[0])
+        if record is None:
+            return None  # The application has locked the key with a put of its own.
+        # The holder is this object if the response to an earlier attempt was lost.
+        if record.holder in ("", self._holder):
+            return record.payload
+        self.other_holder = record.description
+        now = self._client._now()
+        if self._observed[0] != found.context:
+            self._observed = (found.context, now)
+        return record.payload if now - self._observed[1] >= record.ttl_us else None
+
+    # Writing.
+
+    async def write(self, payload: bytes) -> int:
+        """Replace the payload and renew the lease. Returns the index of the write.
+
+        Transient errors are retried for as long as the lease is valid. Raises ``LockLost`` if the
+        lease is lost; the next holder may then find either the old or the new payload.
+        """
+        async with self._renewal.mutex:
+            return await self._write(payload)
+
+    async def _write(self, payload: bytes) -> int:
+        last_error: KvorumError | None = None
+        while remaining := self.remaining_us:
+            try:
+                stored = await self._put(payload, min(remaining, self._client._timeout))
+            except Conflict as conflict:
+                if not self._adopt(conflict.found):
+                    self.loss = "it has expired, or another process has taken or deleted it"
+            except TRANSIENT_ERRORS as error:
+                last_error = error
+                await self._client._sleep(min(RETRY_PAUSE_US, self.remaining_us))
+            else:
+                self.check()
+                return stored.index
+        raise self._lost_error() from last_error
+
+    async def _put(self, payload: bytes, timeout_us: int) -> Stored[bytes]:
+        record = LeaseRecord(self._holder, self._description, self._ttl_us, payload)
+        options = PutOptions(retry=True, ttl=0 if payload else self._ttl_us)
+        put = requests.make_put(self.table, self.key, record.encode(), self._context, b"", options)
+        put.timeout = timeout_us
+        sent_at = self._client._now()
+        stored: Stored[bytes] = await self._client._run(put)
+        self._context = stored.context
+        self.payload = payload
+        self._valid_until = sent_at + self._ttl_us - self._ttl_us // CLOCK_MARGIN_DIVISOR
+        return stored
+
+    def _adopt(self, found: Found[bytes]) -> bool:
+        """Continue from a write of this holder whose response was lost, if ``found`` is one."""
+        record = LeaseRecord.decode(found.data[0]) if found else None
+        if record is None or record.holder != self._holder:
+            return False
+        self._context = found.context
+        self.payload = record.payload
+        return True
+
+    def _time_to_renewal(self) -> int:
+        sent_at = self._valid_until + self._ttl_us // CLOCK_MARGIN_DIVISOR - self._ttl_us
+        return max(0, sent_at + self._ttl_us // RENEWALS_PER_TTL - self._client._now())
+
+    async def _renew(self) -> int | None:
+        """Renew the lease if that is due. Returns the time until the next renewal, or None."""
+        try:
+            async with self._renewal.mutex:
+                self.check()
+                if not self._time_to_renewal():
+                    await self._write(self.payload)
+        except KvorumError as error:
+            if self._is_released:
+                return None
+            self.loss = self.loss or f"its renewal failed: {error}"
+            logger.warning("the lock %r was lost, because %s", self.key, self.loss)
+            if self._on_lost is not None:
+                self._on_lost()
+            return None
+        return self._time_to_renewal()
+
+    # Releasing.
+
+    async def release(self) -> None:
+        """Stop renewing, and let the next process acquire the lease. The payload is kept.
+
+        A failure is only logged, because the lease then ends after its time to live. If the lease
+        turns out to have been lost, ``loss`` says why. A forked child releases nothing.
+        """
+        if not self.token or self._is_released or self._process != os.getpid():
+            return
+        was_held = self.remaining_us > 0
+        self._is_released = True
+        await self._renewal.stop()
+        try:
+            async with self._renewal.mutex:
+                if not await self._clear() and was_held:
+                    self.loss = "it has expired, or another process has taken or deleted it"
+        except KvorumError as error:
+            if was_held:
+                logger.warning(
+                    "cannot release the lock %r, so it stays taken until its time to live is "
+                    "over: %s",
+                    self.key,
+                    error,
+                )
+
+    async def _clear(self) -> bool:
+        """Remove this holder from the record. Returns False if the record is no longer its own."""
+        options = PutOptions(retry=True)
+        while True:
+            request: requests.Put[Any]
+            if self.payload:
+                value = LeaseRecord("", "", 0, self.payload).encode()
+                request = requests.make_put(
+                    self.table, self.key, value, self._context, b"", options
+                )
+            else:
+                request = requests.make_delete(self.table, self.key, self._context, b"", options)
+            request.timeout = min(RELEASE_TIMEOUT_US, self._client._timeout)
+            try:
+                await self._client._run(request)
+            except Conflict as conflict:
+                if not self._adopt(conflict.found):
+                    return False
+            else:
+                return True

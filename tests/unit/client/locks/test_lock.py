@@ -1,0 +1,191 @@
+"""``client.lock`` and the lease under it, in both clients, on simulated time."""
+
+import asyncio
+import threading
+
+import pytest
+
+import kvorum
+from kvorum.client.locks.lease import Lease
+from kvorum.model.tables import LEASES, LOCKS
+from kvorum.testing import Cluster
+
+SECOND = 1_000_000
+
+
+@pytest.fixture
+def cluster():
+    with Cluster() as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def client(cluster):
+    with kvorum.connect() as client:
+        yield client
+
+
+def test_lock_is_renewed_and_excludes_others_until_it_is_released(cluster, client):
+    with client.lock("job", ttl_seconds=2) as lock:
+        token = lock.token
+        began = cluster.now
+        with pytest.raises(kvorum.LockTimeout, match="within 5 seconds"):
+            client.lock("job", timeout_seconds=5).acquire()
+        assert 5 * SECOND <= cluster.now - began < 6 * SECOND
+        assert lock.is_held
+        assert lock.token == token
+    assert not lock.is_held
+    with client.lock("job", timeout_seconds=0) as second:
+        assert second.token > token
+
+
+def test_threads_take_turns_with_increasing_tokens(cluster, client):
+    events = []
+
+    def work():
+        with client.lock("job") as lock:
+            events.append(lock.token)
+            cluster.sleep(0.2)
+            events.append(lock.token)
+
+    threads = [threading.Thread(target=work) for _ in range(4)]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    assert events == sorted(events)
+    assert len(set(events)) == 4
+
+
+def test_holder_is_told_before_its_time_to_live_ends_in_an_outage(cluster, client):
+    told_at = []
+    lock = client.lock("job", ttl_seconds=3, on_lost=lambda: told_at.append(cluster.now))
+    began = cluster.now
+    lock.acquire()
+    acquired = cluster.now
+    cluster.kill("bc", at_once=True)
+    cluster.sleep(4)
+    assert len(told_at) == 1
+    assert began + 2 * SECOND < told_at[0] < acquired + 3 * SECOND
+    assert not lock.is_held
+    with pytest.raises(kvorum.LockLost, match="could not be renewed"):
+        lock.release()
+
+
+def test_lock_survives_the_crash_of_any_one_node(cluster, client):
+    with client.lock("job", ttl_seconds=10) as lock:
+        for node in "abc":
+            cluster.kill(node, at_once=True)
+            cluster.sleep(5)
+            cluster.start(node)
+        assert lock.is_held
+
+
+def test_former_holder_does_not_release_the_lock_of_its_successor(cluster, client):
+    first, second = client.lock("job", ttl_seconds=30), client.lock("job", timeout_seconds=0)
+    first.acquire()
+    cluster.later(60)
+    second.acquire()
+    with pytest.raises(kvorum.LockLost, match="has expired"):
+        first.release()
+    second.release()
+
+
+def test_exception_of_the_block_is_not_replaced_by_the_loss(client):
+    def work():
+        with client.lock("job"):
+            client.table(LOCKS).delete("job")
+            raise ValueError("from the block")
+
+    with pytest.raises(ValueError, match="was lost"):  # The pattern also searches the notes.
+        work()
+
+
+def test_lock_waits_for_a_key_that_was_locked_by_a_plain_put(cluster, client):
+    client.create_table("locks", resolution="atomic")
+    client.table("locks").put("job", b"ann", if_absent=True, ttl_seconds=3)
+    began = cluster.now
+    with client.lock("job", table="locks", ttl_seconds=1):
+        assert cluster.now - began > 2.9 * SECOND
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"ttl_seconds": 0.1}, "at least 1"),
+        ({"ttl_seconds": None}, "at least 1"),
+        ({"timeout_seconds": -1}, "timeout_seconds"),
+        ({"on_lost": asyncio.sleep}, "ordinary function"),
+        ({"table": "default"}, "not atomic"),
+    ],
+)
+def test_invalid_argument_is_refused(client, options, message):
+    with pytest.raises(kvorum.BadRequest, match=message):
+        client.lock("job", **options).acquire()
+
+
+def test_entering_a_lock_twice_is_refused_instead_of_deadlocking(client):
+    with client.lock("job") as lock, pytest.raises(kvorum.BadRequest, match="not reentrant"):
+        lock.acquire()
+
+
+def test_asyncio_tasks_take_turns_and_a_lost_lock_can_cancel_its_holder(cluster):
+    events = []
+
+    async def work(client):
+        async with client.lock("job", ttl_seconds=1) as lock:
+            events.append(lock.token)
+            await client._sleep(2 * SECOND)
+            events.append(lock.token)
+
+    async def lose(client):
+        async with client.lock("job", ttl_seconds=1, on_lost=asyncio.current_task().cancel):
+            await client.table(LOCKS).delete("job")
+            await client._sleep(5 * SECOND)
+
+    async def main():
+        async with kvorum.aconnect() as client:
+            await client.create_table(LOCKS, resolution="atomic")
+            await asyncio.gather(work(client), work(client))
+            with pytest.raises(asyncio.CancelledError):
+                await asyncio.create_task(lose(client))
+            assert len(asyncio.all_tasks()) == 1
+
+    asyncio.run(main())
+    assert events == sorted(events)
+    assert len(set(events)) == 2
+
+
+def test_payload_survives_a_release_and_a_crash(cluster, client):
+    first = Lease(client, LEASES, "worker", 2 * SECOND)
+    assert first.acquire()
+    assert first.write(b"one") > first.token
+    first.release()
+
+    second = Lease(client, LEASES, "worker", 2 * SECOND, description="second")
+    assert second.acquire(0)
+    assert second.payload == b"one"
+    second.write(b"two")
+    second._renewal.stop()  # As if its process had crashed.
+    cluster.later(3600)
+
+    third = Lease(client, LEASES, "worker", 2 * SECOND)
+    assert not third.acquire(0)
+    assert third.other_holder == "second"
+    assert third.acquire(4 * SECOND)
+    assert third.payload == b"two"
+    with pytest.raises(kvorum.LockLost):
+        second.write(b"late")
+    third.release()
+
+
+def test_lease_continues_after_a_write_whose_response_was_lost(client):
+    lease = Lease(client, LEASES, "worker", 30 * SECOND)
+    lease.acquire()
+    context = lease._context
+    lease.write(b"one")
+    lease._context = context
+    lease.write(b"two")
+    lease.release()
+    assert lease.loss is None
+    assert client.table(LEASES)["worker"].endswith(b"\ntwo")
