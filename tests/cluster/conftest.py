@@ -1,7 +1,8 @@
-"""What real processes alone can show takes minutes, so most of this folder is a long stage.
+"""Fixtures for tests that run real node processes. Most of these tests are marked ``long``.
 
-Tests share two clusters of three nodes wherever they can, as nothing takes longer than a start. A
-test may do to them what it likes, for afterwards every node is there again; it has keys of its own.
+Starting a cluster is the slowest step, so tests share two three-node clusters where they can. A
+test may stop or kill nodes, because the fixture restores them afterwards. Each test must use its
+own keys.
 """
 
 from collections.abc import Iterator
@@ -11,7 +12,8 @@ import pytest
 
 from tests.support.processes.cluster import RunningCluster, shared_cluster
 
-QUICK = {"test_restarts.py"}  # which goes with every change
+# Files that are not marked ``long``, so that they run for every change.
+QUICK = {"test_restarts.py"}
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -28,19 +30,20 @@ def _in_memory() -> Iterator[RunningCluster]:
 
 @pytest.fixture(scope="session")
 def _on_disks() -> Iterator[RunningCluster]:
-    with shared_cluster("lmdb", {"flush_bytes": 100_000}) as cluster:  # so that overlays often move
+    # A small limit makes the nodes flush their write buffers often.
+    with shared_cluster("lmdb", {"flush_bytes": 100_000}) as cluster:
         yield cluster
 
 
 @pytest.fixture
 def cluster(_in_memory: RunningCluster) -> Iterator[RunningCluster]:
-    """Three nodes in memory, with administration ports."""
+    """Provide the shared cluster of three in-memory nodes with admin ports."""
     yield _in_memory
     _in_memory.restore_all_nodes()
 
 
 @pytest.fixture
 def on_disks(_on_disks: RunningCluster) -> Iterator[RunningCluster]:
-    """Three nodes with data on disks."""
+    """Provide the shared cluster of three nodes that store their data in LMDB."""
     yield _on_disks
     _on_disks.restore_all_nodes()

@@ -1,4 +1,4 @@
-"""A backup service as systemd runs it: a process that ends at a signal."""
+"""Runs ``kvorum backup --every`` as a service, and stops it with a signal as systemd does."""
 
 import json
 import signal

@@ -1,4 +1,4 @@
-"""What a command says of a write when nobody can be told, or nobody can be asked."""
+"""Tests commands whose standard streams are closed, full, or unable to encode the output."""
 
 import json
 import os
@@ -18,13 +18,13 @@ def says(cluster: RunningCluster) -> "Says":
 
 
 class Says:
-    """A shell in which ``kvorum`` talks to the cluster."""
+    """A bash shell in which ``kvorum`` connects to the test cluster."""
 
     def __init__(self, cluster: RunningCluster) -> None:
         self.environment = os.environ | {"KVORUM_NODES": ",".join(cluster.addresses)}
 
     def __call__(self, text: str) -> tuple[int, str, str]:
-        """Exit code, standard output and standard error of a line typed to bash."""
+        """Run a command line, and return its exit code, standard output and standard error."""
         kvorum = f'kvorum() {{ "{sys.executable}" -m kvorum "$@"; }}; set -o pipefail; '
         done = subprocess.run(
             ["bash", "-c", kvorum + text],

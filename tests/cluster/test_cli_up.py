@@ -1,4 +1,4 @@
-"""``kvorum up``, ``serve``, ``bench`` and ``demo`` as a person starts them."""
+"""Runs ``kvorum up``, ``serve``, ``bench`` and ``demo`` as a user does."""
 
 import json
 import os
@@ -106,7 +106,7 @@ def test_a_node_that_is_killed_is_reported_and_the_rest_goes_on(tmp_path: Path) 
         with kvorum.connect(ready["addresses"]) as client:
             assert len(client.table("default").put("k", b"v").acks) == 2
             assert not client.table("default").get("k").may_miss_acknowledged
-            # For ever: nobody waits for what the dead node may have.
+            # The surviving nodes do not wait to catch up from the dead node.
             assert [client.status(name).partitions_behind for name in "ac"] == [0, 0]
         code, _, said = typed("up", "--data", str(tmp_path), "--port", str(port))
         assert (code, "is already running" in said, "kvorum status shows" in said) == (
@@ -143,7 +143,8 @@ def test_a_cluster_runs_in_a_folder_with_modules_of_the_same_names_as_pythons(
     subprocess.run(
         [*KVORUM, "bench-engine", "sqlite", "--records=1000", "--seconds=0.1"], check=True
     )
-    for name in sys.stdlib_module_names - {"queue"}:  # Python itself needs the others.
+    # Python itself imports the other modules at startup.
+    for name in sys.stdlib_module_names - {"queue"}:
         (tmp_path / f"{name}.py").unlink()
     (tmp_path / "kvorum.py").unlink()
     monkeypatch.setenv("PYTHONPATH", ":/nowhere")
@@ -266,7 +267,7 @@ def test_bench_measures_as_it_was_told_and_leaves_nothing(cluster: RunningCluste
     assert (measured["not_found"], measured["siblings"]) == (0, 0)
     assert measured["gets"]["operations"] > 50
     assert measured["puts"]["p50_us"] <= measured["puts"]["p99.9_us"]
-    # Nodes in memory have no disk, so it is the puts that ask for one.
+    # The puts fail, because they require disk durability and the nodes run in memory.
     options += ["--table", "default", "--durability", "quorum"]
     done = subprocess.run([*KVORUM, "bench", *options], capture_output=True, text=True, check=False)
     assert (done.returncode, "disk" in json.loads(done.stderr)["message"]) == (1, True)
@@ -274,7 +275,7 @@ def test_bench_measures_as_it_was_told_and_leaves_nothing(cluster: RunningCluste
 
 
 def has_a_generator(pid: int) -> bool:
-    """Whether a process that makes the load for ``kvorum bench`` runs Python, and imports."""
+    """Return whether a load generator of ``kvorum bench`` has installed Python's SIGINT handler."""
     for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
         folder = Path("/proc", child)
         caught = (folder / "status").read_text().partition("SigCgt:")[2].split()[0]
@@ -310,10 +311,10 @@ def test_the_demo_loses_nothing() -> None:
     assert (told["refused"], told["unknown"], told["lost"], told["differing"]) == (0, 0, 0, 0)
     assert told["siblings"] == 2
     assert told["while_down"] > 0
-    # What is read as soon as the killed node is back is mended by that: it takes some milliseconds,
-    # while exchange begins a tenth of a second after a connection and takes seconds.
+    # The first reads after the restart trigger read repair. They take milliseconds, whereas
+    # anti-entropy starts 0.1 s after a node connects and takes seconds.
     assert told["read_first"] == 500
     assert 0 < told["read_first_mended"] <= told["read_first_lacked"] <= told["read_first"]
-    # All others come home without a read.
+    # Anti-entropy repairs the remaining records without any read.
     assert told["exchanged"] >= told["missed"] > 0
     assert told["whole_seconds"] > 0

@@ -1,7 +1,7 @@
-"""What ``deploy/compose`` comes to, done without containers: each service is a process.
+"""Runs the services of ``deploy/compose`` as ordinary processes, without containers.
 
-They share a network of their own, in which each has its host name and an address. As in Compose,
-``down`` removes containers, and with them host names and data that the file has not named.
+The services share a private network, in which each has a host name and an address. As in Compose,
+``down`` discards the host names and volumes that the file does not name explicitly.
 """
 
 import json
@@ -46,7 +46,7 @@ class Project:
             self.services[service] = base | settings | {"depends_on": depends_on}
 
     def up(self, *profiles: str) -> None:
-        """Start the services without a profile and those of ``profiles``, unless they run."""
+        """Start the default services and those of ``profiles``, unless they are already running."""
         setup = self.services["first"]["depends_on"]
         for name in setup:
             assert self._run(self.services[name]).wait() == 0
@@ -70,7 +70,7 @@ class Project:
         return self.network.succeeds(sys.executable, "-c", program)
 
     def _run(self, service: dict[str, Any], is_alone: bool = False) -> subprocess.Popen[bytes]:
-        """Start a container. One that is alone in the network keeps the addresses of the file."""
+        """Start a container. With ``is_alone``, its listen addresses are not rewritten."""
         host = service.get("hostname", uuid4().hex[:12])
         address = self.network.address_of(host)
         replacements = {} if is_alone else {"0.0.0.0": address, "127.0.0.1": address}

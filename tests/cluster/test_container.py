@@ -1,7 +1,7 @@
-"""What the container file does, done without a container: it builds, and what it starts is a node.
+"""Follows the container file's instructions without a container, and checks the resulting node.
 
-Its instructions are carried out here with other folders in the place of the image's, and with
-what is installed already in the place of the package index.
+Temporary directories replace the image's paths, and the installed packages replace the package
+index.
 """
 
 import json
@@ -22,14 +22,14 @@ from tests.support.processes.container import copy_context, documented_run, text
 from tests.support.processes.ports import free_port_range
 from tests.support.waiting import wait_until
 
-# Without the last, pip would take kvorum out of the environment that this test runs in.
+# Without --ignore-installed, pip would uninstall kvorum from the environment that runs this test.
 INSTALLED_ALREADY = ["--no-deps", "--no-index", "--no-build-isolation", "--ignore-installed"]
 ADMIN = f"127.0.0.1:{DEFAULT_PORTS['--admin']}"
 
 
 @pytest.fixture(scope="module")
 def image(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """What the build puts into the image's ``/usr/local``."""
+    """Run the build stage, and return the directory that becomes the image's ``/usr/local``."""
     folder = tmp_path_factory.mktemp("image")
     copied, _ = texts_of("COPY")
     assert copied == ". /source"
@@ -44,7 +44,7 @@ def image(tmp_path_factory: pytest.TempPathFactory) -> Path:
     ]
     command = [sys.executable, "-m", *placed, "--quiet", *INSTALLED_ALREADY]
     assert texts_of("ENV")[0] == "KVORUM_COMPILE=1"
-    pure = os.environ | {"KVORUM_PURE": "1"}  # What is compiled has tests of its own.
+    pure = os.environ | {"KVORUM_PURE": "1"}  # Skip compilation, which tests/compiled covers.
     done = subprocess.run(command, env=pure, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     assert texts_of("COPY")[1] == "--from=build /opt/kvorum /usr/local"
@@ -52,7 +52,9 @@ def image(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def environment(image: Path) -> dict[str, str]:
-    """Of a process that uses what is in the image before what is installed here."""
+    """Return environment variables that make Python prefer the image's packages to
+    installed ones.
+    """
     version = f"python{sys.version_info.major}.{sys.version_info.minor}"
     found = image / "lib" / version / "site-packages"
     assert (found / "kvorum" / "admin" / "web" / "cluster.html").exists()
@@ -63,7 +65,7 @@ def environment(image: Path) -> dict[str, str]:
 
 @pytest.fixture
 def node(image: Path, tmp_path: Path) -> Iterator[tuple[subprocess.Popen[bytes], str]]:
-    """The node that ``podman run`` starts as documented, and the address of its admin port."""
+    """Start the node of the documented ``podman run`` command. Yield it and its admin address."""
     port = free_port_range(2)
     admin = f"127.0.0.1:{port + 1}"
     topology = tmp_path / "topology.json"

@@ -1,4 +1,4 @@
-"""``kvorum evaluate`` with nodes of this machine."""
+"""Runs the experiments of ``kvorum evaluate`` that use real local nodes."""
 
 import json
 import subprocess

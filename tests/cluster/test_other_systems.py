@@ -1,4 +1,4 @@
-"""The first steps of a user, on Linux with the calls removed that macOS or Windows lack."""
+"""Runs a user's first steps on Linux, without the calls that macOS or Windows lack."""
 
 import json
 import os

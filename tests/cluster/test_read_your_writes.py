@@ -1,4 +1,4 @@
-"""A read that must have seen a write waits for the one node that has it."""
+"""Checks that a read with ``after=`` waits for the only replica that has the write."""
 
 from threading import Thread
 

@@ -1,4 +1,4 @@
-"""Real nodes join and leave while clients write, and nothing that was acknowledged is lost."""
+"""Checks that no acknowledged write is lost while real nodes join and leave under load."""
 
 import shutil
 import subprocess
@@ -15,7 +15,7 @@ from tests.support.waiting import wait_until
 
 
 def join(cluster: RunningCluster, name: str) -> NodeProcess:
-    """Start a new node, and return when the others have let it in."""
+    """Start a new node, and wait until it is a member."""
     node = cluster.add_node(name, Address("127.0.0.1", free_ports(1)[0]))
     with cluster.connect() as client:
         wait_until(
@@ -27,7 +27,9 @@ def join(cluster: RunningCluster, name: str) -> NodeProcess:
 
 
 def wait_until_settled(cluster: RunningCluster, *names: str) -> None:
-    """Wait until these are all members, and own everything."""
+    """Wait until exactly these nodes are members, all own partitions, and no
+    partition is moving.
+    """
 
     def is_settled() -> bool:
         topology = client.learn_topology()
@@ -43,7 +45,7 @@ def wait_until_settled(cluster: RunningCluster, *names: str) -> None:
 
 
 def kill_planner(cluster: RunningCluster) -> None:
-    """End the node that moves the partitions as soon as any is on its way, and start it again."""
+    """Kill and restart the node that plans the rebalancing, as soon as a partition is moving."""
     with cluster.connect() as client:
         wait_until(
             lambda: any(entry.others for entry in client.learn_topology().partitions),
@@ -56,7 +58,7 @@ def kill_planner(cluster: RunningCluster) -> None:
 
 
 def test_a_cluster_grows_from_one_node_and_each_is_replaced_while_clients_write() -> None:
-    """Nodes are killed and lose their disks meanwhile. No write is lost, and no delete undone."""
+    """Nodes are also killed and lose their disks. No write may be lost and no delete undone."""
     deleted: list[str] = []
     with running_cluster(1, "lmdb", n=3) as cluster:
         with Writers(cluster) as writers, cluster.connect() as client:
@@ -99,7 +101,7 @@ def test_a_cluster_grows_from_one_node_and_each_is_replaced_while_clients_write(
 
 
 def test_all_addresses_can_be_changed_in_the_topology_file() -> None:
-    """The cluster decides its topology itself, and the file is the only place where people look."""
+    """Edits of the file must take effect, although the cluster agrees on its topology by itself."""
     with running_cluster(engine="lmdb") as cluster:
         with cluster.connect() as client:
             client.table("default").put("alice", b"book")

@@ -1,4 +1,4 @@
-"""Changes of the members that are refused say why, and what to do; and nothing has changed."""
+"""Checks that a refused membership change is explained and leaves the cluster unchanged."""
 
 import time
 from pathlib import Path
@@ -13,7 +13,7 @@ JOIN = ["serve", "--name", "d", "--engine", "memory"]
 
 
 def refused(cluster: RunningCluster, words: list[str], option: str = "--nodes") -> None:
-    """Run a command that must change nothing, nor end a node."""
+    """Assert that a command fails without changing the topology or stopping a node."""
     with cluster.connect() as client:
         before = client.learn_topology().epoch
         assert main.run([*words, option, ",".join(cluster.addresses)]) in (1, 2, 6)

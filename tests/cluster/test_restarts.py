@@ -1,7 +1,7 @@
-"""Nodes of a real cluster are killed and restarted under load; what was promised stays.
+"""Kills and restarts real nodes under load, and checks that acknowledged writes survive.
 
-SIGKILL takes nothing that the log has: whatever a node has acknowledged at the level ``os`` or
-``disk`` is there when it is back.
+SIGKILL does not affect data in the write-ahead log. Every write that a node acknowledged at the
+durability level ``os`` or ``disk`` must be present after its restart.
 """
 
 import time
@@ -16,8 +16,9 @@ from tests.support.processes.broken_node import break_nodes
 from tests.support.processes.cluster import RunningCluster, running_cluster
 from tests.support.processes.writers import Writers
 
-CONFIG = {"flush_bytes": 100_000, "request_timeout_ms": 2000}  # So that overlays often move.
-# Of nodes that are killed: what one has afterwards is what it had itself.
+# A small flush limit makes the nodes flush their write buffers often.
+CONFIG = {"flush_bytes": 100_000, "request_timeout_ms": 2000}
+# Repair is disabled, so that a restarted node has only the data from its own disk.
 ALONE = ("disable_repair", "skip_catch_up")
 
 
@@ -27,7 +28,7 @@ def status_of(cluster: RunningCluster, name: str) -> StatusAnswer:
 
 
 def test_kill_9_at_any_moment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """One node after the other, and all three at once."""
+    """The nodes are first killed one at a time, and then all together."""
     break_nodes(monkeypatch, tmp_path, *ALONE)
     with running_cluster(engine="lmdb", config=CONFIG) as cluster:
         for durability in ("one", "quorum"):

@@ -1,4 +1,4 @@
-"""DynamoDB's API at real nodes, of which one dies: applications and followers miss nothing."""
+"""Kills a node under DynamoDB load: applications see no errors, and streams miss no changes."""
 
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -15,11 +15,11 @@ from tests.support.waiting import wait_until
 
 SHOPPERS = 4
 ROUNDS = 30
-SOLD_EACH = 5  # rounds
+SOLD_EACH = 5  # One in this many orders is sold.
 
 
 def at(cluster: RunningCluster, name: str) -> dict[str, Any]:
-    """Return what boto3 is told to talk to one node."""
+    """Return the boto3 arguments for connecting to one node."""
     return {
         "endpoint_url": f"http://{cluster.processes[name].dynamodb}",
         "region_name": "eu-west-1",
@@ -30,7 +30,7 @@ def at(cluster: RunningCluster, name: str) -> dict[str, Any]:
 
 
 def shop(cluster: RunningCluster, shopper: int) -> None:
-    """Make orders, count each in an item that all shoppers share, and give some up once sold."""
+    """Create orders, count them in an item that all shoppers share, and sell and delete some."""
     orders = boto3.resource("dynamodb", **at(cluster, "ab"[shopper % 2])).Table("orders")
     for number in range(ROUNDS):
         key = {"shopper": f"shopper {shopper}", "number": number}
@@ -49,7 +49,7 @@ def shop(cluster: RunningCluster, shopper: int) -> None:
 
 
 def sell(orders: Any, receipt: int) -> None:
-    """Take one from the stock, and write a receipt: both or none."""
+    """Decrement the stock and write a receipt in one transaction."""
     take = {
         "TableName": "orders",
         "Key": {"shopper": "stock", "number": 0},
@@ -58,7 +58,7 @@ def sell(orders: Any, receipt: int) -> None:
     }
     put = {"TableName": "orders", "Item": {"shopper": "receipts", "number": receipt}}
     client = orders.meta.client
-    while True:  # Programs try again themselves when they meet each other.
+    while True:  # As with DynamoDB, the application has to retry transaction conflicts.
         try:
             client.transact_write_items(TransactItems=[{"Update": take}, {"Put": put}])
             return
@@ -68,7 +68,7 @@ def sell(orders: Any, receipt: int) -> None:
 
 
 def follow(streams: Any, arn: str, is_over: Callable[[], bool]) -> list[Any]:
-    """Keep a copy of a table by its stream until a condition holds and no more records come."""
+    """Rebuild a table from its stream, until ``is_over()`` is true and the stream is drained."""
     shards = streams.describe_stream(StreamArn=arn)["StreamDescription"]["Shards"]
     iterators = [
         streams.get_shard_iterator(

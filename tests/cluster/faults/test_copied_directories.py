@@ -1,7 +1,7 @@
-"""Data directories that were copied, restored or rolled back: no dot is ever given out twice.
+"""Checks that no dot is issued twice after a data directory is copied, restored or rolled back.
 
-The store id tells stores apart: whoever may lack something that was written under it draws a new
-one, and of two that run as one member the second stops.
+A node that may be missing writes made under its store id generates a new id. If two processes run
+as the same member, the second one exits.
 """
 
 import shutil
@@ -33,7 +33,7 @@ def store_of(cluster: RunningCluster, name: str) -> bytes:
 
 
 def write_all(cluster: RunningCluster, text: str) -> None:
-    """Replace every key's value through node a, on all three owners."""
+    """Overwrite the value of every key on all three replicas, through node a."""
     with Client(cluster.processes["a"].address, only_given=True) as client:
         table = client.table("default")
         for key in KEYS:
@@ -42,14 +42,14 @@ def write_all(cluster: RunningCluster, text: str) -> None:
 
 
 def add_to_all(cluster: RunningCluster, text: str) -> None:
-    """Put a sibling beside every key's value through node a, on all three owners."""
+    """Add a sibling to every key on all three replicas, through node a."""
     with Client(cluster.processes["a"].address, only_given=True) as client:
         for key in KEYS:
             client.table("default").put(key, f"{key} {text}".encode(), w=3)
 
 
 def check_all(cluster: RunningCluster, *texts: str) -> None:
-    """Exactly these are alive under every key, whoever is asked, and all dots differ."""
+    """Assert that every key has exactly these siblings, and that their dots are distinct."""
     with cluster.connect() as client:
         for key in KEYS:
             found = client.table("default").get(key, r=3)
@@ -58,7 +58,7 @@ def check_all(cluster: RunningCluster, *texts: str) -> None:
 
 
 def test_a_backup_that_is_restored_in_place(cluster: RunningCluster, tmp_path: Path) -> None:
-    """File by file over the old ones, so that folder and inodes are the same."""
+    """The files are copied over the old ones, so the directory and the inodes stay the same."""
     node = cluster.processes["a"]
     write_all(cluster, "one")
     original = store_of(cluster, "a")
@@ -80,7 +80,7 @@ def test_a_backup_that_is_restored_in_place(cluster: RunningCluster, tmp_path: P
 
 @contextmanager
 def second_process(cluster: RunningCluster, data: Path) -> Iterator[subprocess.Popen[str]]:
-    """Another process as member a, on another port, with a topology changed accordingly."""
+    """Start a second process as member a, with a topology file that gives it another port."""
     first, *others = cluster.topology.members
     moved = msgspec.structs.replace(first, port=free_ports(1)[0])
     topology = msgspec.structs.replace(cluster.topology, members=(moved, *others))

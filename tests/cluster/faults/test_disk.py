@@ -1,4 +1,4 @@
-"""Disks that are full or fail: the node says so, the other owners go on, nothing is lost."""
+"""Full and failing disks: the node reports the fault, and the cluster loses no writes."""
 
 import os
 import shutil
@@ -22,7 +22,7 @@ BALLAST = "ballast"
 
 @contextmanager
 def on_small_disk(cluster: RunningCluster, name: str, size: str) -> Iterator[Path]:
-    """The node, started anew with its data on a file system of that size."""
+    """Restart a node with its data directory on an empty tmpfs of the given size."""
     node = cluster.processes[name]
     node.stop()
     folder = cluster.data_dir(name)
@@ -36,7 +36,7 @@ def on_small_disk(cluster: RunningCluster, name: str, size: str) -> Iterator[Pat
 
 
 def fill(folder: Path, leave: int = 0) -> None:
-    """Leave no more than that many bytes free."""
+    """Fill the file system with a ballast file, leaving at most ``leave`` bytes free."""
     with (folder / BALLAST).open("wb", buffering=0) as file:
         with suppress(OSError):
             while file.write(bytes(1 << 16)):
@@ -60,7 +60,7 @@ def cluster(on_disks: RunningCluster) -> RunningCluster:
 def test_a_data_directory_that_is_removed_while_the_node_runs(
     cluster: RunningCluster, replaced: bool
 ) -> None:
-    """What goes into files that nobody will find again is no longer told to be on disk."""
+    """The node must not acknowledge writes to files that it would not find after a restart."""
     folder = cluster.data_dir("c")
     with cluster.connect() as client:
         client.table("default").put(f"before {replaced}", b"v")
@@ -103,7 +103,7 @@ def test_a_data_directory_that_was_moved_is_whole_once_it_is_put_back() -> None:
 
 @requires("tmpfs-mounts")
 def test_a_full_disk() -> None:
-    """The node refuses puts and says why; it reads; with room again it goes on by itself."""
+    """The node reports the reason, keeps serving reads, and recovers without a restart."""
     with running_cluster(engine="lmdb") as cluster, on_small_disk(cluster, "c", "4m") as folder:
         written: dict[str, bytes] = {}
         with cluster.connect() as client:
@@ -118,7 +118,8 @@ def test_a_full_disk() -> None:
 
             put_some(20)
             fill(folder, leave=1 << 15)
-            # The log has room for some. None fails although one of the owners has no space.
+            # The write-ahead log has room for only some of these. All succeed on the other
+            # replicas.
             put_some(500)
             wait_for("c says that it is full", lambda: status_says(cluster, "c", "No space left"))
             with Client(cluster.processes["c"].address, only_given=True) as to_c:
@@ -150,7 +151,7 @@ def cluster_writable(cluster: RunningCluster, name: str) -> bool:
 def test_a_node_that_is_started_on_a_full_disk(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """It comes up as far as it can, or says why not; either way it keeps what it has."""
+    """The node may either start or exit with a clear error. In both cases its data must survive."""
     break_nodes(monkeypatch, tmp_path, "disable_repair", "skip_catch_up")
     with running_cluster(engine="lmdb") as cluster, on_small_disk(cluster, "c", "4m") as folder:
         with cluster.connect() as client:
@@ -178,7 +179,7 @@ def test_a_node_that_is_started_on_a_full_disk(
 
 
 def held_by(cluster: RunningCluster, name: str, key: str) -> tuple[bytes, ...]:
-    """What the node itself has; a get through it might be answered by others."""
+    """Return the values in the node's own replica. A normal get might be served by other nodes."""
     with cluster.connect(name) as client:
         (copy,) = client.local_get_many("default", [key], node=name)
         return copy.values
@@ -186,7 +187,7 @@ def held_by(cluster: RunningCluster, name: str, key: str) -> tuple[bytes, ...]:
 
 @requires("tmpfs-mounts")
 def test_an_engine_without_space() -> None:
-    """The log goes on alone; past the bound of the write buffer the node refuses, until it can."""
+    """The node accepts writes until its write buffer is full, and resumes once there is space."""
     settings = {"flush_bytes": 200_000, "overlay_bytes_max": 1_000_000}
     with running_cluster(engine="lmdb", config=settings) as cluster:
         node = cluster.processes["c"]
@@ -206,7 +207,8 @@ def test_an_engine_without_space() -> None:
                 while not status_says(cluster, "c", reason):
                     assert len(written) < 5_000, "the engine took it all"
                     some = {f"key-{len(written) + more}": bytes(1000) for more in range(100)}
-                    table.put_many(some.items(), retry=True)  # None fails.
+                    # These succeed on the other two replicas.
+                    table.put_many(some.items(), retry=True)
                     written |= some
                 with Client(node.address, only_given=True) as to_c:
                     with pytest.raises(kvorum.Overloaded, match="the write buffer is full"):
@@ -248,7 +250,8 @@ def test_a_failed_sync_ends_all_acknowledging_until_a_restart(
             assert len(stored.acks) >= 2
         text = "could not be synced"
         wait_for("c says that a sync failed", lambda: status_says(cluster, "c", text))
-        shim.fail_syncs(False)  # That the next one would succeed proves nothing.
+        # A later successful sync does not prove that the earlier data reached the disk.
+        shim.fail_syncs(False)
         with Client(node.address, only_given=True) as to_c:
             with pytest.raises(kvorum.Overloaded, match=text):
                 to_c.table("default").put("to c", b"value")

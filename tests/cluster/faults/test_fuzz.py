@@ -1,9 +1,11 @@
-"""Nodes are given garbage, as clients, as members and as the other side of their own connections.
+"""Fuzzes the native protocol and the HTTP ports of real nodes.
 
-So are their HTTP ports: requests nearly right, cut, joined, doubled, and none at all. No node may
-die, hang, answer 500, lose a write of somebody else, keep the memory, or take a request for what it
-is not. Every run tries the same garbage; ``KVORUM_FUZZ_SEED`` makes other, ``KVORUM_FUZZ_ROUNDS``
-more.
+Malformed frames come from clients, from members, and in response to the nodes' own connections.
+HTTP requests are corrupted, truncated, spliced or random. No node may crash, hang, respond with
+status 500, lose another client's write, leak memory, or execute a smuggled request.
+
+The input is the same in every run. Set ``KVORUM_FUZZ_SEED`` for different input, and
+``KVORUM_FUZZ_ROUNDS`` for more.
 """
 
 import http.client
@@ -51,7 +53,7 @@ MEMORY_MAY_GROW = 64 << 20
 GOOD_CLIENT_SECONDS = 2.0
 STATUS = re.compile(rb"^HTTP/1\.1 (\d{3}) ", re.MULTILINE)
 HEAD = b"Host: localhost\r\n"
-# How a second request may be hidden in the body of the first, whose length stands for %d.
+# Headers that try to smuggle a second request in the body of the first. %d is the body's length.
 SMUGGLING = (
     b"Content-Length: %d\r\n", b"Content-Length:%d\r\n", b"content-length: 0%d\r\n",
     b"Content-Length: %d\r\nTransfer-Encoding: chunked\r\n",
@@ -76,10 +78,10 @@ PIECES = [
     b"\xff\xfe", b"\xe2\x80\xa8", b"A" * 300, b"X: " + b"y" * 3000 + b"\r\n", b"[" * 500, b"{}",
     b'"\\ud800"', b"1e999", b"Accept-Encoding: gzip;q=\r\n", b"If-None-Match: \r\n",
 ]  # fmt: skip
-AFTERWARDS_SECONDS = 1.0  # for one update
+AFTERWARDS_SECONDS = 1.0  # Time limit for one update after the fuzzing.
 WARM = {f"warm-{number}": b"v" * 1000 for number in range(2000)}
 _numbers = count(1)
-ABSENT = "d"  # a member of the topology that does not run; the fuzzer takes its place
+ABSENT = "d"  # A member of the topology that is stopped, so that the fuzzer can impersonate it.
 CONFIG = {"reconnect_last_ms": 200, "http_request_timeout_ms": 1_000, "http_idle_timeout_ms": 5_000}
 
 ALLOWED = {
@@ -128,7 +130,7 @@ ADMIN_CORPUS = [
 
 @contextmanager
 def good_client(once: Callable[[], None], seconds: float = GOOD_CLIENT_SECONDS) -> Iterator[None]:
-    """Somebody goes on doing ``once`` meanwhile, and is served well and in time each time."""
+    """Call ``once`` repeatedly in a thread, and assert that every call succeeds in time."""
     over = threading.Event()
     failures: list[str] = []
 
@@ -138,7 +140,8 @@ def good_client(once: Callable[[], None], seconds: float = GOOD_CLIENT_SECONDS) 
             try:
                 once()
             except Exception as error:
-                failures.append(repr(error))  # Whatever it is: in a thread nobody would see it.
+                # An exception in a thread would otherwise go unnoticed.
+                failures.append(repr(error))
             if watch.is_past(seconds):
                 failures.append(f"it took {watch.seconds():.2f} s")
             over.wait(0.01)
@@ -155,7 +158,7 @@ def good_client(once: Callable[[], None], seconds: float = GOOD_CLIENT_SECONDS) 
 
 @contextmanager
 def no_node_grows(cluster: RunningCluster) -> Iterator[None]:
-    """Afterwards all nodes still run, have met nothing unexpected, and have not grown."""
+    """Assert afterwards that no node has crashed, logged a traceback or leaked memory."""
     nodes = {name: node for name, node in cluster.processes.items() if node.running}
     before = {name: resident_bytes(node.pid) for name, node in nodes.items()}
     told = {name: len(node.log.read_text()) for name, node in nodes.items()}
@@ -183,12 +186,14 @@ def cluster() -> Iterator[RunningCluster]:
 
 @pytest.fixture(scope="module")
 def deceived() -> Iterator[RunningCluster]:
-    """One of its own for garbage in a member's name: some of it is believed, and goes around."""
+    """Provide a separate cluster for fuzzing as a member, because nodes may spread
+    accepted input.
+    """
     yield from cluster_with_an_absent_member()
 
 
 class FrameGarbler:
-    """Makes frames that are nearly right, or not at all."""
+    """Generates corrupted and random frames of the native protocol."""
 
     def __init__(self, random: Random, topology: Topology) -> None:
         self.random = random
@@ -204,7 +209,7 @@ class FrameGarbler:
         frame = bytearray(random.choice(self.corpus))
         kind = random.randrange(10)
         if kind == 0:
-            return bytes(frame)  # A good frame, most likely in the wrong place.
+            return bytes(frame)  # A valid frame, which is probably unexpected on this connection.
         if kind == 1:
             return random.randbytes(random.randrange(1, 200))
         if kind == 2:
@@ -220,7 +225,7 @@ class FrameGarbler:
             frame += random.randbytes(random.randrange(1, 50))
             return (len(frame) - 4).to_bytes(4, "little") + bytes(frame[4:])
         if kind == 6:
-            return bytes(frame[: random.randrange(1, len(frame))])  # left open
+            return bytes(frame[: random.randrange(1, len(frame))])  # An incomplete frame.
         for _ in range(random.choice((1, 1, 2, 8))):
             place = random.randrange(4, len(frame))
             if random.random() < 0.5:
@@ -234,7 +239,7 @@ class FrameGarbler:
 
 
 def _real_batches(topology: Topology) -> list[bytes]:
-    """Batches whose keys every node owns, with records of every kind under the same few keys."""
+    """Return valid batches that put and get every kind of record under a few keys."""
     batches = []
     for table in (b"default\0", b"table id"):
         link = Link(2, [], {}, 1 << 20, 1 << 20)
@@ -258,8 +263,10 @@ def _real_batches(topology: Topology) -> list[bytes]:
 
 @contextmanager
 def nothing_worse(cluster: RunningCluster, is_deceived: bool = False) -> Iterator[None]:
-    """Afterwards all nodes run, have served good clients at once, and have not grown."""
-    # Only those: in the absent member's place there may be one that lies to clients too.
+    """Assert that the nodes serve well-behaved clients during and after the block,
+    without leaks.
+    """
+    # Skip the absent member, because an impostor at its address may also send garbage to clients.
     addresses = [node.address for name, node in cluster.processes.items() if name != ABSENT]
     address = address_of(cluster, "a")
     connection = http.client.HTTPConnection(address.host, address.port, timeout=10)
@@ -281,13 +288,15 @@ def nothing_worse(cluster: RunningCluster, is_deceived: bool = False) -> Iterato
 def put_and_get(client: kvorum.Client) -> None:
     number = next(_numbers)
     table = client.table("default")
-    # A node may have forwarded it to the member that lies; then it is sent again.
+    # Retry, because a node may have forwarded the put to the impostor.
     table.put(f"good-{number}", b"%d" % number, retry=True)
     assert table.get(f"good-{number}").value == b"%d" % number, f"put {number} is not there"
 
 
 def put_and_get_over_http(connection: http.client.HTTPConnection, unknown_max: int) -> None:
-    """The outcome of so many puts in a row may be unknown, as a member that lies has taken them."""
+    """Put and get a key. Up to ``unknown_max`` puts in a row may time out because
+    of the impostor.
+    """
     path = f"/tables/default/keys/good-{next(_numbers)}"
     for method, body in (("PUT", path.encode()), ("GET", None)):
         connection.request(method, path, body)
@@ -319,7 +328,9 @@ def shake_hands(cluster: RunningCluster, stranger: RawClient, role: str, target:
     "role", ["", ROLE_CLIENT, ROLE_DATA, ROLE_LARGE, ROLE_CONTROL, ROLE_FORWARD]
 )
 def test_garbage_harms_nobody(cluster: RunningCluster, deceived: RunningCluster, role: str) -> None:
-    """With a role: after a valid handshake. Some connections stay open until the end."""
+    """With a role, the frames follow a valid handshake. Some connections stay open
+    until the end.
+    """
     if role not in ("", ROLE_CLIENT):
         cluster = deceived
     random = Random(f"{SEED} {role}")
@@ -346,7 +357,7 @@ def test_garbage_harms_nobody(cluster: RunningCluster, deceived: RunningCluster,
 
 
 class LyingMember(FakeNode):
-    """Takes the absent member's place, and answers every connection with garbage."""
+    """Impersonates the absent member, and responds to every connection with malformed frames."""
 
     def __init__(self, cluster: RunningCluster, garbler: FrameGarbler) -> None:
         member = cluster.processes[ABSENT].member
@@ -379,11 +390,11 @@ def test_a_member_that_answers_garbage_harms_nobody(deceived: RunningCluster) ->
     assert member.answered > 10
 
 
-# Over HTTP.
+# Fuzzing of the HTTP ports.
 
 
 class RequestGarbler:
-    """Makes requests that are nearly right, or not at all."""
+    """Generates corrupted and random HTTP requests."""
 
     def __init__(self, random: Random, corpus: Sequence[bytes]) -> None:
         self.random = random
@@ -420,7 +431,7 @@ class RequestGarbler:
 
 
 def answers(connection: socket.socket) -> bytes:
-    """What the node says within a moment."""
+    """Return the data that the node sends until it pauses for 20 ms."""
     data = b""
     connection.settimeout(0.02)
     with suppress(OSError):
@@ -440,7 +451,9 @@ def check(said: bytes, sent: bytes, allowed: Collection[int]) -> None:
 def send_garbage(
     address: Address, random: Random, corpus: Sequence[bytes], allowed: set[int]
 ) -> None:
-    """So many rounds of it; some connections are kept until the end, as if forgotten."""
+    """Send malformed requests on ``ROUNDS`` connections, and leave some of them
+    open until the end.
+    """
     garbler = RequestGarbler(random, corpus)
     kept: list[socket.socket] = []
     heard = 0
@@ -472,7 +485,7 @@ def send_garbage(
 def send_smuggled(
     address: Address, random: Random, outer: bytes, hidden: bytes, allowed: set[int]
 ) -> None:
-    """``outer``: the first line and headers of a request that would carry the hidden one."""
+    """Send ``hidden`` as the body of a request whose request line and headers are ``outer``."""
     for turn in range(ROUNDS // 3):
         form = SMUGGLING[turn % len(SMUGGLING)] % len(hidden)
         request = outer + form + b"\r\n" + hidden
@@ -487,7 +500,7 @@ def send_smuggled(
 
 
 def send_header_floods(address: Address, refusal: bytes) -> None:
-    """More headers than a port may keep, in many lines or one; all it may answer is a refusal."""
+    """Send oversized headers, in many lines or in one. Any response must start with ``refusal``."""
     refused = 0
     for turn in range(20):
         with socket.create_connection((address.host, address.port), timeout=10) as connection:

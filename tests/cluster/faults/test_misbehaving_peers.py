@@ -1,4 +1,4 @@
-"""Clients that never read, and frames that never end: what they may cost a node."""
+"""Checks that a node's memory stays bounded if peers never read or never finish their frames."""
 
 import time
 
@@ -43,7 +43,9 @@ def test_a_client_that_never_reads_is_cut_off(at_once: bool) -> None:
 
 
 def test_frames_left_open_cost_no_more_than_was_sent() -> None:
-    """Each announces the longest frame there may be, and sends little of it."""
+    """Each connection announces a frame of the maximum length, but sends only a
+    small part of it.
+    """
     with running_cluster(nodes=4, engine="memory", config={"value_bytes_max": 100_000}) as cluster:
         cluster.processes["d"].stop()
         node = cluster.processes["a"]

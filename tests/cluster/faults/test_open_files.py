@@ -1,4 +1,4 @@
-"""A node that may open few files serves whoever asks, however many others only stay connected."""
+"""Checks that idle connections cannot lock clients out of a node with a low open file limit."""
 
 import contextlib
 import json
@@ -13,11 +13,12 @@ from tests.support.processes.ports import free_port_range
 
 FILES = 256
 PATIENCE_SECONDS = 60
-LOW_LIMIT = ("sh", "-c", f'ulimit -n {FILES} && exec "$@"', "sh")  # the hard one too
+# ``ulimit -n`` lowers the hard limit too, so the node cannot raise it again.
+LOW_LIMIT = ("sh", "-c", f'ulimit -n {FILES} && exec "$@"', "sh")
 
 
 def test_idle_connections_make_room(tmp_path: Path) -> None:
-    """Whichever port they are at: without room, nobody else could be let in at any."""
+    """All ports share the file descriptors, so a flood on one port would block all of them."""
     first = free_port_range(3)
     command = [*LOW_LIMIT, sys.executable, "-m", "kvorum", "up", "--json", "--nodes", "1"]
     command += ["--data", str(tmp_path / "data"), "--partitions", "8"]
@@ -38,14 +39,15 @@ def test_idle_connections_make_room(tmp_path: Path) -> None:
 
 
 def flood(port: int, node: dict[str, str]) -> None:
-    """Use a node while others do nothing but stay connected to one of its ports."""
+    """Use all ports of a node while many idle connections to ``port`` are open."""
     with contextlib.ExitStack() as idle:
         for _ in range(FILES):
             idle.enter_context(
                 socket.create_connection(("127.0.0.1", port), timeout=PATIENCE_SECONDS)
             )
         with kvorum.connect(node["address"], timeout_seconds=PATIENCE_SECONDS) as client:
-            for number in range(20):  # enough for new segments of the log
+            # This is enough data to make the write-ahead log open new segments.
+            for number in range(20):
                 client.table("default").put(f"key-{port}-{number}", bytes(1_000_000))
         for url in (f"{node['admin']}health", f"{node['http']}/tables"):
             with urllib.request.urlopen(url, timeout=PATIENCE_SECONDS) as answer:

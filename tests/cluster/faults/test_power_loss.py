@@ -1,14 +1,15 @@
-"""Machines lose power: what was acknowledged as on disk is there, whatever else is gone.
+"""Checks that writes that were acknowledged as on disk survive a power loss.
 
-Each such node has a file system of its own, ext4 in a file. Cut off without flushing its journal,
-it keeps, of what was written, only what had been synced; mounted again it is what a disk is after a
-power loss. ``kill -9`` cannot show this: the kernel lives on.
+``kill -9`` cannot test this, because the kernel's page cache survives. Instead, each affected node
+has its own ext4 file system in an image file. Shutting that file system down without flushing its
+journal discards unsynced data, as a power loss does.
 
-The node is stopped first, as power takes both at once: of a sync that is under way when the file
-system is cut off, Linux says now and then that it has succeeded (6.18: in 15 of 400 tries of a
-program that only appends and syncs), and nothing of it is there.
+The node is paused first, because a real power loss stops the process and the disk together.
+Otherwise, Linux sometimes reports success for a sync that is in progress during the shutdown,
+although the data is lost. (On Linux 6.18, this happened in 15 of 400 runs of a program that only
+appends and syncs.)
 
-``KVORUM_POWER_CUTS`` has the whole cluster lose power more often.
+``KVORUM_POWER_CUTS`` sets how many times the whole cluster loses power.
 """
 
 import fcntl
@@ -33,18 +34,19 @@ from tests.support.waiting import wait_until
 
 pytestmark = requires("loop-mounts")
 
-CONFIG = {"flush_bytes": 100_000}  # So that overlays often move.
-# What the node has afterwards is what it had itself.
+CONFIG = {"flush_bytes": 100_000}  # A small limit makes the nodes flush their write buffers often.
+# Repair is disabled, so that a restarted node has only the data from its own disk.
 ALONE = ("disable_repair", "skip_catch_up")
 IMAGE_BYTES: Final = 64 << 20
 GO_DOWN: Final = 0x8004587D  # FS_IOC_GOINGDOWN
 WITHOUT_FLUSHING: Final = 2
-PROMISES: Final = 100  # of c, before it loses power
-CUTS: Final = int(os.environ.get("KVORUM_POWER_CUTS", "1"))  # of the whole cluster
+PROMISES: Final = 100  # The number of acknowledged writes to wait for before a power loss.
+# How many times the whole cluster loses power.
+CUTS: Final = int(os.environ.get("KVORUM_POWER_CUTS", "1"))
 
 
 class Disk:
-    """A file system in a file."""
+    """An ext4 file system in an image file, which can simulate a power loss."""
 
     def __init__(self, image: Path, folder: Path) -> None:
         self._image = image
@@ -68,10 +70,10 @@ class Disk:
             os.close(descriptor)
 
     def come_back(self) -> None:
-        """Mount a copy of what the disk has.
+        """Mount a copy of the image after a power loss.
 
-        The file system that was cut off lives on where a process in a mount namespace of its own
-        still has it, and mounting the same file would bring just that one back.
+        A process in another mount namespace may keep the shut-down file system alive. Mounting the
+        same image file would then return that file system again.
         """
         self.unmount()
         copy = self._image.with_name(f"{self._image.name}+")
@@ -84,7 +86,7 @@ class Disk:
 def cluster_with_disks(
     names: str, folder: Path, config: Mapping[str, int] | None = None
 ) -> Iterator[tuple[RunningCluster, list[Disk]]]:
-    """A cluster in which each of the nodes ``names`` has its data on a disk that can lose power."""
+    """Run a cluster in which the nodes in ``names`` store their data on a ``Disk`` each."""
     disks: list[Disk] = []
     with ExitStack() as stack:
 
@@ -104,19 +106,19 @@ def cluster_with_disks(
 
 
 def promised_by_c(cluster: RunningCluster, writers: Writers) -> int:
-    """How many writes c has acknowledged as on its disk."""
+    """Return the number of writes that node c has acknowledged as on disk."""
     member = cluster.processes["c"].member.id
     written = list(writers.written.values())
     return sum((member, "disk") in [ack[:2] for ack in stored.acks] for stored in written)
 
 
 def is_stopped(pid: int) -> bool:
-    """Whether the thread that sends answers has come to rest."""
+    """Return whether the process's main thread, which sends the responses, is stopped."""
     return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "T"
 
 
 def cut_power(cluster: RunningCluster, names: str, disks: list[Disk]) -> None:
-    """Let some nodes lose power at once; their disks are what they then are."""
+    """Simulate a simultaneous power loss of some nodes, and mount their disks again."""
     nodes = [cluster.processes[name] for name in names]
     for node in nodes:
         node.pause()

@@ -1,4 +1,4 @@
-"""What stands in the way of a start: each time a clear text, an exit code, and nothing changed."""
+"""Checks that a node that cannot start exits with a clear error and changes no data."""
 
 import shutil
 import socket
@@ -21,7 +21,7 @@ IN_USE = 6
 
 
 def founded(folder: Path, port: int = 0) -> Path:
-    """The topology file of a node that is alone, at this port or a free one."""
+    """Create the topology file of a single node, on ``port`` or on a free port."""
     file, port = folder / "topology.json", port or free_ports(1)[0]
     assert typed("init", str(file), "--force", f"--node=a=127.0.0.1:{port}").code == 0
     return file
@@ -34,7 +34,7 @@ def write_topology(folder: Path, topology: Topology) -> Path:
 
 
 def serve(topology: Path, data: Path, name: str = "a", *options: str) -> tuple[int, str]:
-    """Run a node that cannot start; its exit code and what it said."""
+    """Run a node that is expected not to start, and return its exit code and output."""
     command = [sys.executable, "-m", "kvorum", "serve", "--name", name]
     command += ["--topology", str(topology), "--data", str(data), *options]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -53,7 +53,7 @@ def content_of(folder: Path) -> dict[str, bytes]:
 
 @pytest.fixture(scope="module")
 def used(tmp_path_factory: pytest.TempPathFactory) -> tuple[Topology, Path]:
-    """A topology of two nodes, and the data directory of the first after a clean stop."""
+    """Provide the topology and the data directory of a single node after a clean stop."""
     folder = tmp_path_factory.mktemp("used")
     with running_cluster(nodes=1, engine="lmdb") as cluster:
         with cluster.connect() as client:
@@ -123,7 +123,7 @@ def test_a_directory_that_cannot_be_written(tmp_path: Path, kind: str) -> None:
 def test_a_full_disk_is_no_wrong_setting_and_a_read_only_one_is(
     tmp_path: Path, options: str, expected: int, told: str
 ) -> None:
-    """Who keeps nodes running leaves one alone whose settings are wrong."""
+    """The exit codes differ because a service manager does not restart a misconfigured node."""
     data = tmp_path / "data"
     data.mkdir()
     subprocess.run(["mount", "-t", "tmpfs", "-o", options, "none", str(data)], check=True)

@@ -1,4 +1,4 @@
-"""A cluster with atomic tables moves to another data center while programs use them."""
+"""Moves a cluster with atomic tables to another data center while applications use it."""
 
 import threading
 from itertools import takewhile
@@ -10,17 +10,17 @@ from kvorum.model.cluster.regions import primary_region_of
 from tests.support.processes.cluster import RunningCluster, running_cluster
 from tests.support.waiting import wait_until
 
-AT_ONCE = 20  # numbers that the test waits for
+AT_ONCE = 20  # The number of successful increments to wait for between steps.
 
 
 class Counter:
-    """A thread that adds 1 to a number of an atomic table, again and again."""
+    """A thread that repeatedly increments a counter in an atomic table."""
 
     def __init__(self, cluster: RunningCluster) -> None:
         self._client = cluster.connect()
         self._over = threading.Event()
         self._thread = threading.Thread(target=self._count, name="counter")
-        self.added = 0  # for certain
+        self.added = 0  # The number of acknowledged increments.
         self.unknown = 0
 
     def _count(self) -> None:
@@ -33,7 +33,7 @@ class Counter:
                 except kvorum.OutcomeUnknown:
                     self.unknown += 1
                 except kvorum.KvorumError:
-                    pass  # Nothing was added.
+                    pass  # The increment was refused, so it does not count.
                 self._over.wait(0.002)
 
     def __enter__(self) -> "Counter":
@@ -55,7 +55,7 @@ def home(client: kvorum.Client) -> str:
 
 
 def test_atomic_tables_move_to_another_data_center_while_they_are_used() -> None:
-    """Each addition counts once, and a program that follows the table misses no change."""
+    """Every increment is applied exactly once, and a change feed consumer misses none of them."""
     with running_cluster(3, "lmdb", partitions=16) as cluster:
         with cluster.connect() as client:
             client.create_table("stock", resolution="atomic")

@@ -94,7 +94,7 @@ def scan(dynamodb, **options) -> set[str] | None:
 
 
 def replicated_until(client: kvorum.Client) -> tuple[float, Region]:
-    """Return the moment before which, by the reported lag, the region us has all writes."""
+    """Return the time up to which region us has all writes according to its lag, and its status."""
     topology = client.learn_topology()
     asked_at = time.monotonic()
     (us,) = [region for region in regions_of(topology, client.statuses()) if region.name == "us"]

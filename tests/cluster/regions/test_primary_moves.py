@@ -33,8 +33,8 @@ class Writer:
 
     name: str
     table: kvorum.AsyncTable
-    adds: Counter[str] = field(default_factory=Counter)  # by outcome
-    puts: dict[str, str] = field(default_factory=dict)  # key -> outcome
+    adds: Counter[str] = field(default_factory=Counter)  # The number of adds with each outcome.
+    puts: dict[str, str] = field(default_factory=dict)  # The outcome of the put of each key.
 
     async def run(self, stop: asyncio.Event) -> None:
         while not stop.is_set():

@@ -1,4 +1,4 @@
-"""Two regions of real processes, as a person starts them, cuts them apart and lets one go."""
+"""Starts two regions with ``kvorum up``, partitions the network, heals it and removes a region."""
 
 from pathlib import Path
 
@@ -20,7 +20,7 @@ WRONG = (
 
 
 def tags(client: Client) -> list[set[str]]:
-    """All sets, as a region has them."""
+    """Return the sets of all keys, as read in the client's region."""
     return [client.sets("tags")[key].read() for key in KEYS]
 
 
