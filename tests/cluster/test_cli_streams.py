@@ -13,11 +13,11 @@ from tests.support.requirements import requires
 
 
 @pytest.fixture
-def says(cluster: RunningCluster) -> "Says":
-    return Says(cluster)
+def says(cluster: RunningCluster) -> "BashShell":
+    return BashShell(cluster)
 
 
-class Says:
+class BashShell:
     """A bash shell in which ``kvorum`` connects to the test cluster."""
 
     def __init__(self, cluster: RunningCluster) -> None:
@@ -26,14 +26,14 @@ class Says:
     def __call__(self, text: str) -> tuple[int, str, str]:
         """Run a command line, and return its exit code, standard output and standard error."""
         kvorum = f'kvorum() {{ "{sys.executable}" -m kvorum "$@"; }}; set -o pipefail; '
-        done = subprocess.run(
+        result = subprocess.run(
             ["bash", "-c", kvorum + text],
             env=self.environment,
             stdin=subprocess.DEVNULL,
             capture_output=True,
             check=False,
         )
-        return done.returncode, done.stdout.decode(), done.stderr.decode()
+        return result.returncode, result.stdout.decode(), result.stderr.decode()
 
 
 @pytest.mark.parametrize(
@@ -46,90 +46,90 @@ class Says:
     ],
 )
 @requires("linux")
-def test_output_that_is_lost_is_told_apart_from_a_refusal(says: Says, line: str) -> None:
-    code, _, complained = says(line)
-    assert (code, len(complained.splitlines())) == (7, 1), complained
-    assert "standard output: No space left on device; " in complained
+def test_unwritable_stdout_exits_with_code_7(says: BashShell, line: str) -> None:
+    code, _, stderr = says(line)
+    assert (code, len(stderr.splitlines())) == (7, 1), stderr
+    assert "standard output: No space left on device; " in stderr
     if "--json" in line:
-        assert json.loads(complained)["error"] == "output lost"
+        assert json.loads(stderr)["error"] == "output lost"
 
 
 @pytest.mark.parametrize("command", ["put lost v", "status", "table list --json", "get --help"])
-def test_a_reader_that_has_left_hears_nothing(says: Says, command: str) -> None:
+def test_broken_pipe_exits_with_code_7_and_no_message(says: BashShell, command: str) -> None:
     assert says(f"(sleep 0.5; kvorum {command}) | exec true") == (7, "", "")
 
 
 @requires("linux")
-def test_a_write_is_made_though_its_output_is_lost(says: Says) -> None:
+def test_put_is_applied_even_if_stdout_is_unwritable(says: BashShell) -> None:
     assert says("kvorum put kept v > /dev/full")[0] == 7
     assert says("kvorum get kept") == (0, "v\n", "")
 
 
 @requires("linux")
-def test_a_refusal_stays_one_though_nobody_can_be_told(says: Says) -> None:
+def test_failure_keeps_its_exit_code_if_stdout_and_stderr_are_unwritable(says: BashShell) -> None:
     for line in ("kvorum put k v --w 9", "kvorum trace put k v --blind --w 9"):
         assert says(f"{line} > /dev/full 2> /dev/full")[0] == 1
     assert says("kvorum get never > /dev/full 2>/dev/full")[0] == 3
 
 
 @requires("linux")
-def test_a_note_that_is_lost_is_no_refusal_either(says: Says) -> None:
+def test_put_is_applied_and_exits_with_code_7_if_stderr_is_unwritable(says: BashShell) -> None:
     says("kvorum put several a --blind; kvorum put several b --blind")
     assert says("kvorum put several c 2> /dev/full")[0] == 7
     assert says("kvorum get several")[1] == "c\n"
 
 
-def test_streams_that_are_closed_are_no_reason_to_fail(says: Says) -> None:
+def test_commands_succeed_with_closed_standard_streams(says: BashShell) -> None:
     assert says("kvorum put closed v >&-") == (0, "", "")
     assert says("kvorum put closed v --json >&-") == (0, "", "")
     assert says("kvorum get closed >&- 2>&-") == (0, "", "")
     assert says("kvorum get closed <&-") == (0, "v\n", "")
 
 
-def test_a_value_is_not_read_from_a_closed_stream(says: Says) -> None:
+def test_put_from_closed_stdin_fails_and_writes_nothing(says: BashShell) -> None:
     says("kvorum put given v")
-    code, _, complained = says("kvorum put given - <&-")
+    code, _, stderr = says("kvorum put given - <&-")
     assert code == 2
-    assert "standard input is closed" in complained
+    assert "standard input is closed" in stderr
     assert says("kvorum get given")[1] == "v\n"
 
 
-def test_a_trace_ends_as_what_it_traces(says: Says) -> None:
-    code, said, complained = says("kvorum trace get nobody")
-    assert (code, "responded after" in said) == (3, True)
-    assert "'nobody' has no value" in complained
+def test_trace_exits_with_the_code_of_the_traced_command(says: BashShell) -> None:
+    code, stdout, stderr = says("kvorum trace get nobody")
+    assert (code, "responded after" in stdout) == (3, True)
+    assert "'nobody' has no value" in stderr
 
 
-def test_json_is_utf8_whatever_the_key_and_the_locale_are(says: Says) -> None:
+def test_json_output_is_utf8_for_any_key_and_locale(says: BashShell) -> None:
     key = r"$'\xff\xfe'"
     for line in (f"kvorum put {key} v", f"kvorum get {key}", f"kvorum explain {key}"):
-        code, said, _ = says(f"{line} --json")
-        assert (code, json.loads(said)["key"]) == (0, {"base64": "//4="})
-    code, said, _ = says("PYTHONIOENCODING=ascii kvorum put é v --json")
-    assert (code, json.loads(said)["key"]) == (0, "é")
+        code, stdout, _ = says(f"{line} --json")
+        assert (code, json.loads(stdout)["key"]) == (0, {"base64": "//4="})
+    code, stdout, _ = says("PYTHONIOENCODING=ascii kvorum put é v --json")
+    assert (code, json.loads(stdout)["key"]) == (0, "é")
 
 
-def test_a_key_that_cannot_be_shown_is_escaped(says: Says) -> None:
+def test_unprintable_key_is_escaped(says: BashShell) -> None:
     assert (
         r"'\xff\xfe' with sort key 's' has no value"
         in says(r"kvorum get $'\xff\xfe' --table default --sort-key s")[2]
     )
-    code, said, complained = says(r"kvorum explain $'\xff'")
-    assert (code, complained) == (0, "")
-    assert said.startswith(r"'\xff' of default: ")
-    code, said, complained = says("PYTHONIOENCODING=ascii kvorum explain é")
-    assert (code, complained) == (0, "")
-    assert said.startswith(r"'\xe9' of default: ")
+    code, stdout, stderr = says(r"kvorum explain $'\xff'")
+    assert (code, stderr) == (0, "")
+    assert stdout.startswith(r"'\xff' of default: ")
+    code, stdout, stderr = says("PYTHONIOENCODING=ascii kvorum explain é")
+    assert (code, stderr) == (0, "")
+    assert stdout.startswith(r"'\xe9' of default: ")
 
 
-def test_the_name_of_a_file_that_is_no_utf8_is_told_as_bytes(says: Says, tmp_path: Path) -> None:
-    code, said, _ = says(f"cd {tmp_path}; kvorum aside export $'\\xff' --json")
-    assert (code, json.loads(said)["file"]) == (0, {"base64": "/w=="})
+def test_json_output_encodes_non_utf8_file_name_as_base64(says: BashShell, tmp_path: Path) -> None:
+    code, stdout, _ = says(f"cd {tmp_path}; kvorum aside export $'\\xff' --json")
+    assert (code, json.loads(stdout)["file"]) == (0, {"base64": "/w=="})
 
 
-def test_a_reader_that_has_seen_enough_ends_a_list_without_an_error(says: Says) -> None:
+def test_listing_piped_into_head_exits_without_error(says: BashShell) -> None:
     with_many = 'for i in $(seq 20000); do echo \'{"key": "many/\'$i\'", "value": "v"}\'; done'
     assert says(f"{with_many} | kvorum import -")[0] == 0
     for command in ("kvorum keys --prefix many/", "kvorum export --prefix many/"):
-        code, said, complained = says(f"{command} | head -n 1")
-        assert (code, len(said.splitlines()), complained) == (0, 1, "")
+        code, stdout, stderr = says(f"{command} | head -n 1")
+        assert (code, len(stdout.splitlines()), stderr) == (0, 1, "")

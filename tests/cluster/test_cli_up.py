@@ -38,7 +38,7 @@ def pids_of(ready: Any) -> list[int]:
     return [node["pid"] for node in ready["nodes"].values()]
 
 
-def test_up_is_stopped_by_ctrl_c_and_keeps_the_data(tmp_path: Path) -> None:
+def test_up_stops_on_ctrl_c_and_keeps_its_data(tmp_path: Path) -> None:
     port = free_port_range(3)
     for number in (1, 2):
         with up(tmp_path, port, "--partitions", "32") as (process, ready):
@@ -53,34 +53,34 @@ def test_up_is_stopped_by_ctrl_c_and_keeps_the_data(tmp_path: Path) -> None:
     assert (tmp_path / "a.log").read_text().count("stopped") == 2
 
 
-def test_a_cluster_grows_and_shrinks_while_it_runs_and_starts_again_as_it_was(
+def test_up_scales_a_running_cluster_and_keeps_its_size_across_restarts(
     tmp_path: Path,
 ) -> None:
     port = free_port_range(2)
     scale = ("up", "--data", str(tmp_path), "--scale")
-    code, _, said = typed(*scale, "2")
-    assert (code, "no cluster is running in" in said) == (1, True)
+    code, _, output = typed(*scale, "2")
+    assert (code, "no cluster is running in" in output) == (1, True)
     with up(tmp_path, port, "--nodes", "1", "--partitions", "16") as (process, ready):
         with kvorum.connect(ready["addresses"]) as client:
             client.table("default").put("k", b"v")
-            told = json.loads(typed(*scale, "2", "--json").out)
-            assert (told["nodes"], told["joined"]) == (["a", "b"], ["b"])
+            report = json.loads(typed(*scale, "2", "--json").out)
+            assert (report["nodes"], report["joined"]) == (["a", "b"], ["b"])
             assert all(len(entry.owners) == 2 for entry in client.learn_topology().partitions)
         process.send_signal(signal.SIGINT)
         assert process.wait() == 0
     with up(tmp_path, port) as (process, ready):
         assert list(ready["nodes"]) == ["a", "b"]
-        code, _, said = typed(*scale, "1")
-        assert (code, "To allow this, add --fewer-copies" in said) == (1, True)
-        code, said, _ = typed(*scale, "1", "--fewer-copies")
-        assert (code, "1 node: a; rebalancing is complete" in said) == (0, True)
+        code, _, output = typed(*scale, "1")
+        assert (code, "To allow this, add --fewer-copies" in output) == (1, True)
+        code, output, _ = typed(*scale, "1", "--fewer-copies")
+        assert (code, "1 node: a; rebalancing is complete" in output) == (0, True)
         with kvorum.connect(ready["nodes"]["a"]["address"]) as client:
             assert client.table("default").get("k").value == b"v"
         assert process.stdout is not None
         assert json.loads(process.stdout.readline()) == {"left": "b"}
 
 
-def test_every_node_of_an_up_serves_http_and_none_outlives_one_that_is_killed(
+def test_up_serves_http_on_every_node_and_nodes_exit_when_it_is_killed(
     tmp_path: Path,
 ) -> None:
     port = free_port_range(6)
@@ -89,14 +89,14 @@ def test_every_node_of_an_up_serves_http_and_none_outlives_one_that_is_killed(
         urls = [node["http"] for node in ready["nodes"].values()]
         assert urls == [f"http://127.0.0.1:{port + 3 + index}" for index in range(3)]
         for url in urls:
-            with urllib.request.urlopen(f"{url}/tables/default", timeout=10) as answer:
-                assert json.loads(answer.read())["durability"] == "none"
+            with urllib.request.urlopen(f"{url}/tables/default", timeout=10) as response:
+                assert json.loads(response.read())["durability"] == "none"
         process.kill()
         process.wait()
         wait_until_gone(pids_of(ready))
 
 
-def test_a_node_that_is_killed_is_reported_and_the_rest_goes_on(tmp_path: Path) -> None:
+def test_up_reports_a_killed_node_and_the_cluster_remains_available(tmp_path: Path) -> None:
     port = free_port_range(3)
     with up(tmp_path, port) as (process, ready):
         os.kill(ready["nodes"]["b"]["pid"], signal.SIGKILL)
@@ -108,19 +108,19 @@ def test_a_node_that_is_killed_is_reported_and_the_rest_goes_on(tmp_path: Path) 
             assert not client.table("default").get("k").may_miss_acknowledged
             # The surviving nodes do not wait to catch up from the dead node.
             assert [client.status(name).partitions_behind for name in "ac"] == [0, 0]
-        code, _, said = typed("up", "--data", str(tmp_path), "--port", str(port))
-        assert (code, "is already running" in said, "kvorum status shows" in said) == (
+        code, _, output = typed("up", "--data", str(tmp_path), "--port", str(port))
+        assert (code, "is already running" in output, "kvorum status shows" in output) == (
             6,
             True,
             True,
         )
-        code, _, said = typed("up", "--data", str(tmp_path), "--scale", "3")
-        assert (code, "no response from b. Run kvorum status" in said) == (0, True)
+        code, _, output = typed("up", "--data", str(tmp_path), "--scale", "3")
+        assert (code, "no response from b. Run kvorum status" in output) == (0, True)
         process.terminate()
         assert process.wait() == 0, "whoever killed the node knows it"
 
 
-def test_a_node_that_fails_makes_the_whole_fail(tmp_path: Path) -> None:
+def test_up_exits_with_code_1_if_a_node_has_crashed(tmp_path: Path) -> None:
     with up(tmp_path, free_port_range(3)) as (process, ready):
         os.kill(ready["nodes"]["b"]["pid"], signal.SIGABRT)
         assert process.stdout is not None
@@ -129,7 +129,7 @@ def test_a_node_that_fails_makes_the_whole_fail(tmp_path: Path) -> None:
         assert process.wait() == 1
 
 
-def test_a_cluster_runs_in_a_folder_with_modules_of_the_same_names_as_pythons(
+def test_commands_ignore_shadowing_modules_in_the_working_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in [*sys.stdlib_module_names, "kvorum", "msgspec", "lmdb"]:
@@ -152,7 +152,7 @@ def test_a_cluster_runs_in_a_folder_with_modules_of_the_same_names_as_pythons(
         pass
 
 
-def test_nodes_of_somebody_else_at_our_ports_are_not_taken_for_ours(
+def test_local_cluster_does_not_mistake_other_nodes_on_its_ports_for_its_own(
     cluster: RunningCluster, tmp_path: Path
 ) -> None:
     for folder in (tmp_path, cluster.folder):
@@ -165,7 +165,7 @@ def test_nodes_of_somebody_else_at_our_ports_are_not_taken_for_ours(
         assert node.pid_file.read_text() == f"{node.pid}\n"
 
 
-def test_a_pid_that_a_crash_left_behind_is_gone_at_the_next_start() -> None:
+def test_stale_pid_file_is_removed_at_the_next_start() -> None:
     with running_cluster(nodes=1, engine="lmdb") as cluster:
         node = cluster.processes["a"]
         node.stop()
@@ -176,15 +176,15 @@ def test_a_pid_that_a_crash_left_behind_is_gone_at_the_next_start() -> None:
         assert node.pid_file.read_text() == f"{node.pid}\n"
 
 
-def test_a_busy_port_is_named(tmp_path: Path) -> None:
+def test_up_names_the_port_that_is_in_use(tmp_path: Path) -> None:
     port = free_port_range(3)
     with socket.create_server(("127.0.0.1", port + 1)):
-        code, _, said = typed("up", "--data", str(tmp_path), "--port", str(port))
+        code, _, output = typed("up", "--data", str(tmp_path), "--port", str(port))
         as_json = typed("up", "--data", str(tmp_path), "--port", str(port), "--json")[2]
     assert code == 6
     assert json.loads(as_json)["kind"] == "PortInUse"
-    assert f"node b cannot listen on port {port + 1} of 127.0.0.1" in said
-    assert "already running? To start another cluster, use a different --port and --data" in said
+    assert f"node b cannot listen on port {port + 1} of 127.0.0.1" in output
+    assert "already running? To start another cluster, use a different --port and --data" in output
 
 
 @pytest.mark.parametrize(
@@ -204,18 +204,20 @@ def test_a_busy_port_is_named(tmp_path: Path) -> None:
         ),
     ],
 )
-def test_up_names_ports_of_its_own_that_are_the_same(
+def test_up_rejects_overlapping_port_ranges(
     tmp_path: Path, options: list[str], expected: str
 ) -> None:
     port = free_port_range(6)
-    told = [str(port + int(one)) if one.startswith("+") else one for one in options]
+    port_options = [
+        str(port + int(option)) if option.startswith("+") else option for option in options
+    ]
     data = tmp_path / "data"
-    code, _, said = typed("up", "--data", str(data), "--port", str(port), *told)
-    assert (code, expected in said) == (2, True)
+    code, _, output = typed("up", "--data", str(data), "--port", str(port), *port_options)
+    assert (code, expected in output) == (2, True)
     assert not (data / "topology.json").exists()
 
 
-def test_serve_says_what_is_wrong_and_ends_with_2(
+def test_serve_explains_invalid_options_and_exits_with_code_2(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -223,11 +225,11 @@ def test_serve_says_what_is_wrong_and_ends_with_2(
     own, elsewhere = f"127.0.0.1:{port}", f"127.0.0.1:{free}"
     assert typed("init", "topology.json", f"--node=a={own}").code == 0
     assert typed("init", "far.json", "--node=far=192.0.2.1:7401").code == 0
-    code, _, said = typed("serve", "--topology", "far.json", "--name", "far", "--data", "far")
-    assert (code, "--allow-insecure-network" in said) == (2, True)
+    code, _, output = typed("serve", "--topology", "far.json", "--name", "far", "--data", "far")
+    assert (code, "--allow-insecure-network" in output) == (2, True)
     far = ("serve", "--topology", "far.json", "--name", "far", "--data", "far")
-    code, _, said = typed(*far, "--allow-insecure-network", "--cut-file", "cut")
-    assert (code, "--cut-file can be used only for a local cluster" in said) == (2, True)
+    code, _, output = typed(*far, "--allow-insecure-network", "--cut-file", "cut")
+    assert (code, "--cut-file can be used only for a local cluster" in output) == (2, True)
     for arguments, expected in (
         ([], "--data"),
         (["--data", "a", "--config", "none.toml"], "none.toml"),
@@ -246,8 +248,8 @@ def test_serve_says_what_is_wrong_and_ends_with_2(
             "node a would listen on 0.0.0.0:7490 without TLS",
         ),
     ):
-        code, _, said = typed("serve", "--topology", "topology.json", "--name", "a", *arguments)
-        assert (code, expected in " ".join(said.split())) == (2, True), arguments
+        code, _, output = typed("serve", "--topology", "topology.json", "--name", "a", *arguments)
+        assert (code, expected in " ".join(output.split())) == (2, True), arguments
     assert not (tmp_path / "a").exists()
 
 
@@ -256,21 +258,25 @@ def tables_of(cluster: RunningCluster) -> list[str]:
         return [table.name for table in client.tables()]
 
 
-def test_bench_measures_as_it_was_told_and_leaves_nothing(cluster: RunningCluster) -> None:
+def test_bench_follows_its_options_and_leaves_no_table_behind(cluster: RunningCluster) -> None:
     before = tables_of(cluster)
     options = ["--seconds", "1", "--keys", "500", "--processes", "2", "--connections", "2"]
     options += ["--distribution", "uniform", "--json", "--nodes", ",".join(cluster.addresses)]
-    done = subprocess.run([*KVORUM, "bench", *options], capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    measured = json.loads(done.stdout)
+    result = subprocess.run(
+        [*KVORUM, "bench", *options], capture_output=True, text=True, check=False
+    )
+    assert result.returncode == 0, result.stderr
+    measured = json.loads(result.stdout)
     assert (measured["load"]["distribution"], measured["errors"]) == ("uniform", {})
     assert (measured["not_found"], measured["siblings"]) == (0, 0)
     assert measured["gets"]["operations"] > 50
     assert measured["puts"]["p50_us"] <= measured["puts"]["p99.9_us"]
     # The puts fail, because they require disk durability and the nodes run in memory.
     options += ["--table", "default", "--durability", "quorum"]
-    done = subprocess.run([*KVORUM, "bench", *options], capture_output=True, text=True, check=False)
-    assert (done.returncode, "disk" in json.loads(done.stderr)["message"]) == (1, True)
+    result = subprocess.run(
+        [*KVORUM, "bench", *options], capture_output=True, text=True, check=False
+    )
+    assert (result.returncode, "disk" in json.loads(result.stderr)["message"]) == (1, True)
     assert tables_of(cluster) == before
 
 
@@ -285,7 +291,7 @@ def has_a_generator(pid: int) -> bool:
 
 
 @requires("linux")
-def test_bench_that_is_interrupted_as_it_starts_ends_without_a_word(
+def test_bench_exits_silently_when_interrupted_during_startup(
     cluster: RunningCluster,
 ) -> None:
     before = tables_of(cluster)
@@ -293,28 +299,33 @@ def test_bench_that_is_interrupted_as_it_starts_ends_without_a_word(
     process = subprocess.Popen(command, stderr=subprocess.PIPE, text=True, start_new_session=True)
     wait_until(lambda: has_a_generator(process.pid), "no process makes the load")
     os.killpg(process.pid, signal.SIGINT)
-    _, said = process.communicate()
-    assert (process.returncode, said) == (130, "")
+    _, output = process.communicate()
+    assert (process.returncode, output) == (130, "")
     assert tables_of(cluster) == before
 
 
-def test_the_demo_loses_nothing() -> None:
-    done = subprocess.run(
+def test_demo_loses_no_writes_and_repairs_the_killed_node() -> None:
+    result = subprocess.run(
         [*KVORUM, "demo", "--json", "--records", "3000"],
         capture_output=True,
         text=True,
         check=False,
     )
-    assert done.returncode == 0, done.stderr
-    told = json.loads(done.stdout)
-    assert told["acknowledged"] == 3000
-    assert (told["refused"], told["unknown"], told["lost"], told["differing"]) == (0, 0, 0, 0)
-    assert told["siblings"] == 2
-    assert told["while_down"] > 0
+    assert result.returncode == 0, result.stderr
+    report = json.loads(result.stdout)
+    assert report["acknowledged"] == 3000
+    assert (report["refused"], report["unknown"], report["lost"], report["differing"]) == (
+        0,
+        0,
+        0,
+        0,
+    )
+    assert report["siblings"] == 2
+    assert report["while_down"] > 0
     # The first reads after the restart trigger read repair. They take milliseconds, whereas
     # anti-entropy starts 0.1 s after a node connects and takes seconds.
-    assert told["read_first"] == 500
-    assert 0 < told["read_first_mended"] <= told["read_first_lacked"] <= told["read_first"]
+    assert report["read_first"] == 500
+    assert 0 < report["read_first_mended"] <= report["read_first_lacked"] <= report["read_first"]
     # Anti-entropy repairs the remaining records without any read.
-    assert told["exchanged"] >= told["missed"] > 0
-    assert told["whole_seconds"] > 0
+    assert report["exchanged"] >= report["missed"] > 0
+    assert report["whole_seconds"] > 0

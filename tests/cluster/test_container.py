@@ -38,15 +38,15 @@ def image(tmp_path_factory: pytest.TempPathFactory) -> Path:
     assert words[:2] == ["pip", "install"]
     for word in words[2:]:
         assert word in {"--no-cache-dir", "--prefix", "--constraint"} or word.startswith("/"), word
-    placed = [
+    local_words = [
         word.replace("/source", f"{folder}/source").replace("/opt", f"{folder}/opt")
         for word in words
     ]
-    command = [sys.executable, "-m", *placed, "--quiet", *INSTALLED_ALREADY]
+    command = [sys.executable, "-m", *local_words, "--quiet", *INSTALLED_ALREADY]
     assert texts_of("ENV")[0] == "KVORUM_COMPILE=1"
     pure = os.environ | {"KVORUM_PURE": "1"}  # Skip compilation, which tests/compiled covers.
-    done = subprocess.run(command, env=pure, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
+    result = subprocess.run(command, env=pure, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
     assert texts_of("COPY")[1] == "--from=build /opt/kvorum /usr/local"
     return folder / "opt" / "kvorum"
 
@@ -56,11 +56,14 @@ def environment(image: Path) -> dict[str, str]:
     installed ones.
     """
     version = f"python{sys.version_info.major}.{sys.version_info.minor}"
-    found = image / "lib" / version / "site-packages"
-    assert (found / "kvorum" / "admin" / "web" / "cluster.html").exists()
-    assert not (found / "tests").exists()
-    assert list(found.glob("kvorum-*.dist-info/licenses/NOTICE"))
-    return {**os.environ, "PYTHONPATH": os.pathsep.join([str(found), *site.getsitepackages()])}
+    site_packages = image / "lib" / version / "site-packages"
+    assert (site_packages / "kvorum" / "admin" / "web" / "cluster.html").exists()
+    assert not (site_packages / "tests").exists()
+    assert list(site_packages.glob("kvorum-*.dist-info/licenses/NOTICE"))
+    return {
+        **os.environ,
+        "PYTHONPATH": os.pathsep.join([str(site_packages), *site.getsitepackages()]),
+    }
 
 
 @pytest.fixture
@@ -69,19 +72,19 @@ def node(image: Path, tmp_path: Path) -> Iterator[tuple[subprocess.Popen[bytes],
     port = free_port_range(2)
     admin = f"127.0.0.1:{port + 1}"
     topology = tmp_path / "topology.json"
-    made = kvorum("init", str(topology), "--node", f"a=127.0.0.1:{port}")
-    assert made.code == 0, made
+    result = kvorum("init", str(topology), "--node", f"a=127.0.0.1:{port}")
+    assert result.code == 0, result
     words = json.loads(texts_of("ENTRYPOINT")[0])
     run = documented_run()
     words += run[run.index("kvorum") + 1 :]
-    places = {
+    replacements = {
         "/etc/kvorum/topology.json": str(topology),
         ADMIN: admin,
         "/var/lib/kvorum/a": str(tmp_path / "a"),
     }
-    assert set(places) <= set(words), "the documented command names other places"
+    assert set(replacements) <= set(words), "the documented command names other places"
     process = subprocess.Popen(
-        [image / "bin" / words[0], *(places.get(word, word) for word in words[1:])],
+        [image / "bin" / words[0], *(replacements.get(word, word) for word in words[1:])],
         env=environment(image),
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
@@ -95,7 +98,7 @@ def node(image: Path, tmp_path: Path) -> Iterator[tuple[subprocess.Popen[bytes],
         process.stdout.close()
 
 
-def test_it_starts_a_node_that_is_healthy_and_stops_cleanly_when_told(
+def test_image_starts_a_healthy_node_that_stops_cleanly_on_the_stop_signal(
     image: Path, node: tuple[subprocess.Popen[bytes], str]
 ) -> None:
     process, admin = node
@@ -112,18 +115,18 @@ def test_it_starts_a_node_that_is_healthy_and_stops_cleanly_when_told(
     wait_until(lambda: healthy() or process.poll() is not None, "the health check fails for ever")
     assert process.poll() is None, process.communicate()[0].decode()
     process.send_signal(signal.Signals[texts_of("STOPSIGNAL")[0]])
-    said = process.communicate()[0].decode()
-    assert process.returncode == 0, said
-    told = [json.loads(line) for line in said.splitlines()]
-    assert told[-1]["event"] == "stopped"
-    assert told[-1]["clean"], "the signal is none that a node stops cleanly at"
+    output = process.communicate()[0].decode()
+    assert process.returncode == 0, output
+    events = [json.loads(line) for line in output.splitlines()]
+    assert events[-1]["event"] == "stopped"
+    assert events[-1]["clean"], "the signal is none that a node stops cleanly at"
     assert not healthy(), "the check does not fail without a node"
 
 
-def test_ports_volumes_and_python_are_those_of_the_documentation() -> None:
+def test_image_ports_volumes_and_python_version_match_the_documentation() -> None:
     assert texts_of("EXPOSE")[0].split() == [
         str(DEFAULT_PORT),
-        *(str(DEFAULT_PORTS[each]) for each in ("--http", "--admin", "--dynamodb")),
+        *(str(DEFAULT_PORTS[option]) for option in ("--http", "--admin", "--dynamodb")),
     ]
     run = documented_run()
     mounts = [run[at + 1].split(":") for at, word in enumerate(run) if word == "--volume"]

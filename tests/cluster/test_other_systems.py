@@ -35,11 +35,11 @@ def imitate(system, monkeypatch):
 
 
 def python(*arguments, code=0, cwd=None):
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, *map(str, arguments)], cwd=cwd, capture_output=True, text=True, check=False
     )
-    assert done.returncode == code, done.stdout + done.stderr
-    return done.stderr if code else done.stdout
+    assert result.returncode == code, result.stdout + result.stderr
+    return result.stderr if code else result.stdout
 
 
 def kvorum(*words, code=0):
@@ -117,9 +117,13 @@ def test_windows_passes_the_portable_tests(monkeypatch):
     python("-m", "pytest", *plugins, "--noconftest", "--timeout=0", "tests/portable", cwd=ROOT)
 
 
-def test_windows_is_sent_to_wsl_for_nodes(monkeypatch):
+def test_commands_that_start_nodes_recommend_wsl_on_windows(monkeypatch):
     imitate("win32", monkeypatch)
-    names = [name for name, one in NAMES.items() if isinstance(one, Command) and one.needs_posix]
+    names = [
+        name
+        for name, command in NAMES.items()
+        if isinstance(command, Command) and command.needs_posix
+    ]
     assert {"up", "serve", "demo"} <= set(names)
     for name in names:
         message = kvorum(name, code=2)

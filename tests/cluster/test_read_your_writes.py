@@ -6,7 +6,7 @@ from kvorum.client.results import Found
 from tests.support.processes.cluster import RunningCluster
 
 
-def test_a_read_after_a_write_ends_when_the_node_is_back_that_has_it(
+def test_read_after_write_waits_until_the_replica_with_the_write_restarts(
     on_disks: RunningCluster,
 ) -> None:
     nodes = on_disks.processes
@@ -17,14 +17,14 @@ def test_a_read_after_a_write_ends_when_the_node_is_back_that_has_it(
         assert stored.replicas == (3,)
     nodes["c"].kill()
     on_disks.start_again("a", "b")
-    answers: list[Found] = []
+    results: list[Found] = []
     with on_disks.connect("a", timeout_seconds=30.0) as client:
         table = client.table("default")
         assert not table.get("after", r=1)
         reader = Thread(
-            target=lambda: answers.append(table.get("after", r=1, after=stored.context_text))
+            target=lambda: results.append(table.get("after", r=1, after=stored.context_text))
         )
         reader.start()
         on_disks.start_again("c")
         reader.join()
-    assert [found.value for found in answers] == [b"book"]
+    assert [result.value for result in results] == [b"book"]

@@ -52,12 +52,12 @@ def kill_planner(cluster: RunningCluster) -> None:
             "nothing moves",
         )
         topology = client.learn_topology()
-    name = next(each.name for each in topology.members if each.id == min(topology.voters))
+    name = next(member.name for member in topology.members if member.id == min(topology.voters))
     cluster.processes[name].kill()
     cluster.start_again(name)
 
 
-def test_a_cluster_grows_from_one_node_and_each_is_replaced_while_clients_write() -> None:
+def test_growing_and_replacing_every_node_under_load_loses_no_writes() -> None:
     """Nodes are also killed and lose their disks. No write may be lost and no delete undone."""
     deleted: list[str] = []
     with running_cluster(1, "lmdb", n=3) as cluster:
@@ -89,15 +89,15 @@ def test_a_cluster_grows_from_one_node_and_each_is_replaced_while_clients_write(
                 if new == "e":
                     kill_planner(cluster)
                 delete_some()
-                gone = cluster.processes[old]
-                wait_until(lambda gone=gone: not gone.running, f"{old} does not leave", 60)
-                assert gone.exit_code == 0, gone.log_tail()
+                leaving = cluster.processes[old]
+                wait_until(lambda leaving=leaving: not leaving.running, f"{old} does not leave", 60)
+                assert leaving.exit_code == 0, leaving.log_tail()
                 del cluster.processes[old]
             wait_until_settled(cluster, "d", "e", "f")
         with cluster.connect() as client:
-            wanted: Wanted = {key: [value_of(key).decode()] for key in writers.written}
-            assert not mismatched_keys(client, wanted)
-            assert not any(found.values for found in client.table("default").get_many(deleted))
+            expected: Wanted = {key: [value_of(key).decode()] for key in writers.written}
+            assert not mismatched_keys(client, expected)
+            assert not any(result.values for result in client.table("default").get_many(deleted))
 
 
 def test_all_addresses_can_be_changed_in_the_topology_file() -> None:

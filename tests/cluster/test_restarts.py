@@ -19,7 +19,7 @@ from tests.support.processes.writers import Writers
 # A small flush limit makes the nodes flush their write buffers often.
 CONFIG = {"flush_bytes": 100_000, "request_timeout_ms": 2000}
 # Repair is disabled, so that a restarted node has only the data from its own disk.
-ALONE = ("disable_repair", "skip_catch_up")
+WITHOUT_REPAIR = ("disable_repair", "skip_catch_up")
 
 
 def status_of(cluster: RunningCluster, name: str) -> StatusAnswer:
@@ -27,12 +27,14 @@ def status_of(cluster: RunningCluster, name: str) -> StatusAnswer:
         return client.status(name)
 
 
-def test_kill_9_at_any_moment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_acknowledged_writes_survive_sigkill_at_random_moments(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     """The nodes are first killed one at a time, and then all together."""
-    break_nodes(monkeypatch, tmp_path, *ALONE)
+    break_nodes(monkeypatch, tmp_path, *WITHOUT_REPAIR)
     with running_cluster(engine="lmdb", config=CONFIG) as cluster:
         for durability in ("one", "quorum"):
-            kill_one_after_the_other(cluster, durability)
+            kill_nodes_one_at_a_time(cluster, durability)
         writers = Writers(cluster, 2, timeout_seconds=1.0)
         with writers:
             writers.wait_for(150)
@@ -44,7 +46,7 @@ def test_kill_9_at_any_moment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -
         writers.check_promises()
 
 
-def kill_one_after_the_other(cluster: RunningCluster, durability: DurabilityName) -> None:
+def kill_nodes_one_at_a_time(cluster: RunningCluster, durability: DurabilityName) -> None:
     random = Random(f"kill {durability}")
     store_ids = [status_of(cluster, name).store_id for name in "abc"]
     with Writers(cluster, 2, durability) as writers:

@@ -36,20 +36,22 @@ def client_of(cluster: RunningCluster, name: str) -> Any:
 
 def put_all(client: Any, items: list[dict[str, Any]]) -> None:
     for start in range(0, len(items), BATCH):
-        left = {"items": [{"PutRequest": {"Item": each}} for each in items[start : start + BATCH]]}
-        while left:
-            left = client.batch_write_item(RequestItems=left)["UnprocessedItems"]
+        unprocessed = {
+            "items": [{"PutRequest": {"Item": item}} for item in items[start : start + BATCH]]
+        }
+        while unprocessed:
+            unprocessed = client.batch_write_item(RequestItems=unprocessed)["UnprocessedItems"]
 
 
-def scanned(client: Any, **options: str) -> dict[str, str]:
+def scan_numbers(client: Any, **options: str) -> dict[str, str]:
     pages = client.get_paginator("scan").paginate(TableName="items", **options)
     return {item["id"]["S"]: item["n"]["N"] for page in pages for item in page["Items"]}
 
 
-def run(cluster: RunningCluster, *words: str) -> None:
-    command = [*KVORUM, *words, "--nodes", cluster.processes["a"].address]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
+def run(cluster: RunningCluster, *arguments: str) -> None:
+    command = [*KVORUM, *arguments, "--nodes", cluster.processes["a"].address]
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stderr
 
 
 def test_other_nodes_finish_the_backfill_of_a_node_that_was_killed() -> None:
@@ -75,7 +77,7 @@ def test_other_nodes_finish_the_backfill_of_a_node_that_was_killed() -> None:
         status = second.describe_time_to_live(TableName="items")["TimeToLiveDescription"]
         assert status["TimeToLiveStatus"] == "ENABLED"
         alive = {str(n): str(n) for n in range(1, 2 * SMALL_TABLE_ITEMS, 2)}
-        assert scanned(second) == scanned(second, IndexName="by-n") == alive
+        assert scan_numbers(second) == scan_numbers(second, IndexName="by-n") == alive
 
 
 def transfer(client: Any, stop: Event) -> None:
@@ -90,7 +92,7 @@ def transfer(client: Any, stop: Event) -> None:
             }
             for account, amount in zip(random.sample(range(ACCOUNTS), 2), (-1, 1), strict=True)
         ]
-        client.transact_write_items(TransactItems=[{"Update": each} for each in updates])
+        client.transact_write_items(TransactItems=[{"Update": update} for update in updates])
 
 
 def test_backup_made_during_transactions_restores_a_complete_index_and_writable_items(
@@ -112,9 +114,9 @@ def test_backup_made_during_transactions_restores_a_complete_index_and_writable_
     with running_cluster(1, "lmdb", partitions=8, dynamodb=True) as cluster:
         run(cluster, "restore", str(tmp_path))
         client = client_of(cluster, "a")
-        restored = scanned(client, IndexName="by-n")
+        restored = scan_numbers(client, IndexName="by-n")
         assert len(restored) == ACCOUNTS
-        assert restored == scanned(client)
+        assert restored == scan_numbers(client)
 
         def is_written(item: dict[str, Any]) -> bool:
             try:
@@ -124,4 +126,6 @@ def test_backup_made_during_transactions_restores_a_complete_index_and_writable_
             return True
 
         wait_until(lambda: all(map(is_written, items)), "a restored lock blocks its item", 120)
-        assert scanned(client, IndexName="by-n") == {str(n): str(1000 * n) for n in range(ACCOUNTS)}
+        assert scan_numbers(client, IndexName="by-n") == {
+            str(n): str(1000 * n) for n in range(ACCOUNTS)
+        }

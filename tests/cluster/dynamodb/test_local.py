@@ -15,7 +15,7 @@ from tests.support.fakes.dynamodb import index, table
 from tests.support.processes.cluster import KVORUM
 from tests.support.waiting import wait_until
 
-THEIR_TESTS = """
+APPLICATION_TESTS = """
 import os
 import boto3
 import pytest
@@ -61,14 +61,14 @@ def tables(tmp_path):
 
 
 def test_fixture_gives_each_test_an_empty_api(tmp_path, tables):
-    (tmp_path / "test_theirs.py").write_text(THEIR_TESTS)
+    (tmp_path / "test_theirs.py").write_text(APPLICATION_TESTS)
     variables = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
     variables |= {"AWS_PROFILE": "production", "AWS_EC2_METADATA_DISABLED": "true"}
     command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider"]
-    done = subprocess.run(
+    result = subprocess.run(
         command, cwd=tmp_path, env=variables, capture_output=True, text=True, check=False
     )
-    assert (done.returncode, "4 passed" in done.stdout) == (0, True), done.stdout
+    assert (result.returncode, "4 passed" in result.stdout) == (0, True), result.stdout
 
 
 def command(ports, *options):
@@ -133,10 +133,12 @@ def test_load_finishes_after_a_failure_and_never_overwrites_a_complete_table(tmp
         ("other.table.json", "{}", "--json", "keySchema"),
     ],
 )
-def test_wrong_input_ends_the_command_with_its_cause(tables, file, text, option, message):
+def test_invalid_input_exits_with_code_2_and_names_the_cause(tables, file, text, option, message):
     (tables / file).write_text(text)
-    words = command(free_ports(3), "--load", tables)
-    words = [word for word in words if not word.startswith(option.partition("=")[0])] + [option]
-    done = subprocess.run(words, capture_output=True, text=True, check=False)
-    assert done.returncode == 2
-    assert message in done.stderr
+    arguments = command(free_ports(3), "--load", tables)
+    arguments = [word for word in arguments if not word.startswith(option.partition("=")[0])] + [
+        option
+    ]
+    result = subprocess.run(arguments, capture_output=True, text=True, check=False)
+    assert result.returncode == 2
+    assert message in result.stderr

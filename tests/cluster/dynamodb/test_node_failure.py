@@ -15,10 +15,10 @@ from tests.support.waiting import wait_until
 
 SHOPPERS = 4
 ROUNDS = 30
-SOLD_EACH = 5  # One in this many orders is sold.
+SELL_EVERY = 5  # One in this many orders is sold.
 
 
-def at(cluster: RunningCluster, name: str) -> dict[str, Any]:
+def boto3_options(cluster: RunningCluster, name: str) -> dict[str, Any]:
     """Return the boto3 arguments for connecting to one node."""
     return {
         "endpoint_url": f"http://{cluster.processes[name].dynamodb}",
@@ -31,7 +31,7 @@ def at(cluster: RunningCluster, name: str) -> dict[str, Any]:
 
 def shop(cluster: RunningCluster, shopper: int) -> None:
     """Create orders, count them in an item that all shoppers share, and sell and delete some."""
-    orders = boto3.resource("dynamodb", **at(cluster, "ab"[shopper % 2])).Table("orders")
+    orders = boto3.resource("dynamodb", **boto3_options(cluster, "ab"[shopper % 2])).Table("orders")
     for number in range(ROUNDS):
         key = {"shopper": f"shopper {shopper}", "number": number}
         orders.put_item(
@@ -43,7 +43,7 @@ def shop(cluster: RunningCluster, shopper: int) -> None:
             ExpressionAttributeValues={":one": 1},
         )
         assert orders.get_item(Key=key)["Item"]["state"] == "new"
-        if number % SOLD_EACH == 0:
+        if number % SELL_EVERY == 0:
             sell(orders, 1000 * shopper + number)
             orders.delete_item(Key=key)
 
@@ -67,7 +67,7 @@ def sell(orders: Any, receipt: int) -> None:
                 raise
 
 
-def follow(streams: Any, arn: str, is_over: Callable[[], bool]) -> list[Any]:
+def replay_stream(streams: Any, arn: str, is_over: Callable[[], bool]) -> list[Any]:
     """Rebuild a table from its stream, until ``is_over()`` is true and the stream is drained."""
     shards = streams.describe_stream(StreamArn=arn)["StreamDescription"]["Shards"]
     iterators = [
@@ -80,9 +80,9 @@ def follow(streams: Any, arn: str, is_over: Callable[[], bool]) -> list[Any]:
     was_over = False
     while True:
         is_last, was_over = was_over, is_over()
-        answers = [streams.get_records(ShardIterator=iterator) for iterator in iterators]
-        iterators = [answer["NextShardIterator"] for answer in answers]
-        records = [record["dynamodb"] for answer in answers for record in answer["Records"]]
+        responses = [streams.get_records(ShardIterator=iterator) for iterator in iterators]
+        iterators = [response["NextShardIterator"] for response in responses]
+        records = [record["dynamodb"] for response in responses for record in response["Records"]]
         for record in records:
             key = str(record["Keys"])
             assert items.pop(key, None) == record.get("OldImage"), (
@@ -94,23 +94,23 @@ def follow(streams: Any, arn: str, is_over: Callable[[], bool]) -> list[Any]:
             return [*items.values()]
 
 
-def test_no_error_reaches_an_application_and_no_change_is_missed_when_another_node_dies(
+def test_node_failure_causes_no_client_errors_and_no_missed_stream_records(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
     stream = {"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"}
     with running_cluster(engine="lmdb", partitions=8, dynamodb=True) as cluster:
-        orders = boto3.resource("dynamodb", **at(cluster, "a")).create_table(
+        orders = boto3.resource("dynamodb", **boto3_options(cluster, "a")).create_table(
             **table("orders", "shopper number:N", StreamSpecification=stream)
         )
-        streams = boto3.client("dynamodbstreams", **at(cluster, "b"))
+        streams = boto3.client("dynamodbstreams", **boto3_options(cluster, "b"))
         with ThreadPoolExecutor(SHOPPERS + 1) as threads:
             shoppers = [threads.submit(shop, cluster, shopper) for shopper in range(SHOPPERS)]
-            following = threads.submit(
-                follow,
+            consumer = threads.submit(
+                replay_stream,
                 streams,
                 orders.latest_stream_arn,
-                lambda: all(each.done() for each in shoppers),
+                lambda: all(future.done() for future in shoppers),
             )
             wait_until(lambda: orders.scan()["Count"] > SHOPPERS * ROUNDS // 4, "nobody shops")
             cluster.kill("c")
@@ -120,7 +120,9 @@ def test_no_error_reaches_an_application_and_no_change_is_missed_when_another_no
         assert visits == SHOPPERS * ROUNDS
         stock = orders.get_item(Key={"shopper": "stock", "number": 0})["Item"]["pieces"]
         receipts = orders.query(KeyConditionExpression=Key("shopper").eq("receipts"))["Count"]
-        assert receipts == -stock == SHOPPERS * ROUNDS // SOLD_EACH
-        held = boto3.client("dynamodb", **at(cluster, "a")).scan(TableName="orders")["Items"]
-        assert len(held) == SHOPPERS * ROUNDS + 2, "each order, or its receipt"
-        assert sorted(map(str, following.result())) == sorted(map(str, held))
+        assert receipts == -stock == SHOPPERS * ROUNDS // SELL_EVERY
+        stored_items = boto3.client("dynamodb", **boto3_options(cluster, "a")).scan(
+            TableName="orders"
+        )["Items"]
+        assert len(stored_items) == SHOPPERS * ROUNDS + 2, "each order, or its receipt"
+        assert sorted(map(str, consumer.result())) == sorted(map(str, stored_items))

@@ -95,7 +95,7 @@ def item(user, at, state="new"):
 
 
 def lines(*items):
-    return "".join(json.dumps({"Item": each}) + "\n" for each in items)
+    return "".join(json.dumps({"Item": attributes}) + "\n" for attributes in items)
 
 
 def load(terminal, tmp_path, name, *items):
@@ -105,8 +105,10 @@ def load(terminal, tmp_path, name, *items):
 
 def in_state(api, name, state):
     condition = {"ComparisonOperator": "EQ", "AttributeValueList": [{"S": state}]}
-    found = api.query(TableName=name, IndexName="by-state", KeyConditions={"state": condition})
-    return sorted((each["user"]["S"], each["at"]["N"]) for each in found["Items"])
+    response = api.query(TableName=name, IndexName="by-state", KeyConditions={"state": condition})
+    return sorted(
+        (attributes["user"]["S"], attributes["at"]["N"]) for attributes in response["Items"]
+    )
 
 
 def storage_names(nodes, name):
@@ -114,7 +116,7 @@ def storage_names(nodes, name):
         return sorted(t.name for t in client.tables() if t.name.startswith(f"dynamodb.{name}."))
 
 
-def test_export_loads_again_without_loss(api, terminal, tmp_path):
+def test_export_and_import_round_trip_preserves_all_items(api, terminal, tmp_path):
     first, second = create(api), create(api)
     large = [item("large", at) | {"text": {"S": "x" * 390_000}} for at in range(4)]
     items = [EVERY_TYPE, *large, *(item(f"user {at % 7}", at) for at in range(450))]
@@ -134,8 +136,8 @@ def test_import_moves_index_entries_and_keeps_the_last_row_of_a_key(api, termina
     name = create(api)
     api.put_item(TableName=name, Item=item("ann", 1, "old"))
     load(terminal, tmp_path, name, item("ann", 1, "new"), item("ann", "1.0", "paid"))
-    found = [in_state(api, name, state) for state in ("old", "new", "paid")]
-    assert found == [[], [], [("ann", "1")]]
+    keys_by_state = [in_state(api, name, state) for state in ("old", "new", "paid")]
+    assert keys_by_state == [[], [], [("ann", "1")]]
 
 
 def test_import_names_invalid_items_and_writes_the_others(api, terminal, tmp_path):
@@ -150,7 +152,14 @@ def test_import_names_invalid_items_and_writes_the_others(api, terminal, tmp_pat
     ]
     (tmp_path / "items.json").write_text(lines(item("ann", 1), *invalid))
     assert terminal.run("import", "items.json", "-t", f"dynamodb.{name}", "--json") == 1
-    assert sorted(each["line"] for each in terminal.document()["problems"]) == [2, 3, 4, 5, 6, 7]
+    assert sorted(problem["line"] for problem in terminal.document()["problems"]) == [
+        2,
+        3,
+        4,
+        5,
+        6,
+        7,
+    ]
     assert api.scan(TableName=name)["Items"] == [item("ann", 1)]
 
 
@@ -177,18 +186,18 @@ def test_import_reads_the_folder_of_an_export_only_if_it_is_complete(api, termin
     export = tmp_path / "bucket" / "AWSDynamoDB" / "01700000000000-abcdef01"
     (export / "data").mkdir(parents=True)
     (export / "manifest-summary.json").write_text('{"itemCount": 2}')
-    entries = [{"dataFileS3Key": f"AWSDynamoDB/x/data/{each}.json.gz"} for each in "abc"]
+    entries = [{"dataFileS3Key": f"AWSDynamoDB/x/data/{stem}.json.gz"} for stem in "abc"]
     (export / "manifest-files.json").write_text("\n".join(map(json.dumps, entries)))
-    for each in "ab":
-        (export / "data" / f"{each}.json.gz").write_bytes(
-            gzip.compress(lines(item(each, 1)).encode())
+    for stem in "ab":
+        (export / "data" / f"{stem}.json.gz").write_bytes(
+            gzip.compress(lines(item(stem, 1)).encode())
         )
     assert terminal.run("import", "bucket", "-t", f"dynamodb.{name}") == 2
     assert "c.json.gz" in terminal.stderr
     assert api.scan(TableName=name)["Count"] == 0
     (export / "data" / "c.json.gz").write_bytes(gzip.compress(b""))
-    for given in (["bucket"], [str(export / "data")], map(str, (export / "data").iterdir())):
-        assert terminal.run("import", *given, "-t", f"dynamodb.{name}") == 0
+    for paths in (["bucket"], [str(export / "data")], map(str, (export / "data").iterdir())):
+        assert terminal.run("import", *paths, "-t", f"dynamodb.{name}") == 0
         assert terminal.stdout == b"ok: 2 records written\n"
     assert in_state(api, name, "new") == [("a", "1"), ("b", "1")]
 
@@ -215,7 +224,7 @@ def test_get_keys_and_range_show_items(api, terminal, tmp_path):
     assert "CreateTable" in terminal.stderr
 
 
-def test_native_table_keeps_a_name_that_looks_like_a_dynamodb_table(terminal):
+def test_native_table_with_dynamodb_prefix_remains_usable(terminal):
     assert terminal.run("table", "create", "dynamodb.native", "--resolution", "atomic") == 0
     assert terminal.run("put", "ann", "book", "-t", "dynamodb.native") == 0
     assert terminal.run("get", "ann", "-t", "dynamodb.native") == 0
@@ -261,8 +270,8 @@ def test_nodes_refuse_native_changes_of_storage_tables(nodes, api, terminal):
                     change()
             assert http_status(f"http://{node.http}/tables/{storage}/keys/a", "PUT", b"1") == 400
             assert http_status(f"http://{node.http}/tables/{storage}", "DELETE") == 400
-            wish = json.dumps({"table": storage, "key": "a", "value": "1"}).encode()
-            assert http_status(f"http://{node.admin}/api/key", "POST", wish) == 400
+            body = json.dumps({"table": storage, "key": "a", "value": "1"}).encode()
+            assert http_status(f"http://{node.admin}/api/key", "POST", body) == 400
     assert terminal.run("put", "ann", "x", "-t", f"dynamodb.{name}") == 1
     assert "is a DynamoDB table" in terminal.stderr
     assert in_state(api, name, "new") == [("ann", "1")]
@@ -299,8 +308,8 @@ def test_restore_brings_back_a_deleted_table_with_its_settings(api, port, termin
         described = api.describe_table(TableName=each)["Table"]
         assert described["StreamSpecification"] == stream
         assert api.list_tags_of_resource(ResourceArn=described["TableArn"])["Tags"]
-        found = api.describe_time_to_live(TableName=each)["TimeToLiveDescription"]
-        assert found == {"TimeToLiveStatus": "ENABLED", "AttributeName": "until"}
+        ttl_description = api.describe_time_to_live(TableName=each)["TimeToLiveDescription"]
+        assert ttl_description == {"TimeToLiveStatus": "ENABLED", "AttributeName": "until"}
     api.put_item(TableName=f"{name}-old", Item=item("later", 1))
     streams, arn = api_at(port, "dynamodbstreams"), described["LatestStreamArn"]
     (shard,) = streams.describe_stream(StreamArn=arn)["StreamDescription"]["Shards"]
@@ -328,16 +337,22 @@ def test_interrupted_restore_is_invisible_and_can_be_repeated_or_dropped(
 
     with monkeypatch.context() as patch:
         patch.setattr(dynamodb_restore, "run_operation", interrupted)
-        assert [terminal.run(*restore, each) for each in ("repeated", "dropped")] == [130, 130]
+        assert [terminal.run(*restore, table_name) for table_name in ("repeated", "dropped")] == [
+            130,
+            130,
+        ]
     assert not {"repeated", "dropped"} & set(api.list_tables()["TableNames"])
     assert terminal.run(*restore, "repeated") == 0
     assert in_state(api, "repeated", "new") == [("ann", "1")]
     assert len(storage_names(nodes, "repeated")) == 2
-    left = storage_names(nodes, "dropped")
-    assert [terminal.run("table", "drop", each, "--yes") for each in left] == [0, 0]
+    leftovers = storage_names(nodes, "dropped")
+    assert [terminal.run("table", "drop", table_name, "--yes") for table_name in leftovers] == [
+        0,
+        0,
+    ]
 
 
-def test_whole_restore_keeps_dynamodb_tables(api, terminal, tmp_path):
+def test_full_restore_includes_dynamodb_tables(api, terminal, tmp_path):
     name = create(api)
     load(terminal, tmp_path, name, item("ann", 1))
     assert terminal.run("backup", "backups") == 0
@@ -370,13 +385,13 @@ def test_admin_api_shows_items_under_the_name_of_their_table(nodes, api, termina
         with urlopen(f"http://{nodes.processes['b'].admin}/api/{path}?{urlencode(query)}") as page:
             return json.load(page)
 
-    own = f"dynamodb.{name}"
-    assert own in [each["name"] for each in get("tables")]
-    assert get("keys", table=own) == {
+    table_name = f"dynamodb.{name}"
+    assert table_name in [listed["name"] for listed in get("tables")]
+    assert get("keys", table=table_name) == {
         "keys": [{"key": {"text": "ann"}, "records": 3}],
         "after": None,
     }
-    page = get("records", table=own, key="ann", limit=1, start="1\0")
+    page = get("records", table=table_name, key="ann", limit=1, start="1\0")
     (record,) = page["records"]
     assert (record["sort_key"], record["read_only"], page["more"]) == ({"text": "2"}, True, True)
     assert json.loads(record["values"][0]["value"]["text"]) == item("ann", 2)
@@ -409,7 +424,7 @@ def test_admin_page_shows_tables_by_name_and_items_as_read_only_attributes(nodes
         assert browser.console_messages() == []
 
 
-def test_commands_use_the_rights_of_the_user_without_any_dynamodb_port(terminal, tmp_path):
+def test_commands_enforce_user_permissions_and_need_no_dynamodb_port(terminal, tmp_path):
     file = tmp_path / "cluster.pem"
     file.touch(0o600)
     file.write_bytes(new_cluster().encode())

@@ -27,7 +27,7 @@ def cluster(on_disks: RunningCluster) -> RunningCluster:
     return on_disks
 
 
-def store_of(cluster: RunningCluster, name: str) -> bytes:
+def store_id_of(cluster: RunningCluster, name: str) -> bytes:
     with cluster.connect(name) as client:
         return client.status(name).store_id
 
@@ -37,35 +37,37 @@ def write_all(cluster: RunningCluster, text: str) -> None:
     with Client(cluster.processes["a"].address, only_given=True) as client:
         table = client.table("default")
         for key in KEYS:
-            found = table.get(key, r=3)
-            table.put(key, f"{key} {text}".encode(), context=found.context, w=3)
+            result = table.get(key, r=3)
+            table.put(key, f"{key} {text}".encode(), context=result.context, w=3)
 
 
-def add_to_all(cluster: RunningCluster, text: str) -> None:
+def add_siblings(cluster: RunningCluster, text: str) -> None:
     """Add a sibling to every key on all three replicas, through node a."""
     with Client(cluster.processes["a"].address, only_given=True) as client:
         for key in KEYS:
             client.table("default").put(key, f"{key} {text}".encode(), w=3)
 
 
-def check_all(cluster: RunningCluster, *texts: str) -> None:
+def assert_siblings(cluster: RunningCluster, *texts: str) -> None:
     """Assert that every key has exactly these siblings, and that their dots are distinct."""
     with cluster.connect() as client:
         for key in KEYS:
-            found = client.table("default").get(key, r=3)
-            assert sorted(found.values) == sorted(f"{key} {text}".encode() for text in texts)
-            assert len({one.dot for one in found.siblings}) == len(texts)
+            result = client.table("default").get(key, r=3)
+            assert sorted(result.values) == sorted(f"{key} {text}".encode() for text in texts)
+            assert len({sibling.dot for sibling in result.siblings}) == len(texts)
 
 
-def test_a_backup_that_is_restored_in_place(cluster: RunningCluster, tmp_path: Path) -> None:
+def test_directory_restored_in_place_gets_a_new_store_id(
+    cluster: RunningCluster, tmp_path: Path
+) -> None:
     """The files are copied over the old ones, so the directory and the inodes stay the same."""
     node = cluster.processes["a"]
     write_all(cluster, "one")
-    original = store_of(cluster, "a")
+    original = store_id_of(cluster, "a")
     assert node.stop() == 0
     shutil.copytree(node.data, tmp_path / "backup")
     cluster.start_again("a")
-    add_to_all(cluster, "two")
+    add_siblings(cluster, "two")
     assert node.stop() == 0
     shutil.rmtree(node.data / "engine")
     for file in (node.data / "store").iterdir():
@@ -73,9 +75,9 @@ def test_a_backup_that_is_restored_in_place(cluster: RunningCluster, tmp_path: P
             file.unlink()
     shutil.copytree(tmp_path / "backup", node.data, dirs_exist_ok=True)
     cluster.start_again("a")
-    assert store_of(cluster, "a") != original
-    add_to_all(cluster, "three")
-    check_all(cluster, "one", "two", "three")
+    assert store_id_of(cluster, "a") != original
+    add_siblings(cluster, "three")
+    assert_siblings(cluster, "one", "two", "three")
 
 
 @contextmanager
@@ -102,27 +104,27 @@ def second_process(cluster: RunningCluster, data: Path) -> Iterator[subprocess.P
         process.stdout.close()
 
 
-def said_at_its_end(process: "subprocess.Popen[str]") -> str:
+def output_at_exit(process: "subprocess.Popen[str]") -> str:
     output, _ = process.communicate()
     return " ".join(output.split())
 
 
-def test_a_copy_that_runs_beside_the_original_stops(
+def test_cloned_node_exits_while_the_original_is_running(
     cluster: RunningCluster, tmp_path: Path
 ) -> None:
     node = cluster.processes["a"]
     write_all(cluster, "one")
-    original = store_of(cluster, "a")
+    original = store_id_of(cluster, "a")
     assert node.stop() == 0
     shutil.copytree(node.data, tmp_path / "copy")
     cluster.start_again("a")
     with second_process(cluster, tmp_path / "copy") as copy:
-        said = said_at_its_end(copy)
+        output = output_at_exit(copy)
         assert copy.returncode == 6
-    assert "another process is already running as node a" in said
-    assert "Is a copy of this node's data directory in use? Stop one of the two" in said
-    assert "Traceback" not in said
+    assert "another process is already running as node a" in output
+    assert "Is a copy of this node's data directory in use? Stop one of the two" in output
+    assert "Traceback" not in output
     assert node.running
-    assert store_of(cluster, "a") == original
-    add_to_all(cluster, "two")
-    check_all(cluster, "one", "two")
+    assert store_id_of(cluster, "a") == original
+    add_siblings(cluster, "two")
+    assert_siblings(cluster, "one", "two")

@@ -45,7 +45,7 @@ def fill(folder: Path, leave: int = 0) -> None:
         file.truncate(file.tell() - leave)
 
 
-def status_says(cluster: RunningCluster, name: str, text: str) -> bool:
+def is_unwritable_because(cluster: RunningCluster, name: str, text: str) -> bool:
     with cluster.connect(name) as client:
         status = client.status(name)
     return not status.writable and text in status.unwritable_reason
@@ -57,7 +57,7 @@ def cluster(on_disks: RunningCluster) -> RunningCluster:
 
 
 @pytest.mark.parametrize("replaced", [False, True])
-def test_a_data_directory_that_is_removed_while_the_node_runs(
+def test_node_refuses_writes_after_its_data_directory_is_removed_or_replaced(
     cluster: RunningCluster, replaced: bool
 ) -> None:
     """The node must not acknowledge writes to files that it would not find after a restart."""
@@ -71,7 +71,9 @@ def test_a_data_directory_that_is_removed_while_the_node_runs(
         shutil.rmtree(folder)
         folder.mkdir()
     reason = "was moved, removed or replaced while the node was running"
-    wait_for("c says that its directory is gone", lambda: status_says(cluster, "c", reason))
+    wait_for(
+        "c says that its directory is gone", lambda: is_unwritable_because(cluster, "c", reason)
+    )
     with Client(cluster.processes["c"].address, only_given=True) as to_c:
         with pytest.raises(kvorum.Overloaded, match=f"{reason}.*nothing was written"):
             to_c.table("default").put("key", b"v")
@@ -85,14 +87,14 @@ def test_a_data_directory_that_is_removed_while_the_node_runs(
     assert "Traceback" not in cluster.processes["c"].log_tail()
 
 
-def test_a_data_directory_that_was_moved_is_whole_once_it_is_put_back() -> None:
+def test_moved_data_directory_is_intact_after_it_is_moved_back() -> None:
     with running_cluster(nodes=1, engine="lmdb") as cluster:
         folder, node = cluster.data_dir("a"), cluster.processes["a"]
         with cluster.connect() as client:
             client.table("default").put("key", b"v")
         folder.rename(folder.with_name("moved"))
         advice = "If it was moved, stop the node, move the directory back"
-        wait_for("a says what to do", lambda: status_says(cluster, "a", advice))
+        wait_for("a says what to do", lambda: is_unwritable_because(cluster, "a", advice))
         assert node.stop() == 0
         folder.with_name("moved").rename(folder)
         cluster.start_again("a")
@@ -102,7 +104,7 @@ def test_a_data_directory_that_was_moved_is_whole_once_it_is_put_back() -> None:
 
 
 @requires("tmpfs-mounts")
-def test_a_full_disk() -> None:
+def test_node_with_full_disk_refuses_writes_until_space_is_freed() -> None:
     """The node reports the reason, keeps serving reads, and recovers without a restart."""
     with running_cluster(engine="lmdb") as cluster, on_small_disk(cluster, "c", "4m") as folder:
         written: dict[str, bytes] = {}
@@ -121,14 +123,17 @@ def test_a_full_disk() -> None:
             # The write-ahead log has room for only some of these. All succeed on the other
             # replicas.
             put_some(500)
-            wait_for("c says that it is full", lambda: status_says(cluster, "c", "No space left"))
+            wait_for(
+                "c says that it is full",
+                lambda: is_unwritable_because(cluster, "c", "No space left"),
+            )
             with Client(cluster.processes["c"].address, only_given=True) as to_c:
                 with pytest.raises(kvorum.Overloaded, match=r"No space left.*nothing was written"):
                     to_c.table("default").put("to c", b"value")
                 assert to_c.table("default").get("key-0").value == written["key-0"]
             put_some(50)
             (folder / BALLAST).unlink()
-            wait_for("c writes again", lambda: cluster_writable(cluster, "c"))
+            wait_for("c writes again", lambda: is_writable(cluster, "c"))
             with Client(cluster.processes["c"].address, only_given=True) as to_c:
                 assert "to c" not in written
                 assert to_c.table("default").get("to c", r=3).values == ()
@@ -142,13 +147,13 @@ def test_a_full_disk() -> None:
             assert table.get("to c").value == b"now"
 
 
-def cluster_writable(cluster: RunningCluster, name: str) -> bool:
+def is_writable(cluster: RunningCluster, name: str) -> bool:
     with cluster.connect(name) as client:
         return bool(client.status(name).writable)
 
 
 @requires("tmpfs-mounts")
-def test_a_node_that_is_started_on_a_full_disk(
+def test_node_started_on_a_full_disk_keeps_its_data(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """The node may either start or exit with a clear error. In both cases its data must survive."""
@@ -163,7 +168,7 @@ def test_a_node_that_is_started_on_a_full_disk(
         refused: NodeFailed | None = None
         try:
             cluster.wait_until_ready()
-            assert held_by(cluster, "c", "key") == (b"value",)
+            assert local_values(cluster, "c", "key") == (b"value",)
             node.kill()
         except NodeFailed as failure:
             refused = failure
@@ -173,57 +178,57 @@ def test_a_node_that_is_started_on_a_full_disk(
             assert "Traceback" not in str(refused)
         (folder / BALLAST).unlink()
         cluster.start_again("c")
-        assert held_by(cluster, "c", "key") == (b"value",)
+        assert local_values(cluster, "c", "key") == (b"value",)
         with Client(node.address, only_given=True) as client:
             client.table("default").put("another", b"value", w=3)
 
 
-def held_by(cluster: RunningCluster, name: str, key: str) -> tuple[bytes, ...]:
+def local_values(cluster: RunningCluster, name: str, key: str) -> tuple[bytes, ...]:
     """Return the values in the node's own replica. A normal get might be served by other nodes."""
     with cluster.connect(name) as client:
-        (copy,) = client.local_get_many("default", [key], node=name)
-        return copy.values
+        (record,) = client.local_get_many("default", [key], node=name)
+        return record.values
 
 
 @requires("tmpfs-mounts")
-def test_an_engine_without_space() -> None:
+def test_node_buffers_and_then_refuses_writes_while_its_engine_is_full() -> None:
     """The node accepts writes until its write buffer is full, and resumes once there is space."""
     settings = {"flush_bytes": 200_000, "overlay_bytes_max": 1_000_000}
     with running_cluster(engine="lmdb", config=settings) as cluster:
         node = cluster.processes["c"]
         assert node.stop() == 0
         engine = cluster.data_dir("c") / "engine"
-        kept = {file.name: file.read_bytes() for file in engine.iterdir()}
+        engine_files = {file.name: file.read_bytes() for file in engine.iterdir()}
         command = ["mount", "-t", "tmpfs", "-o", "size=500k", "none", str(engine)]
         subprocess.run(command, check=True)
         try:
-            for name, content in kept.items():
+            for name, content in engine_files.items():
                 (engine / name).write_bytes(content)
             cluster.start_again("c")
             written: dict[str, bytes] = {}
             with cluster.connect() as client:
                 table = client.table("default")
                 reason = "the write buffer is full: LMDB is out of disk space"
-                while not status_says(cluster, "c", reason):
+                while not is_unwritable_because(cluster, "c", reason):
                     assert len(written) < 5_000, "the engine took it all"
-                    some = {f"key-{len(written) + more}": bytes(1000) for more in range(100)}
+                    batch = {f"key-{len(written) + offset}": bytes(1000) for offset in range(100)}
                     # These succeed on the other two replicas.
-                    table.put_many(some.items(), retry=True)
-                    written |= some
+                    table.put_many(batch.items(), retry=True)
+                    written |= batch
                 with Client(node.address, only_given=True) as to_c:
                     with pytest.raises(kvorum.Overloaded, match="the write buffer is full"):
                         to_c.table("default").put("to c", b"value")
                     assert to_c.table("default").get("key-0").value == written["key-0"]
                 assert "engine_full" in node.log_tail()
                 subprocess.run(["mount", "-o", "remount,size=64m", str(engine)], check=True)
-                wait_for("c writes again", lambda: cluster_writable(cluster, "c"))
+                wait_for("c writes again", lambda: is_writable(cluster, "c"))
                 with Client(node.address, only_given=True) as to_c:
                     to_c.table("default").put("to c", b"now", w=3)
             node.kill()
             cluster.start_again("c")
             with cluster.connect("c") as client:
-                found = client.table("default").get_many(list(written))
-                assert [one.value for one in found] == list(written.values())
+                results = client.table("default").get_many(list(written))
+                assert [result.value for result in results] == list(written.values())
         finally:
             node.kill()
             subprocess.run(["umount", str(engine)], check=True)
@@ -231,7 +236,7 @@ def test_an_engine_without_space() -> None:
 
 @requires("compiler")
 @requires("linux")
-def test_a_failed_sync_ends_all_acknowledging_until_a_restart(
+def test_node_refuses_writes_after_a_failed_fsync_until_it_restarts(
     cluster: RunningCluster, tmp_path: Path
 ) -> None:
     shim = Shim(tmp_path)
@@ -249,7 +254,7 @@ def test_a_failed_sync_ends_all_acknowledging_until_a_restart(
             stored = table.put(f"unsynced-{number}", b"value", retry=True, durability="one")
             assert len(stored.acks) >= 2
         text = "could not be synced"
-        wait_for("c says that a sync failed", lambda: status_says(cluster, "c", text))
+        wait_for("c says that a sync failed", lambda: is_unwritable_because(cluster, "c", text))
         # A later successful sync does not prove that the earlier data reached the disk.
         shim.fail_syncs(False)
         with Client(node.address, only_given=True) as to_c:

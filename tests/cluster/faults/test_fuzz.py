@@ -49,7 +49,7 @@ from tests.support.waiting import Stopwatch
 
 SEED = int(os.environ.get("KVORUM_FUZZ_SEED", "20260401"))
 ROUNDS = int(os.environ.get("KVORUM_FUZZ_ROUNDS", "200"))
-MEMORY_MAY_GROW = 64 << 20
+MEMORY_GROWTH_BYTES_MAX = 64 << 20
 GOOD_CLIENT_SECONDS = 2.0
 STATUS = re.compile(rb"^HTTP/1\.1 (\d{3}) ", re.MULTILINE)
 HEAD = b"Host: localhost\r\n"
@@ -157,17 +157,17 @@ def good_client(once: Callable[[], None], seconds: float = GOOD_CLIENT_SECONDS) 
 
 
 @contextmanager
-def no_node_grows(cluster: RunningCluster) -> Iterator[None]:
+def expect_no_crash_or_leak(cluster: RunningCluster) -> Iterator[None]:
     """Assert afterwards that no node has crashed, logged a traceback or leaked memory."""
     nodes = {name: node for name, node in cluster.processes.items() if node.running}
     before = {name: resident_bytes(node.pid) for name, node in nodes.items()}
-    told = {name: len(node.log.read_text()) for name, node in nodes.items()}
+    log_lengths = {name: len(node.log.read_text()) for name, node in nodes.items()}
     yield
     for name, node in nodes.items():
         assert node.running, f"node {name} died: {node.exit_code}"
         grown = resident_bytes(node.pid) - before[name]
-        assert grown < MEMORY_MAY_GROW, f"node {name} has {grown} bytes more than before"
-        new = node.log.read_text()[told[name] :]
+        assert grown < MEMORY_GROWTH_BYTES_MAX, f"node {name} has {grown} bytes more than before"
+        new = node.log.read_text()[log_lengths[name] :]
         assert "Traceback" not in new, f"node {name} met what it did not expect: {new[-3000:]}"
 
 
@@ -227,11 +227,11 @@ class FrameGarbler:
         if kind == 6:
             return bytes(frame[: random.randrange(1, len(frame))])  # An incomplete frame.
         for _ in range(random.choice((1, 1, 2, 8))):
-            place = random.randrange(4, len(frame))
+            position = random.randrange(4, len(frame))
             if random.random() < 0.5:
-                frame[place] ^= 1 << random.randrange(8)
+                frame[position] ^= 1 << random.randrange(8)
             else:
-                frame[place] = random.choice((0, 1, 2, 127, 128, 254, 255))
+                frame[position] = random.choice((0, 1, 2, 127, 128, 254, 255))
         return bytes(frame)
 
     def frames(self) -> bytes:
@@ -262,7 +262,7 @@ def _real_batches(topology: Topology) -> list[bytes]:
 
 
 @contextmanager
-def nothing_worse(cluster: RunningCluster, is_deceived: bool = False) -> Iterator[None]:
+def expect_healthy_cluster(cluster: RunningCluster, is_deceived: bool = False) -> Iterator[None]:
     """Assert that the nodes serve well-behaved clients during and after the block,
     without leaks.
     """
@@ -271,15 +271,15 @@ def nothing_worse(cluster: RunningCluster, is_deceived: bool = False) -> Iterato
     address = address_of(cluster, "a")
     connection = http.client.HTTPConnection(address.host, address.port, timeout=10)
     with (
-        no_node_grows(cluster),
+        expect_no_crash_or_leak(cluster),
         closing(connection),
         Client(addresses, only_given=True) as client,
         good_client(partial(put_and_get, client)),
         good_client(partial(put_and_get_over_http, connection, 2 if is_deceived else 0)),
     ):
         yield
-    for each in addresses:
-        with Client(each, only_given=True) as client:
+    for node_address in addresses:
+        with Client(node_address, only_given=True) as client:
             watch = Stopwatch()
             client.table("default").update("afterwards", lambda values: b"still here")
             assert watch.seconds() < AFTERWARDS_SECONDS
@@ -301,12 +301,12 @@ def put_and_get_over_http(connection: http.client.HTTPConnection, unknown_max: i
     for method, body in (("PUT", path.encode()), ("GET", None)):
         connection.request(method, path, body)
         with connection.getresponse() as response:
-            got = response.read()
+            content = response.read()
         if body and response.status == 504 and unknown_max:
             put_and_get_over_http(connection, unknown_max - 1)
             return
-        assert response.status in (200, 204), f"{method} {path}: {got[:1000]!r}"
-        assert body is not None or got == path.encode(), (path, got[:200])
+        assert response.status in (200, 204), f"{method} {path}: {content[:1000]!r}"
+        assert body is not None or content == path.encode(), (path, content[:200])
 
 
 def address_of(cluster: RunningCluster, name: str, port: str = "http") -> Address:
@@ -315,19 +315,21 @@ def address_of(cluster: RunningCluster, name: str, port: str = "http") -> Addres
     return address
 
 
-def shake_hands(cluster: RunningCluster, stranger: RawClient, role: str, target: int) -> None:
+def shake_hands(cluster: RunningCluster, raw_client: RawClient, role: str, target: int) -> None:
     if role == ROLE_CLIENT:
-        answer = stranger.greet(client_hello())
+        response = raw_client.greet(client_hello())
     else:
         absent = cluster.processes[ABSENT].member.id
-        answer = stranger.greet(member_hello(cluster.topology, absent, target, role))
-    assert isinstance(answer, Welcome), answer
+        response = raw_client.greet(member_hello(cluster.topology, absent, target, role))
+    assert isinstance(response, Welcome), response
 
 
 @pytest.mark.parametrize(
     "role", ["", ROLE_CLIENT, ROLE_DATA, ROLE_LARGE, ROLE_CONTROL, ROLE_FORWARD]
 )
-def test_garbage_harms_nobody(cluster: RunningCluster, deceived: RunningCluster, role: str) -> None:
+def test_malformed_frames_do_not_affect_nodes_or_other_clients(
+    cluster: RunningCluster, deceived: RunningCluster, role: str
+) -> None:
     """With a role, the frames follow a valid handshake. Some connections stay open
     until the end.
     """
@@ -336,27 +338,27 @@ def test_garbage_harms_nobody(cluster: RunningCluster, deceived: RunningCluster,
     random = Random(f"{SEED} {role}")
     garbler = FrameGarbler(random, cluster.topology)
     targets = [node.member for name, node in cluster.processes.items() if name != ABSENT]
-    kept: list[RawClient] = []
-    with nothing_worse(cluster, cluster is deceived):
+    left_open: list[RawClient] = []
+    with expect_healthy_cluster(cluster, cluster is deceived):
         for _ in range(ROUNDS):
             target = random.choice(targets)
-            stranger = RawClient(target.address)
+            raw_client = RawClient(target.address)
             if role:
-                shake_hands(cluster, stranger, role, target.id)
-            stranger.send(garbler.frames())
+                shake_hands(cluster, raw_client, role, target.id)
+            raw_client.send(garbler.frames())
             if random.random() < 0.3:
-                stranger.send(garbler.frames())
-            if random.random() < 0.2 and len(kept) < 40:
-                kept.append(stranger)
+                raw_client.send(garbler.frames())
+            if random.random() < 0.2 and len(left_open) < 40:
+                left_open.append(raw_client)
             else:
-                stranger.close()
-        for stranger in kept:
-            stranger.close()
+                raw_client.close()
+        for raw_client in left_open:
+            raw_client.close()
     with cluster.connect() as client:
         assert all(client.status(name).counters["bad_frames"] > 0 for name in "abc")
 
 
-class LyingMember(FakeNode):
+class ImpostorMember(FakeNode):
     """Impersonates the absent member, and responds to every connection with malformed frames."""
 
     def __init__(self, cluster: RunningCluster, garbler: FrameGarbler) -> None:
@@ -381,9 +383,11 @@ class LyingMember(FakeNode):
             self.answered += 1
 
 
-def test_a_member_that_answers_garbage_harms_nobody(deceived: RunningCluster) -> None:
+def test_malformed_responses_from_a_member_do_not_affect_other_nodes(
+    deceived: RunningCluster,
+) -> None:
     garbler = FrameGarbler(Random(f"{SEED} answers"), deceived.topology)
-    with nothing_worse(deceived, True), LyingMember(deceived, garbler) as member:
+    with expect_healthy_cluster(deceived, True), ImpostorMember(deceived, garbler) as member:
         watch = Stopwatch()
         while member.connections < ROUNDS // 6 and not watch.is_past(8.0):
             time.sleep(0.05)
@@ -419,18 +423,18 @@ class RequestGarbler:
             lines.insert(random.randrange(len(lines)), random.choice(lines))
             return b"\r\n".join(lines)
         for _ in range(random.choice((1, 1, 2, 5))):
-            place = random.randrange(len(request) + 1)
+            position = random.randrange(len(request) + 1)
             if random.random() < 0.6:
-                request[place:place] = random.choice(PIECES)
-            elif place < len(request):
-                request[place] = random.randrange(256)
+                request[position:position] = random.choice(PIECES)
+            elif position < len(request):
+                request[position] = random.randrange(256)
         return bytes(request)
 
     def requests(self) -> bytes:
         return b"".join(self.request() for _ in range(self.random.choice((1, 1, 2, 6))))
 
 
-def answers(connection: socket.socket) -> bytes:
+def read_responses(connection: socket.socket) -> bytes:
     """Return the data that the node sends until it pauses for 20 ms."""
     data = b""
     connection.settimeout(0.02)
@@ -440,12 +444,12 @@ def answers(connection: socket.socket) -> bytes:
     return data
 
 
-def check(said: bytes, sent: bytes, allowed: Collection[int]) -> None:
-    found = {int(status) for status in STATUS.findall(said)}
-    assert found <= set(allowed), (
-        f"{sorted(found.difference(allowed))} to {sent!r}: {said[:2000]!r}"
+def check_responses(received: bytes, sent: bytes, allowed: Collection[int]) -> None:
+    statuses = {int(status) for status in STATUS.findall(received)}
+    assert statuses <= set(allowed), (
+        f"{sorted(statuses.difference(allowed))} to {sent!r}: {received[:2000]!r}"
     )
-    assert not said or said.startswith(b"HTTP/1.1 "), said[:200]
+    assert not received or received.startswith(b"HTTP/1.1 "), received[:200]
 
 
 def send_garbage(
@@ -455,8 +459,8 @@ def send_garbage(
     open until the end.
     """
     garbler = RequestGarbler(random, corpus)
-    kept: list[socket.socket] = []
-    heard = 0
+    left_open: list[socket.socket] = []
+    response_count = 0
     for _ in range(ROUNDS):
         connection = socket.create_connection((address.host, address.port), timeout=10)
         sent = b""
@@ -470,24 +474,24 @@ def send_garbage(
                     connection.sendall(data[cut:])
                 else:
                     connection.sendall(data)
-            said = answers(connection)
-            heard += bool(said)
-            check(said, sent, allowed)
-        if random.random() < 0.1 and len(kept) < 40:
-            kept.append(connection)
+            received = read_responses(connection)
+            response_count += bool(received)
+            check_responses(received, sent, allowed)
+        if random.random() < 0.1 and len(left_open) < 40:
+            left_open.append(connection)
         else:
             connection.close()
-    for connection in kept:
+    for connection in left_open:
         connection.close()
-    assert heard > ROUNDS // 3
+    assert response_count > ROUNDS // 3
 
 
 def send_smuggled(
     address: Address, random: Random, outer: bytes, hidden: bytes, allowed: set[int]
 ) -> None:
     """Send ``hidden`` as the body of a request whose request line and headers are ``outer``."""
-    for turn in range(ROUNDS // 3):
-        form = SMUGGLING[turn % len(SMUGGLING)] % len(hidden)
+    for attempt in range(ROUNDS // 3):
+        form = SMUGGLING[attempt % len(SMUGGLING)] % len(hidden)
         request = outer + form + b"\r\n" + hidden
         with socket.create_connection((address.host, address.port), timeout=10) as connection:
             cut = random.randrange(1, len(request))
@@ -496,43 +500,45 @@ def send_smuggled(
                 if random.random() < 0.3:
                     time.sleep(0.001)
                 connection.sendall(request[cut:])
-            check(answers(connection), request, allowed)
+            check_responses(read_responses(connection), request, allowed)
 
 
 def send_header_floods(address: Address, refusal: bytes) -> None:
     """Send oversized headers, in many lines or in one. Any response must start with ``refusal``."""
     refused = 0
-    for turn in range(20):
+    for attempt in range(20):
         with socket.create_connection((address.host, address.port), timeout=10) as connection:
             connection.sendall(b"GET / HTTP/1.1\r\n" + HEAD)
-            line = (b"X-%d: " % turn) + b"y" * (turn * 500) + (b"\r\n" if turn % 2 else b"")
+            line = (
+                (b"X-%d: " % attempt) + b"y" * (attempt * 500) + (b"\r\n" if attempt % 2 else b"")
+            )
             with suppress(BrokenPipeError, ConnectionResetError):
                 for _ in range((4 << 20) // len(line)):
                     connection.sendall(line)
-            said = b""
+            received = b""
             with suppress(OSError):
-                said = connection.recv(1 << 16)
-            assert not said or said.startswith(refusal), said[:100]
-            refused += bool(said)
+                received = connection.recv(1 << 16)
+            assert not received or received.startswith(refusal), received[:100]
+            refused += bool(received)
     assert refused, "a flood may drown the refusal, but not each time"
 
 
 @pytest.mark.parametrize(("port", "corpus"), [("http", CORPUS), ("admin", ADMIN_CORPUS)])
-def test_garbage_over_http_harms_nobody(
+def test_malformed_http_requests_do_not_affect_nodes_or_other_clients(
     cluster: RunningCluster, port: str, corpus: list[bytes]
 ) -> None:
-    with nothing_worse(cluster):
+    with expect_healthy_cluster(cluster):
         send_garbage(address_of(cluster, "b", port), Random(SEED), corpus, ALLOWED)
 
 
-def test_what_is_smuggled_is_never_carried_out(cluster: RunningCluster) -> None:
+def test_smuggled_http_request_is_never_executed(cluster: RunningCluster) -> None:
     """Whatever stands around it, a second request hidden in the first one is not run."""
     address = address_of(cluster, "a")
     outer = b"PUT /tables/default/keys/outer HTTP/1.1\r\n" + HEAD
     hidden = (
         b"PUT /tables/default/keys/smuggled HTTP/1.1\r\n" + HEAD + b"Content-Length: 1\r\n\r\nx"
     )
-    with nothing_worse(cluster):
+    with expect_healthy_cluster(cluster):
         send_smuggled(address, Random(f"{SEED} smuggling"), outer, hidden, ALLOWED)
     connection = http.client.HTTPConnection(address.host, address.port, timeout=10)
     connection.request("GET", "/tables/default/keys/smuggled")
@@ -541,6 +547,6 @@ def test_what_is_smuggled_is_never_carried_out(cluster: RunningCluster) -> None:
     connection.close()
 
 
-def test_floods_of_headers_are_cut_short(cluster: RunningCluster) -> None:
-    with nothing_worse(cluster):
+def test_http_header_flood_is_rejected_with_status_431(cluster: RunningCluster) -> None:
+    with expect_healthy_cluster(cluster):
         send_header_floods(address_of(cluster, "b"), b"HTTP/1.1 431 ")

@@ -12,12 +12,12 @@ import kvorum
 from tests.support.processes.ports import free_port_range
 
 FILES = 256
-PATIENCE_SECONDS = 60
+TIMEOUT_SECONDS = 60
 # ``ulimit -n`` lowers the hard limit too, so the node cannot raise it again.
 LOW_LIMIT = ("sh", "-c", f'ulimit -n {FILES} && exec "$@"', "sh")
 
 
-def test_idle_connections_make_room(tmp_path: Path) -> None:
+def test_idle_connections_are_closed_when_file_descriptors_run_out(tmp_path: Path) -> None:
     """All ports share the file descriptors, so a flood on one port would block all of them."""
     first = free_port_range(3)
     command = [*LOW_LIMIT, sys.executable, "-m", "kvorum", "up", "--json", "--nodes", "1"]
@@ -43,12 +43,12 @@ def flood(port: int, node: dict[str, str]) -> None:
     with contextlib.ExitStack() as idle:
         for _ in range(FILES):
             idle.enter_context(
-                socket.create_connection(("127.0.0.1", port), timeout=PATIENCE_SECONDS)
+                socket.create_connection(("127.0.0.1", port), timeout=TIMEOUT_SECONDS)
             )
-        with kvorum.connect(node["address"], timeout_seconds=PATIENCE_SECONDS) as client:
+        with kvorum.connect(node["address"], timeout_seconds=TIMEOUT_SECONDS) as client:
             # This is enough data to make the write-ahead log open new segments.
             for number in range(20):
                 client.table("default").put(f"key-{port}-{number}", bytes(1_000_000))
         for url in (f"{node['admin']}health", f"{node['http']}/tables"):
-            with urllib.request.urlopen(url, timeout=PATIENCE_SECONDS) as answer:
-                assert answer.status == 200
+            with urllib.request.urlopen(url, timeout=TIMEOUT_SECONDS) as response:
+                assert response.status == 200

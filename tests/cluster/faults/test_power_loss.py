@@ -36,13 +36,15 @@ pytestmark = requires("loop-mounts")
 
 CONFIG = {"flush_bytes": 100_000}  # A small limit makes the nodes flush their write buffers often.
 # Repair is disabled, so that a restarted node has only the data from its own disk.
-ALONE = ("disable_repair", "skip_catch_up")
+WITHOUT_REPAIR = ("disable_repair", "skip_catch_up")
 IMAGE_BYTES: Final = 64 << 20
 GO_DOWN: Final = 0x8004587D  # FS_IOC_GOINGDOWN
 WITHOUT_FLUSHING: Final = 2
-PROMISES: Final = 100  # The number of acknowledged writes to wait for before a power loss.
+ACKNOWLEDGED_WRITES: Final = (
+    100  # The number of acknowledged writes to wait for before a power loss.
+)
 # How many times the whole cluster loses power.
-CUTS: Final = int(os.environ.get("KVORUM_POWER_CUTS", "1"))
+POWER_CUTS: Final = int(os.environ.get("KVORUM_POWER_CUTS", "1"))
 
 
 class Disk:
@@ -69,7 +71,7 @@ class Disk:
         finally:
             os.close(descriptor)
 
-    def come_back(self) -> None:
+    def remount(self) -> None:
         """Mount a copy of the image after a power loss.
 
         A process in another mount namespace may keep the shut-down file system alive. Mounting the
@@ -94,18 +96,18 @@ def cluster_with_disks(
             stack.close()
             disks.clear()
             for name in names:
-                place = Path(mkdtemp(prefix=name, dir=folder))
-                disk = Disk(place.with_suffix(".image"), place)
+                mount_point = Path(mkdtemp(prefix=name, dir=folder))
+                disk = Disk(mount_point.with_suffix(".image"), mount_point)
                 disk.mount()
                 stack.callback(disk.unmount)
                 disks.append(disk)
-                cluster.data_dir(name).symlink_to(place)
+                cluster.data_dir(name).symlink_to(mount_point)
 
         with running_cluster(engine="lmdb", config=config, prepare=prepare) as cluster:
             yield cluster, disks
 
 
-def promised_by_c(cluster: RunningCluster, writers: Writers) -> int:
+def disk_acks_from_c(cluster: RunningCluster, writers: Writers) -> int:
     """Return the number of writes that node c has acknowledged as on disk."""
     member = cluster.processes["c"].member.id
     written = list(writers.written.values())
@@ -128,19 +130,21 @@ def cut_power(cluster: RunningCluster, names: str, disks: list[Disk]) -> None:
     for node in nodes:
         node.kill()
     for disk in disks:
-        disk.come_back()
+        disk.remount()
 
 
-def test_what_was_told_to_be_on_disk_is_there_after_a_power_loss(
+def test_writes_acknowledged_as_on_disk_survive_power_loss_of_one_node(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    break_nodes(monkeypatch, tmp_path, *ALONE)
+    break_nodes(monkeypatch, tmp_path, *WITHOUT_REPAIR)
     with cluster_with_disks("c", tmp_path, CONFIG) as (cluster, disks):
         durabilities: tuple[DurabilityName, ...] = ("quorum", "all")
         for durability in durabilities:
             with Writers(cluster, 2, durability) as writers:
                 wait_until(
-                    lambda each=writers: promised_by_c(cluster, each) > PROMISES,
+                    lambda current=writers: (
+                        disk_acks_from_c(cluster, current) > ACKNOWLEDGED_WRITES
+                    ),
                     "c acknowledges too little",
                 )
                 cut_power(cluster, "c", disks)
@@ -152,10 +156,10 @@ def test_what_was_told_to_be_on_disk_is_there_after_a_power_loss(
 
 def test_no_durable_write_is_lost_when_the_whole_cluster_loses_power(tmp_path: Path) -> None:
     with cluster_with_disks("abc", tmp_path, CONFIG) as (cluster, disks):
-        rounds = [Writers(cluster, 4) for _ in range(CUTS)]
+        rounds = [Writers(cluster, 4) for _ in range(POWER_CUTS)]
         for writers in rounds:
             with writers:
-                writers.wait_for(PROMISES)
+                writers.wait_for(ACKNOWLEDGED_WRITES)
                 cut_power(cluster, "abc", disks)
             cluster.start_again(*"abc")
             cluster.wait_until_ready(whole=True)
@@ -164,13 +168,13 @@ def test_no_durable_write_is_lost_when_the_whole_cluster_loses_power(tmp_path: P
             writers.check_promises("disk")
 
 
-def test_nodes_that_do_not_sync_their_logs_are_noticed(
+def test_power_loss_check_catches_nodes_that_never_sync_their_wal(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    break_nodes(monkeypatch, tmp_path, *ALONE, "never_syncs_its_log")
+    break_nodes(monkeypatch, tmp_path, *WITHOUT_REPAIR, "never_syncs_its_log")
     with cluster_with_disks("abc", tmp_path) as (cluster, disks):
         with Writers(cluster, durability="all") as writers:
-            writers.wait_for(PROMISES)
+            writers.wait_for(ACKNOWLEDGED_WRITES)
             cut_power(cluster, "abc", disks)
         cluster.start_again(*"abc")
         with pytest.raises(AssertionError, match=r"acknowledged .*, but does not have it"):

@@ -16,11 +16,11 @@ from tests.support.command_line import kvorum as typed
 from tests.support.processes.cluster import running_cluster
 from tests.support.requirements import requires
 
-SETTINGS = 2
-IN_USE = 6
+EXIT_BAD_SETTINGS = 2
+EXIT_IN_USE = 6
 
 
-def founded(folder: Path, port: int = 0) -> Path:
+def init_topology(folder: Path, port: int = 0) -> Path:
     """Create the topology file of a single node, on ``port`` or on a free port."""
     file, port = folder / "topology.json", port or free_ports(1)[0]
     assert typed("init", str(file), "--force", f"--node=a=127.0.0.1:{port}").code == 0
@@ -37,10 +37,10 @@ def serve(topology: Path, data: Path, name: str = "a", *options: str) -> tuple[i
     """Run a node that is expected not to start, and return its exit code and output."""
     command = [sys.executable, "-m", "kvorum", "serve", "--name", name]
     command += ["--topology", str(topology), "--data", str(data), *options]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    said = done.stdout + done.stderr
-    assert "Traceback" not in said
-    return done.returncode, " ".join(said.split())
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    output = result.stdout + result.stderr
+    assert "Traceback" not in output
+    return result.returncode, " ".join(output.split())
 
 
 def content_of(folder: Path) -> dict[str, bytes]:
@@ -63,64 +63,71 @@ def used(tmp_path_factory: pytest.TempPathFactory) -> tuple[Topology, Path]:
         return cluster.topology, folder / "data"
 
 
-def test_a_port_that_is_in_use(tmp_path: Path) -> None:
+def test_serve_fails_if_a_port_is_in_use(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
         http = ["--http", f"127.0.0.1:{port}"]
-        for own, options in ((port, []), (0, http)):
-            topology = founded(tmp_path, own)
-            code, said = serve(topology, tmp_path / "data", "a", *options)
-            assert code == IN_USE
-            assert f"port {port}" in said
-            assert "in use" in said
+        for node_port, options in ((port, []), (0, http)):
+            topology = init_topology(tmp_path, node_port)
+            code, output = serve(topology, tmp_path / "data", "a", *options)
+            assert code == EXIT_IN_USE
+            assert f"port {port}" in output
+            assert "in use" in output
     assert not (tmp_path / "data").exists()
 
 
-def test_a_directory_of_another_node(tmp_path: Path, used: tuple[Topology, Path]) -> None:
+def test_serve_rejects_the_data_directory_of_another_node(
+    tmp_path: Path, used: tuple[Topology, Path]
+) -> None:
     topology, data = used
     members = (
         msgspec.structs.replace(topology.members[0], id=2, name="b"),
         *topology.members[1:],
     )
-    entries = tuple(msgspec.structs.replace(one, owners=(2,)) for one in topology.partitions)
+    entries = tuple(
+        msgspec.structs.replace(assignment, owners=(2,)) for assignment in topology.partitions
+    )
     other = msgspec.structs.replace(topology, members=members, partitions=entries)
     before = content_of(data)
-    code, said = serve(write_topology(tmp_path, other), data, "b")
-    assert code == SETTINGS
-    assert "belongs to node 'a' (id 1), but this is node 'b' (id 2)" in said
+    code, output = serve(write_topology(tmp_path, other), data, "b")
+    assert code == EXIT_BAD_SETTINGS
+    assert "belongs to node 'a' (id 1), but this is node 'b' (id 2)" in output
     assert content_of(data) == before
 
 
-def test_a_directory_with_data_that_a_node_in_memory_would_ignore(
+def test_memory_engine_rejects_a_directory_that_contains_data(
     tmp_path: Path, used: tuple[Topology, Path]
 ) -> None:
     topology, data = used
     in_memory = msgspec.structs.replace(topology, default_durability=Durability.NONE)
     before = content_of(data)
-    code, said = serve(write_topology(tmp_path, in_memory), data, "a", "--engine", "memory")
-    assert code == SETTINGS
-    assert "contains a node's data, which --engine memory would neither read nor update" in said
+    code, output = serve(write_topology(tmp_path, in_memory), data, "a", "--engine", "memory")
+    assert code == EXIT_BAD_SETTINGS
+    assert "contains a node's data, which --engine memory would neither read nor update" in output
     assert content_of(data) == before
 
 
 @pytest.mark.parametrize("kind", ["a file", "in a file", "read-only"])
-def test_a_directory_that_cannot_be_written(tmp_path: Path, kind: str) -> None:
-    topology = founded(tmp_path)
+def test_serve_rejects_an_unwritable_data_directory(tmp_path: Path, kind: str) -> None:
+    topology = init_topology(tmp_path)
     (tmp_path / "file").write_bytes(b"")
     data = {"a file": tmp_path / "file", "in a file": tmp_path / "file/data"}.get(
         kind, Path("/proc/kvorum")
     )
-    code, said = serve(topology, data)
-    assert code == SETTINGS
-    assert f"the data directory {data} cannot be used" in said
+    code, output = serve(topology, data)
+    assert code == EXIT_BAD_SETTINGS
+    assert f"the data directory {data} cannot be used" in output
 
 
 @requires("tmpfs-mounts")
 @pytest.mark.parametrize(
     ("options", "expected", "told"),
-    [("ro", SETTINGS, "Read-only file system"), ("size=16k", 1, "No space left on device")],
+    [
+        ("ro", EXIT_BAD_SETTINGS, "Read-only file system"),
+        ("size=16k", 1, "No space left on device"),
+    ],
 )
-def test_a_full_disk_is_no_wrong_setting_and_a_read_only_one_is(
+def test_read_only_disk_is_a_settings_error_but_full_disk_is_not(
     tmp_path: Path, options: str, expected: int, told: str
 ) -> None:
     """The exit codes differ because a service manager does not restart a misconfigured node."""
@@ -128,7 +135,7 @@ def test_a_full_disk_is_no_wrong_setting_and_a_read_only_one_is(
     data.mkdir()
     subprocess.run(["mount", "-t", "tmpfs", "-o", options, "none", str(data)], check=True)
     try:
-        code, said = serve(founded(tmp_path), data)
+        code, output = serve(init_topology(tmp_path), data)
     finally:
         subprocess.run(["umount", str(data)], check=True)
-    assert (code, told in said) == (expected, True), said
+    assert (code, told in output) == (expected, True), output

@@ -12,7 +12,7 @@ from tests.support.processes.cluster import up
 from tests.support.processes.ports import free_port_range
 
 
-def test_connection_url_begins_with_the_region_of_the_command(
+def test_connection_url_lists_nodes_of_the_preferred_region_first(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     options = ("--regions", "eu,us", "--nodes", "1", "--engine", "memory", "--secure")
@@ -21,9 +21,9 @@ def test_connection_url_begins_with_the_region_of_the_command(
         monkeypatch.setenv("KVORUM_SECURE", str(next(tmp_path.rglob("cluster.pem"))))
 
         def add_user(name: str, nodes: str) -> str:
-            done = typed("user", "add", name, "--write", "default", "--nodes", nodes, "--json")
-            assert done.code == 0, done.err
-            return json.loads(done.out)["login"]
+            result = typed("user", "add", name, "--write", "default", "--nodes", nodes, "--json")
+            assert result.code == 0, result.err
+            return json.loads(result.out)["login"]
 
         def addresses(url: str) -> list[str]:
             return [str(address) for address in read_connection_config(url).addresses]
@@ -37,6 +37,6 @@ def test_connection_url_begins_with_the_region_of_the_command(
         monkeypatch.setenv("KVORUM_REGION", "us")
         assert addresses(add_user("denver", eu)) == [us, eu]
         monkeypatch.setenv("KVORUM_REGION", "asia")
-        done = typed("get", "alice", "--nodes", eu)
-        assert done.code != 0
-        assert "no region 'asia': it has eu, us" in done.err
+        result = typed("get", "alice", "--nodes", eu)
+        assert result.code != 0
+        assert "no region 'asia': it has eu, us" in result.err

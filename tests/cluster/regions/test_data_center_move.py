@@ -10,7 +10,7 @@ from kvorum.model.cluster.regions import primary_region_of
 from tests.support.processes.cluster import RunningCluster, running_cluster
 from tests.support.waiting import wait_until
 
-AT_ONCE = 20  # The number of successful increments to wait for between steps.
+INCREMENTS_PER_STEP = 20  # The number of successful increments to wait for between steps.
 
 
 class Counter:
@@ -45,11 +45,11 @@ class Counter:
         self._thread.join()
 
     def wait_for(self, more: int) -> None:
-        wanted = self.added + more
-        wait_until(lambda: self.added >= wanted, "nothing can be added", 60)
+        target = self.added + more
+        wait_until(lambda: self.added >= target, "nothing can be added", 60)
 
 
-def home(client: kvorum.Client) -> str:
+def primary_region(client: kvorum.Client) -> str:
     topology = client.learn_topology()
     return primary_region_of(topology.members, topology.voters)
 
@@ -65,18 +65,22 @@ def test_atomic_tables_move_to_another_data_center_while_they_are_used() -> None
             cluster.add_node(name, Address("127.0.0.1", free_ports(1)[0]), region="us")
         cluster.wait_until_ready(whole=True)
         with Counter(cluster) as counter, cluster.connect("d") as client:
-            counter.wait_for(AT_ONCE)
+            counter.wait_for(INCREMENTS_PER_STEP)
             client.change_member("us", "home")
-            wait_until(lambda: home(client) == "us", "us does not become home", 60)
-            counter.wait_for(AT_ONCE)
+            wait_until(lambda: primary_region(client) == "us", "us does not become home", 60)
+            counter.wait_for(INCREMENTS_PER_STEP)
             client.change_member("home", "leave", of_region=True)
-            gone = [cluster.processes.pop(name) for name in "abc"]
-            wait_until(lambda: not any(each.running for each in gone), "home does not leave", 120)
-            counter.wait_for(AT_ONCE)
+            leaving = [cluster.processes.pop(name) for name in "abc"]
+            wait_until(
+                lambda: not any(each.running for each in leaving), "home does not leave", 120
+            )
+            counter.wait_for(INCREMENTS_PER_STEP)
         with cluster.connect() as client:
             table = client.table("stock")
             total = int(table.get("sold").value)
             assert counter.added <= total <= counter.added + counter.unknown
-            told = (int(each.value) for each in table.changes("billing") if each.key == b"sold")
-            sums = [*takewhile(lambda each: each != total, told), total]
+            feed_values = (
+                int(each.value) for each in table.changes("billing") if each.key == b"sold"
+            )
+            sums = [*takewhile(lambda each: each != total, feed_values), total]
             assert sorted({*sums}) == list(range(1, total + 1))

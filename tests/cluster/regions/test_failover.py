@@ -65,9 +65,9 @@ def writing(writers: dict[str, Writer]) -> Iterator[None]:
 
 
 def wait_for_writes(writers: dict[str, Writer]) -> None:
-    wanted = {writer: len(writer.acknowledged) + WRITES_PER_PHASE for writer in writers.values()}
+    targets = {writer: len(writer.acknowledged) + WRITES_PER_PHASE for writer in writers.values()}
     wait_until(
-        lambda: all(len(writer.acknowledged) >= number for writer, number in wanted.items()),
+        lambda: all(len(writer.acknowledged) >= number for writer, number in targets.items()),
         "writes are not acknowledged",
         TIMEOUT_SECONDS,
     )
@@ -153,19 +153,21 @@ def test_failover_to_an_added_region_loses_no_write_older_than_the_reported_lag(
             known_until, us = replicated_until(client)
         assert 0 <= us.last_lag_us <= us.behind_us, "the surviving region knows its lag"
         failover = ("remove", "--region", "home", "--lost", "--yes")
-        done = typed(*failover, "--nodes", cluster.processes["d"].address)
-        assert done.code == 0, done.err
+        result = typed(*failover, "--nodes", cluster.processes["d"].address)
+        assert result.code == 0, result.err
 
         survivor = dynamodb_at(cluster, "d")
         wait_until(lambda: scan(survivor) is not None, "the table is unavailable", TIMEOUT_SECONDS)
-        found = {"items": scan(survivor)}
+        surviving_keys = {"items": scan(survivor)}
         with cluster.connect("d", timeout_seconds=60) as client:
             for name in ("default", "seats"):
                 keys = [key for key, _ in writers[name].acknowledged]
-                found[name] = {key for key in keys if client.table(name).get(key).value == b"x"}
+                surviving_keys[name] = {
+                    key for key in keys if client.table(name).get(key).value == b"x"
+                }
         for name, writer in writers.items():
             promised = writer.keys_before(max(promised_until, known_until))
-            lost = writer.keys_before(float("inf")) - found[name]
+            lost = writer.keys_before(float("inf")) - surviving_keys[name]
             sys.stdout.write(
                 f"{name}: {len(writer.acknowledged)} acknowledged, {len(promised)} older than the "
                 f"lag, {len(lost)} lost; last lag {us.last_lag_us / 1e6:.2f} s\n"
@@ -179,4 +181,4 @@ def test_failover_to_an_added_region_loses_no_write_older_than_the_reported_lag(
                 "the index is unavailable",
                 TIMEOUT_SECONDS,
             )
-            assert scan(survivor, IndexName=name) == found["items"]
+            assert scan(survivor, IndexName=name) == surviving_keys["items"]

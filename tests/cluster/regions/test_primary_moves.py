@@ -21,7 +21,7 @@ from tests.support.waiting import wait_until
 
 MOVES: Final = int(os.environ.get("KVORUM_PRIMARY_MOVES", "2"))
 WRITERS_PER_NODE: Final = 4
-PATIENCE_SECONDS: Final = 180
+TIMEOUT_SECONDS: Final = 180
 
 
 @dataclass
@@ -63,15 +63,15 @@ def move_primary(address: str, region: str) -> None:
         is_over = change is None or change.next is None
         return is_over and primary_region_of(topology.members, topology.voters) == region
 
-    with kvorum.connect(address, timeout_seconds=PATIENCE_SECONDS) as client:
+    with kvorum.connect(address, timeout_seconds=TIMEOUT_SECONDS) as client:
         client.change_member(region, "home")
-        wait_until(has_moved, f"{region} does not become the primary region", PATIENCE_SECONDS)
+        wait_until(has_moved, f"{region} does not become the primary region", TIMEOUT_SECONDS)
 
 
 async def wait_for_progress(writers: list[Writer]) -> None:
     """Wait until every writer has had one more add acknowledged."""
     before = [writer.adds["ok"] for writer in writers]
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(TIMEOUT_SECONDS):
         for writer, count in zip(writers, before, strict=True):
             while writer.adds["ok"] == count:
                 await asyncio.sleep(0.05)
@@ -121,8 +121,8 @@ def test_no_refused_write_is_visible_after_moves_of_the_primary_region(tmp_path:
                 totals += writer.adds + Counter(writer.puts.values())
                 added = table.get(writer.name).value
                 assert writer.adds["ok"] <= added <= writer.adds["ok"] + writer.adds["unknown"]
-                found = table.get_many(list(writer.puts))
-                for (key, outcome), each in zip(writer.puts.items(), found, strict=True):
+                results = table.get_many(list(writer.puts))
+                for (key, outcome), result in zip(writer.puts.items(), results, strict=True):
                     if outcome != "unknown":
-                        assert each.value == (1 if outcome == "ok" else None), f"{key}: {outcome}"
+                        assert result.value == (1 if outcome == "ok" else None), f"{key}: {outcome}"
     sys.stdout.write(f"{MOVES} moves; writes by outcome: {dict(totals)}\n")

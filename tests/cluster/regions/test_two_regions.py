@@ -10,7 +10,7 @@ from tests.support.processes.ports import free_port_range
 from tests.support.waiting import wait_until
 
 KEYS = [f"k{number}" for number in range(40)]
-WRONG = (
+INVALID_COMMANDS = (
     (("up", "--cut", "asia"), "there is no region asia; the regions are eu, us"),
     (("up", "--cut", "eu,us"), "Name only those on one side of the network partition"),
     (("leave", "--region", "asia"), "there is no region asia; the regions are eu, us"),
@@ -24,7 +24,7 @@ def tags(client: Client) -> list[set[str]]:
     return [client.sets("tags")[key].read() for key in KEYS]
 
 
-def test_both_regions_write_in_a_cut_are_equal_after_it_and_one_can_leave(tmp_path: Path) -> None:
+def test_regions_converge_after_a_network_partition_and_one_can_leave(tmp_path: Path) -> None:
     port = free_port_range(4)
     options = ("--regions", "eu,us", "--nodes", "2", "--partitions", "16", "--engine", "memory")
     with up(tmp_path, port, *options) as (_, ready):
@@ -32,20 +32,23 @@ def test_both_regions_write_in_a_cut_are_equal_after_it_and_one_can_leave(tmp_pa
 
         def types(*words: str) -> tuple[int, str]:
             more = ("--data", str(tmp_path)) if words[0] == "up" else ("--nodes", eu_node)
-            done = typed(*words, *more)
-            return done.code, done.out + done.err
+            result = typed(*words, *more)
+            return result.code, result.out + result.err
 
-        for words, told in WRONG:
-            code, said = types(*words)
-            assert (code in (1, 2), told in said) == (True, True), said
+        for words, expected in INVALID_COMMANDS:
+            code, output = types(*words)
+            assert (code in (1, 2), expected in output) == (True, True), output
         with kvorum.connect(eu_node) as eu, kvorum.connect(us_node) as us:
             eu.create_table("tags", resolution="set")
             for key in KEYS:
                 eu.sets("tags")[key].add("old")
             before = [{"old"}] * len(KEYS)
             wait_until(lambda: tags(us) == before, "the writes have not crossed")
-            code, said = types("up", "--cut", "us")
-            assert (code, said.startswith("regions eu and us cannot reach each other")) == (0, True)
+            code, output = types("up", "--cut", "us")
+            assert (code, output.startswith("regions eu and us cannot reach each other")) == (
+                0,
+                True,
+            )
             for number, key in enumerate(KEYS):
                 eu.sets("tags")[key].add("eu")
                 us.sets("tags")[key].add("us")
@@ -56,12 +59,12 @@ def test_both_regions_write_in_a_cut_are_equal_after_it_and_one_can_leave(tmp_pa
             assert types("up", "--heal") == (0, "all regions are connected\n")
             merged = [{"eu", "us", "old"}, {"eu", "us"}] * (len(KEYS) // 2)
             wait_until(lambda: tags(eu) == tags(us) == merged, "the regions are not equal")
-        code, said = types("backup", str(tmp_path / "backups"))
-        assert (code, f"{len(KEYS)} records in" in said) == (0, True), said
-        code, said = types("leave", "--region", "us")
-        assert (code, "us has left" in said) == (0, True)
+        code, output = types("backup", str(tmp_path / "backups"))
+        assert (code, f"{len(KEYS)} records in" in output) == (0, True), output
+        code, output = types("leave", "--region", "us")
+        assert (code, "us has left" in output) == (0, True)
         with kvorum.connect(eu_node) as eu:
             assert [member.name for member in eu.learn_topology().members] == ["a", "b"]
             assert tags(eu) == merged
-        code, said = types("leave", "--region", "eu")
-        assert (code, "eu is the last region" in said) == (1, True)
+        code, output = types("leave", "--region", "eu")
+        assert (code, "eu is the last region" in output) == (1, True)
