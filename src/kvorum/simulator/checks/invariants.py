@@ -68,7 +68,7 @@ Other modules check features that only some plans use:
 - Reads: ``unseen`` (``read_your_writes.py``) and ``range differs`` (``ranges.py``).
 
 For every kind of table, ``refused visible`` (``refused_writes.py``) reports a stored write that its
-client saw refused, and ``counter_violations`` (``request_counts.py``) reports request counters that differ
+client saw refused, and ``miscounted`` (``request_counts.py``) reports request counters that differ
 from the responses that clients were sent.
 """
 
