@@ -23,7 +23,7 @@ from tests.simulation.mistakes.core import (
     ignores_the_link_queue_limit,
     moves_without_progress_reports,
 )
-from tests.simulation.regions import test_expiry, test_histories
+from tests.simulation.regions import test_expiry, test_histories, test_lag
 from tests.simulation.test_histories import SCENARIOS
 from tests.support.plans import draw_afters, draw_cuts, draw_ranges, draw_users
 from tests.support.seeds import assert_checker_catches
@@ -88,6 +88,7 @@ def test_every_checker_has_a_mistake_that_it_catches() -> None:
     named = set(re.findall(r"``([a-z][a-z ]+)``", invariants.__doc__))
     by_seeds = {checker for _, checker, *_ in REGISTERED_MISTAKES}
     assert by_seeds <= named
-    histories = (*SCENARIOS, *test_histories.SCENARIOS, *test_expiry.SCENARIOS)
-    by_scenarios = {checker for *_, checker in histories}
-    assert named <= by_seeds | by_scenarios | {"link bounds"}
+    scenarios = (*SCENARIOS, *test_histories.SCENARIOS, *test_expiry.SCENARIOS, *test_lag.MISTAKES)
+    by_scenarios = {checker for *_, checker in scenarios}
+    # These two have their own tests, above and in ``regions/test_histories.py``.
+    assert named <= by_seeds | by_scenarios | {"link bounds", "range differs"}

@@ -83,3 +83,28 @@ def admits_everybody_while_it_has_no_users(patch: Patch) -> None:
     original_holds = Access._is_valid
     patch.setattr(Access, "_is_valid", holds)
     patch.setattr(Access, "refusal", refusal)
+
+
+@caught_by("locked out", draw=draw_users)
+def accepts_only_the_newest_key(patch: Patch) -> None:
+    """Issuing a new key invalidates the user's older keys, although they were not revoked."""
+    original = Access._is_valid
+
+    def is_valid(self: Access, caller: Caller) -> bool:
+        user = self._users.user(caller.user)
+        return original(self, caller) and (user is None or caller.serial == user.last)
+
+    patch.setattr(Access, "_is_valid", is_valid)
+
+
+@caught_by("users differ", draw=draw_users)
+def ignores_updates_of_known_rights(patch: Patch) -> None:
+    """Each node keeps the first version of a right that it receives."""
+    original = UserRegistry.merge
+
+    def merge(self: UserRegistry, register: AclRegister) -> bool:
+        if register.tables and (register.user, register.tables) in self._registers:
+            return False
+        return original(self, register)
+
+    patch.setattr(UserRegistry, "merge", merge)
