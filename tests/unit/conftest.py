@@ -1,4 +1,4 @@
-"""What tests of several folders begin with."""
+"""Fixtures that are shared by the unit tests of several packages."""
 
 import pytest
 
@@ -8,11 +8,11 @@ from tests.support.fakes.recording import OneNode
 
 @pytest.fixture
 def one() -> OneNode:
-    """A node without a disk, whose two peers the test plays."""
+    """An in-memory node whose two peers are scripted by the test."""
     return OneNode(durable=False).connect()
 
 
 @pytest.fixture
 def client() -> Client:
-    """A connection to the HTTP API of a node that is alone."""
+    """A connection to the HTTP API of a single-node cluster."""
     return HttpNode().client()

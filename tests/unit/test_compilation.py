@@ -38,7 +38,9 @@ def test_kvorum_is_compiled_with_the_versions_that_are_tested() -> None:
 
 
 def test_no_version_is_stated_that_installations_do_not_have() -> None:
-    """uv would take each for outdated, and install kvorum anew whenever it runs something."""
+    """With a static version, uv would consider the installation outdated and reinstall it on every
+    run.
+    """
     project = tomllib.loads((compiled.ROOT / "pyproject.toml").read_text())["project"]
     assert "version" not in project
     assert "version" in project["dynamic"]

@@ -1,4 +1,4 @@
-"""The knobs of a node: the defaults pass, and what cannot be is named."""
+"""Validation of node settings: the defaults are valid, and errors name the invalid setting."""
 
 from typing import Any, get_type_hints
 
@@ -71,7 +71,8 @@ def test_frames_have_room_for_what_may_be_sent() -> None:
     tiny = NodeConfig(value_bytes_max=1, context_bytes_max=1)
     assert tiny.client_frame_bytes_max == 1 << 16
     for each in (config, tiny, NodeConfig(value_bytes_max=64 << 20)):
-        # Three owners' records that meet, and what is in a frame of answers already.
+        # A frame must fit the merged records of three owners, plus the responses that it already
+        # contains.
         assert each.frame_bytes_max > 3 * each.record_bytes_max + RESPONSE_BYTES_MAX
         assert each.record_bytes_max >= MAX_RECORD_BYTES
     narrow = NodeConfig(value_bytes_max=1000, peer_queue_bytes_max=4000)

@@ -1,4 +1,4 @@
-"""Every counter has a meaning, starts at nought, and is counted somewhere."""
+"""Every counter has a description, starts at zero, and is incremented somewhere."""
 
 import re
 from collections import Counter
@@ -34,7 +34,9 @@ def test_attributes_and_meanings_are_the_same() -> None:
 
 
 def test_each_counter_is_counted_somewhere() -> None:
-    """A name that nothing raises would stay nought for ever and tell people that all is well."""
+    """A counter that is never incremented would stay at zero, and wrongly suggest
+    that all is well.
+    """
     counted: set[str] = set()
     for path in SOURCE.rglob("*.py"):
         counted.update(re.findall(r"\bcounters\.(\w+) (?:\+=|=) ", path.read_text()))

@@ -1,4 +1,4 @@
-"""The files in ``deploy`` are sound, and every metric that they name is one that nodes answer."""
+"""The files in ``deploy`` are valid, and refer only to metrics and options that exist."""
 
 import json
 import re
@@ -29,7 +29,7 @@ MONITOR = OPERATE / "monitor.md"
 DASHBOARD = json.loads((DEPLOY / "grafana" / "kvorum.json").read_text())
 RULES = DEPLOY / "prometheus" / "kvorum.rules.yml"
 UNIT = DEPLOY / "systemd" / "kvorum@.service"
-# What the client of Prometheus brings, and Prometheus itself.
+# Metrics that come from the Prometheus client library or from Prometheus itself.
 OTHERS = {"up", "process_cpu_seconds_total", "process_resident_memory_bytes"}
 KINDS = {one.name: one for one in describe()}
 
@@ -143,7 +143,7 @@ def test_the_unit_starts_a_node_as_the_command_line_has_it() -> None:
 
 
 def test_systemd_starts_a_node_again_unless_its_settings_are_wrong() -> None:
-    """A port in use, or a database server that is not there yet, may be fine in a moment."""
+    """Other failures, such as a port in use or an unavailable database server, may be transient."""
     assert re.findall(r"^RestartPreventExitStatus=(.*)$", UNIT.read_text(), re.M) == ["2"]
 
 
@@ -245,7 +245,7 @@ def test_containers_that_can_be_scaled_start_nodes_as_the_command_line_has_it() 
 
 
 class _Cluster:
-    """Stands in for the client, and notes what it is asked for."""
+    """A fake client that records the requested membership changes."""
 
     def __init__(self, members: str) -> None:
         self.members = members
@@ -255,7 +255,7 @@ class _Cluster:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Nothing is open."""
+        """Do nothing, because the fake has no connections."""
 
     def change_member(self, name: str, action: str) -> None:
         self.asked.append(f"{action} {name}")
@@ -268,8 +268,9 @@ class _Cluster:
     ("answer", "leaves"),
     [
         ({"metadata": {}, "spec": {"replicas": 3}}, True),
-        ({"metadata": {}, "spec": {"replicas": 4}}, False),  # a restart
-        ({"metadata": {}, "spec": {"replicas": 0}}, False),  # the whole set is stopped
+        ({"metadata": {}, "spec": {"replicas": 4}}, False),  # The pod is only being restarted.
+        # The whole StatefulSet is being stopped.
+        ({"metadata": {}, "spec": {"replicas": 0}}, False),
         ({"metadata": {"deletionTimestamp": "now"}, "spec": {"replicas": 3}}, False),
     ],
 )
@@ -288,7 +289,8 @@ def test_a_pod_leaves_only_when_its_set_has_shrunk(
         file.write_text(json.dumps({"metadata": {}, "spec": {"replicas": 4}}))
 
     monkeypatch.setattr(time, "sleep", shrink_no_more)
-    pod.stop()  # returns when the pod may stop, here since it is wanted again
+    # This returns when the pod may stop: here, because the StatefulSet is scaled up again.
+    pod.stop()
     assert cluster.asked == (["leave kvorum-3", "stay kvorum-3"] if leaves else [])
     assert not pod.leaving.exists()
 
@@ -330,7 +332,7 @@ def test_backups_are_made_as_the_command_line_has_it() -> None:
 
 
 def _check_command(words: list[str]) -> None:
-    """Every option of a ``kvorum serve`` is one that there is."""
+    """Check that a ``kvorum serve`` command line uses only options that exist."""
     assert words[0] == "serve"
     known = {option for one in parameters_of(serve) for option in one.options}
     assert {word.partition("=")[0] for word in words if word.startswith("--")} <= known

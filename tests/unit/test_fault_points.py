@@ -1,4 +1,4 @@
-"""Every fault point is declared, is used in one place, and does there what it says."""
+"""Every fault injection point is declared, is used exactly once, and has its documented effect."""
 
 import re
 from pathlib import Path
@@ -21,7 +21,7 @@ DATA_ID = b"datadata"
 
 
 def uses() -> list[str]:
-    """What stands between the parentheses at each use, in the whole of the code."""
+    """Return the argument text of every fault point call in the source."""
     texts = [
         path.read_text() for path in sorted(SOURCE.rglob("*.py")) if path.name != "fault_points.py"
     ]
@@ -29,7 +29,7 @@ def uses() -> list[str]:
 
 
 def test_each_point_is_used_in_one_place_and_by_its_name() -> None:
-    """A variable there would hide the name from whoever searches for it, and from this test."""
+    """Passing a variable would hide the name from text searches, and from this test."""
     assert sorted(uses()) == [f'"{name}"' for name in sorted(POINTS)]
 
 
@@ -48,7 +48,7 @@ def test_the_real_world_never_hits(name: str) -> None:
 
 
 def open_log(faults: HitsAt) -> WriteAheadLog:
-    """A log on an empty disk, with one entry pending."""
+    """Return a write-ahead log on an empty disk, with one pending entry."""
     files = Disk()
     found = replay(files, DATA_ID, lambda *_: None)
     log = WriteAheadLog(files, DATA_ID, lambda size: bytes(range(1, size + 1)), found, faults)

@@ -1,4 +1,4 @@
-"""Waiting for as long as there is progress."""
+"""Timeouts that restart whenever there is progress."""
 
 import os
 import time

@@ -1,4 +1,4 @@
-"""``scripts/setup`` on machines whose Python lacks one thing or another: nothing is downloaded."""
+"""``scripts/setup`` with fake Python installations that lack various modules, without downloads."""
 
 import os
 import shutil
@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 SETUP = Path(__file__).resolve().parent.parent.parent / "scripts" / "setup"
-# Stands for every Python of a machine, and for the one of the environment that it makes. It writes
-# down what it is asked for, and has the modules that HAS names.
+# A script that stands in for every Python interpreter, including the one in the new environment. It
+# logs its arguments, and pretends to have the modules that are listed in HAS.
 PYTHON = """\
 #!/usr/bin/env bash
 case "$0" in *environment/bin/python) name=environment HAS=pip ;; *) name=python ;; esac
@@ -34,7 +34,7 @@ INSTALL = [
 
 
 class Machine:
-    """A clone with the script in it, and Pythons that come first in PATH."""
+    """A checkout that contains the setup script, with fake interpreters first in PATH."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -47,7 +47,7 @@ class Machine:
             python.chmod(0o755)
 
     def sets_up(self, has: str, *, too_old: bool = False) -> tuple[int, str]:
-        """The exit code and what was written to standard error."""
+        """Run the setup script, and return its exit code and standard error."""
         given = {
             "PATH": os.pathsep.join((str(self.folder / "bin"), os.environ["PATH"])),
             "CALLS": str(self.folder / "calls"),

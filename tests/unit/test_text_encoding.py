@@ -1,4 +1,4 @@
-"""Text in the encodings that editors save."""
+"""Decoding of text files and environment variables as common editors save them."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""A session that is connected to every node of a cluster, which the test plays."""
+"""A fixture for a client session that is connected to all nodes of a scripted cluster."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""What programs give is checked before it is sent, and they are told what is wrong with it."""
+"""The client validates arguments before it sends a request, and explains what is wrong."""
 
 from collections.abc import Callable
 from datetime import timedelta
@@ -207,7 +207,7 @@ def test_programs_annotate_with_the_types_of_arguments_beside_those_of_results()
 
 
 class Number:
-    """A number of a library, which is none of Python's own types, as ``numpy.int64`` is."""
+    """A third-party number type that is not a subclass of a built-in one, like ``numpy.int64``."""
 
     def __init__(self, number: float) -> None:
         self._number = number
@@ -225,7 +225,7 @@ class Whole(Number):
 
 
 class timedelta64:
-    """A duration as numpy has it: 60 of a unit that only it knows."""
+    """A stand-in for a NumPy duration of 60 minutes, whose float value has no unit."""
 
     def __float__(self) -> float:
         return 60.0

@@ -1,4 +1,4 @@
-"""Programs that follow the changes of an atomic table."""
+"""Consumers of the change feed of an atomic table."""
 
 from itertools import count, islice
 
@@ -12,14 +12,18 @@ NUMBERS = count()
 
 
 def caught_up(seats: kvorum.Table[int], name: str) -> dict[str, list[int | None]]:
-    """Return the values of each key that a program of this name is told of, up to now."""
-    marks = [f"{name} {next(NUMBERS)}" for _ in range(80)]  # some in each partition
+    """Consume the feed up to the present as consumer ``name``, and return the
+    values of each key.
+    """
+    # There are enough marker keys to put some into every partition.
+    marks = [f"{name} {next(NUMBERS)}" for _ in range(80)]
     seats.put_many((mark, 0) for mark in marks)
     told: dict[str, list[int | None]] = {}
     for change in seats.changes(name):
         told.setdefault(change.key, []).append(change.value)
         if change.key == "end" and not marks:
-            return told  # It has asked for more, so that its position is noted.
+            # Requesting this change has saved the consumer's position after the markers.
+            return told
         if change.key in marks:
             marks.remove(change.key)
             if not marks:
@@ -55,7 +59,7 @@ def test_who_comes_too_late_is_told_so() -> None:
         for number in range(3):
             seats.put("12A", number)
         cluster.later(DAY + 3600)
-        cluster.sleep(150)  # until its puts cannot be repeated any more
+        cluster.sleep(150)  # Wait until the puts can no longer be retried.
         with pytest.raises(kvorum.BadRequest, match="kept for a day"):
             list(islice(seats.changes("billing"), 3))
         client.table("kvorum.consumers").delete("seats/billing")
@@ -109,7 +113,9 @@ def test_only_atomic_tables_keep_their_changes() -> None:
 
 @pytest.mark.parametrize("ahead", [False, True], ids=["below", "beyond"])
 def test_a_place_of_another_cluster_is_refused_until_the_program_begins_anew(ahead: bool) -> None:
-    """Its rows are from before those of this cluster, or a clock was an hour ahead there."""
+    """The position's log indexes are older than this cluster's, or newer because of
+    a fast clock.
+    """
     with Cluster() as cluster, kvorum.connect() as client:
         client.create_table("seats", resolution="atomic")
         cluster.later(3600 * ahead)

@@ -1,4 +1,4 @@
-"""Values as their tables know them, and what is said where a first try is wrong."""
+"""Value codecs, and the errors for values and arguments that do not fit."""
 
 from typing import Any
 

@@ -307,7 +307,8 @@ def run(test):
 def test_async_feed_starts_before_later_requests_of_its_client(cluster):
     async def test(jobs):
         await jobs.get("job")
-        cluster.pause("a", at_once=True)  # The start takes longer than a write does.
+        # With a paused node, starting the feed takes longer than a write.
+        cluster.pause("a", at_once=True)
         feed = jobs.changes(timeout_seconds=1)
         assert isinstance(feed, AsyncGenerator)
         await jobs.set_many({str(number): number for number in range(20)})

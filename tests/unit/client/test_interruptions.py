@@ -1,4 +1,4 @@
-"""Exceptions from outside, such as Ctrl-C, that come while a client is at work for everybody."""
+"""Asynchronous exceptions, such as Ctrl-C, must not corrupt the shared state of a client."""
 
 import threading
 from typing import cast
@@ -18,7 +18,7 @@ def interrupt(*given: object) -> None:
 
 
 class InterruptedLock:
-    """Ctrl-C comes as soon as it is released."""
+    """A lock that raises KeyboardInterrupt immediately after it is released."""
 
     def __init__(self) -> None:
         self.released = 0
@@ -61,7 +61,9 @@ def test_a_put_that_is_done_is_struck_off_however_it_was_cut_short(
 
 
 def test_nothing_is_sent_on_where_a_frame_may_have_been_cut_short(world: ScriptedIoAdapter) -> None:
-    """The node would take what comes next for the rest of it, as a part of the value."""
+    """The node would read the next bytes as the rest of the partial frame, and so as part of a
+    value.
+    """
     put = world.put()
     member, first = only(world)
     before = world.channel(member)
@@ -90,7 +92,7 @@ def test_connecting_begins_anew_without_having_failed() -> None:
 def test_a_table_is_looked_up_though_the_first_to_want_it_was_cut_short(
     world: ScriptedIoAdapter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """All others wait for the answer to a question that may never have been sent."""
+    """Otherwise, later requests would wait for the response to a lookup that was never sent."""
     first = make_get("carts", "alice", b"", None, None)
     with monkeypatch.context() as patch:
         patch.setattr("kvorum.client.core.metadata_refresh.make_table_request", interrupt)
@@ -106,7 +108,7 @@ def test_a_table_is_looked_up_though_the_first_to_want_it_was_cut_short(
 
 
 def test_a_sleeping_thread_is_woken_once_even_if_that_is_cut_short() -> None:
-    """The next one to wake it failed: nobody may release a lock that is free."""
+    """A second wake-up would fail, because releasing an unlocked lock is an error."""
     call = BlockingCall()
     signal = InterruptedLock()
     call.signal = cast(threading.Lock, signal)

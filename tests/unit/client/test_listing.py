@@ -1,4 +1,4 @@
-"""Listing a table: pages that fail are asked for again, and one node is asked at a time."""
+"""Listing a table requests each page from one node at a time, and retries pages that fail."""
 
 from typing import Any
 
@@ -12,7 +12,7 @@ from tests.support.fakes.scripted_session import SECOND, ScriptedIoAdapter
 
 
 def asked(world: ScriptedIoAdapter) -> list[tuple[int, KeysQuery]]:
-    """The pages that nodes have been asked for."""
+    """Return the page requests that the nodes have received, each with its member id."""
     return [
         (member, question)
         for member in (1, 2, 3)

@@ -1,4 +1,4 @@
-"""Answers and errors, as those meet them who copy them or send them to another process."""
+"""Results and errors can be copied, and pickled for another process."""
 
 import copy
 import pickle

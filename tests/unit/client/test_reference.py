@@ -1,4 +1,4 @@
-"""The page about the Python client names every public call and each of its arguments."""
+"""The Python reference page documents every public method and each of its arguments."""
 
 import inspect
 import re
@@ -16,7 +16,7 @@ PAGE = (ROOT / "docs" / "reference" / "python.md").read_text(encoding="utf-8")
 
 
 def arguments(call: Callable[..., Any]) -> list[str]:
-    """What a method takes."""
+    """Return the names of a method's parameters, except ``self`` and the variadic ones."""
     given = inspect.signature(call).parameters.values()
     return [
         each.name
@@ -33,7 +33,7 @@ def calls() -> Iterator[tuple[str, Callable[..., Any]]]:
 
 
 def options() -> str:
-    """Return the names in tables of what several calls take, which their rows need not repeat."""
+    """Return the shared options, which the page documents once instead of for each method."""
     return "".join(re.findall(r"^\| (`\w+=[^|]*)\|", PAGE, re.MULTILINE))
 
 

@@ -1,9 +1,9 @@
-"""A program whose threads all begin with kvorum at the same moment."""
+"""Several threads can use kvorum for the first time simultaneously."""
 
 import subprocess
 import sys
 
-# What msgspec notes on classes is noted once a process, so each round imports them anew.
+# msgspec caches type information on each class at first use, so every round reimports the classes.
 PROGRAM = """
 import sys
 from threading import Barrier, Thread

@@ -1,4 +1,4 @@
-"""A cluster for the sessions of each module, and a clock for all that tell the time by Python's."""
+"""Fixtures for the session tests: a cluster for each module, and a fake clock."""
 
 import time
 from collections.abc import Iterator
@@ -15,7 +15,7 @@ def cluster() -> Iterator[Cluster]:
 
 
 class Clock:
-    """Moves what programs and nodes take for the time."""
+    """Advances ``time.time()`` and the clocks of the nodes together."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster

@@ -1,6 +1,6 @@
-"""Django's sessions: what Django documents holds for its own engines and for that of kvorum.
+"""The kvorum session engine behaves like Django's built-in engines.
 
-Each test with ``site`` runs with all of them, by the usual methods and by those for asyncio.
+Each test that uses ``site`` runs against every engine, with both the sync and the async methods.
 """
 
 import asyncio
@@ -43,7 +43,7 @@ django.setup()
 
 
 class Site:
-    """The sessions of one engine, by one kind of methods."""
+    """Accesses the sessions of one engine, through either the sync or the async methods."""
 
     def __init__(self, engine: str, is_async: bool = False) -> None:
         self.engine = engine
@@ -54,7 +54,8 @@ class Site:
         return import_module(self.engine).SessionStore(key)
 
     def do(self, session: Any, method: str, *arguments: Any) -> Any:
-        if not self._prefix or method == "clear":  # which asks for nothing
+        # ``clear`` does no I/O, so it has no async variant.
+        if not self._prefix or method == "clear":
             return getattr(session, {"set": "__setitem__"}.get(method, method))(*arguments)
         return async_to_sync(getattr(session, f"a{method}"))(*arguments)
 
@@ -68,21 +69,22 @@ class Site:
         return key
 
     def fields(self, key: str | None) -> dict[str, Any]:
-        """Return what the next request finds."""
+        """Return the session fields that the next request would see."""
         return dict(self.do(self.session(key), "items"))
 
 
 @pytest.fixture(scope="module")
 def storage(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    """Where Django's own engines keep sessions."""
-    from django.contrib.sessions.models import Session  # Only once Django is set up.
+    """Set up the database table and the folder that Django's built-in engines need."""
+    # The model can be imported only after Django is set up.
+    from django.contrib.sessions.models import Session
     from django.db import connection
 
     with connection.schema_editor() as editor:
         editor.create_model(Session)
     folder = str(tmp_path_factory.mktemp("sessions"))
     with override_settings(SESSION_FILE_PATH=folder), AsyncSingleThreadContext():
-        async_to_sync(asyncio.sleep)(0)  # starts the one thread that all tests use
+        async_to_sync(asyncio.sleep)(0)  # Start the single thread that all tests share.
         yield
     connection.close()
 
@@ -112,7 +114,7 @@ def django_clock(clock: Clock, monkeypatch: pytest.MonkeyPatch) -> Clock:
     return clock
 
 
-# What Django documents.
+# Behavior that Django documents.
 
 
 def test_a_new_session_is_saved_at_once(site: Site) -> None:
@@ -209,7 +211,8 @@ def test_a_key_that_nobody_was_given_is_not_taken(site: Site) -> None:
         assert site.do(session, "get", "user") is None
         site.do(session, "set", "user", "ann")
         if site.engine.endswith("file") and len(chosen or "") > 8:
-            continue  # That engine raises ``UpdateError``: it forgets the key only later.
+            # The file engine raises ``UpdateError`` here, because it discards the key only later.
+            continue
         site.do(session, "save")
         assert session.session_key not in (chosen, None)
 
@@ -265,7 +268,7 @@ def test_a_session_ends_when_set_expiry_says(
 
 @pytest.mark.parametrize("seed", range(8))
 def test_any_use_leaves_what_it_leaves_in_a_database(storage: None, seed: int) -> None:
-    """Two browsers do the same at two sites, of which one has its sessions in kvorum."""
+    """Apply the same random operations to Django's database engine and to kvorum's engine."""
     sites = [Site(f"django.contrib.sessions.backends.{OWN[0]}"), Site(KVORUM)]
     random = Random(seed)
     keys: list[str | None] = [None, None]
@@ -301,7 +304,7 @@ def test_any_use_leaves_what_it_leaves_in_a_database(storage: None, seed: int) -
         assert seen[0] == seen[1], steps
 
 
-# Whole requests.
+# Complete HTTP requests.
 
 
 class Browser:
@@ -348,7 +351,7 @@ def test_a_visitor_gets_a_session_by_the_usual_lines(engine: str) -> None:
     assert len(set(keys)) == 1
 
 
-# What kvorum adds.
+# Behavior that is specific to the kvorum engine.
 
 
 def test_requests_that_overlap_keep_each_others_changes(kvorum_site: Site) -> None:
@@ -391,7 +394,7 @@ def test_a_site_may_have_a_table_of_its_own(kvorum_site: Site) -> None:
 
 
 class Serializer:
-    """As Django's page on sessions tells people to write one."""
+    """A custom serializer, written as Django's documentation on sessions recommends."""
 
     def dumps(self, fields: dict[str, Any]) -> bytes:
         return json.dumps(dict(fields), cls=DjangoJSONEncoder).encode("latin-1")
@@ -431,7 +434,7 @@ def test_each_cluster_of_a_test_has_its_own_sessions(kvorum_site: Site) -> None:
 
 
 def test_sessions_of_earlier_releases_go_on(kvorum_site: Site, django_clock: Clock) -> None:
-    """They have the time of the last save in whole seconds, and live as long as the table says."""
+    """Those sessions store the time of the last save in whole seconds, and use the table's TTL."""
     kvorum_site.saved(user="ben")  # The first session creates the table.
     with kvorum.connect() as client:
         sessions = client.maps("django_sessions")

@@ -1,6 +1,6 @@
-"""Flask's sessions: what Flask documents holds for its own ones and for those in kvorum.
+"""Sessions in kvorum behave like Flask's built-in cookie sessions.
 
-Each test with ``app`` runs with both.
+Each test that uses ``app`` runs against both implementations.
 """
 
 from collections.abc import Callable
@@ -45,7 +45,7 @@ def shop(cluster: Cluster) -> flask.Flask:
 
 
 class Browser:
-    """Runs functions as the views of requests."""
+    """A test client that runs a given function as the view of each request."""
 
     def __init__(self, app: flask.Flask) -> None:
         self.client: FlaskClient = app.test_client()
@@ -78,7 +78,7 @@ def write(**fields: Any) -> Callable[[], None]:
     return lambda: flask.session.update(fields)
 
 
-# What Flask documents.
+# Behavior that Flask documents.
 
 
 def test_fields_are_there_in_the_next_request(app: flask.Flask) -> None:
@@ -208,7 +208,7 @@ def test_the_cookie_is_as_the_settings_say(app: flask.Flask) -> None:
         assert "HttpOnly" not in attributes
 
 
-# What kvorum adds.
+# Behavior that is specific to sessions in kvorum.
 
 
 def test_requests_that_overlap_keep_each_others_changes(shop: flask.Flask) -> None:
@@ -217,8 +217,10 @@ def test_requests_that_overlap_keep_each_others_changes(shop: flask.Flask) -> No
 
     def choose_theme() -> None:
         flask.session["theme"] = {"name": "dark"}
-        flask.session["cart"]["pen"] = 1  # found without ``modified``
-        browser.ask(write(visits=1))  # another request, from its beginning to its end
+        # This nested change is detected without setting ``modified``.
+        flask.session["cart"]["pen"] = 1
+        # A second request starts and finishes while this one is running.
+        browser.ask(write(visits=1))
 
     browser.ask(choose_theme)
     cart = {"book": 1, "pen": 1}

@@ -1,4 +1,6 @@
-"""A cluster inside one's tests: failures by name, one seed one run, and ordinary clients."""
+"""The simulated cluster for application tests: fault injection, determinism and
+ordinary clients.
+"""
 
 import asyncio
 import threading
@@ -17,7 +19,7 @@ def count_up(found: tuple[int, ...]) -> int:
 
 
 def share_a_client() -> None:
-    """Threads take work from one queue, and write to one key."""
+    """Run a thread pool whose workers share one client and update the same key."""
     with kvorum.connect() as client, ThreadPoolExecutor(5) as pool:
         table = client.table("default", values=kvorum.JSON)
 
@@ -29,7 +31,7 @@ def share_a_client() -> None:
 
 
 def connect_each() -> None:
-    """Threads have a client of their own; the main one waits for them."""
+    """Run threads that each have their own client, and wait for them."""
 
     def work(number: int) -> None:
         with kvorum.connect() as client:
@@ -86,7 +88,7 @@ def test_what_is_written_without_a_node_is_there_when_it_is_back(
 def test_both_sides_of_a_cut_take_writes_and_agree_afterwards() -> None:
     with Cluster(5) as cluster:
         left, right = (cluster.client(node).table("default") for node in "ad")
-        cluster.partition("ab", "cd")  # and e alone
+        cluster.partition("ab", "cd")  # Node e is in neither group, so it is isolated.
         left.put("alice", b"book")
         right.put("alice", b"pen")
         with pytest.raises(kvorum.QuorumNotMet):

@@ -1,4 +1,4 @@
-"""The pytest plugin, as somebody's tests use it."""
+"""The pytest plugin, run in a separate pytest process as an application would use it."""
 
 import subprocess
 import sys

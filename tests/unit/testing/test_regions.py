@@ -1,4 +1,4 @@
-"""A simulated cluster of two regions, which tests cut off from each other."""
+"""A simulated cluster with two regions, and network partitions between them."""
 
 import pytest
 
@@ -48,7 +48,7 @@ def test_wrong_regions_are_told() -> None:
 
 
 def test_values_expire_during_a_long_cut() -> None:
-    """A session that is used in one region lives on in both."""
+    """A value whose TTL is extended in one region survives in both after the network heals."""
     with Cluster(1, regions=EU_US) as cluster:
         eu, us = (cluster.client(node).table("default") for node in "ab")
         eu.put("alice", b"session", ttl_seconds=3600)

@@ -1,4 +1,4 @@
-"""The comparison of owners' copies that other tests rest on: it must notice one that is lacking."""
+"""Other tests rely on ``mismatched_keys``, so it must detect wrong and missing values."""
 
 import kvorum
 from kvorum.testing import Cluster

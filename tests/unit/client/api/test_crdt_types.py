@@ -1,4 +1,4 @@
-"""Sets and maps that merge by themselves, through both clients and the command line."""
+"""CRDT sets, maps and counters, used through both clients and the command line."""
 
 import asyncio
 import json
@@ -26,7 +26,7 @@ def cluster() -> Iterator[Cluster]:
 
 
 def test_a_set_and_a_map_are_used_as_those_of_python(cluster: Cluster) -> None:
-    """Whatever node a client stands beside, it sees what the one before has written."""
+    """Each client sees the previous client's write, whichever node it is connected to."""
     random = Random(1)
     clients = [cluster.client(node) for node in "abc"]
     tags: set[object] = set()
@@ -66,7 +66,7 @@ def test_what_both_sides_of_a_cut_have_changed_is_kept(cluster: Cluster) -> None
     cluster.partition("ab", "cd")
     left.change({"book": 2}, remove=["pen"])
     right.change({"pen": 5, "lamp": 1}, remove=["cup"])
-    right["book"] = 3  # later
+    right["book"] = 3  # This is the later write to "book", so it wins.
     cluster.heal()
     assert left == right == {"book": 3, "pen": 5, "lamp": 1}
 
@@ -110,7 +110,7 @@ def test_a_change_may_have_a_lifetime_of_its_own(cluster: Cluster) -> None:
         tags, session = client.sets("tags"), client.maps("sessions")
         tags["carol"].change({"new"}, ttl_seconds=timedelta(seconds=100))
         session["carol"].change({"user": "carol"}, ttl_seconds=100)
-        cluster.later(90)  # longer than the table's minute
+        cluster.later(90)  # This is longer than the table's TTL of 60 seconds.
         session["carol"]["theme"] = "dark"
         assert tags["carol"] == tags["dave"] == {"new"}
         assert session["carol"] == {"user": "carol", "theme": "dark"}
@@ -128,7 +128,7 @@ def test_a_counter_adds_up_on_both_sides_of_a_cut(cluster: Cluster) -> None:
     cluster.partition("ab", "cd")
     left.add()
     right.add(-2)
-    left.clear()  # has not seen the -2
+    left.clear()  # The clear does not cancel the -2, because this side has not seen it.
     right.add(10)
     cluster.heal()
     assert int(left) == right.read() == 8

@@ -1,4 +1,4 @@
-"""Connections that lead nowhere while both sides believe in them: suspended laptops, VPNs, NAT."""
+"""Connections that have silently died, for example after a suspend or a VPN or NAT timeout."""
 
 import msgspec
 import pytest
@@ -11,12 +11,13 @@ from kvorum.errors import NoNodeReachable
 from kvorum.wire.messages import LocalQuery, StatusQuery, TableAnswer
 from tests.support.fakes.scripted_session import ScriptedIoAdapter, error_of, everywhere
 
-GIVEN_UP = PROBE_TIMEOUT_US + 100 * UPLOAD_US_PER_BYTE  # after a probe, with little on its way
+# The time after which an unanswered probe closes a connection that has little data in flight.
+GIVEN_UP = PROBE_TIMEOUT_US + 100 * UPLOAD_US_PER_BYTE
 
 
 @pytest.fixture
 def alone() -> ScriptedIoAdapter:
-    """A client of which all but one of the nodes are out of reach."""
+    """A client that can reach only one node."""
     world = ScriptedIoAdapter(given=1)
     world.connect_alone()
     return world
@@ -42,7 +43,10 @@ def test_after_a_pause_a_put_waits_for_a_sign_of_life(alone: ScriptedIoAdapter) 
 def test_a_put_that_never_left_is_written_at_a_node_that_was_restarted(
     alone: ScriptedIoAdapter,
 ) -> None:
-    """A laptop wakes up, and the cluster was upgraded meanwhile: nothing is in doubt."""
+    """A laptop wakes up after the cluster was upgraded.
+
+    The put was never sent, so it is not in doubt.
+    """
     put = put_after_a_pause(alone)
     old = alone.channel(1)
     alone.pass_time(GIVEN_UP)
@@ -92,7 +96,7 @@ def test_a_put_goes_to_another_owner_while_the_first_one_proves_nothing(
 
 
 def test_a_cluster_that_was_made_anew_is_to_be_connected_to_anew(alone: ScriptedIoAdapter) -> None:
-    """What this client knows, and its user's contexts, are of the one that is gone."""
+    """The client's metadata and the application's contexts belong to the previous cluster."""
     alone.lose(1)
     put = alone.put()
     alone.welcome(1, cluster_id=b"cluster2")
@@ -131,7 +135,9 @@ def test_a_member_is_found_at_the_address_that_it_has_moved_to() -> None:
 def test_a_member_is_awaited_at_a_given_address_that_the_topology_does_not_have(
     is_there: bool,
 ) -> None:
-    """It has just moved, or its port is mapped to another one; and another node greets first."""
+    """The member has just moved or its port is mapped, and another node completes its handshake
+    first.
+    """
     world = ScriptedIoAdapter()
     *stayed, moved = world.topology.members
     members = (*stayed, msgspec.structs.replace(moved, port=7409))

@@ -1,4 +1,4 @@
-"""Clients follow topologies by the rule of nodes where regions were given up as lost."""
+"""After a region is declared lost, clients choose between topologies by the same rule as nodes."""
 
 import msgspec
 
@@ -12,11 +12,12 @@ from kvorum.wire.messages import TopologyAnswer
 from tests.support.fakes.scripted_session import CLUSTER_ID, SECOND, ScriptedIoAdapter, only
 from tests.support.members import some_topology
 
-TWO = some_topology(3, 3, partitions=8, regions=("eu", "us"))  # a and c in eu, b in us
+# The nodes a and c are in eu; b is in us.
+TWO = some_topology(3, 3, partitions=8, regions=("eu", "us"))
 
 
 def without(region: str) -> Topology:
-    """The next topology of those who have given up a region."""
+    """Return the topology of the surviving nodes after they declare ``region`` lost."""
     members = [
         msgspec.structs.replace(member, state="lost" if member.region == region else "")
         for member in TWO.members
@@ -25,7 +26,7 @@ def without(region: str) -> Topology:
 
 
 def connected() -> ScriptedIoAdapter:
-    """A client of all three nodes, which knows the topology before anybody was given up."""
+    """Return a client that is connected to all three nodes, before any region is declared lost."""
     world = ScriptedIoAdapter(3)
     world.topology = TWO
     world.connect_all()
@@ -33,7 +34,7 @@ def connected() -> ScriptedIoAdapter:
 
 
 def hear(world: ScriptedIoAdapter, topology: Topology) -> None:
-    """Have the client ask for the topology, and a node answer with this one."""
+    """Make the client request the topology, and respond with the given one."""
     world.session.submit(make_topology_request())
     member, question = world.one_question()
     world.reply(member, TopologyAnswer(question.request, encode_topology(topology)))
@@ -44,20 +45,21 @@ def test_a_client_leaves_a_region_that_was_given_up() -> None:
     hear(world, without("us"))
     world.pass_time(0)
     assert world.session.routes.removals == ("us",)
-    # All are greeted anew; one of them has yet to hear of it.
+    # The client repeats every handshake. Member 2 does not know yet that its region was declared
+    # lost.
     for member, line in ((1, b"us/"), (2, b""), (3, b"us/")):
         world.welcome(member, cluster_id=CLUSTER_ID + line)
     assert [each.member for each in world.session.routes.connections if each.ready] == [1, 3]
 
 
 def test_a_node_that_greets_after_the_first_topology_is_not_taken_for_outdated() -> None:
-    """The client's Hello left before the client knew that a region was declared lost."""
+    """The client sent its Hello before it knew that a region was declared lost."""
     world = ScriptedIoAdapter(3)
     world.topology = without("us")
     world.session.start()
     world.session.on_opened(world.channel(3))
     hello = decode_hello(world.unread[world.channel(3)][0])
-    # Nodes list the lost regions only for a client that says it knows regions.
+    # Nodes list the lost regions only to a client that announces support for regions.
     line = CLUSTER_ID + (b"us/" if hello.topology_format >= REGIONS_FORMAT else b"")
     world.welcome(1, cluster_id=line)
     world.tell_topology(1)
@@ -76,7 +78,7 @@ def test_a_wanted_region_that_was_declared_lost_gives_a_warning_and_no_error() -
 
 
 def test_what_is_open_at_nodes_that_go_on_is_not_disturbed() -> None:
-    """They were greeted before the client knew that there is anything to compare."""
+    """Their handshakes were completed before the client knew of any lost region."""
     world = connected()
     put = world.put()
     member, asked = only(world)
@@ -102,7 +104,7 @@ def test_of_two_sides_it_stays_with_the_one_that_it_has_learned_first() -> None:
 
 
 def test_a_client_goes_to_others_where_its_own_region_stands_still() -> None:
-    """Its addresses may be those of both, and the ones that were given up may greet first."""
+    """The client may have addresses in both regions, and a fenced node may respond first."""
     world = connected()
     assert world.session.routes.region == "eu"
     for attempt in range(3):
@@ -111,7 +113,7 @@ def test_a_client_goes_to_others_where_its_own_region_stands_still() -> None:
             member, asked = only(world)
             if member == 2:
                 break
-            assert attempt == 0  # Later on, nobody is asked in vain.
+            assert attempt == 0  # Later puts are not sent to the fenced nodes at all.
             text = f"{GIVEN_UP} by us. This node serves nobody"
             world.refuse_request(member, asked.number, QUORUM_NOT_MET, text)
         world.confirm(2, asked)

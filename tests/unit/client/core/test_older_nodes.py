@@ -1,4 +1,4 @@
-"""What nodes of an older version do not know: ranges, limits, reads after a write."""
+"""Features that older nodes do not support: range reads, rate limits and read-your-writes."""
 
 from kvorum.client.arguments import BYTES
 from kvorum.client.listing import RangeWalk, range_query

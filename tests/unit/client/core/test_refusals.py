@@ -1,4 +1,4 @@
-"""What becomes of a request that a node has refused, or not begun as it stops."""
+"""Requests that a node has refused, or has not started because it is shutting down."""
 
 from kvorum.client.ops.control_requests import make_create_table
 from kvorum.client.ops.requests import Put
@@ -17,7 +17,7 @@ from tests.support.fakes.scripted_session import SECOND, ScriptedIoAdapter, erro
 
 
 def test_a_put_refused_by_one_owner_goes_to_another_as_a_new_one(world: ScriptedIoAdapter) -> None:
-    """So the next node drops it if it finds it only after everybody has given up."""
+    """The send time is reset, because the next node uses it to drop puts that arrive too late."""
     put = world.put()
     first, second, _ = world.owners_of(b"alice")
     asked = world.one_asked(first)
@@ -33,7 +33,9 @@ def test_a_put_refused_by_one_owner_goes_to_another_as_a_new_one(world: Scripted
 def test_a_node_that_reaches_too_few_others_is_asked_last_for_a_second(
     world: ScriptedIoAdapter,
 ) -> None:
-    """In a cut each request would else wait there for connections to come back."""
+    """Otherwise, during a network partition, every request would wait at that node
+    for its peers.
+    """
     first, second, _ = world.owners_of(b"alice")
     world.get()
     world.refuse_request(first, world.one_asked(first).number, QUORUM_NOT_MET)
@@ -46,7 +48,7 @@ def test_a_node_that_reaches_too_few_others_is_asked_last_for_a_second(
 
 
 def just_begun_and_refused_by(member: int) -> tuple[ScriptedIoAdapter, Put]:
-    """A client that has reached one node of three, and was refused by it."""
+    """Return a new client and its put, which the only connected node has refused."""
     world = ScriptedIoAdapter()
     world.session.start()
     put = world.put()
@@ -93,7 +95,7 @@ def test_a_refusal_that_others_would_repeat_is_final(world: ScriptedIoAdapter) -
     assert not any(world.asked(member) for member in (1, 2, 3))
 
 
-# Nodes that are stopped cleanly.
+# Nodes that shut down cleanly.
 
 
 def test_a_put_that_a_stopping_node_has_not_begun_goes_elsewhere(world: ScriptedIoAdapter) -> None:
@@ -110,7 +112,9 @@ def test_a_put_that_a_stopping_node_has_not_begun_goes_elsewhere(world: Scripted
 def test_a_table_that_a_stopping_node_has_not_begun_to_create_is_created_elsewhere(
     world: ScriptedIoAdapter,
 ) -> None:
-    """A node that stops says of all that it has begun what came of it."""
+    """A stopping node responds to every request that it has started, so the others are safe to
+    resend.
+    """
     world.submitted(make_create_table("carts", {}))
     member, _ = world.one_question()
     world.reply(member, Reject(STOPPING, "this node is stopping"))
@@ -130,7 +134,7 @@ def test_a_put_in_doubt_at_a_node_that_stops_stays_in_doubt(world: ScriptedIoAda
     assert isinstance(error_of(put), OutcomeUnknown)
 
 
-# Nodes that were killed before a request came.
+# Nodes that were killed before a request arrived.
 
 
 def test_a_put_that_never_arrived_goes_elsewhere_and_one_before_it_stays_in_doubt(

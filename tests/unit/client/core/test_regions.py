@@ -1,4 +1,4 @@
-"""Clients stay in their region, and leave it only while nobody there answers."""
+"""Clients use their own region, and use another one only while no node of their own responds."""
 
 import pytest
 
@@ -23,11 +23,11 @@ from tests.support.fakes.scripted_session import (
 from tests.support.members import next_epoch, some_topology
 
 KEYS = "abcdefgh"
-NEAR, FAR = (1, 3), 2  # Members are in eu and us in turn.
+NEAR, FAR = (1, 3), 2  # Members 1 and 3 are in eu; member 2 is in us.
 
 
 def in_two_regions(first: int = 1, given: int = 3) -> ScriptedIoAdapter:
-    """A client that member ``first`` has greeted first."""
+    """Return a connected client whose first completed handshake was with member ``first``."""
     world = ScriptedIoAdapter(given)
     world.topology = some_topology(3, 3, partitions=8, regions=("eu", "us"))
     world.ring = Ring(world.topology, first)
@@ -41,7 +41,9 @@ def in_two_regions(first: int = 1, given: int = 3) -> ScriptedIoAdapter:
 
 
 def started(addresses: list[Address], first: int, region: str = "") -> ScriptedIoAdapter:
-    """A client of these addresses that only member ``first`` has greeted so far."""
+    """Return a client with these seed addresses that is connected only to member
+    ``first`` so far.
+    """
     world = ScriptedIoAdapter()
     world.topology = some_topology(3, 3, partitions=8, regions=("eu", "us"))
     world.session = ClientSession(world, addresses, CLIENT_ID)
@@ -57,7 +59,7 @@ def listed(member: int) -> Address:
 
 
 def alias(member: int) -> Address:
-    """An address of a member that the topology does not have."""
+    """Return an address of a member that differs from its address in the topology."""
     return Address("db.example", 7400 + member)
 
 
@@ -87,7 +89,8 @@ def test_a_client_that_starts_during_an_outage_moves_to_its_region_later(address
     world = started([address, listed(FAR)], first=FAR)
     put = world.put()
     world.pass_time(REGION_GRACE_US)
-    (probe,) = world.questions(FAR)  # The connection has been idle meanwhile.
+    # The client sends a probe first, because the connection has been idle.
+    (probe,) = world.questions(FAR)
     world.reply(FAR, ControlRefused(probe.request, UNKNOWN_TABLE, "no such table"))
     world.confirm(FAR, world.one_asked(FAR))
     assert put.outcome()
@@ -172,7 +175,7 @@ def test_a_client_leaves_a_region_that_has_gone_mute() -> None:
 
 
 def test_an_answer_may_end_the_connection_on_which_it_came() -> None:
-    """Its node was welcomed before a region was given up, as the answer before has told."""
+    """The first response declares a region lost, which invalidates the connection's handshake."""
     world = in_two_regions(given=1)
     questions = [make_topology_request(), make_topology_request()]
     for each in questions:

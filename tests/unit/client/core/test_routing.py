@@ -1,4 +1,4 @@
-"""Which node a request goes to, and how the session learns of the nodes."""
+"""How the session chooses a node for each request, and keeps its topology up to date."""
 
 import msgspec
 
@@ -44,7 +44,9 @@ def test_a_request_for_an_atomic_table_goes_to_whoever_leads_its_partition(
     first, second, third = world.owners_of(b"alice", seats.id)
 
     def get(asked_first: int, coordinator: int) -> None:
-        """Let one node pass a get on to another one."""
+        """Send a get, expect it at ``asked_first``, and respond as if ``coordinator`` had served
+        it.
+        """
         world.get(table="seats")
         member, asked = only(world)
         assert member == asked_first
@@ -58,7 +60,7 @@ def test_a_request_for_an_atomic_table_goes_to_whoever_leads_its_partition(
 
 
 def in_zone(zone: str) -> ScriptedIoAdapter:
-    """A client in a zone, connected to three nodes, which are in those zones in turn."""
+    """Return a client in ``zone`` that is connected to three nodes, one in each of ``ZONES``."""
     world = ScriptedIoAdapter()
     world.topology = some_topology(3, 3, partitions=8, zones=ZONES)
     world.ring = Ring(world.topology)

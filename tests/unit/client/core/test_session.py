@@ -1,4 +1,4 @@
-"""The session against nodes that the test plays: where requests go, and what becomes of them."""
+"""The client session against scripted nodes: put ids, failover, table lookups and bad responses."""
 
 import pytest
 
@@ -66,7 +66,7 @@ def test_put_ids_count_up_and_the_lowest_open_one_is_told(world: ScriptedIoAdapt
 def test_a_put_is_sent_anew_when_the_nodes_clock_has_parted_from_ours(
     world: ScriptedIoAdapter, kind: str
 ) -> None:
-    """One machine was suspended: what the Welcome said of its clock holds no more."""
+    """After one machine is suspended, the clock offset from the handshake is no longer valid."""
     member, *others = world.owners_of(b"alice")
     for other in others:
         world.lose(other)
@@ -92,10 +92,11 @@ def test_a_node_that_nobody_watched_has_time_to_greet() -> None:
     world.lose(1)
     world.pass_time(0)
     assert world.is_open(1)
-    world.now += 60 * SECOND  # The caller does something else.
+    world.now += 60 * SECOND  # The application does not call the client for a minute.
     world.session.advance()
     attempt = world.channel(1)
-    world.pass_time(CONNECT_TIMEOUT_US - NEXT_ADDRESS_DELAY_US - 1)  # since it was last looked at
+    # The timeout counts from the last time that the session ran.
+    world.pass_time(CONNECT_TIMEOUT_US - NEXT_ADDRESS_DELAY_US - 1)
     assert world.channel(1) == attempt
     world.pass_time(SECOND)
     assert world.channel(1) != attempt
@@ -105,7 +106,8 @@ def test_a_client_that_was_late_itself_does_not_blame_the_node(world: ScriptedIo
     get = world.get()
     member, asked = only(world)
     for _ in range(2):
-        world.now = world.session.next_deadline() + SECOND  # The process was busy.
+        # The client process was busy and missed its deadline.
+        world.now = world.session.next_deadline() + SECOND
         world.session.advance()
         assert not everywhere(world), "nobody else is asked"
     world.show(member, asked, [b"x"])
@@ -140,7 +142,7 @@ def test_the_first_sending_is_told_on_the_coordinators_clock() -> None:
     assert asked.first_sent == member * 1000 * SECOND + SECOND // 4
 
 
-# Failing over.
+# Failover to another node.
 
 
 def test_a_get_goes_on_elsewhere_when_its_connection_is_lost(world: ScriptedIoAdapter) -> None:
@@ -178,7 +180,7 @@ def test_a_node_that_accepts_and_never_greets_is_given_up() -> None:
     assert "the connection attempt or handshake timed out" in str(error_of(get))
 
 
-# Puts in doubt.
+# Puts whose outcome is in doubt.
 
 
 def test_a_put_in_doubt_is_not_sent_to_another_start(world: ScriptedIoAdapter) -> None:
@@ -205,7 +207,7 @@ def test_an_unknown_outcome_is_asked_for_again_at_the_same_node(world: ScriptedI
 
 
 def test_a_put_that_others_forward_is_not_sent_again() -> None:
-    """A node that is no owner might forward it to another owner the second time."""
+    """A node that is not an owner might forward the retry to a different owner."""
     world = ScriptedIoAdapter()
     world.session.start()
     world.welcome(1)
@@ -265,7 +267,7 @@ def test_a_table_is_looked_up_once_for_all_that_wait(world: ScriptedIoAdapter) -
 def test_a_table_that_one_node_does_not_know_yet_is_dropped_at_another(
     world: ScriptedIoAdapter,
 ) -> None:
-    """As where it is created while that node restarts."""
+    """This happens if the table was created while the first node was restarting."""
     ask = world.submitted(make_drop_table("carts", None))
     first, question = world.one_question()
     world.reply(first, ControlRefused(question.request, UNKNOWN_TABLE, "no table"))
@@ -289,7 +291,7 @@ def test_a_table_dropped_and_created_again_is_found(world: ScriptedIoAdapter) ->
 
 
 def test_creating_a_table_is_never_repeated(world: ScriptedIoAdapter) -> None:
-    """Two nodes that do not hear each other would make two tables of one name."""
+    """Two nodes that cannot reach each other would create two tables with the same name."""
     ask = world.submitted(make_create_table("carts", {"r": 2, "w": 2}))
     member, question = world.one_question()
     assert isinstance(question, TableCreate)
@@ -298,7 +300,7 @@ def test_creating_a_table_is_never_repeated(world: ScriptedIoAdapter) -> None:
     assert [one for one in (1, 2, 3) if world.is_open(one) and world.questions(one)] == []
 
 
-# What nodes should not send.
+# Invalid responses and unexpected nodes.
 
 
 @pytest.mark.parametrize(
@@ -360,7 +362,7 @@ def test_a_node_of_another_cluster_is_not_used() -> None:
 
 
 def test_what_is_meant_for_one_member_goes_to_no_other_at_its_address() -> None:
-    """Behind the address of a load balancer answers one member today, another tomorrow."""
+    """Different members can respond at the address of a load balancer over time."""
     world = ScriptedIoAdapter(given=1)
     world.session.start()
     world.welcome(1, member=2)

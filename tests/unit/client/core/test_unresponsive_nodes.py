@@ -1,4 +1,4 @@
-"""Nodes that have gone mute: when the session leaves them, for whom, and who is still heard."""
+"""Unresponsive nodes: when the session tries another node, and how it handles late responses."""
 
 from collections import Counter
 from itertools import pairwise
@@ -51,7 +51,7 @@ def test_a_get_goes_on_elsewhere_when_it_waits_too_long(world: ScriptedIoAdapter
 
 
 def test_a_late_refusal_counts_where_only_that_node_is_in_reach() -> None:
-    """As on the smaller side of a cut, where a node waits for the others before it refuses."""
+    """On the minority side of a network partition, a node waits for its peers before it refuses."""
     world = ScriptedIoAdapter()
     world.connect_all()
     for gone in (2, 3):
@@ -67,7 +67,7 @@ def test_a_late_refusal_counts_where_only_that_node_is_in_reach() -> None:
 
 
 def test_an_unknown_table_is_told_where_every_answer_is_late(world: ScriptedIoAdapter) -> None:
-    """From far away, each comes when another node has been asked."""
+    """With high latency, each response arrives after the request was also sent to another node."""
     get = world.get("alice", "carts")
     asked: list[tuple[int, int]] = []
     for _ in range(4):
@@ -100,7 +100,7 @@ def test_a_node_that_owes_answers_is_avoided_until_it_is_heard(world: ScriptedIo
 def test_a_question_is_left_longer_with_a_node_that_is_heard_and_a_get_is_not(
     world: ScriptedIoAdapter,
 ) -> None:
-    """In a cut a node may be heard that reaches no other one; a question may be much work."""
+    """A responsive node may be cut off from its peers, but a control request may just be slow."""
     first, second = world.owners_of(b"alice")[:2]
     world.get()
     quick = world.one_asked(first)
@@ -119,7 +119,9 @@ def test_a_question_is_left_longer_with_a_node_that_is_heard_and_a_get_is_not(
 
 
 def test_a_get_goes_round_among_those_that_live() -> None:
-    """In a cut the nodes on this side may need a moment to notice who is beyond."""
+    """During a network partition, reachable nodes may need a moment to detect the
+    unreachable ones.
+    """
     world = ScriptedIoAdapter()
     world.connect_all()
     first, *others = world.owners_of(b"alice")
@@ -139,7 +141,7 @@ def test_a_get_goes_round_among_those_that_live() -> None:
 
 
 def test_busy_nodes_are_not_asked_more_than_before(world: ScriptedIoAdapter) -> None:
-    """Else a moment of too much work would bring ten times as much, and never end."""
+    """Otherwise a brief overload would cause a retry storm that never ends."""
     gets = [world.get(f"key-{number}") for number in range(2000)]
     queues: dict[int, list[DecodedRequest]] = {1: [], 2: [], 3: []}
     sent = 0
@@ -156,7 +158,7 @@ def test_busy_nodes_are_not_asked_more_than_before(world: ScriptedIoAdapter) -> 
 
 
 def test_a_late_answer_to_a_question_is_an_answer(world: ScriptedIoAdapter) -> None:
-    """A node may take longer for it than any is waited for."""
+    """A node may need longer for a control request than the session waits for any single node."""
     ask = world.submitted(make_explain_request("default", "alice", b""))
     member = world.owners_of(b"alice")[0]
     (question,) = world.questions(member)

@@ -1,4 +1,4 @@
-"""What a client is told of a cluster: addresses, whether it speaks TLS, and whom it trusts."""
+"""Parsing of connection URLs and CA files: addresses, TLS, trusted certificates and credentials."""
 
 from pathlib import Path
 
@@ -14,7 +14,8 @@ from kvorum.client.net.credentials import (
 from kvorum.errors import BadRequest, KvorumError, SettingsInvalid
 from kvorum.server.tls.certificates import new_cluster
 
-CA = b"\x30\x82\x01\x02" + bytes(range(256)) + b"\xfb\xff"  # with + and / in Base64
+# The Base64 encoding of these bytes contains both + and /.
+CA = b"\x30\x82\x01\x02" + bytes(range(256)) + b"\xfb\xff"
 KEY = "r6ldofyq0-_" + 16 * "K"
 
 
@@ -71,7 +72,7 @@ def test_what_is_wrong_is_said_without_quoting_a_secret(given: str | list[str], 
 
 
 def read_or_refuse(given: str, file: Path | None = None) -> ConnectionConfig | str:
-    """What a text comes to, or the error."""
+    """Return the parsed connection settings, or the error message if parsing fails."""
     try:
         return read_connection_config(given, str(file or ""))
     except KvorumError as refused:
@@ -85,7 +86,7 @@ def test_wherever_a_login_is_cut_short_the_error_asks_whether_all_was_copied() -
         if isinstance(read, str):
             assert "check that it was copied completely" in read
             assert KEY[:4] not in read
-        else:  # It may be for nodes whose CA the system trusts.
+        else:  # A URL without a CA is valid, because the system may trust the nodes' CA.
             assert not read.ca
             assert length <= url.index("?")
 
@@ -133,5 +134,5 @@ def test_wherever_a_file_is_cut_short_the_error_asks_whether_all_was_copied(tmp_
             assert "check that it was copied completely" in read or "CERT" not in whole[start:end]
         elif "PRIVATE" in whole[start:end]:
             assert read == owner
-        else:  # The CA alone is a ca.pem.
+        else:  # A file that contains only the CA is a valid ca.pem.
             assert (read.ca, read.key) == (owner.ca, "")

@@ -1,4 +1,4 @@
-"""What takes several requests: updates whose outcome is in doubt, and windows of many."""
+"""Operations that consist of several requests: updates with puts in doubt, and pipelines."""
 
 from collections.abc import Iterator
 from typing import Any, TypeVar, cast
@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 
 class Story:
-    """An update that the test leads through its requests."""
+    """Drives an ``Update`` through its requests, one step at a time."""
 
     def __init__(self, world: ScriptedIoAdapter, attempts: int = 5) -> None:
         self.world = world
@@ -51,7 +51,7 @@ class Story:
         return going_on
 
     def doubt(self) -> bytes:
-        """Leave the put under way without an answer until its deadline; return its id."""
+        """Let the pending put time out without a response, and return its put id."""
         put = self.update.request
         assert isinstance(put, Put)
         self.world.pass_time(10 * SECOND)
@@ -61,7 +61,7 @@ class Story:
         return put.put_id
 
     def leave_the_first_in_doubt(self) -> bytes:
-        """Read, merge and put, and hear nothing of the put; return its id."""
+        """Read, merge and put, let the put time out, and return its put id."""
         self.show([b"old"])
         self.go_on()
         return self.doubt()
@@ -118,7 +118,7 @@ def test_an_update_needs_an_attempt(world: ScriptedIoAdapter) -> None:
 def test_an_update_whose_second_put_is_refused_stays_in_doubt_over_the_first(
     world: ScriptedIoAdapter,
 ) -> None:
-    """The first may turn up yet, so that nothing was written cannot be said."""
+    """The first put may still be applied, so the client cannot claim that nothing was written."""
     story = Story(world)
     put_id = story.leave_the_first_in_doubt()
     story.go_on()
@@ -137,7 +137,7 @@ def test_an_update_whose_second_put_is_refused_stays_in_doubt_over_the_first(
 
 
 def test_an_update_finds_each_of_its_puts_again(world: ScriptedIoAdapter) -> None:
-    """The first turns up when the second is in doubt as well: its effect is there, once."""
+    """The first put appears while the second is also in doubt, and must not be merged again."""
     story = Story(world)
     first = story.leave_the_first_in_doubt()
     story.go_on()
@@ -158,7 +158,7 @@ def finish(requests: list[Any], answer_bytes: int = 100) -> None:
 
 
 def fill(pipeline: Pipeline[T]) -> list[Request[T]]:
-    """All requests that may be in flight now."""
+    """Return all requests that the pipeline allows to be sent now."""
     return [request for part in pipeline.refill() for request in part]
 
 
@@ -209,7 +209,9 @@ def test_a_pipeline_asks_for_as_much_as_the_last_answers_let_it_expect(
 
 
 def test_what_replaces_a_value_waits_for_whatever_replaces_the_same_one() -> None:
-    """Two that read at one time would not see each other, and leave two values."""
+    """Two concurrent read-then-write requests would not see each other, and would
+    create siblings.
+    """
     items = [("a", b"1"), ("b", b"1"), ("a", b"2"), ("c", b"1")]
     pipeline = Pipeline(puts_of("t", items, flags=READ_FIRST))
     made: list[list[tuple[bytes, bytes]]] = []
