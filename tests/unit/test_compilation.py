@@ -16,28 +16,30 @@ from scripts import backend, compiled
 from tests.support.command_line import kvorum
 
 
-def test_whatever_a_compiled_module_imports_is_there_when_it_is_compiled() -> None:
-    there = {backend.project_of(each) for each in backend.compilation_requirements()}
+def test_imports_of_compiled_modules_are_build_requirements() -> None:
+    build_requirements = {backend.project_of(entry) for entry in backend.compilation_requirements()}
     owners = packages_distributions()
     imported = set()
     for module in compiled_modules():
         for node in ast.walk(ast.parse((compiled.SOURCE / module).read_text())):
             if isinstance(node, ast.Import):
-                imported |= {each.name.partition(".")[0] for each in node.names}
+                imported |= {entry.name.partition(".")[0] for entry in node.names}
             elif isinstance(node, ast.ImportFrom) and node.module:
                 imported.add(node.module.partition(".")[0])
     foreign = imported - sys.stdlib_module_names - {"kvorum"}
     assert len(foreign) > 3
-    lacking = {each for each in foreign if backend.project_of(owners[each][0]) not in there}
-    assert not lacking, f"make these dependencies in pyproject.toml: {', '.join(lacking)}"
+    missing = {
+        entry for entry in foreign if backend.project_of(owners[entry][0]) not in build_requirements
+    }
+    assert not missing, f"make these dependencies in pyproject.toml: {', '.join(missing)}"
 
 
-def test_kvorum_is_compiled_with_the_versions_that_are_tested() -> None:
-    unpinned = [each for each in backend.compilation_requirements() if "==" not in each]
+def test_build_requirements_are_pinned() -> None:
+    unpinned = [entry for entry in backend.compilation_requirements() if "==" not in entry]
     assert not unpinned, f"name a version in constraints.txt: {', '.join(unpinned)}"
 
 
-def test_no_version_is_stated_that_installations_do_not_have() -> None:
+def test_project_version_is_dynamic() -> None:
     """With a static version, uv would consider the installation outdated and reinstall it on every
     run.
     """
@@ -46,7 +48,7 @@ def test_no_version_is_stated_that_installations_do_not_have() -> None:
     assert "version" in project["dynamic"]
 
 
-def test_a_compiler_that_lacked_memory_gets_it_for_itself() -> None:
+def test_file_that_fails_in_parallel_compilation_is_retried_alone() -> None:
     failing = {"b.c", "c.c"}
 
     def compile_one(source: str) -> list[str]:
@@ -58,7 +60,7 @@ def test_a_compiler_that_lacked_memory_gets_it_for_itself() -> None:
     assert compile_in_parallel(compile_one, ["a.c", "b.c", "c.c"], 2) == ["a.o", "b.o", "c.o"]
 
 
-def test_what_cannot_be_compiled_at_all_is_an_error() -> None:
+def test_persistent_compile_error_is_raised() -> None:
     def refuse(source: str) -> list[str]:
         raise CompileError(source)
 

@@ -12,14 +12,20 @@ from kvorum.wire.batch_client import RESPONSE_BYTES_MAX
 
 hints = get_type_hints(NodeConfig)
 HINT_BYTES = ("hint_bytes_max", "hint_bytes_per_peer_max")
-NO_ORIGINS = ("localhost:3000", "http://localhost:3000/", "http://a,http://b", "**", "http://a\n")
-MAY_BE_NOUGHT = ("sort_key_bytes_max", *HINT_BYTES, "replace_after_s")
+INVALID_ORIGINS = (
+    "localhost:3000",
+    "http://localhost:3000/",
+    "http://a,http://b",
+    "**",
+    "http://a\n",
+)
+MAY_BE_ZERO = ("sort_key_bytes_max", *HINT_BYTES, "replace_after_s")
 
 
 @pytest.mark.parametrize(
-    "name", [name for name in MEANINGS if name not in MAY_BE_NOUGHT and hints[name] is int]
+    "name", [name for name in MEANINGS if name not in MAY_BE_ZERO and hints[name] is int]
 )
-def test_no_setting_may_be_nought_or_below(name: str) -> None:
+def test_zero_or_negative_setting_is_rejected(name: str) -> None:
     for wrong in (0, -1):
         with pytest.raises(SettingsInvalid, match=f"{name} must be above 0, not {wrong}"):
             check_config(NodeConfig(**{name: wrong}))
@@ -28,7 +34,7 @@ def test_no_setting_may_be_nought_or_below(name: str) -> None:
 @pytest.mark.parametrize(
     ("choices", "text"),
     [
-        *(({name: -1}, f"{name} must not be negative") for name in MAY_BE_NOUGHT),
+        *(({name: -1}, f"{name} must not be negative") for name in MAY_BE_ZERO),
         ({"sort_key_bytes_max": 1025}, "at most 1024"),
         ({"partition_key_bytes_max": 65_536}, "at most 65535"),
         ({"value_bytes_max": (256 << 20) + 1}, "256 MiB"),
@@ -40,11 +46,11 @@ def test_no_setting_may_be_nought_or_below(name: str) -> None:
         ({"probe_interval_ms": 1_667}, "at least 3 times probe_interval_ms"),
         ({"probe_timeout_ms": 251}, "at least twice probe_timeout_ms"),
         ({"gossip_bytes_max": 299}, "gossip_bytes_max must be at least 300"),
-        *(({"dynamodb_cors_origin": wrong}, "without a path") for wrong in NO_ORIGINS),
+        *(({"dynamodb_cors_origin": wrong}, "without a path") for wrong in INVALID_ORIGINS),
     ],
     ids=lambda each: next(iter(each)) if isinstance(each, dict) else "",
 )
-def test_settings_that_do_not_fit_each_other_are_refused(
+def test_out_of_range_or_inconsistent_settings_are_rejected(
     choices: dict[str, Any], text: str
 ) -> None:
     with pytest.raises(SettingsInvalid, match=text):
@@ -52,13 +58,13 @@ def test_settings_that_do_not_fit_each_other_are_refused(
 
 
 @pytest.mark.parametrize("names", [(), ("sort_key_bytes_max",), HINT_BYTES])
-def test_a_node_may_be_as_it_is_by_default_or_without_sort_keys_or_hints(
+def test_defaults_are_valid_and_sort_keys_and_hints_can_be_disabled(
     names: tuple[str, ...],
 ) -> None:
     check_config(NodeConfig(**dict.fromkeys(names, 0)))
 
 
-def test_frames_have_room_for_what_may_be_sent() -> None:
+def test_frame_limits_fit_the_largest_allowed_requests_and_records() -> None:
     config = NodeConfig()
     longest_put = (
         config.value_bytes_max
@@ -70,15 +76,15 @@ def test_frames_have_room_for_what_may_be_sent() -> None:
     assert config.frame_bytes_max >= 2 * config.value_bytes_max
     tiny = NodeConfig(value_bytes_max=1, context_bytes_max=1)
     assert tiny.client_frame_bytes_max == 1 << 16
-    for each in (config, tiny, NodeConfig(value_bytes_max=64 << 20)):
+    for candidate in (config, tiny, NodeConfig(value_bytes_max=64 << 20)):
         # A frame must fit the merged records of three owners, plus the responses that it already
         # contains.
-        assert each.frame_bytes_max > 3 * each.record_bytes_max + RESPONSE_BYTES_MAX
-        assert each.record_bytes_max >= MAX_RECORD_BYTES
+        assert candidate.frame_bytes_max > 3 * candidate.record_bytes_max + RESPONSE_BYTES_MAX
+        assert candidate.record_bytes_max >= MAX_RECORD_BYTES
     narrow = NodeConfig(value_bytes_max=1000, peer_queue_bytes_max=4000)
     assert narrow.record_bytes_max == 2000, "what cannot be queued for a peer is not made"
 
 
-def test_a_setting_that_is_unknown_is_no_setting() -> None:
+def test_unknown_setting_is_rejected() -> None:
     with pytest.raises(msgspec.ValidationError, match="unknown field"):
         msgspec.convert({"requests_max": 1}, NodeConfig)

@@ -21,19 +21,19 @@ from kvorum.wire.messages import StatusAnswer
 SOURCE = Path(__file__).parents[2] / "src" / "kvorum"
 
 
-def test_each_node_counts_for_itself_from_nought() -> None:
-    one, two = Counters(), Counters()
-    one.puts += 3
-    assert one.snapshot()["puts"] == 3
-    assert two.snapshot() == dict.fromkeys(MEANINGS, 0)
+def test_counters_start_at_zero_and_are_separate_for_each_node() -> None:
+    first, second = Counters(), Counters()
+    first.puts += 3
+    assert first.snapshot()["puts"] == 3
+    assert second.snapshot() == dict.fromkeys(MEANINGS, 0)
 
 
-def test_attributes_and_meanings_are_the_same() -> None:
+def test_every_counter_has_a_description() -> None:
     assert list(Counters.__annotations__) == list(MEANINGS)
     assert all(meaning[0].islower() and not meaning.endswith(".") for meaning in MEANINGS.values())
 
 
-def test_each_counter_is_counted_somewhere() -> None:
+def test_every_counter_is_incremented_somewhere_in_the_source() -> None:
     """A counter that is never incremented would stay at zero, and wrongly suggest
     that all is well.
     """
@@ -44,7 +44,7 @@ def test_each_counter_is_counted_somewhere() -> None:
     assert not missing, f"nothing counts {', '.join(missing)}: count it, or take it out"
 
 
-def test_a_duration_lies_below_the_end_of_its_bucket_and_no_lower_one() -> None:
+def test_duration_falls_within_the_bounds_of_its_bucket() -> None:
     around = [bound + step for bound in DURATION_BOUNDS for step in (-1, 0, 1)]
     for duration in [0, 1, 63, *around]:
         bucket = bucket_of(duration)
@@ -52,8 +52,11 @@ def test_a_duration_lies_below_the_end_of_its_bucket_and_no_lower_one() -> None:
         assert bucket == 0 or duration >= DURATION_BOUNDS[bucket - 1]
 
 
-def test_buckets_are_looked_up_as_they_are_worked_out_and_every_one_is_counted() -> None:
-    assert all(BUCKETS[took >> 6] == bucket_of(took) for took in range(0, BUCKETS_END, 61))
+def test_bucket_lookup_table_matches_bucket_of_and_overflow_has_a_bucket() -> None:
+    assert all(
+        BUCKETS[duration_us >> 6] == bucket_of(duration_us)
+        for duration_us in range(0, BUCKETS_END, 61)
+    )
     last = bucket_of(1 << 60)
     assert last == len(DURATION_BOUNDS)
     assert len(OperationCounts().durations) == last + 1
@@ -64,7 +67,7 @@ def test_buckets_are_narrow_enough_for_percentiles() -> None:
     assert DURATION_BOUNDS[-1] == 1 << 25, "half a minute"
 
 
-def test_tables_are_counted_apart() -> None:
+def test_requests_are_counted_per_table() -> None:
     counters = Counters()
     counters.tables[b"table  1"].put.refused += 1
     counters.tables[b"table  2"].get.unknown += 1
@@ -73,7 +76,7 @@ def test_tables_are_counted_apart() -> None:
     assert list(counters.tables) == [b"table  1", b"table  2"]
 
 
-def test_each_request_is_counted_once_also_where_a_node_passes_it_on() -> None:
+def test_forwarded_request_is_counted_only_once() -> None:
     operations, counts = Counter[str](), Counter[str]()
     with Cluster(5) as cluster:
         table = SimulatedClient(cluster, cluster.address("a"), only_given=True).table("default")
@@ -85,8 +88,8 @@ def test_each_request_is_counted_once_also_where_a_node_passes_it_on() -> None:
         for status in cluster.client().statuses().values():
             assert isinstance(status, StatusAnswer)
             counts.update(status.counters)
-            for one in status.operations:
-                operations[one.operation] += sum(one.durations)
+            for operation_counts in status.operations:
+                operations[operation_counts.operation] += sum(operation_counts.durations)
     assert operations == {"get": 60, "put": 60, "delete": 20}
     assert counts["forwarded"] > 0
     assert counts["gets"] + counts["puts"] - counts["forwarded"] == 140

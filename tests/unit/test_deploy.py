@@ -30,8 +30,8 @@ DASHBOARD = json.loads((DEPLOY / "grafana" / "kvorum.json").read_text())
 RULES = DEPLOY / "prometheus" / "kvorum.rules.yml"
 UNIT = DEPLOY / "systemd" / "kvorum@.service"
 # Metrics that come from the Prometheus client library or from Prometheus itself.
-OTHERS = {"up", "process_cpu_seconds_total", "process_resident_memory_bytes"}
-KINDS = {one.name: one for one in describe()}
+EXTERNAL_METRICS = {"up", "process_cpu_seconds_total", "process_resident_memory_bytes"}
+METRICS = {one.name: one for one in describe()}
 
 
 def alerts() -> list[dict[str, Any]]:
@@ -53,16 +53,16 @@ def expressions() -> Iterator[str]:
 
 
 @pytest.mark.parametrize("expression", list(expressions()))
-def test_every_metric_and_label_exists_and_is_used_as_what_it_is(expression: str) -> None:
+def test_queries_use_existing_metrics_and_labels_according_to_their_type(expression: str) -> None:
     names = re.findall(r"\b(?:kvorum|process|python)_[a-z_]+|\bup\b", expression)
     assert names
     assert expression.count("(") == expression.count(")")
     for name in names:
-        if name in OTHERS:
+        if name in EXTERNAL_METRICS:
             continue
         plain = re.sub(r"_(bucket|count|sum)$", "", name)
-        metric = KINDS.get(name) or KINDS[plain]
-        assert (metric.kind == "histogram") == (name not in KINDS)
+        metric = METRICS.get(name) or METRICS[plain]
+        assert (metric.kind == "histogram") == (name not in METRICS)
         if metric.kind in ("counter", "histogram") and name in expression.split("label_values")[0]:
             assert re.search(rf"(rate|increase)\({name}", expression), f"{name} only ever grows"
         for used in re.findall(rf"{name}\{{([^}}]*)\}}", expression):
@@ -70,24 +70,24 @@ def test_every_metric_and_label_exists_and_is_used_as_what_it_is(expression: str
             assert labels <= {*metric.labels, "job", "instance"}, expression
 
 
-def test_panels_have_ids_titles_and_places_of_their_own() -> None:
+def test_dashboard_panels_have_unique_ids_and_titles_and_do_not_overlap() -> None:
     panels = DASHBOARD["panels"]
     assert len({panel["id"] for panel in panels}) == len(panels)
     assert all(panel["title"] and panel["description"] for panel in panels)
-    taken: set[tuple[int, int]] = set()
+    occupied: set[tuple[int, int]] = set()
     for panel in panels:
-        at = panel["gridPos"]
-        assert at["x"] + at["w"] <= 24
+        position = panel["gridPos"]
+        assert position["x"] + position["w"] <= 24
         cells = {
             (x, y)
-            for x in range(at["x"], at["x"] + at["w"])
-            for y in range(at["y"], at["y"] + at["h"])
+            for x in range(position["x"], position["x"] + position["w"])
+            for y in range(position["y"], position["y"] + position["h"])
         }
-        assert not cells & taken, f"{panel['title']} lies over another"
-        taken |= cells
+        assert not cells & occupied, f"{panel['title']} lies over another"
+        occupied |= cells
 
 
-def test_every_alert_says_what_is_wrong_and_what_to_do() -> None:
+def test_every_alert_has_severity_summary_action_and_runbook() -> None:
     names = [alert["alert"] for alert in alerts()]
     assert len(set(names)) == len(names) > 8
     for alert in alerts():
@@ -107,32 +107,32 @@ def test_runbook_has_exactly_one_entry_for_each_alert() -> None:
 
 
 @requires("promtool")
-def test_prometheus_takes_the_rules() -> None:
-    done = subprocess.run(
+def test_promtool_accepts_the_alert_rules() -> None:
+    result = subprocess.run(
         ["promtool", "check", "rules", str(RULES)], capture_output=True, text=True, check=False
     )
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert f"{len(alerts())} rules found" in done.stdout
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert f"{len(alerts())} rules found" in result.stdout
 
 
 @requires("systemd-analyze")
 @pytest.mark.parametrize("name", ["kvorum@a.service", "kvorum-backup.service"])
-def test_systemd_takes_the_unit(name: str, tmp_path: Path) -> None:
+def test_systemd_analyze_accepts_the_unit(name: str, tmp_path: Path) -> None:
     program = str(Path(sys.executable).parent / "kvorum")
     unit = tmp_path / name
     text = UNIT.with_name(name.replace("@a", "@")).read_text()
     unit.write_text(text.replace("/opt/kvorum/bin/kvorum", program))
-    done = subprocess.run(
+    result = subprocess.run(
         ["systemd-analyze", "verify", "--man=no", str(unit)],
         capture_output=True,
         text=True,
         check=False,
     )
-    ours = [line for line in done.stderr.splitlines() if "kvorum" in line]
+    ours = [line for line in result.stderr.splitlines() if "kvorum" in line]
     assert ours == [], "\n".join(ours)
 
 
-def test_the_unit_starts_a_node_as_the_command_line_has_it() -> None:
+def test_systemd_unit_and_manual_use_valid_serve_options() -> None:
     (command,) = re.findall(r"^ExecStart=\S+ (.*)$", UNIT.read_text(), re.MULTILINE)
     _check_command(command.split())
     text = (OPERATE / "cluster.md").read_text()
@@ -142,19 +142,19 @@ def test_the_unit_starts_a_node_as_the_command_line_has_it() -> None:
         _check_command(typed.split())
 
 
-def test_systemd_starts_a_node_again_unless_its_settings_are_wrong() -> None:
+def test_systemd_restarts_a_node_unless_its_settings_are_invalid() -> None:
     """Other failures, such as a port in use or an unavailable database server, may be transient."""
     assert re.findall(r"^RestartPreventExitStatus=(.*)$", UNIT.read_text(), re.M) == ["2"]
 
 
-def test_a_node_of_the_unit_can_be_let_onto_the_network() -> None:
+def test_systemd_unit_accepts_extra_options_from_an_environment_file() -> None:
     unit = UNIT.read_text()
     assert re.search(r"^ExecStart=.* \$KVORUM_OPTIONS$", unit, re.MULTILINE)
     assert unit.index("Environment=KVORUM_OPTIONS=\n") < unit.index("EnvironmentFile=")
     assert "KVORUM_OPTIONS=--secure /etc/kvorum/cluster.pem" in (DEPLOY / "README.md").read_text()
 
 
-def test_the_container_runs_one_node_as_nobody_special() -> None:
+def test_container_runs_one_node_as_a_non_root_user() -> None:
     known = {
         "FROM",
         "COPY",
@@ -167,13 +167,15 @@ def test_the_container_runs_one_node_as_nobody_special() -> None:
         "ENTRYPOINT",
         "ENV",
     }
-    found = instructions()
-    assert {name for name, _ in found} <= known
-    by_name = dict(found)
+    container_instructions = instructions()
+    assert {name for name, _ in container_instructions} <= known
+    by_name = dict(container_instructions)
     assert by_name["USER"].isdecimal(), "a host cannot see of a name that it is not root"
     assert by_name["USER"] != "0"
-    assert [name for name, _ in found].index("USER") < [name for name, _ in found].index("VOLUME")
-    for name, text in found:
+    assert [name for name, _ in container_instructions].index("USER") < [
+        name for name, _ in container_instructions
+    ].index("VOLUME")
+    for name, text in container_instructions:
         if name in ("RUN", "ENTRYPOINT", "VOLUME"):
             assert isinstance(json.loads(text), list), f"{name} needs no shell"
     check = json.loads(by_name["HEALTHCHECK"].partition("CMD ")[2])
@@ -181,7 +183,7 @@ def test_the_container_runs_one_node_as_nobody_special() -> None:
     _check_command(json.loads(by_name["ENTRYPOINT"])[1:])
 
 
-def test_one_service_builds_the_image_of_all() -> None:
+def test_one_compose_service_builds_the_image_for_all() -> None:
     services = yaml.safe_load((DEPLOY / "compose" / "compose.yaml").read_text())["services"]
     assert {service["image"] for service in services.values()} == {"kvorum"}
     assert [name for name, service in services.items() if "build" in service] == ["found"]
@@ -201,16 +203,18 @@ def test_compose_tls_file_covers_every_node() -> None:
         assert secure - insecure == {"--secure=/founding/cluster.pem"}
 
 
-def test_a_service_leads_clients_to_pods_that_are_ready() -> None:
+def test_kubernetes_client_service_routes_only_to_ready_pods() -> None:
     manifests = list(yaml.safe_load_all((DEPLOY / "kubernetes" / "kvorum.yaml").read_text()))
-    [for_nodes, for_clients] = [each["spec"] for each in manifests if each["kind"] == "Service"]
+    [for_nodes, for_clients] = [entry["spec"] for entry in manifests if entry["kind"] == "Service"]
     assert for_nodes["publishNotReadyAddresses"]
     assert "publishNotReadyAddresses" not in for_clients
     assert for_clients["selector"] == for_nodes["selector"]
     assert "http" in {port["name"] for port in for_clients["ports"]}
 
 
-def test_a_pod_waits_until_its_name_leads_to_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pod_waits_until_its_dns_name_resolves_to_its_address(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     answers: list[list[str]] = [[], ["10.0.0.7"], ["10.0.0.7", "fd00:0::8"], ["unasked"]]
 
     def look_up(host: str, port: None) -> list[Any]:
@@ -226,10 +230,10 @@ def test_a_pod_waits_until_its_name_leads_to_it(monkeypatch: pytest.MonkeyPatch)
     assert answers == [["unasked"]]
 
 
-def test_containers_that_can_be_scaled_start_nodes_as_the_command_line_has_it() -> None:
+def test_compose_and_kubernetes_use_valid_serve_options() -> None:
     services = yaml.safe_load((DEPLOY / "compose" / "compose.yaml").read_text())["services"]
     manifests = yaml.safe_load_all((DEPLOY / "kubernetes" / "kvorum.yaml").read_text())
-    [stateful] = [each for each in manifests if each["kind"] == "StatefulSet"]
+    [stateful] = [entry for entry in manifests if entry["kind"] == "StatefulSet"]
     pods = stateful["spec"]["template"]["spec"]
     for name, service in services.items():
         if name == "found":
@@ -240,18 +244,18 @@ def test_containers_that_can_be_scaled_start_nodes_as_the_command_line_has_it() 
     _check_command(node["command"][1:])
     for probe in ("startupProbe", "livenessProbe"):
         assert node[probe]["terminationGracePeriodSeconds"] <= 60, "a hung node stays"
-    known = {each["name"] for each in node["env"]}
+    known = {entry["name"] for entry in node["env"]}
     assert set(re.findall(r"\$\((\w+)\)", " ".join(node["command"]))) <= known
 
 
-class _Cluster:
+class _FakeClient:
     """A fake client that records the requested membership changes."""
 
     def __init__(self, members: str) -> None:
         self.members = members
         self.asked: list[str] = []
 
-    def __enter__(self) -> "_Cluster":
+    def __enter__(self) -> "_FakeClient":
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -274,11 +278,11 @@ class _Cluster:
         ({"metadata": {"deletionTimestamp": "now"}, "spec": {"replicas": 3}}, False),
     ],
 )
-def test_a_pod_leaves_only_when_its_set_has_shrunk(
+def test_pod_leaves_the_cluster_only_when_the_stateful_set_shrinks(
     answer: dict[str, Any], leaves: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     member = runpy.run_path(str(DEPLOY / "kubernetes" / "member.py"))
-    cluster = _Cluster("abc")
+    cluster = _FakeClient("abc")
     monkeypatch.setattr(kvorum, "connect", lambda nodes: cluster)
     file = tmp_path / "set.json"
     file.write_text(json.dumps(answer))
@@ -295,11 +299,11 @@ def test_a_pod_leaves_only_when_its_set_has_shrunk(
     assert not pod.leaving.exists()
 
 
-def test_a_pod_that_had_left_begins_with_an_empty_folder(
+def test_pod_that_left_the_cluster_restarts_with_an_empty_data_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     member = runpy.run_path(str(DEPLOY / "kubernetes" / "member.py"))
-    monkeypatch.setattr(kvorum, "connect", lambda nodes: _Cluster("abc"))
+    monkeypatch.setattr(kvorum, "connect", lambda nodes: _FakeClient("abc"))
     pod = member["Pod"]("kvorum-3", "", "127.0.0.1", tmp_path / "node")
     pod.data.mkdir()
     pod.start()
@@ -310,15 +314,15 @@ def test_a_pod_that_had_left_begins_with_an_empty_folder(
     assert not pod.leaving.exists()
 
 
-def test_hadolint_takes_the_container_file() -> None:
+def test_hadolint_accepts_the_containerfile() -> None:
     hadolint = Path(sys.executable).with_name("hadolint")
-    done = subprocess.run(
+    result = subprocess.run(
         [hadolint, "--no-color", CONTAINERFILE], capture_output=True, text=True, check=False
     )
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert result.returncode == 0, result.stdout + result.stderr
 
 
-def test_backups_are_made_as_the_command_line_has_it() -> None:
+def test_backup_unit_and_manifest_use_the_expected_backup_command() -> None:
     unit = UNIT.with_name("kvorum-backup.service").read_text()
     (typed,) = re.findall(r"^ExecStart=\S+ (.*)$", unit, re.MULTILINE)
     manifests = list(yaml.safe_load_all((DEPLOY / "kubernetes" / "backup.yaml").read_text()))
@@ -334,5 +338,5 @@ def test_backups_are_made_as_the_command_line_has_it() -> None:
 def _check_command(words: list[str]) -> None:
     """Check that a ``kvorum serve`` command line uses only options that exist."""
     assert words[0] == "serve"
-    known = {option for one in parameters_of(serve) for option in one.options}
+    known = {option for parameter in parameters_of(serve) for option in parameter.options}
     assert {word.partition("=")[0] for word in words if word.startswith("--")} <= known

@@ -28,12 +28,12 @@ def uses() -> list[str]:
     return USE.findall("\n".join(texts))
 
 
-def test_each_point_is_used_in_one_place_and_by_its_name() -> None:
+def test_each_fault_point_is_used_once_with_a_literal_name() -> None:
     """Passing a variable would hide the name from text searches, and from this test."""
     assert sorted(uses()) == [f'"{name}"' for name in sorted(POINTS)]
 
 
-def test_names_are_a_component_and_what_befalls_it_and_have_a_meaning() -> None:
+def test_fault_point_names_are_well_formed_sorted_and_described() -> None:
     for name, meaning in POINTS.items():
         assert SHAPE.fullmatch(name), name
         assert meaning[0].islower(), meaning
@@ -42,7 +42,7 @@ def test_names_are_a_component_and_what_befalls_it_and_have_a_meaning() -> None:
 
 
 @pytest.mark.parametrize("name", POINTS)
-def test_the_real_world_never_hits(name: str) -> None:
+def test_fault_points_never_trigger_in_production(name: str) -> None:
     assert not NO_FAULTS.hit(name)
     NO_FAULTS.crash(name)
 
@@ -50,65 +50,65 @@ def test_the_real_world_never_hits(name: str) -> None:
 def open_log(faults: HitsAt) -> WriteAheadLog:
     """Return a write-ahead log on an empty disk, with one pending entry."""
     files = Disk()
-    found = replay(files, DATA_ID, lambda *_: None)
-    log = WriteAheadLog(files, DATA_ID, lambda size: bytes(range(1, size + 1)), found, faults)
+    replayed = replay(files, DATA_ID, lambda *_: None)
+    log = WriteAheadLog(files, DATA_ID, lambda size: bytes(range(1, size + 1)), replayed, faults)
     log.add(PUT, b"k", b"v")
     return log
 
 
 def node_with(*names: str) -> OneNode:
-    one = OneNode().connect()
-    one.env.faults = HitsAt(*names)
-    return one
+    harness = OneNode().connect()
+    harness.env.faults = HitsAt(*names)
+    return harness
 
 
-def test_a_get_hedges_at_once() -> None:
+def test_hedge_at_once_fault_sends_the_hedged_get_immediately() -> None:
     for names, asked in ((), 1), (("get.hedge_at_once",), 2):
-        one = node_with(*names)
-        one.get(r=2)
-        assert sum(len(one.asked(member)) for member in one.others) == asked
-    for member in one.others:
-        one.answers(member, OK)
-    assert len(one.client.take()) == 1, "answered once, whoever answers"
+        harness = node_with(*names)
+        harness.get(r=2)
+        assert sum(len(harness.asked(member)) for member in harness.others) == asked
+    for member in harness.others:
+        harness.answers(member, OK)
+    assert len(harness.client.take()) == 1, "answered once, whoever answers"
 
 
-def test_a_repair_is_dropped_and_the_get_answered_all_the_same() -> None:
+def test_repair_drop_fault_skips_read_repair_but_answers_the_get() -> None:
     for names, repaired in ((), 1), (("repair.drop",), 0):
-        one = node_with(*names)
-        one.put(w=1, durability=NONE)
-        for member in one.others:
-            one.accepts(member)
-        one.client.take()
-        one.get(r=2)
-        (asked,) = [member for member in one.others if one.asked(member)]
-        one.answers(asked, OK)
-        assert len(one.client.take()) == 1
-        assert len(one.asked(asked)) == repaired
+        harness = node_with(*names)
+        harness.put(w=1, durability=NONE)
+        for member in harness.others:
+            harness.accepts(member)
+        harness.client.take()
+        harness.get(r=2)
+        (asked,) = [member for member in harness.others if harness.asked(member)]
+        harness.answers(asked, OK)
+        assert len(harness.client.take()) == 1
+        assert len(harness.asked(asked)) == repaired
 
 
-def test_a_replica_answers_a_batch_with_later_and_keeps_nothing_of_it() -> None:
-    one = node_with("replica.answer_later")
-    giver = OneNode(me=2).connect()
-    giver.put()
-    (entry,) = giver.asked(1)
-    one.node.replica.begin()
-    assert one.node.replica.on_put(entry.key, entry.body, 1, 0) == LATER
-    assert one.store.get(entry.key) is None
-    assert one.env.counters.replica_refusals == 0, "asked again, so not refused"
-    one.env.faults = NO_FAULTS
-    one.node.replica.begin()
-    assert one.node.replica.on_put(entry.key, entry.body, 1, 0) == OK
+def test_answer_later_fault_makes_a_replica_defer_a_put_without_storing_it() -> None:
+    harness = node_with("replica.answer_later")
+    sender = OneNode(me=2).connect()
+    sender.put()
+    (entry,) = sender.asked(1)
+    harness.node.replica.begin()
+    assert harness.node.replica.on_put(entry.key, entry.body, 1, 0) == LATER
+    assert harness.store.get(entry.key) is None
+    assert harness.env.counters.replica_refusals == 0, "asked again, so not refused"
+    harness.env.faults = NO_FAULTS
+    harness.node.replica.begin()
+    assert harness.node.replica.on_put(entry.key, entry.body, 1, 0) == OK
 
 
-def test_a_node_dies_between_its_own_write_and_the_others() -> None:
-    one = node_with("put.before_replicate")
+def test_before_replicate_fault_crashes_after_the_local_write() -> None:
+    harness = node_with("put.before_replicate")
     with pytest.raises(Died):
-        one.put()
-    assert one.store.get(one.key()) is not None
-    assert not any(one.asked(member) for member in one.others)
+        harness.put()
+    assert harness.store.get(harness.key()) is not None
+    assert not any(harness.asked(member) for member in harness.others)
 
 
-def test_a_sync_that_is_said_to_have_failed_ends_the_log() -> None:
+def test_sync_fails_fault_marks_the_write_ahead_log_as_failed() -> None:
     log = open_log(HitsAt("log.sync_fails"))
     assert log.write_pending(1)
     ticket = log.begin_sync()
@@ -119,7 +119,7 @@ def test_a_sync_that_is_said_to_have_failed_ends_the_log() -> None:
     assert log.durable_position == 0
 
 
-def test_a_log_write_is_refused_and_comes_with_the_next() -> None:
+def test_write_refused_fault_keeps_entries_pending_for_the_next_write() -> None:
     faults = HitsAt("log.write_refused")
     log = open_log(faults)
     assert not log.write_pending(1)

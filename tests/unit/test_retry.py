@@ -12,15 +12,17 @@ from kvorum.retry import ProgressTimeout, work_done
 from tests.support.requirements import requires
 
 
-def test_only_time_without_progress_counts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_progress_timeout_counts_only_time_without_progress(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     clock = count()
     monkeypatch.setattr(time, "monotonic", lambda: next(clock))
     two_seconds = ProgressTimeout(2)
-    looks = [two_seconds.is_over(state) for state in "aabbbccccc"]
-    assert looks == [False] * 8 + [True] * 2
+    expired = [two_seconds.is_over(state) for state in "aabbbccccc"]
+    assert expired == [False] * 8 + [True] * 2
 
 
-def test_the_work_of_a_process_is_progress() -> None:
+def test_cpu_time_of_a_process_counts_as_progress() -> None:
     before = work_done(os.getpid())
     while work_done(os.getpid()) == before:
         pass
@@ -28,10 +30,12 @@ def test_the_work_of_a_process_is_progress() -> None:
 
 
 @requires("linux")
-def test_so_is_its_waiting_for_a_processor(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_waiting_for_a_cpu_counts_as_progress(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     monkeypatch.setattr(operating_system, "PROC", str(tmp_path))
-    for thread, told in (("7", "100000000 600000000 3\n"), ("8", "0 400000000 1\n")):
+    for thread, schedstat in (("7", "100000000 600000000 3\n"), ("8", "0 400000000 1\n")):
         folder = tmp_path / "7" / "task" / thread
         folder.mkdir(parents=True)
-        (folder / "schedstat").write_text(told)
+        (folder / "schedstat").write_text(schedstat)
     assert work_done(7) == 2

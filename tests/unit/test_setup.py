@@ -46,23 +46,23 @@ class Machine:
             python.write_text(PYTHON)
             python.chmod(0o755)
 
-    def sets_up(self, has: str, *, too_old: bool = False) -> tuple[int, str]:
+    def run_setup(self, has: str, *, too_old: bool = False) -> tuple[int, str]:
         """Run the setup script, and return its exit code and standard error."""
-        given = {
+        variables = {
             "PATH": os.pathsep.join((str(self.folder / "bin"), os.environ["PATH"])),
             "CALLS": str(self.folder / "calls"),
             "HAS": has,
             "TOO_OLD": str(int(too_old)),
         }
-        done = subprocess.run(
+        result = subprocess.run(
             ["scripts/setup", "environment"],
             cwd=self.folder,
-            env=given,
+            env=variables,
             capture_output=True,
             text=True,
             check=False,
         )
-        return done.returncode, done.stderr
+        return result.returncode, result.stderr
 
     @property
     def calls(self) -> list[str]:
@@ -95,33 +95,33 @@ def machine(tmp_path: Path) -> Machine:
         ),
     ],
 )
-def test_an_environment_is_made_with_what_there_is(
+def test_virtual_environment_is_created_with_the_available_tools(
     has: str, made_by: list[str], machine: Machine
 ) -> None:
-    assert machine.sets_up(has) == (0, "")
+    assert machine.run_setup(has) == (0, "")
     assert machine.calls == [*made_by, *INSTALL]
 
 
-def test_an_environment_that_is_there_is_kept_and_a_half_made_one_is_not(machine: Machine) -> None:
+def test_existing_environment_is_reused_and_an_incomplete_one_is_replaced(machine: Machine) -> None:
     environment = machine.folder / "environment"
     environment.mkdir()
     (environment / "pyvenv.cfg").touch()
     (environment / "left").touch()
-    machine.sets_up("ensurepip")
+    machine.run_setup("ensurepip")
     assert not (environment / "left").exists()
-    machine.sets_up("ensurepip")
-    again = [f"environment -m pip {BUILDERS}", *INSTALL]
-    assert machine.calls == ["python -m venv environment", *again, *again]
+    machine.run_setup("ensurepip")
+    install_calls = [f"environment -m pip {BUILDERS}", *INSTALL]
+    assert machine.calls == ["python -m venv environment", *install_calls, *install_calls]
 
 
-def test_who_can_make_none_is_told_what_to_install(machine: Machine) -> None:
-    code, said = machine.sets_up("")
+def test_missing_venv_support_error_names_the_package_to_install(machine: Machine) -> None:
+    code, stderr = machine.run_setup("")
     assert code == 1
-    assert said.endswith("On Debian and Ubuntu, run: apt-get install python3-venv\n")
+    assert stderr.endswith("On Debian and Ubuntu, run: apt-get install python3-venv\n")
     assert machine.calls == []
 
 
-def test_a_python_that_is_too_old_is_not_taken(machine: Machine) -> None:
-    code, said = machine.sets_up("ensurepip", too_old=True)
+def test_outdated_python_is_rejected(machine: Machine) -> None:
+    code, stderr = machine.run_setup("ensurepip", too_old=True)
     assert (code, machine.calls) == (1, [])
-    assert "Python 3.11 or newer" in said
+    assert "Python 3.11 or newer" in stderr

@@ -8,24 +8,24 @@ TEXT = '{"name": "Zoë 🛒"}'
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_marked_text_becomes_plain_utf_8(encoding: str) -> None:
+def test_text_with_or_without_byte_order_mark_is_converted_to_utf_8(encoding: str) -> None:
     assert as_utf8(TEXT.encode(encoding)) == TEXT.encode()
 
 
-def test_the_other_byte_order_is_known_by_its_mark() -> None:
+def test_big_endian_utf_16_is_detected_by_its_byte_order_mark() -> None:
     assert as_utf8(b"\xfe\xff" + TEXT.encode("utf-16-be")) == TEXT.encode()
 
 
-def test_half_a_character_is_refused() -> None:
+def test_truncated_utf_16_character_is_rejected() -> None:
     with pytest.raises(UnicodeDecodeError):
         as_utf8(TEXT.encode("utf-16")[:-1])
 
 
 @pytest.mark.parametrize("given", ["a b", "a b\r", '"a b"\r\n', " 'a b' ", '" a b "'])
-def test_what_an_env_file_leaves_around_a_value_is_taken_off(given: str) -> None:
+def test_quotes_and_whitespace_around_a_value_are_stripped(given: str) -> None:
     assert bare(given) == "a b"
 
 
 @pytest.mark.parametrize("given", ['"', "\"a'", 'a"b"'])
-def test_quotes_that_are_no_pair_stay(given: str) -> None:
+def test_unpaired_quotes_are_kept(given: str) -> None:
     assert bare(given) == given

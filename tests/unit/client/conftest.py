@@ -7,6 +7,6 @@ from tests.support.fakes.scripted_session import ScriptedIoAdapter
 
 @pytest.fixture
 def world() -> ScriptedIoAdapter:
-    shell = ScriptedIoAdapter()
-    shell.connect_all()
-    return shell
+    adapter = ScriptedIoAdapter()
+    adapter.connect_all()
+    return adapter

@@ -50,18 +50,18 @@ from kvorum.wire.messages import TableDrop, TableSet
         ("[::1]", Address("::1", 7401)),
     ],
 )
-def test_addresses(text: str, address: Address) -> None:
+def test_address_is_parsed_with_default_port_and_ipv6_brackets(text: str, address: Address) -> None:
     assert parse_address(text) == address
     assert parse_address(str(address)) == address
 
 
 @pytest.mark.parametrize("text", ["", ":7401", "a:b", "a:0", "a:70000", "::1", "[::1", "[::1]x"])
-def test_addresses_that_are_none(text: str) -> None:
+def test_invalid_address_is_rejected(text: str) -> None:
     with pytest.raises(BadRequest, match="address"):
         parse_address(text)
 
 
-def test_several_addresses() -> None:
+def test_address_list_is_parsed_despite_quotes_spaces_and_duplicates() -> None:
     both = [Address("a", 1), Address("b", 7401)]
     assert parse_addresses("a:1, b") == parse_addresses(["a:1", "b", "a:1"]) == both
     for given in ("a:1,b\r\n", "'a:1, b'", "'a:1','b'", "a:1,b,", ['"a:1"', " b "]):
@@ -74,7 +74,7 @@ def test_several_addresses() -> None:
 
 
 @pytest.mark.parametrize("given", [None, ("127.0.0.1", 7401), b"127.0.0.1:7401", 7401])
-def test_what_is_no_address_at_all_is_refused_as_such(given: Any) -> None:
+def test_address_of_the_wrong_type_is_rejected(given: Any) -> None:
     with pytest.raises(BadRequest, match="HOST:PORT"):
         parse_addresses(given)
 
@@ -108,23 +108,23 @@ def put(**changes: Any) -> Any:
         ({"sloppy": "no"}, "sloppy='no': must be True, False or None"),
     ],
 )
-def test_bad_puts(changes: dict[str, Any], text: str) -> None:
+def test_invalid_put_argument_is_rejected(changes: dict[str, Any], text: str) -> None:
     with pytest.raises(BadRequest, match=text):
         put(**changes)
 
 
-def test_what_no_frame_can_hold() -> None:
+def test_oversized_key_sort_key_or_content_type_is_rejected() -> None:
     for changes in ({"key": "k" * 65536}, {"sort_key": b"s" * 65536}, {"content_type": "t" * 256}):
         with pytest.raises(TooLarge):
             put(**changes)
 
 
-def test_a_delete_without_a_context_asks_the_node_to_read_first() -> None:
+def test_delete_without_a_context_sets_the_read_first_flag() -> None:
     assert make_delete("t", "k").flags == TOMBSTONE | READ_FIRST
     assert make_delete("t", "k", b"c").flags == TOMBSTONE
 
 
-def test_a_context_may_be_the_text_that_it_was_shown_as() -> None:
+def test_context_is_accepted_in_text_form() -> None:
     stored = results.Stored(bytes(range(256)), (), 1, 1, b"")
     assert make_delete("t", "k", stored.context_text).context == stored.context
     with pytest.raises(BadContext, match=r"is invalid; pass the \.context_text"):
@@ -133,7 +133,7 @@ def test_a_context_may_be_the_text_that_it_was_shown_as() -> None:
         make_get_after("t", "k", b"", b"", None, None)
 
 
-def test_durations() -> None:
+def test_durations_are_converted_to_microseconds_and_range_checked() -> None:
     assert ttl_microseconds(0.5) == ttl_microseconds(timedelta(seconds=0.5)) == 500_000
     assert timeout_microseconds(2) == 2_000_000
     for seconds in (0, -1, 1e9):
@@ -141,7 +141,7 @@ def test_durations() -> None:
             timeout_microseconds(seconds)
 
 
-def test_keys_and_names() -> None:
+def test_keys_are_encoded_and_table_and_resolution_names_are_validated() -> None:
     assert key_bytes("ü") == "ü".encode()
     with pytest.raises(BadRequest, match="a table name must be"):
         table_name("")
@@ -161,47 +161,47 @@ def test_keys_and_names() -> None:
         )),
     ],
 )  # fmt: skip
-def test_settings_that_no_table_can_have(name: str, wrong: Any, told: str) -> None:
+def test_invalid_table_setting_value_is_rejected(name: str, wrong: Any, told: str) -> None:
     options: Any = {name: wrong}
-    for ask in (make_create_table, make_set_table):
+    for make_request in (make_create_table, make_set_table):
         with pytest.raises(BadRequest, match=told):
-            ask("t", options)
+            make_request("t", options)
 
 
-def test_settings_that_tables_do_not_have_are_named() -> None:
+def test_unknown_table_setting_error_lists_the_allowed_ones() -> None:
     for options in ({"size": 5}, {"resolution": "lww"}):
         wrong: Any = options
         with pytest.raises(TypeError, match="allowed settings are r, w, durability"):
             make_set_table("t", wrong)
 
 
-def test_a_table_is_told_by_its_id_or_what_is_printed_of_it() -> None:
+def test_table_id_is_accepted_as_bytes_or_hex() -> None:
     table_id = bytes.fromhex("8527f8ff4512f22d")
     for given, sent in ((None, b""), (table_id, table_id), (table_id.hex(), table_id)):
-        question = make_drop_table("t", given)
-        assert isinstance(question.query, TableDrop)
-        assert question.query.table_id == sent
-    wrongs: list[Any] = ["8527f8", "none", "", b"", b"short", 5]
-    for wrong in wrongs:
+        request = make_drop_table("t", given)
+        assert isinstance(request.query, TableDrop)
+        assert request.query.table_id == sent
+    invalid_ids: list[Any] = ["8527f8", "none", "", b"", b"short", 5]
+    for wrong in invalid_ids:
         with pytest.raises(BadRequest, match="table_id="):
             make_drop_table("t", wrong)
 
 
 @pytest.mark.parametrize("item", [("a",), "ab", "a", ("a", b"b", None, 1), 7])
-def test_what_is_no_item_of_put_many(item: Any) -> None:
-    (made,) = puts_of("t", [item])
-    assert isinstance(made, BadRequest)
-    assert "an item must be (key, value)" in str(made)
+def test_malformed_put_many_item_is_rejected(item: Any) -> None:
+    (result,) = puts_of("t", [item])
+    assert isinstance(result, BadRequest)
+    assert "an item must be (key, value)" in str(result)
 
 
-def test_a_time_to_live_can_be_taken_off_a_table() -> None:
+def test_table_ttl_can_be_set_removed_or_left_unchanged() -> None:
     for given, sent in ((None, -1), (0, 0), (60, 60), (timedelta(minutes=1), 60)):
-        question = make_set_table("t", {"ttl_seconds": given}).query
-        assert isinstance(question, TableSet)
-        assert question.ttl_seconds == sent
+        request = make_set_table("t", {"ttl_seconds": given}).query
+        assert isinstance(request, TableSet)
+        assert request.ttl_seconds == sent
 
 
-def test_programs_annotate_with_the_types_of_arguments_beside_those_of_results() -> None:
+def test_argument_type_aliases_are_importable_beside_result_types() -> None:
     names = "DurabilityName Items Key Lifetime MemberAction Merge PutItem PutItems Stored Table"
     assert [name for name in names.split() if not hasattr(results, name)] == []
 
@@ -219,7 +219,7 @@ class Number:
         return float(self._number)
 
 
-class Whole(Number):
+class Integer(Number):
     def __index__(self) -> int:
         return int(self._number)
 
@@ -235,7 +235,7 @@ class timedelta64:
         return SimpleNamespace(item=lambda: timedelta(minutes=60))
 
 
-WITH_WHOLE_NUMBERS: dict[str, Callable[[Any], Any]] = {
+INTEGER_ARGUMENTS: dict[str, Callable[[Any], Any]] = {
     "r": lambda given: make_get("t", "k", b"", given, None).r,
     "w": lambda given: put(w=given).options.w,
     "needed": lambda given: make_trace_request("t", "k", b"", None, None, given, b"").query.quorum,
@@ -253,32 +253,32 @@ WITH_WHOLE_NUMBERS: dict[str, Callable[[Any], Any]] = {
     "requests": lambda given: make_set_table("t", {}, {"requests": given}).query.limits[0][1],
     "max_siblings": lambda given: make_set_table("t", {"max_siblings": given}).query.max_siblings,
 }  # fmt: skip
-WITH_NUMBERS: dict[str, Callable[[Any], Any]] = {
+NUMBER_ARGUMENTS: dict[str, Callable[[Any], Any]] = {
     "ttl_seconds": lambda given: put(ttl_seconds=given).options.ttl / 1e6,
     "timeout_seconds": lambda given: timeout_microseconds(given) / 1e6,
     "a table's": lambda given: make_set_table("t", {"ttl_seconds": given}).query.ttl_seconds,
 }
 
 
-@pytest.mark.parametrize("name", WITH_WHOLE_NUMBERS | WITH_NUMBERS)
-def test_numbers_of_every_library_are_taken(name: str) -> None:
-    take = (WITH_WHOLE_NUMBERS | WITH_NUMBERS)[name]
-    for given in (3, Whole(3), Number(3), 3.0, Decimal(3)):
-        assert repr(take(given)) in ("3", "3.0")
+@pytest.mark.parametrize("name", INTEGER_ARGUMENTS | NUMBER_ARGUMENTS)
+def test_numeric_arguments_accept_third_party_number_types(name: str) -> None:
+    convert = (INTEGER_ARGUMENTS | NUMBER_ARGUMENTS)[name]
+    for given in (3, Integer(3), Number(3), 3.0, Decimal(3)):
+        assert repr(convert(given)) in ("3", "3.0")
     with pytest.raises(BadRequest, match="'3': must be a number, not a string"):
-        take("3")
+        convert("3")
     with pytest.raises(BadRequest, match=r"\[3\]: must be a number, not list"):
-        take([3])
+        convert([3])
 
 
-@pytest.mark.parametrize("name", WITH_WHOLE_NUMBERS)
-def test_fractions_are_no_whole_numbers(name: str) -> None:
+@pytest.mark.parametrize("name", INTEGER_ARGUMENTS)
+def test_integer_arguments_reject_fractions(name: str) -> None:
     for fraction in (1.5, Number(1.5)):
         with pytest.raises(BadRequest, match=r"1\.5"):
-            WITH_WHOLE_NUMBERS[name](fraction)
+            INTEGER_ARGUMENTS[name](fraction)
 
 
-def test_durations_of_every_library_are_taken() -> None:
+def test_durations_accept_third_party_types() -> None:
     for given in (Number(1.5), Fraction(3, 2), Decimal("1.5"), timedelta(seconds=1.5)):
         assert ttl_microseconds(cast(Any, given)) == timeout_microseconds(cast(Any, given))
         assert ttl_microseconds(cast(Any, given)) == 1_500_000
@@ -288,38 +288,38 @@ def test_durations_of_every_library_are_taken() -> None:
 @pytest.mark.parametrize(
     ("given", "text"),
     [
-        (Whole(5), "5"),
+        (Integer(5), "5"),
         (Decimal("1.50"), "1.50"),
         (1e-7, "0.0000001"),
         (1e22, "10000000000000000000000"),
         (" -0.5 ", "-0.5"),
     ],
 )
-def test_numbers_to_add_are_decimal_texts(given: Any, text: str) -> None:
+def test_amount_to_add_is_encoded_as_decimal_text(given: Any, text: str) -> None:
     assert number_text(given) == text
 
 
 @pytest.mark.parametrize("given", [True, None, "five", "1e5", float("inf"), float("nan"), [1]])
-def test_what_cannot_be_added(given: Any) -> None:
+def test_non_decimal_amount_to_add_is_rejected(given: Any) -> None:
     with pytest.raises(BadRequest, match="must be a decimal number"):
         number_text(given)
 
 
-def test_attempts_may_be_any_number() -> None:
+def test_attempts_accepts_third_party_integers_but_not_strings() -> None:
     get = make_get("t", "k", b"", None, None)
-    Update(get, max, PutOptions(), cast(Any, Whole(3)))
+    Update(get, max, PutOptions(), cast(Any, Integer(3)))
     with pytest.raises(BadRequest, match="attempts='3': must be a number, not a string"):
         Update(get, max, PutOptions(), cast(Any, "3"))
 
 
-def test_limits_are_a_mapping() -> None:
+def test_limits_must_be_a_mapping() -> None:
     with pytest.raises(BadRequest, match="limits=500: must be a dict such as"):
         make_set_table("t", {}, cast(Any, 500))
 
 
-def test_large_numbers_stay_exact() -> None:
-    most = (1 << 63) - 1
-    assert counter_change(cast(Any, Decimal(most))) == b"%d" % most
+def test_counter_amount_stays_exact_up_to_64_bits() -> None:
+    maximum = (1 << 63) - 1
+    assert counter_change(cast(Any, Decimal(maximum))) == b"%d" % maximum
     for nothing in (None, float("inf"), float("nan"), Decimal("nan"), 1 << 63):
         with pytest.raises(BadRequest, match="amount="):
             counter_change(cast(Any, nothing))

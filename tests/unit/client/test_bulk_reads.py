@@ -69,18 +69,18 @@ def test_async_map_has_update(client):
         (lambda client: client.table("lww").get_many([("a", "b", "c")]), r"\(key, sort_key\) pair"),
     ],
 )
-def test_mistake_gets_the_right_hint(client, use, hint):
+def test_wrong_call_for_the_table_type_suggests_the_right_one(client, use, hint):
     with pytest.raises((kvorum.BadRequest, TypeError), match=hint):
         use(client)
 
 
-def test_bulk_calls_take_sort_keys(client):
+def test_bulk_calls_accept_sort_keys(client):
     table = client.table("lww")
     for sort_key in "12":
         table.set("history", sort_key.encode(), sort_key=sort_key)
     table.delete_many([("history", "1")])
     found = table.get_many([("history", "1"), ("history", "2"), "history"])
-    assert [each.value for each in found] == [None, b"2", None]
+    assert [result.value for result in found] == [None, b"2", None]
     assert [record.value for record in table.range("history")] == [b"2"]
 
 
@@ -91,6 +91,6 @@ def test_get_many_after_never_returns_an_older_value():
         context = cluster.client("b").table("notes").set("new", b"1").context
         notes = cluster.client("a").table("notes")
         results = notes.get_many(["new", "other"], after={b"new": context}, return_exceptions=True)
-        assert [type(each) for each in results] == [kvorum.QuorumNotMet, kvorum.Found]
+        assert [type(result) for result in results] == [kvorum.QuorumNotMet, kvorum.Found]
         cluster.heal()
         assert notes.get_many(["new"], after={"new": context})[0].value == b"1"

@@ -12,7 +12,7 @@ from kvorum.wire.client_frames import FOUND, get_ok_frame
 from kvorum.wire.framing import LENGTH_BYTES
 
 
-def found(codec: kvorum.Codec[Any], *values: bytes, node: int = 1) -> kvorum.Found[Any]:
+def read_result(codec: kvorum.Codec[Any], *values: bytes, node: int = 1) -> kvorum.Found[Any]:
     encoded = [
         pack_value(bytes([number]) * 16, 7, 0, b"p" * 16, False, b"", value)
         for number, value in enumerate(values)
@@ -32,10 +32,10 @@ def found(codec: kvorum.Codec[Any], *values: bytes, node: int = 1) -> kvorum.Fou
         (kvorum.Codec(lambda number: b"%d" % number, int), 7, b"7"),
     ],
 )
-def test_a_value_comes_back_as_it_went(codec: Any, value: Any, stored: bytes | None) -> None:
+def test_codec_round_trips_a_value(codec: Any, value: Any, stored: bytes | None) -> None:
     data = codec.encoded(value)
     assert stored in (None, data)
-    read = found(codec, data)
+    read = read_result(codec, data)
     assert read
     assert (read.value, read.siblings[0].value, read.data) == (value, value, (data,))
     assert repr(value) in repr(read)
@@ -51,25 +51,34 @@ def test_a_value_comes_back_as_it_went(codec: Any, value: Any, stored: bytes | N
         (kvorum.Codec(str, str), 7, "a value must be bytes, not str"),
     ],
 )
-def test_a_value_that_the_codec_cannot_say(codec: Any, value: Any, text: str) -> None:
+def test_value_that_the_codec_cannot_encode_is_rejected(codec: Any, value: Any, text: str) -> None:
     with pytest.raises(kvorum.BadRequest, match=text):
         codec.encoded(value)
 
 
-def test_a_stored_value_that_cannot_be_read_is_named_and_not_lost() -> None:
-    read = found(kvorum.JSON, b"[1]", b"book")
+def test_undecodable_value_error_carries_key_raw_data_and_context() -> None:
+    read = read_result(kvorum.JSON, b"[1]", b"book")
     assert read
     assert "book" in repr(read)
-    with pytest.raises(kvorum.UndecodableValue, match=r"of key 'alice' .* Expecting value") as no:
+    with pytest.raises(
+        kvorum.UndecodableValue, match=r"of key 'alice' .* Expecting value"
+    ) as raised:
         _ = read.values
-    assert (no.value.data, no.value.context, read.data) == (b"book", b"context", (b"[1]", b"book"))
+    assert (raised.value.data, raised.value.context, read.data) == (
+        b"book",
+        b"context",
+        (b"[1]", b"book"),
+    )
 
 
-def test_reads_are_equal_if_they_found_the_same() -> None:
-    assert found(BYTES, b"1") == found(BYTES, b"1", node=2)
-    assert len({found(BYTES, b"1"), found(BYTES, b"1", node=2), found(BYTES, b"2")}) == 2
-    assert found(BYTES, b"1") != found(kvorum.JSON, b"1")
-    assert not found(BYTES)
+def test_read_results_compare_by_values_and_codec_not_by_node() -> None:
+    assert read_result(BYTES, b"1") == read_result(BYTES, b"1", node=2)
+    assert (
+        len({read_result(BYTES, b"1"), read_result(BYTES, b"1", node=2), read_result(BYTES, b"2")})
+        == 2
+    )
+    assert read_result(BYTES, b"1") != read_result(kvorum.JSON, b"1")
+    assert not read_result(BYTES)
 
 
 @pytest.mark.parametrize(
@@ -80,6 +89,6 @@ def test_reads_are_equal_if_they_found_the_same() -> None:
         ("quorum", "its arguments are key, value, context, sort_key"),
     ],
 )
-def test_a_wrong_argument_is_told_the_right_one(name: str, text: str) -> None:
+def test_unknown_keyword_argument_suggests_the_right_one(name: str, text: str) -> None:
     with pytest.raises(TypeError, match=text):
         raise no_such_argument(kvorum.Table.put, {name: 5})

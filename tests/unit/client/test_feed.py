@@ -263,15 +263,15 @@ def test_delete_differs_from_json_null(jobs):
     jobs["job"] = None
     jobs.delete("job")
     changes = jobs.changes("worker", timeout_seconds=0.5)
-    assert [(each.value, each.deleted) for each in changes] == [(None, False), (None, True)]
+    assert [(change.value, change.deleted) for change in changes] == [(None, False), (None, True)]
 
 
-def test_old_value_is_given_where_the_log_has_it(cluster, jobs):
+def test_old_value_is_provided_if_the_raft_log_contains_it(cluster, jobs):
     jobs["job"] = 1
     jobs.set("job", 3, ttl_seconds=5)
     cluster.later(10)
     changes = islice(jobs.changes("worker"), 3)
-    assert [(each.has_old_value, each.old_value, each.value) for each in changes] == [
+    assert [(change.has_old_value, change.old_value, change.value) for change in changes] == [
         (False, None, 1),
         (False, None, 3),
         (True, 3, None),

@@ -28,15 +28,15 @@ class InterruptedLock:
         raise KeyboardInterrupt
 
 
-def test_a_request_whose_answer_was_cut_short_is_asked_again(
+def test_request_is_resent_if_handling_its_response_was_interrupted(
     world: ScriptedIoAdapter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     get = world.get()
-    member, asked = only(world)
+    member, request = only(world)
     with monkeypatch.context() as patch:
         patch.setattr(Get, "finish", interrupt)
         with pytest.raises(KeyboardInterrupt):
-            world.show(member, asked, [b"book"])
+            world.show(member, request, [b"book"])
     world.session.reconnect_and_resend()
     world.session.advance()
     world.welcome(member)
@@ -44,14 +44,14 @@ def test_a_request_whose_answer_was_cut_short_is_asked_again(
     assert get.outcome().value == b"book"
 
 
-def test_a_put_that_is_done_is_struck_off_however_it_was_cut_short(
+def test_completed_put_is_released_even_if_its_callback_is_interrupted(
     world: ScriptedIoAdapter,
 ) -> None:
     put = world.put()
     put.on_done = interrupt
-    member, asked = only(world)
+    member, request = only(world)
     with pytest.raises(KeyboardInterrupt):
-        world.confirm(member, asked)
+        world.confirm(member, request)
     world.session.reconnect_and_resend()
     world.session.advance()
     world.welcome(member)
@@ -60,7 +60,7 @@ def test_a_put_that_is_done_is_struck_off_however_it_was_cut_short(
     assert world.one_asked(member).lowest_open == 2
 
 
-def test_nothing_is_sent_on_where_a_frame_may_have_been_cut_short(world: ScriptedIoAdapter) -> None:
+def test_connection_with_a_possibly_partial_frame_is_replaced(world: ScriptedIoAdapter) -> None:
     """The node would read the next bytes as the rest of the partial frame, and so as part of a
     value.
     """
@@ -77,7 +77,7 @@ def test_nothing_is_sent_on_where_a_frame_may_have_been_cut_short(world: Scripte
     assert put.outcome().context == b"context"
 
 
-def test_connecting_begins_anew_without_having_failed() -> None:
+def test_interrupted_connect_restarts_without_failing_requests() -> None:
     world = ScriptedIoAdapter()
     world.session.start()
     get = world.get()
@@ -89,7 +89,7 @@ def test_connecting_begins_anew_without_having_failed() -> None:
     assert get.outcome().value == b"book"
 
 
-def test_a_table_is_looked_up_though_the_first_to_want_it_was_cut_short(
+def test_interrupted_table_lookup_is_repeated_for_the_next_request(
     world: ScriptedIoAdapter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise, later requests would wait for the response to a lookup that was never sent."""
@@ -107,7 +107,7 @@ def test_a_table_is_looked_up_though_the_first_to_want_it_was_cut_short(
     assert world.one_asked(1).table == CARTS.id
 
 
-def test_a_sleeping_thread_is_woken_once_even_if_that_is_cut_short() -> None:
+def test_waiting_thread_is_woken_only_once_even_if_interrupted() -> None:
     """A second wake-up would fail, because releasing an unlocked lock is an error."""
     call = BlockingCall()
     signal = InterruptedLock()

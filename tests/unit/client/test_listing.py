@@ -11,46 +11,48 @@ from kvorum.wire.messages.listing import KeysAnswer, KeysQuery
 from tests.support.fakes.scripted_session import SECOND, ScriptedIoAdapter
 
 
-def asked(world: ScriptedIoAdapter) -> list[tuple[int, KeysQuery]]:
+def page_requests(world: ScriptedIoAdapter) -> list[tuple[int, KeysQuery]]:
     """Return the page requests that the nodes have received, each with its member id."""
     return [
-        (member, question)
+        (member, query)
         for member in (1, 2, 3)
         if world.is_open(member)
-        for question in world.questions(member)
-        if isinstance(question, KeysQuery)
+        for query in world.questions(member)
+        if isinstance(query, KeysQuery)
     ]
 
 
-def test_a_slow_node_is_waited_for_and_a_lost_one_is_not(world: ScriptedIoAdapter) -> None:
+def test_listing_waits_for_a_slow_node_and_fails_over_from_a_lost_one(
+    world: ScriptedIoAdapter,
+) -> None:
     walk = KeyWalk("default", "a", BYTES)
     page = world.submitted(walk.next_page())
-    [(member, question)] = asked(world)
+    [(member, query)] = page_requests(world)
     world.pass_time(2 * SECOND)
-    assert asked(world) == []
+    assert page_requests(world) == []
     world.lose(member)
     assert walk.take_keys(page.error) == []
     page = world.submitted(walk.next_page())
-    [(other, again)] = asked(world)
+    [(other, retried)] = page_requests(world)
     assert other != member
-    assert (again.prefix, again.start) == (question.prefix, question.start) == (b"a", b"")
-    world.reply(other, KeysAnswer(again.request, [(b"a", b""), (b"a", b"1")], b"\1here"))
+    assert (retried.prefix, retried.start) == (query.prefix, query.start) == (b"a", b"")
+    world.reply(other, KeysAnswer(retried.request, [(b"a", b""), (b"a", b"1")], b"\1here"))
     assert walk.take_keys(page.outcome()) == [b"a"]
     assert not walk.done
     world.submitted(walk.next_page())
-    [(_, following)] = asked(world)
+    [(_, following)] = page_requests(world)
     assert following.start == b"\1here"
 
 
 @pytest.mark.parametrize("error", [UnknownTable("no table"), BadRequest("limit")])
-def test_what_will_not_pass_is_raised_at_once(error: Any) -> None:
+def test_permanent_error_ends_a_listing_immediately(error: Any) -> None:
     walk = KeyWalk("default", b"", BYTES)
     walk.next_page()
     with pytest.raises(type(error)):
         walk.read_page(error)
 
 
-def test_another_table_of_the_same_name_is_no_continuation() -> None:
+def test_listing_fails_if_the_table_is_dropped_and_recreated() -> None:
     walk = KeyWalk("carts", b"", BYTES)
     for table_id in (b"1" * 8, b"2" * 8):
         page = walk.next_page()
@@ -61,7 +63,7 @@ def test_another_table_of_the_same_name_is_no_continuation() -> None:
         walk.read_page(KeysAnswer(0, [], b""))
 
 
-def test_few_large_values_are_read_at_a_time() -> None:
+def test_listing_reads_fewer_records_at_a_time_if_values_are_large() -> None:
     walk = RecordWalk("default", b"", None, None, BYTES, False)
     walk.next_requests()
     walk.read_page([KeysAnswer(0, [(b"%d" % number, b"") for number in range(1000)], b"")])

@@ -17,11 +17,12 @@ PAGE = (ROOT / "docs" / "reference" / "python.md").read_text(encoding="utf-8")
 
 def arguments(call: Callable[..., Any]) -> list[str]:
     """Return the names of a method's parameters, except ``self`` and the variadic ones."""
-    given = inspect.signature(call).parameters.values()
+    parameters = inspect.signature(call).parameters.values()
     return [
-        each.name
-        for each in given
-        if each.name != "self" and each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD)
+        parameter.name
+        for parameter in parameters
+        if parameter.name != "self"
+        and parameter.kind not in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
     ]
 
 
@@ -38,19 +39,25 @@ def options() -> str:
 
 
 @pytest.mark.parametrize(("name", "call"), [pytest.param(*one, id=one[0]) for one in calls()])
-def test_the_page_has_the_call_with_its_arguments(name: str, call: Callable[..., Any]) -> None:
-    found = [line for line in PAGE.splitlines() if f"`{name}(" in line]
-    assert found, f"docs/reference/python.md does not say what {name} does"
-    assert [each for each in arguments(call) if each not in found[0] + options()] == []
+def test_reference_documents_each_method_with_its_arguments(
+    name: str, call: Callable[..., Any]
+) -> None:
+    lines = [line for line in PAGE.splitlines() if f"`{name}(" in line]
+    assert lines, f"docs/reference/python.md does not say what {name} does"
+    assert [
+        parameter for parameter in arguments(call) if parameter not in lines[0] + options()
+    ] == []
 
 
 @pytest.mark.parametrize("name", unasync.MADE)
-def test_the_blocking_client_says_what_the_asyncio_client_says(name: str) -> None:
-    made = (unasync.FOLDER / name).read_text()
-    assert made == unasync.blocking(name), "make it anew: python -m scripts.unasync"
+def test_generated_blocking_client_matches_the_asyncio_client(name: str) -> None:
+    generated = (unasync.FOLDER / name).read_text()
+    assert generated == unasync.blocking(name), "make it anew: python -m scripts.unasync"
 
 
 @pytest.mark.parametrize("connect", [kvorum.connect, kvorum.aconnect])
-def test_the_page_has_the_arguments_of_connect(connect: Callable[..., Any]) -> None:
-    given = [each for each in inspect.signature(connect).parameters if each != "addresses"]
-    assert [each for each in given if f"`{each}=" not in PAGE] == []
+def test_reference_documents_the_arguments_of_connect(connect: Callable[..., Any]) -> None:
+    parameters = [
+        parameter for parameter in inspect.signature(connect).parameters if parameter != "addresses"
+    ]
+    assert [parameter for parameter in parameters if f"`{parameter}=" not in PAGE] == []

@@ -35,7 +35,7 @@ print("done")
 """
 
 
-def test_threads_that_learn_the_first_topology_at_once() -> None:
+def test_threads_can_decode_their_first_topology_concurrently() -> None:
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=False
     )

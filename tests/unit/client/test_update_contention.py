@@ -16,7 +16,9 @@ def increment_concurrently(count, **options):
             await sums.set("sum", 0)
             calls = [sums.update("sum", lambda old: old[0] + 1, **options) for _ in range(count)]
             results = await asyncio.gather(*calls, return_exceptions=True)
-            return await sums["sum"], [each for each in results if isinstance(each, Exception)]
+            return await sums["sum"], [
+                result for result in results if isinstance(result, Exception)
+            ]
 
     with Cluster():
         return asyncio.run(main())

@@ -27,7 +27,7 @@ from kvorum.testing import Cluster
 from tests.unit.sessions.conftest import Clock
 
 KVORUM = "kvorum.sessions.django"
-OWN = ("db", "cached_db", "cache", "file")
+BUILTIN_ENGINES = ("db", "cached_db", "cache", "file")
 COOKIE_AGE = 1000
 
 settings.configure(
@@ -89,7 +89,7 @@ def storage(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Itera
     connection.close()
 
 
-@pytest.fixture(params=[*OWN, "kvorum"])
+@pytest.fixture(params=[*BUILTIN_ENGINES, "kvorum"])
 def engine(request: pytest.FixtureRequest, storage: None) -> str:
     name: str = request.param
     return KVORUM if name == "kvorum" else f"django.contrib.sessions.backends.{name}"
@@ -117,7 +117,7 @@ def django_clock(clock: Clock, monkeypatch: pytest.MonkeyPatch) -> Clock:
 # Behavior that Django documents.
 
 
-def test_a_new_session_is_saved_at_once(site: Site) -> None:
+def test_create_saves_a_new_session_immediately(site: Site) -> None:
     session = site.session()
     assert session.session_key is None
     assert site.do(session, "exists", None) is False
@@ -128,7 +128,7 @@ def test_a_new_session_is_saved_at_once(site: Site) -> None:
         site.do(session, "save", True)
 
 
-def test_fields_are_there_in_the_next_request(site: Site) -> None:
+def test_fields_persist_to_the_next_request(site: Site) -> None:
     fields = {
         "text": "grüße \ud800",
         "number": 1,
@@ -142,18 +142,18 @@ def test_fields_are_there_in_the_next_request(site: Site) -> None:
     }
     key = site.saved(**fields)
     assert site.fields(key) == fields
-    again = site.session(key)
-    site.do(again, "update", {"flag": 1, "number": True})
-    assert site.do(again, "pop", "text") == fields["text"]
-    site.do(again, "save")
-    found = site.fields(key)
-    assert [repr(found[name]) for name in ("flag", "number")] == ["1", "True"]
-    assert "text" not in found
+    reloaded = site.session(key)
+    site.do(reloaded, "update", {"flag": 1, "number": True})
+    assert site.do(reloaded, "pop", "text") == fields["text"]
+    site.do(reloaded, "save")
+    loaded = site.fields(key)
+    assert [repr(loaded[name]) for name in ("flag", "number")] == ["1", "True"]
+    assert "text" not in loaded
 
 
 @pytest.mark.parametrize("name", ["db", "file", "kvorum"])
 @pytest.mark.parametrize("key", [7, 1.5, True, None])
-def test_keys_that_are_no_text_become_one_as_in_json(storage: None, name: str, key: Any) -> None:
+def test_non_string_keys_become_strings_as_in_json(storage: None, name: str, key: Any) -> None:
     site = Site(KVORUM if name == "kvorum" else f"django.contrib.sessions.backends.{name}")
     session = site.session()
     session[key] = 2
@@ -162,7 +162,7 @@ def test_keys_that_are_no_text_become_one_as_in_json(storage: None, name: str, k
 
 
 @pytest.mark.parametrize("looks_first", [False, True])
-def test_clear_leaves_nothing(site: Site, looks_first: bool) -> None:
+def test_clear_removes_all_fields(site: Site, looks_first: bool) -> None:
     key = site.saved(user="ann", theme="dark")
     session = site.session(key)
     if looks_first:
@@ -173,7 +173,7 @@ def test_clear_leaves_nothing(site: Site, looks_first: bool) -> None:
     assert site.fields(key) == {"visits": 1}
 
 
-def test_flush_ends_a_session(site: Site) -> None:
+def test_flush_deletes_the_session(site: Site) -> None:
     key = site.saved(user="ann")
     session = site.session(key)
     site.do(session, "flush")
@@ -182,7 +182,7 @@ def test_flush_ends_a_session(site: Site) -> None:
     assert site.fields(key) == {}
 
 
-def test_a_login_gives_the_session_another_key(site: Site) -> None:
+def test_cycle_key_moves_the_session_to_a_new_key(site: Site) -> None:
     key = site.saved(theme="dark")
     session = site.session(key)
     site.do(session, "cycle_key")
@@ -194,7 +194,7 @@ def test_a_login_gives_the_session_another_key(site: Site) -> None:
 
 
 @pytest.mark.parametrize("reads", [False, True])
-def test_a_session_that_was_ended_elsewhere_does_not_come_back(site: Site, reads: bool) -> None:
+def test_save_does_not_revive_a_session_flushed_by_another_request(site: Site, reads: bool) -> None:
     key = site.saved(user="ann")
     session = site.session(key)
     if reads:
@@ -205,7 +205,7 @@ def test_a_session_that_was_ended_elsewhere_does_not_come_back(site: Site, reads
     assert site.fields(key) == {}
 
 
-def test_a_key_that_nobody_was_given_is_not_taken(site: Site) -> None:
+def test_session_key_chosen_by_the_client_is_not_adopted(site: Site) -> None:
     for chosen in ("chosenbysomebodyelse", "x" * 100, "short", "", None):
         session = site.session(chosen)
         assert site.do(session, "get", "user") is None
@@ -217,7 +217,7 @@ def test_a_key_that_nobody_was_given_is_not_taken(site: Site) -> None:
         assert session.session_key not in (chosen, None)
 
 
-def test_delete_takes_a_key_or_its_own(site: Site) -> None:
+def test_delete_removes_the_given_or_the_current_session(site: Site) -> None:
     keys = [site.saved(user="ann"), site.saved(user="ben")]
     site.do(site.session(), "delete")
     site.do(site.session(), "delete", keys[0])
@@ -226,7 +226,7 @@ def test_delete_takes_a_key_or_its_own(site: Site) -> None:
     assert [site.fields(key) for key in keys] == [{}, {}]
 
 
-def test_expired_sessions_can_be_cleared(site: Site) -> None:
+def test_clear_expired_keeps_live_sessions(site: Site) -> None:
     key = site.saved(user="ann")
     site.do(site.session(), "clear_expired")
     assert site.fields(key) == {"user": "ann"}
@@ -247,7 +247,7 @@ EXPIRIES: dict[str, tuple[Callable[[datetime], Any], int]] = {
 @pytest.mark.parametrize("name", ["db", "cache", "kvorum"])
 @pytest.mark.parametrize(("is_async", "use_tz"), [(False, False), (True, True)])
 @pytest.mark.parametrize("expiry", EXPIRIES)
-def test_a_session_ends_when_set_expiry_says(
+def test_session_expires_according_to_set_expiry(
     storage: None, django_clock: Clock, name: str, is_async: bool, use_tz: bool, expiry: str
 ) -> None:
     engine = KVORUM if name == "kvorum" else f"django.contrib.sessions.backends.{name}"
@@ -267,9 +267,9 @@ def test_a_session_ends_when_set_expiry_says(
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_any_use_leaves_what_it_leaves_in_a_database(storage: None, seed: int) -> None:
+def test_random_operations_match_the_database_engine(storage: None, seed: int) -> None:
     """Apply the same random operations to Django's database engine and to kvorum's engine."""
-    sites = [Site(f"django.contrib.sessions.backends.{OWN[0]}"), Site(KVORUM)]
+    sites = [Site(f"django.contrib.sessions.backends.{BUILTIN_ENGINES[0]}"), Site(KVORUM)]
     random = Random(seed)
     keys: list[str | None] = [None, None]
     for _ in range(12):
@@ -292,7 +292,7 @@ def test_any_use_leaves_what_it_leaves_in_a_database(storage: None, seed: int) -
             ],
             k=random.randrange(1, 5),
         )
-        seen = []
+        observations = []
         for number, site in enumerate(sites):
             session = site.session(keys[number])
             results = [site.do(session, *step) for step in steps]
@@ -300,8 +300,8 @@ def test_any_use_leaves_what_it_leaves_in_a_database(storage: None, seed: int) -
             if session.modified and not session.is_empty():
                 site.do(session, "save")
             keys[number] = session.session_key
-            seen.append((results, state, site.fields(keys[number])))
-        assert seen[0] == seen[1], steps
+            observations.append((results, state, site.fields(keys[number])))
+        assert observations[0] == observations[1], steps
 
 
 # Complete HTTP requests.
@@ -311,7 +311,7 @@ class Browser:
     def __init__(self) -> None:
         self.client = Client(raise_request_exception=False)
 
-    def ask(self, view: Callable[[Any], object]) -> Any:
+    def request(self, view: Callable[[Any], object]) -> Any:
         def answer(request: Any) -> HttpResponse:
             view(request.session)
             return HttpResponse()
@@ -319,26 +319,26 @@ class Browser:
         return self.client.get("/", view=answer)
 
     def fields(self) -> dict[str, Any]:
-        found: dict[str, Any] = {}
-        self.ask(lambda session: found.update(session.items()))
-        return found
+        loaded: dict[str, Any] = {}
+        self.request(lambda session: loaded.update(session.items()))
+        return loaded
 
 
-def test_a_request_that_ends_after_a_logout_is_refused(engine: str) -> None:
+def test_request_that_finishes_after_a_logout_is_rejected(engine: str) -> None:
     browser = Browser()
     with override_settings(SESSION_ENGINE=engine):
-        browser.ask(lambda session: session.update({"user": "ann"}))
+        browser.request(lambda session: session.update({"user": "ann"}))
         key = browser.client.session.session_key
 
         def visit(session: Any) -> None:
             session["visits"] = 1
-            browser.ask(lambda session: session.flush())
+            browser.request(lambda session: session.flush())
 
-        assert browser.ask(visit).status_code == 400
+        assert browser.request(visit).status_code == 400
         assert Site(engine).fields(key) == {}
 
 
-def test_a_visitor_gets_a_session_by_the_usual_lines(engine: str) -> None:
+def test_exists_then_create_idiom_gives_a_visitor_one_session(engine: str) -> None:
     def begin(session: Any) -> None:
         if not session.exists(session.session_key):
             session.create()
@@ -347,28 +347,28 @@ def test_a_visitor_gets_a_session_by_the_usual_lines(engine: str) -> None:
     keys: list[str] = []
     browser = Browser()
     with override_settings(SESSION_ENGINE=engine):
-        assert [browser.ask(begin).status_code for _ in range(3)] == [200, 200, 200]
+        assert [browser.request(begin).status_code for _ in range(3)] == [200, 200, 200]
     assert len(set(keys)) == 1
 
 
 # Behavior that is specific to the kvorum engine.
 
 
-def test_requests_that_overlap_keep_each_others_changes(kvorum_site: Site) -> None:
+def test_concurrent_requests_keep_each_others_changes(kvorum_site: Site) -> None:
     browser = Browser()
-    browser.ask(lambda session: session.update({"user": "ann", "cart": {"book": 1}}))
+    browser.request(lambda session: session.update({"user": "ann", "cart": {"book": 1}}))
 
     def choose_theme(session: Any) -> None:
         session["theme"] = "dark"
         session["cart"]["pen"] = 1
-        browser.ask(lambda session: session.update({"visits": 1}))
+        browser.request(lambda session: session.update({"visits": 1}))
 
-    browser.ask(choose_theme)
+    browser.request(choose_theme)
     cart = {"book": 1, "pen": 1}
     assert browser.fields() == {"user": "ann", "cart": cart, "theme": "dark", "visits": 1}
 
 
-def test_sites_with_one_cluster_have_lifetimes_of_their_own(
+def test_sites_sharing_a_cluster_have_independent_session_lifetimes(
     kvorum_site: Site, django_clock: Clock
 ) -> None:
     keys = {}
@@ -377,14 +377,14 @@ def test_sites_with_one_cluster_have_lifetimes_of_their_own(
             keys[age] = kvorum_site.saved(user="ann")
     for later, alive in ((200, [10_000, 1000]), (1000, [10_000]), (10_000, [])):
         django_clock.later(later)
-        found = []
+        loaded = []
         for age, key in keys.items():
             with override_settings(SESSION_COOKIE_AGE=age):
-                found += [age] if kvorum_site.fields(key) else []
-        assert found == alive
+                loaded += [age] if kvorum_site.fields(key) else []
+        assert loaded == alive
 
 
-def test_a_site_may_have_a_table_of_its_own(kvorum_site: Site) -> None:
+def test_session_table_is_configurable(kvorum_site: Site) -> None:
     with override_settings(SESSION_KVORUM_TABLE="shop_sessions"):
         key = kvorum_site.saved(user="ann")
         assert kvorum_site.fields(key) == {"user": "ann"}
@@ -403,7 +403,7 @@ class Serializer:
         return json.loads(data.decode("latin-1"))
 
 
-def test_a_serializer_of_the_sites_own_is_used(kvorum_site: Site) -> None:
+def test_custom_serializer_is_used(kvorum_site: Site) -> None:
     before = kvorum_site.saved(name="grüße")
     with override_settings(SESSION_SERIALIZER=f"{__name__}.Serializer"):
         key = kvorum_site.saved(born=date(2026, 1, 1))
@@ -411,7 +411,7 @@ def test_a_serializer_of_the_sites_own_is_used(kvorum_site: Site) -> None:
         assert kvorum_site.fields(before) == {"name": "grüße"}
 
 
-def test_a_session_that_cannot_be_read_is_empty(
+def test_undecodable_session_is_logged_and_treated_as_empty(
     kvorum_site: Site, caplog: pytest.LogCaptureFixture
 ) -> None:
     key = kvorum_site.saved(user="ann")
@@ -425,7 +425,7 @@ def test_a_session_that_cannot_be_read_is_empty(
     assert kvorum_site.fields(session.session_key) == {"user": "ben"}
 
 
-def test_each_cluster_of_a_test_has_its_own_sessions(kvorum_site: Site) -> None:
+def test_each_test_cluster_has_separate_sessions(kvorum_site: Site) -> None:
     key = kvorum_site.saved(user="ann")
     with Cluster(1):
         assert kvorum_site.fields(key) == {}
@@ -433,7 +433,9 @@ def test_each_cluster_of_a_test_has_its_own_sessions(kvorum_site: Site) -> None:
     assert kvorum_site.fields(key) == {"user": "ann"}
 
 
-def test_sessions_of_earlier_releases_go_on(kvorum_site: Site, django_clock: Clock) -> None:
+def test_sessions_saved_by_earlier_releases_remain_usable(
+    kvorum_site: Site, django_clock: Clock
+) -> None:
     """Those sessions store the time of the last save in whole seconds, and use the table's TTL."""
     kvorum_site.saved(user="ben")  # The first session creates the table.
     with kvorum.connect() as client:

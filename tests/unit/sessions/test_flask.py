@@ -20,11 +20,11 @@ from kvorum.sessions.flask import Sessions
 from kvorum.testing import Cluster
 from tests.unit.sessions.conftest import Clock
 
-CHOSEN = "chosen-by-somebody-else"
+FORGED_TOKEN = "chosen-by-somebody-else"
 WEEK = timedelta(days=7)
 
 
-def web(interface: SessionInterface) -> flask.Flask:
+def make_app(interface: SessionInterface) -> flask.Flask:
     app = flask.Flask(__name__)
     app.secret_key = "secret"
     app.permanent_session_lifetime = WEEK
@@ -35,13 +35,13 @@ def web(interface: SessionInterface) -> flask.Flask:
 
 @pytest.fixture(params=[SecureCookieSessionInterface, Sessions])
 def app(request: pytest.FixtureRequest, cluster: Cluster) -> flask.Flask:
-    return web(request.param())
+    return make_app(request.param())
 
 
 @pytest.fixture
 def shop(cluster: Cluster) -> flask.Flask:
     """An application with sessions in kvorum."""
-    return web(Sessions())
+    return make_app(Sessions())
 
 
 class Browser:
@@ -50,23 +50,23 @@ class Browser:
     def __init__(self, app: flask.Flask) -> None:
         self.client: FlaskClient = app.test_client()
         self.view: Callable[[], object] = dict
-        self.seen: object = None
+        self.view_result: object = None
 
     def run(self) -> str:
-        self.seen = self.view()
+        self.view_result = self.view()
         return ""
 
-    def ask(self, view: Callable[[], object] = dict) -> TestResponse:
+    def request(self, view: Callable[[], object] = dict) -> TestResponse:
         before, self.view = self.view, view
-        answer = self.client.get("/", environ_overrides={"browser": self})
+        response = self.client.get("/", environ_overrides={"browser": self})
         self.view = before
-        assert answer.status_code == 200
-        return answer
+        assert response.status_code == 200
+        return response
 
     def fields(self) -> dict[str, Any]:
-        self.ask(lambda: dict(flask.session))
-        assert isinstance(self.seen, dict)
-        return self.seen
+        self.request(lambda: dict(flask.session))
+        assert isinstance(self.view_result, dict)
+        return self.view_result
 
     @property
     def token(self) -> str:
@@ -81,7 +81,7 @@ def write(**fields: Any) -> Callable[[], None]:
 # Behavior that Flask documents.
 
 
-def test_fields_are_there_in_the_next_request(app: flask.Flask) -> None:
+def test_fields_persist_to_the_next_request(app: flask.Flask) -> None:
     fields = {
         "text": "grüße \ud800",
         "number": 1,
@@ -100,17 +100,17 @@ def test_fields_are_there_in_the_next_request(app: flask.Flask) -> None:
         "saved": 2,
     }
     browser = Browser(app)
-    browser.ask(write(**fields))
-    found = browser.fields()
-    assert found == fields
-    assert type(found["tuple"]) is tuple
-    browser.ask(write(flag=1, number=True))
+    browser.request(write(**fields))
+    loaded = browser.fields()
+    assert loaded == fields
+    assert type(loaded["tuple"]) is tuple
+    browser.request(write(flag=1, number=True))
     assert [repr(browser.fields()[name]) for name in ("flag", "number")] == ["1", "True"]
 
 
-def test_tests_can_look_into_a_session_and_change_it(app: flask.Flask) -> None:
+def test_session_transaction_reads_and_changes_the_session(app: flask.Flask) -> None:
     browser = Browser(app)
-    browser.ask(write(name="alice"))
+    browser.request(write(name="alice"))
     with browser.client.session_transaction() as session:
         assert session["name"] == "alice"
         session["visits"] = 1
@@ -118,48 +118,48 @@ def test_tests_can_look_into_a_session_and_change_it(app: flask.Flask) -> None:
 
 
 @pytest.mark.parametrize("key", [7, 1.5, True, None])
-def test_keys_that_are_no_text_become_one_as_in_json(app: flask.Flask, key: Any) -> None:
+def test_non_string_keys_become_strings_as_in_json(app: flask.Flask, key: Any) -> None:
     browser = Browser(app)
-    browser.ask(lambda: flask.session.update({key: 2}))
+    browser.request(lambda: flask.session.update({key: 2}))
     assert browser.fields() == {{None: "null", True: "true"}.get(key, str(key)): 2}
 
 
-def test_vary_says_whether_the_session_has_mattered(app: flask.Flask) -> None:
+def test_vary_cookie_is_set_only_if_the_session_was_accessed(app: flask.Flask) -> None:
     browser = Browser(app)
-    assert "Cookie" not in browser.ask().vary
-    assert "Cookie" in browser.ask(lambda: flask.session.get("name")).vary
-    assert "Cookie" in browser.ask(write(name="alice")).vary
-    answer = browser.ask()
-    assert "Cookie" not in answer.vary
-    assert "Set-Cookie" not in answer.headers
+    assert "Cookie" not in browser.request().vary
+    assert "Cookie" in browser.request(lambda: flask.session.get("name")).vary
+    assert "Cookie" in browser.request(write(name="alice")).vary
+    response = browser.request()
+    assert "Cookie" not in response.vary
+    assert "Set-Cookie" not in response.headers
 
 
-def test_the_cookie_goes_with_the_last_field(app: flask.Flask) -> None:
+def test_cookie_is_deleted_with_the_last_field(app: flask.Flask) -> None:
     for remove in (
         lambda: flask.session.clear(),
         lambda: flask.session.pop("name"),
         lambda: flask.session.__delitem__("name"),
     ):
         browser = Browser(app)
-        browser.ask(write(name="alice"))
-        answer = browser.ask(remove)
-        assert "session=;" in answer.headers["Set-Cookie"]
-        assert "Cookie" in answer.vary
+        browser.request(write(name="alice"))
+        response = browser.request(remove)
+        assert "session=;" in response.headers["Set-Cookie"]
+        assert "Cookie" in response.vary
         assert browser.token == ""
         assert browser.fields() == {}
 
 
-def test_what_is_never_written_needs_no_cookie(app: flask.Flask) -> None:
+def test_unmodified_empty_session_sets_no_cookie(app: flask.Flask) -> None:
     browser = Browser(app)
     for view in (dict, lambda: flask.session.get("name"), lambda: flask.session.pop("name", None)):
-        assert "Set-Cookie" not in browser.ask(view).headers
+        assert "Set-Cookie" not in browser.request(view).headers
 
 
-def test_a_permanent_session_lives_as_long_as_the_application_says(
+def test_permanent_session_expires_after_the_configured_lifetime(
     app: flask.Flask, clock: Clock
 ) -> None:
     browser = Browser(app)
-    browser.ask(lambda: setattr(flask.session, "permanent", True))
+    browser.request(lambda: setattr(flask.session, "permanent", True))
     cookie = browser.client.get_cookie("session")
     assert cookie is not None
     assert cookie.expires is not None
@@ -172,23 +172,23 @@ def test_a_permanent_session_lives_as_long_as_the_application_says(
     assert browser.fields() == {}
 
 
-def test_a_permanent_session_is_refreshed_by_each_request_only_if_wanted(
+def test_permanent_session_refresh_follows_session_refresh_each_request(
     app: flask.Flask, clock: Clock
 ) -> None:
     browser = Browser(app)
-    browser.ask(lambda: setattr(flask.session, "permanent", True))
-    answer = browser.ask()
-    assert ("Set-Cookie" in answer.headers, "Cookie" in answer.vary) == (True, True)
+    browser.request(lambda: setattr(flask.session, "permanent", True))
+    response = browser.request()
+    assert ("Set-Cookie" in response.headers, "Cookie" in response.vary) == (True, True)
     app.config["SESSION_REFRESH_EACH_REQUEST"] = False
-    answer = browser.ask()
-    assert ("Set-Cookie" in answer.headers, "Cookie" in answer.vary) == (False, False)
+    response = browser.request()
+    assert ("Set-Cookie" in response.headers, "Cookie" in response.vary) == (False, False)
     clock.later(4 * 86_400)
     assert browser.fields() == {"_permanent": True}
     clock.later(4 * 86_400)
     assert browser.fields() == {}
 
 
-def test_the_cookie_is_as_the_settings_say(app: flask.Flask) -> None:
+def test_cookie_attributes_follow_the_configuration(app: flask.Flask) -> None:
     app.config |= {
         "SESSION_COOKIE_NAME": "basket",
         "SESSION_COOKIE_DOMAIN": "localhost",
@@ -200,7 +200,7 @@ def test_the_cookie_is_as_the_settings_say(app: flask.Flask) -> None:
     }
     browser = Browser(app)
     for view in (write(name="alice"), lambda: flask.session.clear()):
-        name, *attributes = browser.ask(view).headers["Set-Cookie"].split("; ")
+        name, *attributes = browser.request(view).headers["Set-Cookie"].split("; ")
         assert name.startswith("basket=")
         assert {"Domain=localhost", "Path=/", "Secure", "SameSite=Strict", "Partitioned"} <= set(
             attributes
@@ -211,18 +211,18 @@ def test_the_cookie_is_as_the_settings_say(app: flask.Flask) -> None:
 # Behavior that is specific to sessions in kvorum.
 
 
-def test_requests_that_overlap_keep_each_others_changes(shop: flask.Flask) -> None:
+def test_concurrent_requests_keep_each_others_changes(shop: flask.Flask) -> None:
     browser = Browser(shop)
-    browser.ask(write(name="alice", cart={"book": 1}))
+    browser.request(write(name="alice", cart={"book": 1}))
 
     def choose_theme() -> None:
         flask.session["theme"] = {"name": "dark"}
         # This nested change is detected without setting ``modified``.
         flask.session["cart"]["pen"] = 1
         # A second request starts and finishes while this one is running.
-        browser.ask(write(visits=1))
+        browser.request(write(visits=1))
 
-    browser.ask(choose_theme)
+    browser.request(choose_theme)
     cart = {"book": 1, "pen": 1}
     assert browser.fields() == {
         "name": "alice",
@@ -232,35 +232,35 @@ def test_requests_that_overlap_keep_each_others_changes(shop: flask.Flask) -> No
     }
 
 
-def test_who_logs_out_stays_so_whatever_was_under_way(
+def test_concurrent_request_does_not_undo_a_logout(
     shop: flask.Flask, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("time.time", lambda: 1_800_000_000)
     browser = Browser(shop)
-    browser.ask(write(name="alice"))
+    browser.request(write(name="alice"))
     token = browser.token
 
     def visit() -> None:
         flask.session.update(name="alice!", visits=1)
-        browser.ask(lambda: flask.session.clear())
+        browser.request(lambda: flask.session.clear())
 
-    browser.ask(visit)
+    browser.request(visit)
     browser.client.set_cookie("session", token)
     assert browser.fields() == {}
 
 
-def test_a_token_that_somebody_else_has_chosen_is_not_taken(shop: flask.Flask) -> None:
+def test_token_chosen_by_the_client_is_not_adopted(shop: flask.Flask) -> None:
     browser = Browser(shop)
-    for chosen in (CHOSEN, 100 * "x", "ü"):
+    for chosen in (FORGED_TOKEN, 100 * "x", "ü"):
         browser.client.set_cookie("session", chosen)
-        browser.ask(write(visits=1))
+        browser.request(write(visits=1))
         assert browser.token not in (chosen, "")
 
 
 @pytest.mark.parametrize("times", [1, 2])
-def test_a_renewed_session_has_another_token(shop: flask.Flask, times: int) -> None:
+def test_renew_changes_the_token_and_invalidates_the_old_one(shop: flask.Flask, times: int) -> None:
     browser = Browser(shop)
-    browser.ask(write(visits=1))
+    browser.request(write(visits=1))
     before = browser.token
 
     def log_in() -> None:
@@ -268,57 +268,59 @@ def test_a_renewed_session_has_another_token(shop: flask.Flask, times: int) -> N
             flask.session.renew()
         flask.session["name"] = "alice"
 
-    browser.ask(log_in)
+    browser.request(log_in)
     assert browser.token != before
     assert browser.fields() == {"visits": 1, "name": "alice"}
     browser.client.set_cookie("session", before)
     assert browser.fields() == {}
 
 
-def test_a_session_lives_as_long_as_it_is_used(shop: flask.Flask, clock: Clock) -> None:
+def test_each_request_extends_the_session_lifetime(shop: flask.Flask, clock: Clock) -> None:
     browser = Browser(shop)
-    browser.ask(write(visits=1))
+    browser.request(write(visits=1))
     for _ in range(3):
         clock.later(1700)
-        browser.ask()
+        browser.request()
     clock.later(1700)
     assert browser.fields() == {"visits": 1}
     clock.later(1801)
     assert browser.fields() == {}
 
 
-def test_applications_with_one_table_have_lifetimes_of_their_own(
+def test_applications_sharing_a_table_have_independent_session_lifetimes(
     cluster: Cluster, clock: Clock
 ) -> None:
     lifetimes = {"short": 60, "long": timedelta(hours=2), "usual": 1800}
     browsers = {
-        name: Browser(web(Sessions(ttl_seconds=ttl_seconds)))
+        name: Browser(make_app(Sessions(ttl_seconds=ttl_seconds)))
         for name, ttl_seconds in lifetimes.items()
     }
     for browser in browsers.values():
-        browser.ask(write(visits=1))
+        browser.request(write(visits=1))
     clock.later(90)
     assert [name for name, browser in browsers.items() if browser.fields()] == ["long", "usual"]
     clock.later(5000)
     assert [name for name, browser in browsers.items() if browser.fields()] == ["long"]
 
 
-def test_a_session_that_is_permanent_no_more_ends_earlier(shop: flask.Flask, clock: Clock) -> None:
+def test_session_made_non_permanent_gets_the_shorter_lifetime(
+    shop: flask.Flask, clock: Clock
+) -> None:
     browser = Browser(shop)
-    browser.ask(lambda: setattr(flask.session, "permanent", True))
-    browser.ask(lambda: setattr(flask.session, "permanent", False))
+    browser.request(lambda: setattr(flask.session, "permanent", True))
+    browser.request(lambda: setattr(flask.session, "permanent", False))
     clock.later(1801)
     assert browser.fields() == {}
 
 
-def test_a_lifetime_that_is_none_is_refused(cluster: Cluster) -> None:
+def test_invalid_session_ttl_is_rejected(cluster: Cluster) -> None:
     for ttl_seconds in (0, -1, "60"):
         with pytest.raises(kvorum.BadRequest, match="ttl_seconds"):
             Sessions(ttl_seconds=ttl_seconds)
 
 
-def test_a_session_may_have_thousands_of_fields(shop: flask.Flask) -> None:
+def test_session_can_have_thousands_of_fields(shop: flask.Flask) -> None:
     browser = Browser(shop)
     cart = {str(product): 1 for product in range(3000)}
-    browser.ask(write(**cart))
+    browser.request(write(**cart))
     assert browser.fields() == cart

@@ -70,7 +70,7 @@ def token(browser):
     ("first", "second"),
     [*(("visit", login) for login in LOGINS), ("stale", "confirm"), ("flask_login", "logout")],
 )
-def test_cookie_from_before_a_login_is_worthless(cluster, first, second):
+def test_login_or_logout_invalidates_the_previous_cookie(cluster, first, second):
     app = make_app()
     browser, other = app.test_client(), app.test_client()
     browser.get("/visit")

@@ -14,8 +14,8 @@ import kvorum
 from kvorum.testing import Cluster
 
 
-def count_up(found: tuple[int, ...]) -> int:
-    return sum(found) + 1
+def count_up(values: tuple[int, ...]) -> int:
+    return sum(values) + 1
 
 
 def share_a_client() -> None:
@@ -30,7 +30,7 @@ def share_a_client() -> None:
         list(pool.map(work, range(15)))
 
 
-def connect_each() -> None:
+def use_a_client_per_thread() -> None:
     """Run threads that each have their own client, and wait for them."""
 
     def work(number: int) -> None:
@@ -48,7 +48,7 @@ def mix_tasks_and_threads() -> None:
     async def work(table: kvorum.AsyncTable[int], number: int) -> None:
         await table.update("all", count_up)
         await asyncio.wait_for(table.put(f"key-{number}", number), 60)
-        await asyncio.to_thread(share_a_client if number == 3 else connect_each)
+        await asyncio.to_thread(share_a_client if number == 3 else use_a_client_per_thread)
 
     async def main() -> None:
         async with kvorum.aconnect() as client:
@@ -58,8 +58,10 @@ def mix_tasks_and_threads() -> None:
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("story", [share_a_client, connect_each, mix_tasks_and_threads])
-def test_equal_seeds_give_equal_runs_whatever_threads_do(story: Callable[[], None]) -> None:
+@pytest.mark.parametrize("story", [share_a_client, use_a_client_per_thread, mix_tasks_and_threads])
+def test_same_seed_gives_the_same_trace_regardless_of_thread_scheduling(
+    story: Callable[[], None],
+) -> None:
     traces = []
     for seed in (7, 7, 7, 8):
         with Cluster(seed=seed) as cluster:
@@ -70,7 +72,7 @@ def test_equal_seeds_give_equal_runs_whatever_threads_do(story: Callable[[], Non
 
 
 @pytest.mark.parametrize("strike", [Cluster.kill, Cluster.lose_power, Cluster.pause])
-def test_what_is_written_without_a_node_is_there_when_it_is_back(
+def test_restarted_node_receives_the_writes_that_it_missed(
     strike: Callable[[Cluster, str], None],
 ) -> None:
     with Cluster() as cluster, kvorum.connect() as client:
@@ -85,7 +87,7 @@ def test_what_is_written_without_a_node_is_there_when_it_is_back(
         )
 
 
-def test_both_sides_of_a_cut_take_writes_and_agree_afterwards() -> None:
+def test_both_sides_of_a_network_partition_accept_writes_and_converge() -> None:
     with Cluster(5) as cluster:
         left, right = (cluster.client(node).table("default") for node in "ad")
         cluster.partition("ab", "cd")  # Node e is in neither group, so it is isolated.
@@ -99,14 +101,14 @@ def test_both_sides_of_a_cut_take_writes_and_agree_afterwards() -> None:
         assert left.get("alice") == right.get("alice")
 
 
-def test_the_first_moment_of_a_cut_leaves_a_write_in_doubt() -> None:
+def test_write_at_the_start_of_a_network_partition_has_unknown_outcome() -> None:
     with Cluster() as cluster, kvorum.connect(timeout_seconds=3) as client:
         cluster.partition("a", "bc", at_once=True)
         with pytest.raises(kvorum.OutcomeUnknown):
             client.table("default").put_many((f"key-{number}", b"x") for number in range(20))
 
 
-def test_a_write_beside_a_node_that_is_cut_off_alone_is_refused() -> None:
+def test_write_at_an_isolated_node_is_refused() -> None:
     with Cluster() as cluster:
         table = cluster.client("a").table("default")
         cluster.kill("b")
@@ -115,7 +117,9 @@ def test_a_write_beside_a_node_that_is_cut_off_alone_is_refused() -> None:
             table.put("k", b"v")
 
 
-def test_time_and_clocks(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_virtual_time_expires_values_and_node_clocks_can_be_skewed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     with Cluster() as cluster, kvorum.connect() as client:
         monkeypatch.setattr(time, "sleep", cluster.sleep)
         table = client.table("default")
@@ -131,7 +135,7 @@ def test_time_and_clocks(monkeypatch: pytest.MonkeyPatch) -> None:
         assert [round(offsets[name] / 1e6) for name in "ac"] == [60, 0]
 
 
-def test_an_application_connects_as_it_always_does() -> None:
+def test_connect_reaches_the_simulated_cluster_without_application_changes() -> None:
     with Cluster() as cluster:
         cluster.kill("a")
         for addresses in (None, "db.internal:7401", ["10.9.8.7", "10.9.8.6"], cluster.addresses):
@@ -144,13 +148,13 @@ def test_an_application_connects_as_it_always_does() -> None:
         client.table("default").get("alice")
 
 
-def test_what_a_simulated_cluster_cannot_do_is_told() -> None:
+def test_tls_and_invalid_cluster_arguments_are_rejected() -> None:
     with Cluster() as cluster:
-        for given in ({"secure": "ca.pem"}, {"addresses": "kvorum://shop.1:key@db/?ca=x"}):
+        for options in ({"secure": "ca.pem"}, {"addresses": "kvorum://shop.1:key@db/?ca=x"}):
             with pytest.raises(kvorum.BadRequest, match="no TLS"):
-                kvorum.connect(**given)
+                kvorum.connect(**options)
             with pytest.raises(kvorum.BadRequest, match="no TLS"):
-                kvorum.aconnect(**given)
+                kvorum.aconnect(**options)
         with pytest.raises(ValueError, match="the nodes are a, b, c"):
             cluster.kill("d")
         with pytest.raises(ValueError, match="one group only"):
@@ -162,11 +166,11 @@ def test_what_a_simulated_cluster_cannot_do_is_told() -> None:
             Cluster(**wrong)
 
 
-def test_a_thread_that_never_sleeps_is_not_waited_for_for_ever() -> None:
-    over = threading.Event()
+def test_busy_thread_does_not_block_the_simulation_forever() -> None:
+    stop = threading.Event()
 
     def spin() -> None:
-        while not over.is_set():
+        while not stop.is_set():
             pass
 
     with Cluster():
@@ -175,5 +179,5 @@ def test_a_thread_that_never_sleeps_is_not_waited_for_for_ever() -> None:
         try:
             kvorum.connect().table("default")["alice"] = b"book"
         finally:
-            over.set()
+            stop.set()
             thread.join()

@@ -43,7 +43,7 @@ def test_what_happened_is_shown(kvorum_cluster):
 """
 
 
-def test_the_plugin(tmp_path: Path) -> None:
+def test_plugin_provides_a_cluster_fixture_and_reports_seed_and_trace(tmp_path: Path) -> None:
     (tmp_path / "test_theirs.py").write_text(TESTS)
     command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "--kvorum-seed", "7"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)

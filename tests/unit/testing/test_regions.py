@@ -8,7 +8,7 @@ EU_US = ("eu", "us")
 
 
 @pytest.mark.parametrize("engine", ["lmdb", "memory"])
-def test_both_regions_write_in_a_cut_and_agree_afterwards(engine: str) -> None:
+def test_both_regions_accept_writes_during_a_network_partition_and_converge(engine: str) -> None:
     with Cluster(regions=EU_US, engine=engine) as cluster:
         eu, us = (cluster.client(node).table("default") for node in "ad")
         first = eu.put("alice", b"book")
@@ -22,7 +22,7 @@ def test_both_regions_write_in_a_cut_and_agree_afterwards(engine: str) -> None:
         assert eu.get("alice").context == us.get("alice").context
 
 
-def test_a_client_uses_the_other_region_only_while_its_own_is_down() -> None:
+def test_client_uses_the_other_region_only_while_its_own_is_down() -> None:
     with Cluster(1, regions=EU_US) as cluster, cluster.client("b") as client:
         table = client.table("default")
         assert table.put("alice", b"book").coordinator == 2
@@ -30,15 +30,15 @@ def test_a_client_uses_the_other_region_only_while_its_own_is_down() -> None:
         assert table.put("alice", b"pen").coordinator == 1
 
 
-def test_wrong_regions_are_told() -> None:
-    for wrong, text in (
+def test_invalid_region_arguments_are_rejected() -> None:
+    for options, text in (
         ({"regions": "eu"}, "as \\('eu', 'us'\\)"),
         ({"regions": ("eu", "eu")}, "different names"),
         ({"regions": ("eu", "U S")}, "different names"),
         ({"nodes": 14, "regions": EU_US}, "from 1 to 13 in each region"),
     ):
         with pytest.raises(ValueError, match=text):
-            Cluster(**wrong)
+            Cluster(**options)
     with Cluster(1, regions=EU_US) as cluster:
         for regions in ((), ("asia",), EU_US):
             with pytest.raises(ValueError, match="some of the regions eu, us"):
@@ -47,7 +47,7 @@ def test_wrong_regions_are_told() -> None:
         cluster.cut("home")
 
 
-def test_values_expire_during_a_long_cut() -> None:
+def test_values_expire_during_a_long_network_partition_unless_touched() -> None:
     """A value whose TTL is extended in one region survives in both after the network heals."""
     with Cluster(1, regions=EU_US) as cluster:
         eu, us = (cluster.client(node).table("default") for node in "ab")

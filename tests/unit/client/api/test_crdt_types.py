@@ -25,34 +25,34 @@ def cluster() -> Iterator[Cluster]:
         yield cluster
 
 
-def test_a_set_and_a_map_are_used_as_those_of_python(cluster: Cluster) -> None:
+def test_sets_and_maps_behave_like_python_sets_and_dicts(cluster: Cluster) -> None:
     """Each client sees the previous client's write, whichever node it is connected to."""
     random = Random(1)
     clients = [cluster.client(node) for node in "abc"]
     tags: set[object] = set()
     cart: dict[str, object] = {}
-    for turn in range(120):
+    for step in range(120):
         client = random.choice(clients)
         name = random.choice(["book", "pen", "lamp", ""])
-        their_tags, their_cart = client.sets("tags")["alice"], client.maps("carts")["alice"]
+        stored_tags, stored_cart = client.sets("tags")["alice"], client.maps("carts")["alice"]
         if random.random() < 0.6:
-            tags |= {name, turn % 5}
-            client.sets("tags")["alice"] |= {name, turn % 5}
-            cart[name] = their_cart[name] = [turn]
+            tags |= {name, step % 5}
+            client.sets("tags")["alice"] |= {name, step % 5}
+            cart[name] = stored_cart[name] = [step]
         else:
             tags.discard(name)
-            their_tags.discard(name)
+            stored_tags.discard(name)
             cart.pop(name, None)
-            del their_cart[name]
+            del stored_cart[name]
     for client in clients:
         assert client.sets("tags")["alice"] == tags
         assert dict(client.maps("carts")["alice"]) == cart
-    their_cart.clear()
-    assert not their_cart
+    stored_cart.clear()
+    assert not stored_cart
     assert len(client.maps("carts")["alice", "a sort key"]) == 0
 
 
-def test_who_takes_elements_for_a_value_is_told_how_to_read_them(cluster: Cluster) -> None:
+def test_reading_a_map_as_a_plain_value_suggests_client_maps(cluster: Cluster) -> None:
     client = cluster.client("a")
     client.maps("carts")["ann"].update({"book": 1, "pen": 1})
     with pytest.raises(kvorum.SiblingsError) as refused:
@@ -60,7 +60,7 @@ def test_who_takes_elements_for_a_value_is_told_how_to_read_them(cluster: Cluste
     assert "read them with client.maps(TABLE)[KEY]" in "".join(refused.value.__notes__)
 
 
-def test_what_both_sides_of_a_cut_have_changed_is_kept(cluster: Cluster) -> None:
+def test_map_merges_changes_from_both_sides_of_a_network_partition(cluster: Cluster) -> None:
     left, right = (cluster.client(node).maps("carts")["bob"] for node in "ad")
     left.update({"book": 1, "pen": 1, "cup": 1})
     cluster.partition("ab", "cd")
@@ -71,7 +71,7 @@ def test_what_both_sides_of_a_cut_have_changed_is_kept(cluster: Cluster) -> None
     assert left == right == {"book": 3, "pen": 5, "lamp": 1}
 
 
-def test_one_node_of_three_takes_changes_alone_if_its_table_says_so() -> None:
+def test_isolated_node_accepts_map_changes_only_with_quorums_of_one() -> None:
     with Cluster() as three, kvorum.connect() as client:
         client.create_table("carts", resolution="map")
         client.create_table("lonely", resolution="map", r=1, w=1)
@@ -85,7 +85,7 @@ def test_one_node_of_three_takes_changes_alone_if_its_table_says_so() -> None:
         assert client.maps("lonely")["alice"] == {"book": 1, "pen": 1}
 
 
-def test_a_map_expires_as_a_whole_and_leaves_nothing_behind(cluster: Cluster) -> None:
+def test_map_expires_as_a_whole_and_old_fields_do_not_return(cluster: Cluster) -> None:
     with kvorum.connect() as client:
         session = client.maps("sessions")["f81d4fae"]
         session["user"] = "alice"
@@ -99,7 +99,7 @@ def test_a_map_expires_as_a_whole_and_leaves_nothing_behind(cluster: Cluster) ->
         assert session == {"theme": "light"}
 
 
-def test_a_change_may_have_a_lifetime_of_its_own(cluster: Cluster) -> None:
+def test_ttl_of_a_change_overrides_the_table_ttl(cluster: Cluster) -> None:
     async def use() -> None:
         async with kvorum.aconnect() as client:
             await client.sets("tags")["dave"].change({"new"}, ttl_seconds=100)
@@ -121,7 +121,7 @@ def test_a_change_may_have_a_lifetime_of_its_own(cluster: Cluster) -> None:
         assert not session["dave"]
 
 
-def test_a_counter_adds_up_on_both_sides_of_a_cut(cluster: Cluster) -> None:
+def test_counter_merges_changes_from_both_sides_of_a_network_partition(cluster: Cluster) -> None:
     left, right = (cluster.client(node).counters("views")["home"] for node in "ad")
     assert left.read() == 0
     left.add(5)
@@ -143,7 +143,7 @@ def test_a_counter_adds_up_on_both_sides_of_a_cut(cluster: Cluster) -> None:
         assert left.read() == 1
 
 
-def test_asyncio_has_the_same(cluster: Cluster) -> None:
+def test_async_client_supports_sets_maps_and_counters(cluster: Cluster) -> None:
     async def use() -> None:
         async with kvorum.aconnect() as client:
             tags, cart = client.sets("tags")["carol"], client.maps("carts")["carol"]
@@ -163,7 +163,7 @@ def test_asyncio_has_the_same(cluster: Cluster) -> None:
     asyncio.run(use())
 
 
-WRONG: list[tuple[Callable[[kvorum.Client], object], str]] = [
+INVALID_CALLS: list[tuple[Callable[[kvorum.Client], object], str]] = [
     (lambda client: client.table("carts").set("alice", b"book"), "a map under each key"),
     (lambda client: client.table("tags").put("alice", b"book"), r"client.sets\('tags'\)"),
     (lambda client: client.table("tags").touch("alice", 5), "write an element again"),
@@ -199,8 +199,8 @@ WRONG: list[tuple[Callable[[kvorum.Client], object], str]] = [
 ]
 
 
-@pytest.mark.parametrize(("use", "text"), WRONG, ids=range(len(WRONG)))
-def test_what_cannot_be_is_refused_with_what_to_do(
+@pytest.mark.parametrize(("use", "text"), INVALID_CALLS, ids=range(len(INVALID_CALLS)))
+def test_invalid_crdt_operation_is_rejected_with_advice(
     use: Callable[[kvorum.Client], object], text: str, cluster: Cluster
 ) -> None:
     with kvorum.connect() as client:
@@ -209,7 +209,7 @@ def test_what_cannot_be_is_refused_with_what_to_do(
             use(client)
 
 
-def test_the_command_line_reads_json_where_it_is_json(
+def test_command_line_reads_writes_and_exports_crdt_tables(
     cluster: Cluster,
     capsys: pytest.CaptureFixture[str],
     tmp_path: Path,

@@ -12,7 +12,7 @@ from kvorum.wire.messages import LocalQuery, StatusQuery, TableAnswer
 from tests.support.fakes.scripted_session import ScriptedIoAdapter, error_of, everywhere
 
 # The time after which an unanswered probe closes a connection that has little data in flight.
-GIVEN_UP = PROBE_TIMEOUT_US + 100 * UPLOAD_US_PER_BYTE
+DEAD_CONNECTION_TIMEOUT_US = PROBE_TIMEOUT_US + 100 * UPLOAD_US_PER_BYTE
 
 
 @pytest.fixture
@@ -23,69 +23,69 @@ def alone() -> ScriptedIoAdapter:
     return world
 
 
-def put_after_a_pause(world: ScriptedIoAdapter) -> Put:
+def put_after_idle_period(world: ScriptedIoAdapter) -> Put:
     world.pass_time(IDLE_AFTER_US)
     return world.put()
 
 
-def test_after_a_pause_a_put_waits_for_a_sign_of_life(alone: ScriptedIoAdapter) -> None:
-    first, second = put_after_a_pause(alone), alone.put()
+def test_put_on_an_idle_connection_waits_for_a_probe_response(alone: ScriptedIoAdapter) -> None:
+    first, second = put_after_idle_period(alone), alone.put()
     (probe,) = alone.questions(1)
     assert isinstance(probe, LocalQuery)
     assert alone.asked(1) == []
     alone.reply(1, TableAnswer(probe.request, []))
-    for asked in alone.asked(1):
-        alone.confirm(1, asked)
+    for request in alone.asked(1):
+        alone.confirm(1, request)
     assert first.outcome()
     assert second.outcome()
 
 
-def test_a_put_that_never_left_is_written_at_a_node_that_was_restarted(
+def test_unsent_put_is_safely_sent_to_a_restarted_node(
     alone: ScriptedIoAdapter,
 ) -> None:
     """A laptop wakes up after the cluster was upgraded.
 
     The put was never sent, so it is not in doubt.
     """
-    put = put_after_a_pause(alone)
+    put = put_after_idle_period(alone)
     old = alone.channel(1)
-    alone.pass_time(GIVEN_UP)
+    alone.pass_time(DEAD_CONNECTION_TIMEOUT_US)
     alone.welcome(1, nonce=b"other")
     assert old not in alone.ports
     alone.confirm(1, alone.one_asked(1))
     assert put.outcome()
 
 
-def test_a_put_under_way_is_settled_on_a_new_connection_under_its_id(
+def test_in_flight_put_is_resent_with_the_same_id_on_a_new_connection(
     alone: ScriptedIoAdapter,
 ) -> None:
     put = alone.put()
     lost = alone.one_asked(1)
-    alone.pass_time(FIRST_ATTEMPT_TIMEOUT_US + GIVEN_UP)
+    alone.pass_time(FIRST_ATTEMPT_TIMEOUT_US + DEAD_CONNECTION_TIMEOUT_US)
     alone.welcome(1)
-    again = alone.one_asked(1)
-    assert (again.client, again.counter) == (lost.client, lost.counter)
-    assert again.first_sent == lost.first_sent
-    alone.confirm(1, again)
+    resent = alone.one_asked(1)
+    assert (resent.client, resent.counter) == (lost.client, lost.counter)
+    assert resent.first_sent == lost.first_sent
+    alone.confirm(1, resent)
     assert put.outcome()
 
 
-def test_a_get_after_a_pause_is_asked_at_once_and_again_on_a_new_connection(
+def test_get_on_an_idle_connection_is_sent_at_once_and_resent_after_reconnect(
     alone: ScriptedIoAdapter,
 ) -> None:
     alone.pass_time(IDLE_AFTER_US)
     get = alone.get()
     alone.one_asked(1)
-    alone.pass_time(GIVEN_UP)
+    alone.pass_time(DEAD_CONNECTION_TIMEOUT_US)
     alone.welcome(1)
     alone.show(1, alone.one_asked(1), [b"x"])
     assert get.outcome().value == b"x"
 
 
-def test_a_put_goes_to_another_owner_while_the_first_one_proves_nothing(
+def test_put_goes_to_another_owner_while_the_first_ignores_the_probe(
     world: ScriptedIoAdapter,
 ) -> None:
-    put = put_after_a_pause(world)
+    put = put_after_idle_period(world)
     first, second = world.owners_of(b"alice")[:2]
     assert world.questions(first)
     world.pass_time(PROBE_TIMEOUT_US - 1)
@@ -95,7 +95,7 @@ def test_a_put_goes_to_another_owner_while_the_first_one_proves_nothing(
     assert put.outcome()
 
 
-def test_a_cluster_that_was_made_anew_is_to_be_connected_to_anew(alone: ScriptedIoAdapter) -> None:
+def test_recreated_cluster_requires_a_new_client(alone: ScriptedIoAdapter) -> None:
     """The client's metadata and the application's contexts belong to the previous cluster."""
     alone.lose(1)
     put = alone.put()
@@ -105,7 +105,7 @@ def test_a_cluster_that_was_made_anew_is_to_be_connected_to_anew(alone: Scripted
     assert everywhere(alone) == []
 
 
-def test_a_names_next_address_is_tried_when_the_first_one_is_slow() -> None:
+def test_next_address_of_a_host_name_is_tried_when_the_first_is_slow() -> None:
     world = ScriptedIoAdapter()
     world.session.start()
     world.pass_time(NEXT_ADDRESS_DELAY_US)
@@ -116,7 +116,7 @@ def test_a_names_next_address_is_tried_when_the_first_one_is_slow() -> None:
     assert len(world.hurried) == 3
 
 
-def test_a_member_is_found_at_the_address_that_it_has_moved_to() -> None:
+def test_client_connects_to_the_new_address_of_a_moved_member() -> None:
     world = ScriptedIoAdapter()
     world.connect_all()
     world.lose(3)
@@ -132,7 +132,7 @@ def test_a_member_is_found_at_the_address_that_it_has_moved_to() -> None:
 
 
 @pytest.mark.parametrize("is_there", [True, False])
-def test_a_member_is_awaited_at_a_given_address_that_the_topology_does_not_have(
+def test_request_for_a_member_waits_for_a_seed_address_outside_the_topology(
     is_there: bool,
 ) -> None:
     """The member has just moved or its port is mapped, and another node completes its handshake
@@ -145,12 +145,12 @@ def test_a_member_is_awaited_at_a_given_address_that_the_topology_does_not_have(
     world.session.start()
     world.welcome(1)
     world.tell_topology(1)
-    ask = world.submitted(make_status_request(3))
+    status_request = world.submitted(make_status_request(3))
     world.refuse(9)
-    assert not ask.done
+    assert not status_request.done
     if is_there:
         world.welcome(3)
-        assert [type(each) for each in world.questions(3)] == [StatusQuery]
+        assert [type(query) for query in world.questions(3)] == [StatusQuery]
     else:
         world.refuse(3)
-        assert isinstance(error_of(ask), NoNodeReachable)
+        assert isinstance(error_of(status_request), NoNodeReachable)

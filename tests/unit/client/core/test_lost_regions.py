@@ -13,46 +13,52 @@ from tests.support.fakes.scripted_session import CLUSTER_ID, SECOND, ScriptedIoA
 from tests.support.members import some_topology
 
 # The nodes a and c are in eu; b is in us.
-TWO = some_topology(3, 3, partitions=8, regions=("eu", "us"))
+TWO_REGIONS = some_topology(3, 3, partitions=8, regions=("eu", "us"))
 
 
 def without(region: str) -> Topology:
     """Return the topology of the surviving nodes after they declare ``region`` lost."""
     members = [
         msgspec.structs.replace(member, state="lost" if member.region == region else "")
-        for member in TWO.members
+        for member in TWO_REGIONS.members
     ]
-    return successor_of(TWO, 1, members) if region == "us" else recovered(TWO, 2, members)
+    return (
+        successor_of(TWO_REGIONS, 1, members)
+        if region == "us"
+        else recovered(TWO_REGIONS, 2, members)
+    )
 
 
 def connected() -> ScriptedIoAdapter:
     """Return a client that is connected to all three nodes, before any region is declared lost."""
     world = ScriptedIoAdapter(3)
-    world.topology = TWO
+    world.topology = TWO_REGIONS
     world.connect_all()
     return world
 
 
-def hear(world: ScriptedIoAdapter, topology: Topology) -> None:
+def receive_topology(world: ScriptedIoAdapter, topology: Topology) -> None:
     """Make the client request the topology, and respond with the given one."""
     world.session.submit(make_topology_request())
     member, question = world.one_question()
     world.reply(member, TopologyAnswer(question.request, encode_topology(topology)))
 
 
-def test_a_client_leaves_a_region_that_was_given_up() -> None:
+def test_client_stops_using_a_region_that_was_declared_lost() -> None:
     world = connected()
-    hear(world, without("us"))
+    receive_topology(world, without("us"))
     world.pass_time(0)
     assert world.session.routes.removals == ("us",)
     # The client repeats every handshake. Member 2 does not know yet that its region was declared
     # lost.
-    for member, line in ((1, b"us/"), (2, b""), (3, b"us/")):
-        world.welcome(member, cluster_id=CLUSTER_ID + line)
-    assert [each.member for each in world.session.routes.connections if each.ready] == [1, 3]
+    for member, lineage in ((1, b"us/"), (2, b""), (3, b"us/")):
+        world.welcome(member, cluster_id=CLUSTER_ID + lineage)
+    assert [
+        connection.member for connection in world.session.routes.connections if connection.ready
+    ] == [1, 3]
 
 
-def test_a_node_that_greets_after_the_first_topology_is_not_taken_for_outdated() -> None:
+def test_handshake_completed_after_the_first_topology_is_not_seen_as_outdated() -> None:
     """The client sent its Hello before it knew that a region was declared lost."""
     world = ScriptedIoAdapter(3)
     world.topology = without("us")
@@ -60,62 +66,66 @@ def test_a_node_that_greets_after_the_first_topology_is_not_taken_for_outdated()
     world.session.on_opened(world.channel(3))
     hello = decode_hello(world.unread[world.channel(3)][0])
     # Nodes list the lost regions only to a client that announces support for regions.
-    line = CLUSTER_ID + (b"us/" if hello.topology_format >= REGIONS_FORMAT else b"")
-    world.welcome(1, cluster_id=line)
+    lineage = CLUSTER_ID + (b"us/" if hello.topology_format >= REGIONS_FORMAT else b"")
+    world.welcome(1, cluster_id=lineage)
     world.tell_topology(1)
     world.pass_time(0)
-    world.welcome(3, cluster_id=line)
-    assert [each.member for each in world.session.routes.connections if each.ready] == [1, 3]
+    world.welcome(3, cluster_id=lineage)
+    assert [
+        connection.member for connection in world.session.routes.connections if connection.ready
+    ] == [1, 3]
 
 
-def test_a_wanted_region_that_was_declared_lost_gives_a_warning_and_no_error() -> None:
+def test_preferred_region_declared_lost_causes_a_warning_but_no_error() -> None:
     world = connected()
     routes = world.session.routes
     routes.wanted_region = "us"
-    hear(world, without("us"))
+    receive_topology(world, without("us"))
     assert routes.region == "eu"
     assert "'us' was declared lost, so requests go to eu" in routes.region_problem()
 
 
-def test_what_is_open_at_nodes_that_go_on_is_not_disturbed() -> None:
+def test_pending_requests_at_surviving_nodes_are_not_interrupted() -> None:
     """Their handshakes were completed before the client knew of any lost region."""
     world = connected()
     put = world.put()
-    member, asked = only(world)
+    member, request = only(world)
     assert member != 2
-    hear(world, without("us"))
+    receive_topology(world, without("us"))
     world.pass_time(SECOND // 100)
-    world.confirm(member, asked)
+    world.confirm(member, request)
     assert put.error is None
     assert put.done
 
 
-def test_of_two_sides_it_stays_with_the_one_that_it_has_learned_first() -> None:
+def test_client_keeps_the_first_lineage_it_learned_after_a_split_brain() -> None:
     world = connected()
     eu, us = without("us"), without("eu")
     assert us.epoch > eu.epoch
-    hear(world, eu)
+    receive_topology(world, eu)
     routes = world.session.routes
     routes.learn(us)
     assert routes.removals == ("us",)
     assert routes.problem_with(lineage_id(eu)) == ""
     assert "declared us lost: these are two clusters now" in routes.problem_with(lineage_id(us))
-    assert "has not yet learned that us was declared lost" in routes.problem_with(lineage_id(TWO))
+    assert "has not yet learned that us was declared lost" in routes.problem_with(
+        lineage_id(TWO_REGIONS)
+    )
 
 
-def test_a_client_goes_to_others_where_its_own_region_stands_still() -> None:
+def test_client_switches_region_when_its_own_region_is_fenced() -> None:
     """The client may have addresses in both regions, and a fenced node may respond first."""
     world = connected()
     assert world.session.routes.region == "eu"
     for attempt in range(3):
         put = world.put()
         for _ in range(3):
-            member, asked = only(world)
+            member, request = only(world)
             if member == 2:
                 break
             assert attempt == 0  # Later puts are not sent to the fenced nodes at all.
             text = f"{GIVEN_UP} by us. This node serves nobody"
-            world.refuse_request(member, asked.number, QUORUM_NOT_MET, text)
-        world.confirm(2, asked)
+            world.refuse_request(member, request.number, QUORUM_NOT_MET, text)
+        world.confirm(2, request)
         assert put.error is None
         assert put.done

@@ -16,21 +16,21 @@ from kvorum.wire.messages import STOPPING, Reject, TableCreate
 from tests.support.fakes.scripted_session import SECOND, ScriptedIoAdapter, error_of, only
 
 
-def test_a_put_refused_by_one_owner_goes_to_another_as_a_new_one(world: ScriptedIoAdapter) -> None:
+def test_refused_put_goes_to_the_next_owner_with_a_new_send_time(world: ScriptedIoAdapter) -> None:
     """The send time is reset, because the next node uses it to drop puts that arrive too late."""
     put = world.put()
     first, second, _ = world.owners_of(b"alice")
-    asked = world.one_asked(first)
+    request = world.one_asked(first)
     world.now += SECOND // 100
-    world.refuse_request(first, asked.number, OVERLOADED)
-    again = world.one_asked(second)
-    assert (again.counter, again.again) == (asked.counter, 0)
-    assert again.first_sent == asked.first_sent + SECOND // 100
-    world.confirm(second, again)
+    world.refuse_request(first, request.number, OVERLOADED)
+    resent = world.one_asked(second)
+    assert (resent.counter, resent.again) == (request.counter, 0)
+    assert resent.first_sent == request.first_sent + SECOND // 100
+    world.confirm(second, resent)
     assert put.outcome().context == b"context"
 
 
-def test_a_node_that_reaches_too_few_others_is_asked_last_for_a_second(
+def test_node_without_quorum_is_tried_last_for_one_second(
     world: ScriptedIoAdapter,
 ) -> None:
     """Otherwise, during a network partition, every request would wait at that node
@@ -47,7 +47,7 @@ def test_a_node_that_reaches_too_few_others_is_asked_last_for_a_second(
     world.one_asked(first)
 
 
-def just_begun_and_refused_by(member: int) -> tuple[ScriptedIoAdapter, Put]:
+def new_client_refused_by(member: int) -> tuple[ScriptedIoAdapter, Put]:
     """Return a new client and its put, which the only connected node has refused."""
     world = ScriptedIoAdapter()
     world.session.start()
@@ -57,8 +57,8 @@ def just_begun_and_refused_by(member: int) -> tuple[ScriptedIoAdapter, Put]:
     return world, put
 
 
-def test_a_refused_put_waits_for_nodes_that_are_about_to_be_there() -> None:
-    world, put = just_begun_and_refused_by(1)
+def test_refused_put_waits_for_connections_that_are_being_opened() -> None:
+    world, put = new_client_refused_by(1)
     assert not put.done
     world.refuse(3)
     assert not put.done
@@ -68,7 +68,9 @@ def test_a_refused_put_waits_for_nodes_that_are_about_to_be_there() -> None:
     assert not any(world.asked(member) for member in (1, 2, 3))
 
 
-def test_who_could_not_be_reached_is_not_waited_for(world: ScriptedIoAdapter) -> None:
+def test_refused_put_does_not_wait_for_a_node_that_was_unreachable(
+    world: ScriptedIoAdapter,
+) -> None:
     first, second, third = world.owners_of(b"alice")
     world.lose(third)
     world.pass_time(0)
@@ -79,18 +81,20 @@ def test_who_could_not_be_reached_is_not_waited_for(world: ScriptedIoAdapter) ->
     assert isinstance(error_of(put), Overloaded)
 
 
-def test_a_node_that_ends_a_connection_says_why(world: ScriptedIoAdapter) -> None:
-    (contact,) = [one for one in world.session.routes.connections if one.member == 2]
+def test_reject_message_is_recorded_as_the_cause_of_a_disconnect(world: ScriptedIoAdapter) -> None:
+    (connection,) = [
+        candidate for candidate in world.session.routes.connections if candidate.member == 2
+    ]
     world.reply(2, Reject("malformed", "a frame of kind 127 came"))
-    assert not contact.ready
-    assert contact.cause == "rejected: a frame of kind 127 came"
+    assert not connection.ready
+    assert connection.cause == "rejected: a frame of kind 127 came"
 
 
-def test_a_refusal_that_others_would_repeat_is_final(world: ScriptedIoAdapter) -> None:
+def test_permanent_refusal_is_not_retried_on_other_nodes(world: ScriptedIoAdapter) -> None:
     put = world.put()
     member = world.owners_of(b"alice")[0]
-    asked = world.one_asked(member)
-    world.refuse_request(member, asked.number, BAD_CONTEXT, "the context is damaged")
+    request = world.one_asked(member)
+    world.refuse_request(member, request.number, BAD_CONTEXT, "the context is damaged")
     assert isinstance(error_of(put), BadContext)
     assert not any(world.asked(member) for member in (1, 2, 3))
 
@@ -98,7 +102,7 @@ def test_a_refusal_that_others_would_repeat_is_final(world: ScriptedIoAdapter) -
 # Nodes that shut down cleanly.
 
 
-def test_a_put_that_a_stopping_node_has_not_begun_goes_elsewhere(world: ScriptedIoAdapter) -> None:
+def test_put_not_started_by_a_stopping_node_goes_to_another_node(world: ScriptedIoAdapter) -> None:
     put = world.put()
     member, first = only(world)
     world.reply(member, Reject(STOPPING, "this node is stopping"))
@@ -109,7 +113,7 @@ def test_a_put_that_a_stopping_node_has_not_begun_goes_elsewhere(world: Scripted
     assert isinstance(error_of(put), BadRequest), "nobody can have written it"
 
 
-def test_a_table_that_a_stopping_node_has_not_begun_to_create_is_created_elsewhere(
+def test_create_table_not_started_by_a_stopping_node_goes_to_another_node(
     world: ScriptedIoAdapter,
 ) -> None:
     """A stopping node responds to every request that it has started, so the others are safe to
@@ -122,7 +126,7 @@ def test_a_table_that_a_stopping_node_has_not_begun_to_create_is_created_elsewhe
     assert (other != member, type(question)) == (True, TableCreate)
 
 
-def test_a_put_in_doubt_at_a_node_that_stops_stays_in_doubt(world: ScriptedIoAdapter) -> None:
+def test_put_in_doubt_stays_in_doubt_when_its_node_stops(world: ScriptedIoAdapter) -> None:
     put = world.put()
     member, _ = only(world)
     world.lose(member)
@@ -137,26 +141,32 @@ def test_a_put_in_doubt_at_a_node_that_stops_stays_in_doubt(world: ScriptedIoAda
 # Nodes that were killed before a request arrived.
 
 
-def test_a_put_that_never_arrived_goes_elsewhere_and_one_before_it_stays_in_doubt(
+def test_undelivered_puts_are_resent_and_a_delivered_one_stays_in_doubt(
     world: ScriptedIoAdapter,
 ) -> None:
     puts = [world.put() for _ in range(3)]
-    member = next(each for each in (1, 2, 3) if len(world.unread[world.channel(each)]) == 3)
+    member = next(
+        candidate for candidate in (1, 2, 3) if len(world.unread[world.channel(candidate)]) == 3
+    )
     frames = world.unread[world.channel(member)][:]
     last_and_a_part = len(frames[2]) + 4 + 1
     world.session.on_unread(world.channel(member), last_and_a_part)
     world.lose(member)
     world.refuse(member)
     assert isinstance(error_of(puts[0]), OutcomeUnknown)
-    went_on = [asked.counter for each in (1, 2, 3) for asked in world.asked(each)]
-    assert went_on == [2, 3]
+    resent_counters = [
+        request.counter for candidate in (1, 2, 3) for request in world.asked(candidate)
+    ]
+    assert resent_counters == [2, 3]
 
 
-def test_where_something_else_was_sent_behind_a_put_it_stays_in_doubt(
+def test_put_stays_in_doubt_if_an_abandoned_request_was_sent_after_it(
     world: ScriptedIoAdapter,
 ) -> None:
     put, later = world.put(), world.put()
-    member = next(each for each in (1, 2, 3) if len(world.unread[world.channel(each)]) == 2)
+    member = next(
+        candidate for candidate in (1, 2, 3) if len(world.unread[world.channel(candidate)]) == 2
+    )
     world.session.abandon(later)
     world.session.on_unread(world.channel(member), 1000)
     world.lose(member)

@@ -23,7 +23,7 @@ from tests.support.fakes.scripted_session import (
 from tests.support.members import next_epoch, some_topology
 
 KEYS = "abcdefgh"
-NEAR, FAR = (1, 3), 2  # Members 1 and 3 are in eu; member 2 is in us.
+LOCAL_MEMBERS, REMOTE_MEMBER = (1, 3), 2  # Members 1 and 3 are in eu; member 2 is in us.
 
 
 def in_two_regions(first: int = 1, given: int = 3) -> ScriptedIoAdapter:
@@ -63,20 +63,20 @@ def alias(member: int) -> Address:
     return Address("db.example", 7400 + member)
 
 
-@pytest.mark.parametrize("first", [1, FAR])
-def test_requests_go_to_the_region_of_the_first_address_whoever_greets_first(first: int) -> None:
+@pytest.mark.parametrize("first", [1, REMOTE_MEMBER])
+def test_first_seed_address_selects_the_region_regardless_of_handshake_order(first: int) -> None:
     world = in_two_regions(first)
     world.ring = Ring(world.topology, 1)
     for key in KEYS:
         world.get(key)
         assert only(world)[0] == world.owners_of(key.encode())[0]
         world.put(key)
-        assert only(world)[0] in NEAR
+        assert only(world)[0] in LOCAL_MEMBERS
 
 
 @pytest.mark.parametrize("address", [listed(1), alias(1)])
-def test_the_first_write_waits_briefly_for_the_first_address(address: Address) -> None:
-    world = started([address, listed(FAR)], first=FAR)
+def test_first_write_waits_briefly_for_the_first_seed_address(address: Address) -> None:
+    world = started([address, listed(REMOTE_MEMBER)], first=REMOTE_MEMBER)
     world.put()
     world.pass_time(REGION_GRACE_US // 2)
     assert everywhere(world) == []
@@ -85,14 +85,14 @@ def test_the_first_write_waits_briefly_for_the_first_address(address: Address) -
 
 
 @pytest.mark.parametrize("address", [listed(1), alias(1)])
-def test_a_client_that_starts_during_an_outage_moves_to_its_region_later(address: Address) -> None:
-    world = started([address, listed(FAR)], first=FAR)
+def test_client_started_during_an_outage_moves_to_its_region_later(address: Address) -> None:
+    world = started([address, listed(REMOTE_MEMBER)], first=REMOTE_MEMBER)
     put = world.put()
     world.pass_time(REGION_GRACE_US)
     # The client sends a probe first, because the connection has been idle.
-    (probe,) = world.questions(FAR)
-    world.reply(FAR, ControlRefused(probe.request, UNKNOWN_TABLE, "no such table"))
-    world.confirm(FAR, world.one_asked(FAR))
+    (probe,) = world.questions(REMOTE_MEMBER)
+    world.reply(REMOTE_MEMBER, ControlRefused(probe.request, UNKNOWN_TABLE, "no such table"))
+    world.confirm(REMOTE_MEMBER, world.one_asked(REMOTE_MEMBER))
     assert put.outcome()
     world.welcome(1)
     assert world.session.routes.region == "eu"
@@ -101,60 +101,60 @@ def test_a_client_that_starts_during_an_outage_moves_to_its_region_later(address
 
 
 def test_waiting_for_the_region_leaves_time_for_a_short_timeout() -> None:
-    world = started([listed(1), listed(FAR)], first=FAR)
+    world = started([listed(1), listed(REMOTE_MEMBER)], first=REMOTE_MEMBER)
     get = make_get("default", "alice", b"", None, None)
     get.timeout = REGION_GRACE_US // 2
     world.session.submit(get)
     world.pass_time(get.timeout // 4)
-    assert only(world)[0] == FAR
+    assert only(world)[0] == REMOTE_MEMBER
 
 
-def test_a_named_region_is_used_although_no_given_address_is_in_it() -> None:
+def test_explicit_region_is_used_even_without_a_seed_address_in_it() -> None:
     world = started([listed(1)], first=1, region="us")
     assert world.session.routes.region_problem() == ""
     world.put()
     assert everywhere(world) == []
-    world.welcome(FAR)
-    assert only(world)[0] == FAR
+    world.welcome(REMOTE_MEMBER)
+    assert only(world)[0] == REMOTE_MEMBER
 
 
-def test_an_unknown_region_is_refused_with_the_known_ones() -> None:
+def test_unknown_region_error_lists_the_existing_regions() -> None:
     world = started([listed(1)], first=1, region="asia")
     with pytest.raises(BadRequest, match="no region 'asia': it has eu, us"):
         world.session.routes.region_problem()
 
 
-def test_the_session_of_a_forked_process_keeps_the_region_of_an_alias() -> None:
-    addresses = [alias(FAR), listed(1)]
-    parent = started(addresses, first=FAR)
+def test_forked_session_inherits_the_region_of_an_alias_address() -> None:
+    addresses = [alias(REMOTE_MEMBER), listed(1)]
+    parent = started(addresses, first=REMOTE_MEMBER)
     child = ClientSession(ScriptedIoAdapter(), addresses, b"client-2")
     child.inherit_from(parent.session)
     assert child.routes.region == "us"
 
 
-def test_a_client_stays_where_nodes_answer_though_with_refusals() -> None:
+def test_client_stays_in_its_region_while_nodes_respond_with_refusals() -> None:
     world = in_two_regions()
     put = world.put()
-    asked = []
+    tried_members = []
     while not put.done:
         member, request = only(world)
-        asked.append(member)
+        tried_members.append(member)
         world.refuse_request(member, request.number, QUORUM_NOT_MET)
         world.pass_time(SECOND // 10)
     assert isinstance(error_of(put), QuorumNotMet)
-    assert set(asked) == {*NEAR}
+    assert set(tried_members) == {*LOCAL_MEMBERS}
 
 
-def test_a_client_leaves_its_region_while_nobody_there_is_reached() -> None:
+def test_client_fails_over_while_its_region_is_unreachable_and_returns() -> None:
     world = in_two_regions(given=1)
-    for member in NEAR:
+    for member in LOCAL_MEMBERS:
         if world.is_open(member):
             world.lose(member)
     get = world.get()
-    for member in NEAR:
+    for member in LOCAL_MEMBERS:
         world.refuse(member)
-    world.welcome(FAR)
-    world.show(FAR, world.one_asked(FAR), [b"x"])
+    world.welcome(REMOTE_MEMBER)
+    world.show(REMOTE_MEMBER, world.one_asked(REMOTE_MEMBER), [b"x"])
     assert get.outcome().value == b"x"
     world.pass_time(3 * SECOND)
     world.welcome(1)
@@ -162,28 +162,29 @@ def test_a_client_leaves_its_region_while_nobody_there_is_reached() -> None:
     assert only(world)[0] == 1, "it does not come back"
 
 
-def test_a_client_leaves_a_region_that_has_gone_mute() -> None:
+def test_client_fails_over_when_its_region_stops_responding() -> None:
     world = in_two_regions(given=1)
     get = world.get()
     assert only(world)[0] == 1
     world.pass_time(FIRST_ATTEMPT_TIMEOUT_US)
-    assert world.is_open(FAR), "nobody connects to the other region"
-    world.welcome(FAR)
+    assert world.is_open(REMOTE_MEMBER), "nobody connects to the other region"
+    world.welcome(REMOTE_MEMBER)
     world.pass_time(SECOND)
-    world.show(FAR, world.asked(FAR)[-1], [b"x"])
+    world.show(REMOTE_MEMBER, world.asked(REMOTE_MEMBER)[-1], [b"x"])
     assert get.outcome().value == b"x"
 
 
-def test_an_answer_may_end_the_connection_on_which_it_came() -> None:
+def test_topology_response_can_close_the_connection_that_delivered_it() -> None:
     """The first response declares a region lost, which invalidates the connection's handshake."""
     world = in_two_regions(given=1)
-    questions = [make_topology_request(), make_topology_request()]
-    for each in questions:
-        world.session.submit(each)
+    requests = [make_topology_request(), make_topology_request()]
+    for request in requests:
+        world.session.submit(request)
     world.topology = next_epoch(world.topology, removals=("africa",))
-    told = [
-        encode(TopologyAnswer(each.number, encode_topology(world.topology))) for each in questions
+    responses = [
+        encode(TopologyAnswer(request.number, encode_topology(world.topology)))
+        for request in requests
     ]
-    for answer in told:
-        world.deliver(1, answer)
-    assert [each.error for each in questions] == [None, None]
+    for response in responses:
+        world.deliver(1, response)
+    assert [request.error for request in requests] == [None, None]

@@ -28,15 +28,15 @@ from tests.support.members import some_topology
 ZONES = ("north", "south", "west")
 
 
-def test_a_request_goes_to_the_first_owner_of_its_key(world: ScriptedIoAdapter) -> None:
+def test_request_goes_to_the_first_owner_of_its_key(world: ScriptedIoAdapter) -> None:
     for key in (b"alice", b"bob", b"carol", b"dave", b"erin"):
         world.get(key.decode())
-        member, asked = only(world)
+        member, request = only(world)
         assert member == world.owners_of(key)[0]
-        assert asked.key == key
+        assert request.key == key
 
 
-def test_a_request_for_an_atomic_table_goes_to_whoever_leads_its_partition(
+def test_atomic_table_request_goes_to_the_partitions_raft_leader(
     world: ScriptedIoAdapter,
 ) -> None:
     seats = TableSettings("seats", b"seats-id", 1, 1, resolution=Resolution.ATOMIC)
@@ -69,7 +69,7 @@ def in_zone(zone: str) -> ScriptedIoAdapter:
     return world
 
 
-def test_gets_go_to_the_owner_in_the_clients_zone_and_puts_to_the_first_one() -> None:
+def test_gets_prefer_the_clients_zone_and_puts_go_to_the_first_owner() -> None:
     world = in_zone("west")
     firsts = set()
     for key in "abcdefgh":
@@ -82,7 +82,7 @@ def test_gets_go_to_the_owner_in_the_clients_zone_and_puts_to_the_first_one() ->
     assert firsts == {1, 2, 3}
 
 
-def test_gets_in_an_atomic_table_go_to_whoever_leads_not_to_the_nearest() -> None:
+def test_atomic_table_gets_ignore_the_clients_zone() -> None:
     world = in_zone("west")
     seats = TableSettings("seats", b"seats-id", 1, 1, resolution=Resolution.ATOMIC)
     world.session.tables.learn_from(TableAnswer(0, [seats]))
@@ -91,7 +91,7 @@ def test_gets_in_an_atomic_table_go_to_whoever_leads_not_to_the_nearest() -> Non
         assert only(world)[0] == world.owners_of(key.encode(), seats.id)[0]
 
 
-def test_a_get_leaves_the_zone_if_its_owner_does_not_answer() -> None:
+def test_get_leaves_the_zone_if_the_local_owner_is_unreachable() -> None:
     world = in_zone("west")
     others = [owner for owner in world.owners_of(b"alice") if owner != 3]
     world.lose(3)
@@ -99,7 +99,7 @@ def test_a_get_leaves_the_zone_if_its_owner_does_not_answer() -> None:
     assert only(world)[0] == others[0]
 
 
-def test_gets_follow_the_nodes_to_other_zones() -> None:
+def test_zone_routing_follows_topology_changes() -> None:
     world = in_zone("west")
     members = tuple(
         msgspec.structs.replace(member, zone=zone)
@@ -110,7 +110,7 @@ def test_gets_follow_the_nodes_to_other_zones() -> None:
     assert only(world)[0] == 1
 
 
-def test_a_zone_without_nodes_is_told_with_those_that_there_are() -> None:
+def test_unknown_zone_warning_lists_the_existing_zones() -> None:
     world = in_zone("nroth")
     problem = world.session.routes.zone_problem()
     assert "zone 'nroth': the zones are north, south, west" in problem
@@ -118,21 +118,21 @@ def test_a_zone_without_nodes_is_told_with_those_that_there_are() -> None:
     assert only(world)[0] == world.owners_of(b"alice")[0]
 
 
-def test_requests_are_answered_by_their_numbers_in_any_order(world: ScriptedIoAdapter) -> None:
+def test_responses_are_matched_to_requests_in_any_order(world: ScriptedIoAdapter) -> None:
     first, second = world.get("alice"), world.get("alice")
     member = world.owners_of(b"alice")[0]
-    one, two = world.asked(member)
-    world.show(member, two, [b"2"])
+    first_request, second_request = world.asked(member)
+    world.show(member, second_request, [b"2"])
     assert not first.done
-    world.show(member, one, [b"1"])
+    world.show(member, first_request, [b"1"])
     assert first.outcome().value == b"1"
     assert second.outcome().value == b"2"
 
 
-def test_the_topology_is_asked_for_once_a_second_however_often_it_changes(
+def test_topology_is_requested_at_most_once_per_second(
     world: ScriptedIoAdapter,
 ) -> None:
-    asked = []
+    requested_epochs = []
     for epoch in range(2, 42):
         world.topology = msgspec.structs.replace(world.topology, epoch=epoch)
         for member in (1, 2, 3):
@@ -141,16 +141,18 @@ def test_the_topology_is_asked_for_once_a_second_however_often_it_changes(
         for member in [member for member, some in questions.items() if some]:
             (question,) = questions[member]
             assert isinstance(question, TopologyQuery)
-            asked.append(epoch)
+            requested_epochs.append(epoch)
             document = encode_topology(world.topology)
             world.deliver(member, encode(TopologyAnswer(question.request, document)))
         world.pass_time(SECOND // 10)
-    assert len(asked) in (4, 5)
+    assert len(requested_epochs) in (4, 5)
     world.pass_time(SECOND)
     assert any(world.questions(member) for member in (1, 2, 3)), "the last one is never learned"
 
 
-def test_who_lets_a_node_join_or_changes_one_knows_of_it(world: ScriptedIoAdapter) -> None:
+def test_client_learns_the_topology_after_its_own_membership_changes(
+    world: ScriptedIoAdapter,
+) -> None:
     newcomer = Member(4, "d", "127.0.0.1", 7404)
     members = (*world.topology.members, newcomer)
     world.topology = msgspec.structs.replace(world.topology, epoch=2, members=members)
@@ -168,7 +170,7 @@ def test_who_lets_a_node_join_or_changes_one_knows_of_it(world: ScriptedIoAdapte
     assert any(isinstance(question, TopologyQuery) for question in asked), "no node has told of it"
 
 
-def test_a_lost_connection_is_opened_again_ever_more_slowly(world: ScriptedIoAdapter) -> None:
+def test_lost_connection_is_reopened_with_backoff(world: ScriptedIoAdapter) -> None:
     world.lose(1)
     world.pass_time(0)
     assert world.is_open(1)
@@ -186,7 +188,7 @@ def test_a_lost_connection_is_opened_again_ever_more_slowly(world: ScriptedIoAda
     assert only(world)[0] == member
 
 
-def test_contexts_are_passed_on_and_never_added(world: ScriptedIoAdapter) -> None:
+def test_client_returns_contexts_but_never_adds_one_to_a_put(world: ScriptedIoAdapter) -> None:
     get = world.get()
     member, asked = only(world)
     world.show(member, asked, [b"x"])
@@ -195,11 +197,11 @@ def test_contexts_are_passed_on_and_never_added(world: ScriptedIoAdapter) -> Non
     assert only(world)[1].context == b""
 
 
-def test_a_status_is_asked_of_its_member_alone(world: ScriptedIoAdapter) -> None:
-    ask = world.submitted(make_status_request(3))
+def test_status_request_is_sent_only_to_its_target_member(world: ScriptedIoAdapter) -> None:
+    status_request = world.submitted(make_status_request(3))
     (question,) = world.questions(3)
     assert isinstance(question, StatusQuery)
     world.lose(3)
     world.refuse(3)
-    assert "127.0.0.1:7403: Connection refused" in str(error_of(ask))
-    assert isinstance(ask.error, NoNodeReachable)
+    assert "127.0.0.1:7403: Connection refused" in str(error_of(status_request))
+    assert isinstance(status_request.error, NoNodeReachable)

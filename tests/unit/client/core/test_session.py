@@ -43,27 +43,27 @@ NEW_CARTS = TableSettings("carts", b"newcarts", 2, 2, durability=Durability.ONE)
 # Put ids.
 
 
-def test_put_ids_count_up_and_the_lowest_open_one_is_told(world: ScriptedIoAdapter) -> None:
+def test_put_ids_increase_and_puts_carry_the_lowest_open_id(world: ScriptedIoAdapter) -> None:
     puts = [world.put(f"key-{number}") for number in range(4)]
-    asked = sorted(everywhere(world), key=lambda pair: pair[1].counter)
-    assert [one.counter for _, one in asked] == [1, 2, 3, 4]
-    assert {one.client for _, one in asked} == {CLIENT_ID}
-    assert {one.lowest_open for _, one in asked} == {1}
+    sent = sorted(everywhere(world), key=lambda pair: pair[1].counter)
+    assert [request.counter for _, request in sent] == [1, 2, 3, 4]
+    assert {request.client for _, request in sent} == {CLIENT_ID}
+    assert {request.lowest_open for _, request in sent} == {1}
     for index in (1, 0):
-        world.confirm(*asked[index])
+        world.confirm(*sent[index])
     assert puts[0].outcome().put_id == CLIENT_ID + (1).to_bytes(8, "little")
     world.put("key-4")
-    member, next_one = only(world)
-    assert (next_one.counter, next_one.lowest_open) == (5, 3)
-    world.confirm(*asked[2])
-    world.confirm(*asked[3])
-    world.confirm(member, next_one)
+    member, next_request = only(world)
+    assert (next_request.counter, next_request.lowest_open) == (5, 3)
+    world.confirm(*sent[2])
+    world.confirm(*sent[3])
+    world.confirm(member, next_request)
     world.put("key-5")
     assert only(world)[1].lowest_open == 6
 
 
 @pytest.mark.parametrize("kind", ["too old", "of the future"])
-def test_a_put_is_sent_anew_when_the_nodes_clock_has_parted_from_ours(
+def test_put_is_resent_after_a_new_handshake_when_clocks_have_drifted(
     world: ScriptedIoAdapter, kind: str
 ) -> None:
     """After one machine is suspended, the clock offset from the handshake is no longer valid."""
@@ -79,14 +79,14 @@ def test_a_put_is_sent_anew_when_the_nodes_clock_has_parted_from_ours(
     assert not put.done
     world.pass_time(0)
     world.welcome(member, steady=world.now + 7 * SECOND)
-    again = world.one_asked(member)
-    assert (again.client, again.counter) == (asked.client, asked.counter)
-    assert again.first_sent == put.first_sent_at + 7 * SECOND
-    world.confirm(member, again)
+    resent = world.one_asked(member)
+    assert (resent.client, resent.counter) == (asked.client, asked.counter)
+    assert resent.first_sent == put.first_sent_at + 7 * SECOND
+    world.confirm(member, resent)
     assert put.outcome()
 
 
-def test_a_node_that_nobody_watched_has_time_to_greet() -> None:
+def test_connect_timeout_excludes_time_in_which_the_session_did_not_run() -> None:
     world = ScriptedIoAdapter()
     world.connect_all()
     world.lose(1)
@@ -102,7 +102,7 @@ def test_a_node_that_nobody_watched_has_time_to_greet() -> None:
     assert world.channel(1) != attempt
 
 
-def test_a_client_that_was_late_itself_does_not_blame_the_node(world: ScriptedIoAdapter) -> None:
+def test_stalled_client_does_not_treat_the_node_as_slow(world: ScriptedIoAdapter) -> None:
     get = world.get()
     member, asked = only(world)
     for _ in range(2):
@@ -115,21 +115,19 @@ def test_a_client_that_was_late_itself_does_not_blame_the_node(world: ScriptedIo
 
 
 @pytest.mark.parametrize("late", [STALL_THRESHOLD_US + 1, SECOND])
-def test_a_client_that_is_always_late_gives_up_all_the_same(
-    world: ScriptedIoAdapter, late: int
-) -> None:
-    begun = world.now
+def test_constantly_stalled_client_still_times_out(world: ScriptedIoAdapter, late: int) -> None:
+    started_at = world.now
     get = world.get()
-    asked = set()
+    tried_members = set()
     while not get.done:
         world.now = world.session.next_deadline() + late
         world.session.advance()
-        asked.update(member for member, _ in everywhere(world))
-    assert len(asked) == 3
-    assert world.now - begun < 5 * REQUEST_TIMEOUT_US
+        tried_members.update(member for member, _ in everywhere(world))
+    assert len(tried_members) == 3
+    assert world.now - started_at < 5 * REQUEST_TIMEOUT_US
 
 
-def test_the_first_sending_is_told_on_the_coordinators_clock() -> None:
+def test_first_send_time_is_expressed_in_the_coordinators_clock() -> None:
     world = ScriptedIoAdapter()
     world.connect_all()
     for member in (1, 2, 3):
@@ -145,7 +143,7 @@ def test_the_first_sending_is_told_on_the_coordinators_clock() -> None:
 # Failover to another node.
 
 
-def test_a_get_goes_on_elsewhere_when_its_connection_is_lost(world: ScriptedIoAdapter) -> None:
+def test_get_fails_over_when_its_connection_is_lost(world: ScriptedIoAdapter) -> None:
     get = world.get()
     first, second = world.owners_of(b"alice")[:2]
     world.one_asked(first)
@@ -154,7 +152,7 @@ def test_a_get_goes_on_elsewhere_when_its_connection_is_lost(world: ScriptedIoAd
     assert get.outcome().value == b"x"
 
 
-def test_all_nodes_unreachable_names_addresses_and_causes() -> None:
+def test_no_node_reachable_error_lists_addresses_and_causes() -> None:
     world = ScriptedIoAdapter()
     world.session.start()
     get = world.get()
@@ -170,7 +168,7 @@ def test_all_nodes_unreachable_names_addresses_and_causes() -> None:
         assert "127.0.0.1:7403: No route to host" in text
 
 
-def test_a_node_that_accepts_and_never_greets_is_given_up() -> None:
+def test_connection_without_a_handshake_response_times_out() -> None:
     world = ScriptedIoAdapter()
     world.session.start()
     get = world.get()
@@ -183,7 +181,7 @@ def test_a_node_that_accepts_and_never_greets_is_given_up() -> None:
 # Puts whose outcome is in doubt.
 
 
-def test_a_put_in_doubt_is_not_sent_to_another_start(world: ScriptedIoAdapter) -> None:
+def test_put_in_doubt_is_not_resent_to_a_restarted_node(world: ScriptedIoAdapter) -> None:
     put = world.put()
     member, asked = only(world)
     world.lose(member)
@@ -194,19 +192,19 @@ def test_a_put_in_doubt_is_not_sent_to_another_start(world: ScriptedIoAdapter) -
     assert error.put_id == CLIENT_ID + asked.counter.to_bytes(8, "little")
 
 
-def test_an_unknown_outcome_is_asked_for_again_at_the_same_node(world: ScriptedIoAdapter) -> None:
+def test_put_with_unknown_outcome_is_retried_at_the_same_node(world: ScriptedIoAdapter) -> None:
     put = world.put()
     member, asked = only(world)
     world.doubt(member, asked.number)
     assert not put.done
     world.pass_time(SECOND)
-    again = world.one_asked(member)
-    assert again.counter == asked.counter
-    world.confirm(member, again)
+    resent = world.one_asked(member)
+    assert resent.counter == asked.counter
+    world.confirm(member, resent)
     assert put.outcome().w == 2
 
 
-def test_a_put_that_others_forward_is_not_sent_again() -> None:
+def test_possibly_forwarded_put_with_unknown_outcome_is_not_retried() -> None:
     """A node that is not an owner might forward the retry to a different owner."""
     world = ScriptedIoAdapter()
     world.session.start()
@@ -217,7 +215,7 @@ def test_a_put_that_others_forward_is_not_sent_again() -> None:
     assert isinstance(error_of(put), OutcomeUnknown)
 
 
-def test_with_retry_a_put_in_doubt_goes_to_another_node_under_its_id(
+def test_with_retry_a_put_in_doubt_goes_to_another_node_with_the_same_id(
     world: ScriptedIoAdapter,
 ) -> None:
     put = world.put(retry=True)
@@ -226,14 +224,14 @@ def test_with_retry_a_put_in_doubt_goes_to_another_node_under_its_id(
     world.lose(first)
     world.one_asked(second)
     world.pass_time(CONTROL_HEDGE_DELAY_US)
-    again = world.one_asked(third)
-    assert (again.client, again.counter) == (asked.client, asked.counter)
-    assert again.first_sent == asked.first_sent
-    world.confirm(third, again)
+    resent = world.one_asked(third)
+    assert (resent.client, resent.counter) == (asked.client, asked.counter)
+    assert resent.first_sent == asked.first_sent
+    world.confirm(third, resent)
     assert put.outcome().coordinator == third
 
 
-def test_closing_leaves_puts_in_doubt_unknown_and_gets_refused(world: ScriptedIoAdapter) -> None:
+def test_close_fails_pending_puts_as_unknown_and_gets_as_refused(world: ScriptedIoAdapter) -> None:
     put, get = world.put(), world.get()
     world.session.close()
     assert isinstance(error_of(put), OutcomeUnknown)
@@ -242,7 +240,7 @@ def test_closing_leaves_puts_in_doubt_unknown_and_gets_refused(world: ScriptedIo
     assert "closed" in str(error_of(late))
 
 
-def test_what_its_caller_abandons_is_answered_to_nobody(world: ScriptedIoAdapter) -> None:
+def test_response_to_an_abandoned_request_is_ignored(world: ScriptedIoAdapter) -> None:
     put = world.put()
     member, asked = only(world)
     world.session.abandon(put)
@@ -254,7 +252,7 @@ def test_what_its_caller_abandons_is_answered_to_nobody(world: ScriptedIoAdapter
 # Tables.
 
 
-def test_a_table_is_looked_up_once_for_all_that_wait(world: ScriptedIoAdapter) -> None:
+def test_concurrent_requests_share_one_table_lookup(world: ScriptedIoAdapter) -> None:
     gets = [world.get("alice", "carts"), world.get("bob", "carts")]
     world.tell_table(CARTS)
     for member, asked in everywhere(world):
@@ -264,21 +262,21 @@ def test_a_table_is_looked_up_once_for_all_that_wait(world: ScriptedIoAdapter) -
     assert [get.outcome().values for get in gets] == [(), ()]
 
 
-def test_a_table_that_one_node_does_not_know_yet_is_dropped_at_another(
+def test_drop_table_is_retried_if_a_node_does_not_know_the_table(
     world: ScriptedIoAdapter,
 ) -> None:
     """This happens if the table was created while the first node was restarting."""
-    ask = world.submitted(make_drop_table("carts", None))
+    control_request = world.submitted(make_drop_table("carts", None))
     first, question = world.one_question()
     world.reply(first, ControlRefused(question.request, UNKNOWN_TABLE, "no table"))
     second, question = world.one_question()
     assert isinstance(question, TableDrop)
     assert second != first
     world.reply(second, TableAnswer(question.request, [CARTS]))
-    assert ask.outcome().tables == [CARTS]
+    assert control_request.outcome().tables == [CARTS]
 
 
-def test_a_table_dropped_and_created_again_is_found(world: ScriptedIoAdapter) -> None:
+def test_recreated_table_is_looked_up_again(world: ScriptedIoAdapter) -> None:
     first = world.get("alice", "carts")
     world.tell_table(CARTS)
     member, asked = only(world)
@@ -290,13 +288,13 @@ def test_a_table_dropped_and_created_again_is_found(world: ScriptedIoAdapter) ->
     assert isinstance(error_of(first), UnknownTable)
 
 
-def test_creating_a_table_is_never_repeated(world: ScriptedIoAdapter) -> None:
+def test_create_table_with_unknown_outcome_is_never_retried(world: ScriptedIoAdapter) -> None:
     """Two nodes that cannot reach each other would create two tables with the same name."""
-    ask = world.submitted(make_create_table("carts", {"r": 2, "w": 2}))
+    control_request = world.submitted(make_create_table("carts", {"r": 2, "w": 2}))
     member, question = world.one_question()
     assert isinstance(question, TableCreate)
     world.lose(member)
-    assert isinstance(error_of(ask), OutcomeUnknown)
+    assert isinstance(error_of(control_request), OutcomeUnknown)
     assert [one for one in (1, 2, 3) if world.is_open(one) and world.questions(one)] == []
 
 
@@ -314,7 +312,7 @@ def test_creating_a_table_is_never_repeated(world: ScriptedIoAdapter) -> None:
     ],
     ids=["short", "unasked", "no message", "reject", "unknown kind"],
 )
-def test_what_is_no_answer_ends_the_connection(world: ScriptedIoAdapter, payload: bytes) -> None:
+def test_malformed_response_closes_the_connection(world: ScriptedIoAdapter, payload: bytes) -> None:
     get = world.get()
     first, second = world.owners_of(b"alice")[:2]
     world.one_asked(first)
@@ -325,14 +323,14 @@ def test_what_is_no_answer_ends_the_connection(world: ScriptedIoAdapter, payload
     assert get.outcome().value == b"x"
 
 
-def test_an_answer_that_is_cut_short_anywhere_ends_the_connection(world: ScriptedIoAdapter) -> None:
+def test_truncated_response_closes_the_connection(world: ScriptedIoAdapter) -> None:
     get = world.get()
     member, asked = only(world)
-    whole: list[bytes] = []
-    deliver, world.deliver = world.deliver, lambda _, frame: whole.append(frame)
+    frames: list[bytes] = []
+    deliver, world.deliver = world.deliver, lambda _, frame: frames.append(frame)
     world.show(member, asked, [b"x", b"y"])
     world.deliver = deliver
-    payload = whole[0][4:]
+    payload = frames[0][4:]
     for end in range(8, len(payload)):
         fresh = ScriptedIoAdapter()
         fresh.connect_all()
@@ -344,7 +342,7 @@ def test_an_answer_that_is_cut_short_anywhere_ends_the_connection(world: Scripte
         assert not get.done
 
 
-def test_a_node_of_another_cluster_is_not_used() -> None:
+def test_node_of_another_cluster_is_not_used() -> None:
     world = ScriptedIoAdapter()
     world.session.start()
     world.welcome(1)
@@ -361,7 +359,7 @@ def test_a_node_of_another_cluster_is_not_used() -> None:
     assert "another cluster" in str(error_of(get))
 
 
-def test_what_is_meant_for_one_member_goes_to_no_other_at_its_address() -> None:
+def test_request_for_one_member_is_not_sent_to_another_at_the_same_address() -> None:
     """Different members can respond at the address of a load balancer over time."""
     world = ScriptedIoAdapter(given=1)
     world.session.start()
@@ -378,7 +376,7 @@ def test_what_is_meant_for_one_member_goes_to_no_other_at_its_address() -> None:
     assert isinstance(question, StatusQuery)
 
 
-def test_a_frame_larger_than_the_node_takes_is_refused(world: ScriptedIoAdapter) -> None:
+def test_request_above_the_nodes_frame_limit_is_rejected_locally(world: ScriptedIoAdapter) -> None:
     put = world.put(value=bytes(2 << 20))
     assert isinstance(error_of(put), TooLarge)
     assert everywhere(world) == []

@@ -39,7 +39,7 @@ from tests.support.fakes.scripted_session import (
 )
 
 
-def test_a_get_goes_on_elsewhere_when_it_waits_too_long(world: ScriptedIoAdapter) -> None:
+def test_get_fails_over_after_the_attempt_timeout(world: ScriptedIoAdapter) -> None:
     get = world.get()
     first, second = world.owners_of(b"alice")[:2]
     late = world.one_asked(first)
@@ -50,7 +50,7 @@ def test_a_get_goes_on_elsewhere_when_it_waits_too_long(world: ScriptedIoAdapter
     assert get.outcome().value == b"x"
 
 
-def test_a_late_refusal_counts_where_only_that_node_is_in_reach() -> None:
+def test_late_refusal_is_reported_if_no_other_node_is_reachable() -> None:
     """On the minority side of a network partition, a node waits for its peers before it refuses."""
     world = ScriptedIoAdapter()
     world.connect_all()
@@ -66,7 +66,7 @@ def test_a_late_refusal_counts_where_only_that_node_is_in_reach() -> None:
     assert isinstance(error_of(get), QuorumNotMet)
 
 
-def test_an_unknown_table_is_told_where_every_answer_is_late(world: ScriptedIoAdapter) -> None:
+def test_unknown_table_is_reported_even_if_every_response_is_late(world: ScriptedIoAdapter) -> None:
     """With high latency, each response arrives after the request was also sent to another node."""
     get = world.get("alice", "carts")
     asked: list[tuple[int, int]] = []
@@ -82,7 +82,7 @@ def test_an_unknown_table_is_told_where_every_answer_is_late(world: ScriptedIoAd
     assert isinstance(error_of(get), UnknownTable)
 
 
-def test_a_node_that_owes_answers_is_avoided_until_it_is_heard(world: ScriptedIoAdapter) -> None:
+def test_node_with_overdue_responses_is_avoided_until_it_responds(world: ScriptedIoAdapter) -> None:
     world.get()
     first, second = world.owners_of(b"alice")[:2]
     late = world.one_asked(first)
@@ -97,7 +97,7 @@ def test_a_node_that_owes_answers_is_avoided_until_it_is_heard(world: ScriptedIo
     assert only(world)[0] == first
 
 
-def test_a_question_is_left_longer_with_a_node_that_is_heard_and_a_get_is_not(
+def test_responsive_node_gets_more_time_for_control_requests_than_for_gets(
     world: ScriptedIoAdapter,
 ) -> None:
     """A responsive node may be cut off from its peers, but a control request may just be slow."""
@@ -112,13 +112,13 @@ def test_a_question_is_left_longer_with_a_node_that_is_heard_and_a_get_is_not(
     world.pass_time(FIRST_ATTEMPT_TIMEOUT_US - 1)
     assert only(world)[0] == second
     world.pass_time(CONTROL_HEDGE_DELAY_US - FIRST_ATTEMPT_TIMEOUT_US - 1)
-    others = [one for one in (1, 2, 3) if one != first]
-    assert not [one for one in others if world.questions(one)]
+    others = [member for member in (1, 2, 3) if member != first]
+    assert not [member for member in others if world.questions(member)]
     world.pass_time(1)
-    assert [one for one in others if world.questions(one)]
+    assert [member for member in others if world.questions(member)]
 
 
-def test_a_get_goes_round_among_those_that_live() -> None:
+def test_get_retries_rotate_among_responsive_nodes() -> None:
     """During a network partition, reachable nodes may need a moment to detect the
     unreachable ones.
     """
@@ -140,7 +140,7 @@ def test_a_get_goes_round_among_those_that_live() -> None:
     assert not get.done
 
 
-def test_busy_nodes_are_not_asked_more_than_before(world: ScriptedIoAdapter) -> None:
+def test_slow_nodes_do_not_cause_a_retry_storm(world: ScriptedIoAdapter) -> None:
     """Otherwise a brief overload would cause a retry storm that never ends."""
     gets = [world.get(f"key-{number}") for number in range(2000)]
     queues: dict[int, list[DecodedRequest]] = {1: [], 2: [], 3: []}
@@ -151,77 +151,77 @@ def test_busy_nodes_are_not_asked_more_than_before(world: ScriptedIoAdapter) -> 
             arrived = world.asked(member)
             sent += len(arrived)
             queue += arrived
-            for one in queue[:60]:
-                world.show(member, one, [])
+            for request in queue[:60]:
+                world.show(member, request, [])
             del queue[:60]
     assert sent < 2 * len(gets)
 
 
-def test_a_late_answer_to_a_question_is_an_answer(world: ScriptedIoAdapter) -> None:
+def test_late_response_to_a_control_request_is_accepted(world: ScriptedIoAdapter) -> None:
     """A node may need longer for a control request than the session waits for any single node."""
-    ask = world.submitted(make_explain_request("default", "alice", b""))
+    explain_request = world.submitted(make_explain_request("default", "alice", b""))
     member = world.owners_of(b"alice")[0]
     (question,) = world.questions(member)
     assert isinstance(question, ExplainQuery)
     world.pass_time(CONTROL_HEDGE_DELAY_US)
-    assert not ask.done
-    assert [one for one in (1, 2, 3) if one != member and world.questions(one)]
+    assert not explain_request.done
+    assert [other for other in (1, 2, 3) if other != member and world.questions(other)]
     answer = ExplainAnswer(question.request, b"p" * 16, 0, 1, [member], [], [])
     world.reply(member, answer)
-    assert ask.outcome() == answer
+    assert explain_request.outcome() == answer
 
 
-def test_a_node_that_shows_signs_of_life_has_time_to_decide_a_change(
+def test_responsive_node_gets_extra_time_for_a_membership_change(
     world: ScriptedIoAdapter,
 ) -> None:
     world.submitted(make_member_change("b", "leave", "", None, None, False))
-    asked = next(one for one in (1, 2, 3) if world.questions(one))
-    others = [one for one in (1, 2, 3) if one != asked]
+    target = next(member for member in (1, 2, 3) if world.questions(member))
+    others = [member for member in (1, 2, 3) if member != target]
     world.pass_time(FIRST_ATTEMPT_TIMEOUT_US)
-    (probe,) = world.questions(asked)
-    world.reply(asked, TableAnswer(probe.request, []))
+    (probe,) = world.questions(target)
+    world.reply(target, TableAnswer(probe.request, []))
     world.pass_time(8 * SECOND)
-    assert not [each for one in others for each in world.questions(one) if is_change(each)]
+    assert not [query for member in others for query in world.questions(member) if is_change(query)]
     world.pass_time(SECOND)
-    assert [each for one in others for each in world.questions(one) if is_change(each)]
+    assert [query for member in others for query in world.questions(member) if is_change(query)]
 
 
 def is_change(question: Control) -> bool:
     return isinstance(question, MemberChange)
 
 
-def test_with_retry_a_put_takes_whichever_node_confirms_it(world: ScriptedIoAdapter) -> None:
+def test_with_retry_the_first_confirmation_of_a_put_wins(world: ScriptedIoAdapter) -> None:
     put = world.put(retry=True)
     first = world.owners_of(b"alice")[0]
     late = world.one_asked(first)
     world.pass_time(FIRST_ATTEMPT_TIMEOUT_US)
-    other, again = only(world)
+    other, resent = only(world)
     world.confirm(first, late)
     assert put.outcome().coordinator == first
-    world.confirm(other, again)
+    world.confirm(other, resent)
     assert put.outcome().coordinator == first
 
 
-def test_puts_that_wait_for_a_mute_node_are_only_looked_at_when_they_are_due(
+def test_puts_waiting_for_an_unresponsive_node_are_checked_only_when_due(
     world: ScriptedIoAdapter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    looks: Counter[int] = Counter()
-    attend = ClientSession._check_request
+    check_counts: Counter[int] = Counter()
+    check_request = ClientSession._check_request
 
     def counted(session: ClientSession, request: Any, now: int) -> None:
-        looks[request.sequence] += 1
-        attend(session, request, now)
+        check_counts[request.sequence] += 1
+        check_request(session, request, now)
 
     monkeypatch.setattr(ClientSession, "_check_request", counted)
     puts = [world.put() for _ in range(20)]
-    mute, second = world.owners_of(b"alice")[:2]
+    unresponsive, second = world.owners_of(b"alice")[:2]
     world.pass_time(2 * FIRST_ATTEMPT_TIMEOUT_US)
     for _ in range(50):
         get = world.get()
         world.show(second, world.one_asked(second), [b"x"])
         assert get.done
         world.pass_time(SECOND // 50)
-    assert len(world.asked(mute)) == len(puts)
-    assert max(looks[put.sequence] for put in puts) == 1
+    assert len(world.asked(unresponsive)) == len(puts)
+    assert max(check_counts[put.sequence] for put in puts) == 1
     world.pass_time(10 * SECOND)
     assert all(isinstance(error_of(put), OutcomeUnknown) for put in puts)

@@ -19,14 +19,14 @@ CA = b"\x30\x82\x01\x02" + bytes(range(256)) + b"\xfb\xff"
 KEY = "r6ldofyq0-_" + 16 * "K"
 
 
-def test_one_text_has_the_nodes_and_the_ca() -> None:
+def test_connection_url_round_trips_addresses_ca_and_credentials() -> None:
     url = format_connection_url("a:1,[::1]:2", CA)
-    wanted = ConnectionConfig([Address("a", 1), Address("::1", 2)], True, CA)
+    expected = ConnectionConfig([Address("a", 1), Address("::1", 2)], True, CA)
     assert (
         read_connection_config(url)
         == read_connection_config([url])
         == read_connection_config(f'"{url}"\r')
-        == wanted
+        == expected
     )
     assert read_connection_config(
         format_connection_url("a:1", CA, "shop.1", KEY)
@@ -34,7 +34,7 @@ def test_one_text_has_the_nodes_and_the_ca() -> None:
     assert read_connection_config("kvorum://a:1") == ConnectionConfig([Address("a", 1)], True, b"")
 
 
-def test_a_file_names_the_ca_for_plain_addresses(tmp_path: Path) -> None:
+def test_ca_file_enables_tls_for_plain_addresses(tmp_path: Path) -> None:
     file = tmp_path / "ca.pem"
     file.write_text("a remark\n" + pem_of(CA) + pem_of(b"\x04\x04next"))
     assert read_connection_config("a:1", str(file)) == ConnectionConfig(
@@ -65,13 +65,13 @@ def test_a_file_names_the_ca_for_plain_addresses(tmp_path: Path) -> None:
         ("b:1,http://name:secret@a:1", "without http://"),
     ],
 )
-def test_what_is_wrong_is_said_without_quoting_a_secret(given: str | list[str], told: str) -> None:
+def test_invalid_url_error_does_not_reveal_the_secret(given: str | list[str], told: str) -> None:
     with pytest.raises(BadRequest, match=told) as refused:
         read_connection_config(given)
     assert "secret" not in str(refused.value)
 
 
-def read_or_refuse(given: str, file: Path | None = None) -> ConnectionConfig | str:
+def parse_or_error(given: str, file: Path | None = None) -> ConnectionConfig | str:
     """Return the parsed connection settings, or the error message if parsing fails."""
     try:
         return read_connection_config(given, str(file or ""))
@@ -79,10 +79,10 @@ def read_or_refuse(given: str, file: Path | None = None) -> ConnectionConfig | s
         return str(refused)
 
 
-def test_wherever_a_login_is_cut_short_the_error_asks_whether_all_was_copied() -> None:
+def test_truncated_url_error_suggests_an_incomplete_copy() -> None:
     url = format_connection_url("a:1,b:2", CA, "shop.1", KEY)
     for length in range(url.index(KEY), len(url)):
-        read = read_or_refuse(url[:length])
+        read = parse_or_error(url[:length])
         if isinstance(read, str):
             assert "check that it was copied completely" in read
             assert KEY[:4] not in read
@@ -91,7 +91,7 @@ def test_wherever_a_login_is_cut_short_the_error_asks_whether_all_was_copied() -
             assert length <= url.index("?")
 
 
-def test_a_login_is_read_as_terminals_and_mails_break_it() -> None:
+def test_url_is_parsed_despite_line_wrapping_and_quotes() -> None:
     url = format_connection_url("a:1,b:2", CA, "shop.1", KEY)
     for text in (
         "\r\n".join(url[start : start + 60] for start in range(0, len(url), 60)),
@@ -103,7 +103,7 @@ def test_a_login_is_read_as_terminals_and_mails_break_it() -> None:
         assert read_connection_config(text) == read_connection_config(url)
 
 
-def test_a_file_is_read_as_secret_stores_and_editors_write_it(tmp_path: Path) -> None:
+def test_ca_file_is_parsed_despite_changed_whitespace_and_encoding(tmp_path: Path) -> None:
     file, text = tmp_path / "ca.pem", pem_of(CA) + pem_of(CA[:-1] + b"x")
     for copied in (
         text.replace("\n", "\r\n").encode(),
@@ -119,20 +119,22 @@ def test_a_file_is_read_as_secret_stores_and_editors_write_it(tmp_path: Path) ->
         assert read_connection_config("a:1", str(file)).ca == CA + CA[:-1] + b"x"
 
 
-def test_wherever_a_file_is_cut_short_the_error_asks_whether_all_was_copied(tmp_path: Path) -> None:
+def test_truncated_pem_file_error_suggests_an_incomplete_copy(tmp_path: Path) -> None:
     file = tmp_path / "cluster.pem"
-    whole = new_cluster().encode().decode()
-    file.write_text(whole)
+    complete = new_cluster().encode().decode()
+    file.write_text(complete)
     owner = read_connection_config("a:1", str(file))
-    other_blocks = whole.index("-----BEGIN PRIVATE")
-    for start, end in [(0, end) for end in range(1, len(whole))] + [
-        (start, len(whole)) for start in range(1, other_blocks)
+    other_blocks = complete.index("-----BEGIN PRIVATE")
+    for start, end in [(0, end) for end in range(1, len(complete))] + [
+        (start, len(complete)) for start in range(1, other_blocks)
     ]:
-        file.write_text(whole[start:end])
-        read = read_or_refuse("a:1", file)
+        file.write_text(complete[start:end])
+        read = parse_or_error("a:1", file)
         if isinstance(read, str):
-            assert "check that it was copied completely" in read or "CERT" not in whole[start:end]
-        elif "PRIVATE" in whole[start:end]:
+            assert (
+                "check that it was copied completely" in read or "CERT" not in complete[start:end]
+            )
+        elif "PRIVATE" in complete[start:end]:
             assert read == owner
         else:  # A file that contains only the CA is a valid ca.pem.
             assert (read.ca, read.key) == (owner.ca, "")

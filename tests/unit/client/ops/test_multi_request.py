@@ -24,7 +24,7 @@ from tests.support.fakes.scripted_session import SECOND, ScriptedIoAdapter, erro
 T = TypeVar("T")
 
 
-class Story:
+class UpdateDriver:
     """Drives an ``Update`` through its requests, one step at a time."""
 
     def __init__(self, world: ScriptedIoAdapter, attempts: int = 5) -> None:
@@ -39,18 +39,18 @@ class Story:
         self.merged.append(values)
         return b"merged"
 
-    def show(self, values: list[bytes], put_id: bytes = b"p" * 16) -> None:
+    def respond_to_get(self, values: list[bytes], put_id: bytes = b"p" * 16) -> None:
         member = self.world.owners_of(b"alice")[0]
         self.world.show(member, self.world.one_asked(member), values, put_id)
 
-    def go_on(self) -> bool:
+    def advance(self) -> bool:
         assert self.update.request.done
-        going_on = self.update.advance()
-        if going_on:
+        has_next_request = self.update.advance()
+        if has_next_request:
             self.world.session.submit(self.update.request)
-        return going_on
+        return has_next_request
 
-    def doubt(self) -> bytes:
+    def time_out_put(self) -> bytes:
         """Let the pending put time out without a response, and return its put id."""
         put = self.update.request
         assert isinstance(put, Put)
@@ -60,11 +60,11 @@ class Story:
         self.reconnect()
         return put.put_id
 
-    def leave_the_first_in_doubt(self) -> bytes:
+    def time_out_first_put(self) -> bytes:
         """Read, merge and put, let the put time out, and return its put id."""
-        self.show([b"old"])
-        self.go_on()
-        return self.doubt()
+        self.respond_to_get([b"old"])
+        self.advance()
+        return self.time_out_put()
 
     def reconnect(self) -> None:
         for member in (1, 2, 3):
@@ -74,81 +74,83 @@ class Story:
                 self.world.welcome(member)
 
 
-def test_a_write_in_doubt_that_is_seen_is_asked_for_again(world: ScriptedIoAdapter) -> None:
-    story = Story(world)
-    put_id = story.leave_the_first_in_doubt()
-    story.go_on()
-    story.show([b"merged", b"somebody else's"], put_id)
-    assert story.go_on()
+def test_update_resends_a_put_in_doubt_that_a_read_finds(world: ScriptedIoAdapter) -> None:
+    driver = UpdateDriver(world)
+    put_id = driver.time_out_first_put()
+    driver.advance()
+    driver.respond_to_get([b"merged", b"somebody else's"], put_id)
+    assert driver.advance()
     member = world.owners_of(b"alice")[0]
-    asked = world.one_asked(member)
-    assert asked.client + asked.counter.to_bytes(8, "little") == put_id
-    assert (asked.value, asked.context) == (b"merged", b"context")
-    assert asked.lowest_open == asked.counter, "a held put stays open"
-    world.confirm(member, asked)
-    assert not story.go_on()
-    assert story.update.outcome()
-    assert story.merged == [(b"old",)]
+    sent = world.one_asked(member)
+    assert sent.client + sent.counter.to_bytes(8, "little") == put_id
+    assert (sent.value, sent.context) == (b"merged", b"context")
+    assert sent.lowest_open == sent.counter, "a held put stays open"
+    world.confirm(member, sent)
+    assert not driver.advance()
+    assert driver.update.outcome()
+    assert driver.merged == [(b"old",)]
 
 
-def test_a_write_in_doubt_that_is_not_seen_is_merged_anew(world: ScriptedIoAdapter) -> None:
-    story = Story(world)
-    story.leave_the_first_in_doubt()
-    story.go_on()
-    story.show([b"newer"])
-    story.go_on()
+def test_update_merges_again_if_a_read_does_not_find_the_put_in_doubt(
+    world: ScriptedIoAdapter,
+) -> None:
+    driver = UpdateDriver(world)
+    driver.time_out_first_put()
+    driver.advance()
+    driver.respond_to_get([b"newer"])
+    driver.advance()
     member = world.owners_of(b"alice")[0]
-    asked = world.one_asked(member)
-    assert (asked.counter, asked.lowest_open) == (2, 1)
-    world.confirm(member, asked)
-    assert not story.go_on()
-    assert story.merged == [(b"old",), (b"newer",)]
-    for put in story.update.puts:
+    sent = world.one_asked(member)
+    assert (sent.counter, sent.lowest_open) == (2, 1)
+    world.confirm(member, sent)
+    assert not driver.advance()
+    assert driver.merged == [(b"old",), (b"newer",)]
+    for put in driver.update.puts:
         world.session.release(put)
     put = world.put()
     assert put.counter == 3
     assert world.one_asked(member).lowest_open == 3
 
 
-def test_an_update_needs_an_attempt(world: ScriptedIoAdapter) -> None:
+def test_update_rejects_zero_attempts(world: ScriptedIoAdapter) -> None:
     with pytest.raises(BadRequest, match="attempts=0"):
-        Story(world, attempts=0)
+        UpdateDriver(world, attempts=0)
 
 
-def test_an_update_whose_second_put_is_refused_stays_in_doubt_over_the_first(
+def test_update_outcome_stays_unknown_if_the_second_put_is_refused(
     world: ScriptedIoAdapter,
 ) -> None:
     """The first put may still be applied, so the client cannot claim that nothing was written."""
-    story = Story(world)
-    put_id = story.leave_the_first_in_doubt()
-    story.go_on()
-    story.show([b"newer"])
-    assert story.go_on()
-    second = story.update.request
+    driver = UpdateDriver(world)
+    put_id = driver.time_out_first_put()
+    driver.advance()
+    driver.respond_to_get([b"newer"])
+    assert driver.advance()
+    second = driver.update.request
     for member in world.owners_of(b"alice"):
         world.refuse_request(member, world.one_asked(member).number, OVERLOADED)
     assert isinstance(error_of(second), Overloaded)
-    assert not story.go_on()
+    assert not driver.advance()
     with pytest.raises(
         OutcomeUnknown, match="may have been applied, and the last attempt failed: no"
     ) as caught:
-        story.update.outcome()
+        driver.update.outcome()
     assert caught.value.put_id == put_id
 
 
-def test_an_update_finds_each_of_its_puts_again(world: ScriptedIoAdapter) -> None:
+def test_update_recognizes_any_of_its_earlier_puts(world: ScriptedIoAdapter) -> None:
     """The first put appears while the second is also in doubt, and must not be merged again."""
-    story = Story(world)
-    first = story.leave_the_first_in_doubt()
-    story.go_on()
-    story.show([b"newer"])
-    story.go_on()
-    assert story.doubt() != first
-    story.go_on()
-    story.show([b"merged"], first)
-    assert story.go_on()
-    assert story.update.request is story.update.puts[0]
-    assert story.merged == [(b"old",), (b"newer",)]
+    driver = UpdateDriver(world)
+    first = driver.time_out_first_put()
+    driver.advance()
+    driver.respond_to_get([b"newer"])
+    driver.advance()
+    assert driver.time_out_put() != first
+    driver.advance()
+    driver.respond_to_get([b"merged"], first)
+    assert driver.advance()
+    assert driver.update.request is driver.update.puts[0]
+    assert driver.merged == [(b"old",), (b"newer",)]
 
 
 def finish(requests: list[Any], answer_bytes: int = 100) -> None:
@@ -166,7 +168,7 @@ def gets() -> Pipeline[Found]:
     return Pipeline(gets_of("default", (f"key-{n}" for n in range(WINDOW * 5)), None, None))
 
 
-def test_a_pipeline_keeps_a_bounded_number_in_flight() -> None:
+def test_pipeline_bounds_the_number_of_requests_in_flight() -> None:
     pipeline = gets()
     first = fill(pipeline)
     finish(first)
@@ -182,7 +184,7 @@ def test_a_pipeline_keeps_a_bounded_number_in_flight() -> None:
     assert not pipeline.finished
 
 
-def test_the_parts_of_a_pipeline_are_made_while_nodes_are_at_work() -> None:
+def test_pipeline_builds_requests_lazily_in_batches() -> None:
     source = gets_of("default", iter(keys := [f"key-{n}" for n in range(WINDOW * 2)]), None, None)
     pipeline = Pipeline(source)
     finish(fill(pipeline))
@@ -191,49 +193,49 @@ def test_the_parts_of_a_pipeline_are_made_while_nodes_are_at_work() -> None:
     assert len(list(source)) > len(keys) - WINDOW // 2, "the others are yet to be made"
 
 
-def test_a_part_is_as_large_as_what_the_nodes_have_to_work_on() -> None:
+def test_pipeline_batches_grow_with_the_number_of_requests_in_flight() -> None:
     pipeline = gets()
     finish(fill(pipeline))
     assert [len(part) for part in pipeline.refill()] == [16, 16, 32, 64, 128]
 
 
 @pytest.mark.parametrize(("answer_bytes", "expected"), [(2 << 20, 4), (100_000, 84), (9 << 20, 1)])
-def test_a_pipeline_asks_for_as_much_as_the_last_answers_let_it_expect(
+def test_pipeline_window_adapts_to_the_size_of_recent_responses(
     answer_bytes: int, expected: int
 ) -> None:
     pipeline = gets()
     for _ in range(4):
-        made = fill(pipeline)
-        finish(made, answer_bytes)
-    assert len(made) == expected
+        issued = fill(pipeline)
+        finish(issued, answer_bytes)
+    assert len(issued) == expected
 
 
-def test_what_replaces_a_value_waits_for_whatever_replaces_the_same_one() -> None:
+def test_pipeline_serializes_read_first_puts_to_the_same_key() -> None:
     """Two concurrent read-then-write requests would not see each other, and would
     create siblings.
     """
     items = [("a", b"1"), ("b", b"1"), ("a", b"2"), ("c", b"1")]
     pipeline = Pipeline(puts_of("t", items, flags=READ_FIRST))
-    made: list[list[tuple[bytes, bytes]]] = []
+    issued: list[list[tuple[bytes, bytes]]] = []
     while not pipeline.finished:
         requests = cast(list[Put], fill(pipeline))
-        made.append([(one.partition_key, one.value) for one in requests])
+        issued.append([(put.partition_key, put.value) for put in requests])
         for request in requests:
             request.done = True
-    assert made == [[(b"a", b"1"), (b"b", b"1")], [(b"a", b"2"), (b"c", b"1")], []]
+    assert issued == [[(b"a", b"1"), (b"b", b"1")], [(b"a", b"2"), (b"c", b"1")], []]
 
 
-def test_results_stand_in_the_order_of_the_requests() -> None:
+def test_pipeline_returns_results_in_request_order() -> None:
     def items() -> Iterator[tuple[str, bytes]]:
         yield "a", b"1"
         yield "", b"2"
         yield "c", b"3"
 
     pipeline = Pipeline(puts_of("default", items()))
-    made = fill(pipeline)
+    issued = fill(pipeline)
     stored = [Stored(b"%d" % number, (), 1, 1, b"") for number in range(2)]
-    made[1].finish(stored[1])
-    made[0].finish(stored[0])
+    issued[1].finish(stored[1])
+    issued[0].finish(stored[0])
     assert fill(pipeline) == []
     assert pipeline.finished
     results: list[Stored | KvorumError] = pipeline.results()
@@ -244,7 +246,7 @@ def test_results_stand_in_the_order_of_the_requests() -> None:
 
 
 @pytest.mark.parametrize("key", ["alice", b"alice"])
-def test_one_key_is_not_taken_for_a_key_a_letter(key: Any) -> None:
+def test_single_key_is_not_treated_as_a_sequence_of_keys(key: Any) -> None:
     with pytest.raises(BadRequest, match="not the single key"):
         list(gets_of("default", key, None, None))
     with pytest.raises(BadRequest, match="not the single key"):
