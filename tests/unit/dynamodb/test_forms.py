@@ -1,4 +1,4 @@
-"""Requests that differ in their form alone mean the same, for each operation."""
+"""Tests that the JSON formatting of a request does not affect the response to any operation."""
 
 import json
 from collections.abc import Callable
@@ -22,7 +22,7 @@ WHERE = "WHERE p = 'a' AND s = 1"
 ARN = {"ResourceArn": "arn:aws:dynamodb:us-east-1:000000000000:table/tab"}
 TTL = {"TimeToLiveSpecification": {"Enabled": True, "AttributeName": "t"}}
 PITR = {"PointInTimeRecoverySpecification": {"PointInTimeRecoveryEnabled": True}}
-# One after the other, on the table ``tab``.
+# These requests run in order against the table ``tab``.
 REQUESTS: list[tuple[str, dict[str, Any]]] = [
     ("CreateTable", table("tab", "p s:N", "n:N", GlobalSecondaryIndexes=[INDEX]) | TAGS),
     ("DescribeTable", {}),
@@ -64,7 +64,7 @@ def service() -> Any:
 
 
 def changed(shape: Any, part: Any, change: Callable[[Any, Any], Any]) -> Any:
-    """Return a part of a request whose structures, and maps, are as ``change`` returns them."""
+    """Apply ``change`` recursively to every structure and map in a part of a request."""
     if shape.type_name == "list":
         return [changed(shape.member, each, change) for each in part]
     if shape.type_name == "map":
@@ -88,7 +88,7 @@ def turned(shape: Any, part: dict[str, Any]) -> dict[str, Any]:
 
 
 def answers(change: Callable[[Any, Any], Any] | None, **form: Any) -> list[tuple[str, int, Any]]:
-    """Return what a new node answers to all requests."""
+    """Send all ``REQUESTS`` to a new node and return the responses."""
     node, found = DynamoNode(), []
     for operation, request in REQUESTS:
         shape = service().operation_model(operation).input_shape
@@ -98,7 +98,8 @@ def answers(change: Callable[[Any, Any], Any] | None, **form: Any) -> list[tuple
         reply = node.call(operation, json.dumps(given, **form).encode())
         told = {} if not reply.body else reply.json()
         for name in ("TableDescription", "Table"):
-            told.get(name, {}).pop("TableId", None)  # It is random.
+            # Table ids are random, so they cannot be compared.
+            told.get(name, {}).pop("TableId", None)
         found.append((operation, reply.status, told))
     return found
 

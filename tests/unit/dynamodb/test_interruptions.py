@@ -1,4 +1,4 @@
-"""Writes of several steps whose client disconnects, or whose node freezes, at any step."""
+"""Tests for multi-step writes that a client disconnect or a node freeze interrupts at any step."""
 
 import json
 from typing import Any
@@ -51,7 +51,9 @@ def resume(node: DynamoNode, waiting: list[ApiCall]) -> None:
 
 
 def freeze(node: DynamoNode, minutes: int) -> None:
-    """Let time pass in which leaders forget put ids, as they do after twice the retry window."""
+    """Advance the clock so that leaders forget put ids, which they do after twice
+    the retry window.
+    """
     for _ in range(minutes * 6):
         node.pass_time(MINUTE // 6)
         node.step()

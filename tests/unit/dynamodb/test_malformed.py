@@ -1,4 +1,4 @@
-"""Requests that are wrong in any way get an answer, and harm nobody."""
+"""Fuzz test that malformed DynamoDB requests never cause a server error."""
 
 import copy
 import json
@@ -45,7 +45,7 @@ def places(document: Any, path: tuple[Any, ...] = ()) -> Iterator[tuple[Any, ...
 
 
 def damaged(request: dict[str, Any], random: Random) -> dict[str, Any]:
-    """Return a request with one thing left out, replaced or misspelt."""
+    """Return a copy of the request with one random member removed, replaced or misspelled."""
     wrong = copy.deepcopy(request)
     *path, last = random.choice(list(places(wrong)))
     inner: Any = wrong

@@ -1,4 +1,4 @@
-"""The metrics of the DynamoDB API agree with what its clients saw."""
+"""Tests that the metrics of the DynamoDB API match the responses that clients received."""
 
 import json
 

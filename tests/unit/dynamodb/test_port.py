@@ -1,4 +1,4 @@
-"""DynamoDB's port as HTTP sees it: web pages, names of hosts, and requests for nothing."""
+"""Tests for HTTP behavior on the DynamoDB port: CORS, the Host header and invalid requests."""
 
 import gzip
 

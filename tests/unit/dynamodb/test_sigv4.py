@@ -1,4 +1,4 @@
-"""Signatures of requests, as botocore makes them: who signs them, and what they may do then."""
+"""Tests for authentication and authorization of requests that botocore signs with SigV4."""
 
 import json
 import time
@@ -22,7 +22,7 @@ RIGHTS = {"ann": ("dynamodb.*", AccessLevel.ADMIN), "bob": ("dynamodb.carts", Ac
 
 
 class SecureNode(DynamoNode):
-    """A node whose port is encrypted, and whose users are those of ``RIGHTS``."""
+    """A node that requires authentication and has the users listed in ``RIGHTS``."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -37,7 +37,7 @@ class SecureNode(DynamoNode):
         self.open_port()
 
     def signed(self, login: str, operation: str, body: dict[str, Any], key: str = "") -> Any:
-        """Return the answer to a request that a login has signed, with its own key or another."""
+        """Sign and send a request as ``login``, with ``key`` if given, and return the response."""
         user, _, serial = login.partition(".")
         credentials = Credentials(login, key or key_of(SECRET, user, int(serial)))
         headers = {"X-Amz-Target": f"DynamoDB_20120810.{operation}"}

@@ -1,4 +1,4 @@
-"""What one HTTP connection takes, in which order it answers, and how it ends."""
+"""Tests for request parsing, response ordering and closing of an HTTP connection."""
 
 from typing import NoReturn
 
@@ -39,7 +39,7 @@ def test_pipelined_requests_are_answered_in_order_and_writes_alone(client: Clien
     client.send(data)
     replies = client.take()
     assert [reply.status for reply in replies[::2]] == [204] * 20
-    # A read after a write sees it, though all came at once.
+    # Each read sees the preceding write, although all requests arrived at once.
     assert [reply.status for reply in replies[1::2]] == [200] + [300] * 19
 
 
@@ -196,7 +196,7 @@ def test_what_follows_the_last_request_is_not_looked_at(client: Client) -> None:
 
 @pytest.mark.parametrize("size", [1, 7, 1 << 16])
 def test_an_offer_of_another_protocol_is_passed_over(size: int) -> None:
-    """As Java's HttpClient and curl make it with each request, whatever its body."""
+    """Java's HttpClient and curl can offer an h2c upgrade on any request, even one with a body."""
     offer = {"Connection": "Upgrade, HTTP2-Settings", "Upgrade": "h2c", "HTTP2-Settings": "AA"}
     chunked = request("PUT", f"{PUT}&w=1", Transfer_Encoding="chunked", **offer)
     client = HttpNode().client()
@@ -323,7 +323,8 @@ def test_who_waits_for_a_word_before_the_body_gets_it(client: Client) -> None:
     client.send(data[-5:])
     assert [reply.status for reply in client.take()] == [204]
     client.send(data)
-    assert [reply.status for reply in client.take()] == [204]  # The body was there already.
+    # No 100 Continue is sent, because the body has already arrived.
+    assert [reply.status for reply in client.take()] == [204]
 
 
 def test_who_waits_for_a_word_and_sends_too_much_gets_another() -> None:
@@ -355,7 +356,10 @@ def test_a_stopping_node_says_goodbye(one: OneNode) -> None:
 
 
 def test_a_stopping_node_waits_a_moment_for_requests_on_their_way() -> None:
-    """On a new connection, and on one that is kept: else nobody could know what became of them."""
+    """Without a response, a client could not know whether its request had been applied.
+
+    This holds for both new and keep-alive connections.
+    """
     http = HttpNode()
     new, kept, idle = http.client(), http.client(), http.client()
     assert kept.ask("PUT", PUT, b"v").status == 204
@@ -388,7 +392,7 @@ def test_a_fault_of_ours_ends_only_the_connection() -> None:
 
 
 class Unasking(HttpExchange):
-    """A request that asks the node nothing."""
+    """An exchange that sends no request to the node, and so expects no response."""
 
     def begin(self) -> None:
         pass

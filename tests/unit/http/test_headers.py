@@ -1,4 +1,4 @@
-"""What callers accept, send and ask for, as it stands in headers."""
+"""Tests for parsing the HTTP headers for ETags, content negotiation and the host."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The engine under an API that has nothing in common with the one kvorum serves."""
+"""Tests that ``HttpServer`` can serve an API that is unrelated to kvorum's own."""
 
 from typing import Any, cast
 
@@ -13,7 +13,9 @@ from tests.support.fakes.http_node import Client, HttpNode
 
 
 class Echo(HttpServer):
-    """Answers with the path, and tells a problem as its code alone."""
+    """An API that echoes the request path, and whose error responses contain only
+    the error code.
+    """
 
     single_headers = (b"x-echo",)
 

@@ -1,4 +1,4 @@
-"""How long one HTTP connection waits for its peer, and which one makes room for another."""
+"""Tests for HTTP connection timeouts, and for evicting connections at the connection limit."""
 
 import pytest
 
@@ -173,7 +173,9 @@ def test_past_the_limit_the_longest_idle_connection_goes() -> None:
 
 
 def test_past_the_limit_one_that_has_just_come_stays() -> None:
-    """However many others dawdle in the middle of their requests, and go on doing so."""
+    """Connections with a slow, incomplete request are evicted first, even if they
+    still send data.
+    """
     http = HttpNode(config=NodeConfig(clients_max=2))
     first = http.client().send(b"GET / HT")
     second = http.client()

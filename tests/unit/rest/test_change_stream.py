@@ -1,4 +1,4 @@
-"""The changes of an atomic table as server-sent events."""
+"""Tests for the change feed of an atomic table, served as server-sent events."""
 
 import json
 from typing import Any
@@ -14,7 +14,7 @@ SEATS = b'{"resolution": "atomic"}'
 
 
 def seats() -> tuple[HttpNode, Client]:
-    """Return a node of its own with an atomic table."""
+    """Return a new single-node cluster with an atomic table ``seats``, and a client for it."""
     http = HttpNode()
     client = http.client()
     assert client.ask("PUT", "/tables/seats", SEATS, Content_Type="application/json").status == 201
@@ -29,7 +29,7 @@ def put(http: HttpNode, client: Client, key: str, value: bytes, table: str = "se
 
 
 def events_of(reply: HttpResponse) -> tuple[list[Any], str]:
-    """Return the changes in an answer, and the id of the last event."""
+    """Return the changes in a response, and the id of the last event."""
     assert (reply.status, reply.headers["content-type"]) == (200, "text/event-stream")
     lines = reply.body.decode().splitlines()
     data = [json.loads(line.removeprefix("data: ")) for line in lines if line.startswith("data: ")]
@@ -93,11 +93,14 @@ def test_bad_questions_are_refused() -> None:
 
 
 def test_an_event_source_of_another_cluster_is_told_so_and_gets_all_changes() -> None:
-    """An error would end it for good, and a page cannot read the reason."""
+    """An HTTP error would close a browser's EventSource permanently, without
+    exposing the reason.
+    """
     http, client = seats()
     put(http, client, "12A", b"ann")
     partitions = http.one.ring.partitions
-    later = http.one.env.wall + 3600 * SECOND  # by the clock of that cluster
+    # A position in the future, as from a cluster whose clock is ahead.
+    later = http.one.env.wall + 3600 * SECOND
     for other in ([1] * partitions, [later] * partitions, [1] * (partitions + 1)):
         reply = client.ask("GET", CHANGES, Last_Event_ID=encode_position(other).decode())
         (why, change), last = events_of(reply)

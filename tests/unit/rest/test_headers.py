@@ -1,4 +1,4 @@
-"""Contexts, put ids, conditions and types of values, as they stand in headers."""
+"""Tests for encoding causal contexts, put ids and content types in HTTP headers."""
 
 import pytest
 from hypothesis import given

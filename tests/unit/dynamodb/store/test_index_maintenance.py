@@ -1,4 +1,4 @@
-"""Secondary indexes by DynamoDB's API: right after every write, also one that has failed."""
+"""Tests that secondary indexes match their table after every write, including failed writes."""
 
 from typing import Any
 
@@ -57,7 +57,8 @@ def numbers(items: list[dict[str, Any]]) -> list[int]:
 def test_an_index_follows_its_items(client: Any) -> None:
     for number, due in enumerate((30, -5, 7, 7, 100)):
         client.put_item(TableName="orders", Item=order(number, "new", due))
-    client.put_item(TableName="orders", Item=order(9, "new"))  # which is not in the index
+    # This item is not in the index, because it has no ``due`` attribute.
+    client.put_item(TableName="orders", Item=order(9, "new"))
     assert numbers(found(client, "by-state", "state", "new")) in ([1, 2, 3, 0, 4], [1, 3, 2, 0, 4])
     assert numbers(found(client, "by-due", "id", "alice", ScanIndexForward=False))[:2] == [4, 0]
     client.update_item(
@@ -149,7 +150,8 @@ def test_entries_of_local_indexes_count_for_the_size_of_an_item(client: Any) -> 
     indexes = [index("by-due", "id", "due")]
     client.create_table(**table("large", "id at:N", "due:N", LocalSecondaryIndexes=indexes))
     item = order(1, "x") | {"n": {"S": "x" * 210_000}}
-    client.put_item(TableName="large", Item=item)  # which is not in the index
+    # The item fits, because without a ``due`` attribute it has no index entry.
+    client.put_item(TableName="large", Item=item)
     with pytest.raises(ClientError, match="Item size has exceeded the maximum allowed size"):
         client.put_item(TableName="large", Item=item | {"due": {"N": "1"}})
     with pytest.raises(ClientError, match="Item size to update has exceeded"):
@@ -177,7 +179,7 @@ def test_a_fetched_item_takes_four_kilobytes_of_a_page(client: Any) -> None:
         assert (page["Count"], "LastEvaluatedKey" in page) == (count, count < 260)
 
 
-# Items that are written one after another, and the units that each index takes.
+# Consecutive writes of one item (None is a delete), and the capacity units used per index.
 UNITS: list[tuple[dict[str, Any] | None, dict[str, float]]] = [
     (order(40, "a"), {"by-state": 0, "short": 1, "by-due": 0}),
     (order(40, "a", 1), {"by-state": 1, "short": 0, "by-due": 1}),
@@ -218,7 +220,7 @@ def test_a_write_tells_what_it_does_to_indexes(client: Any, batches: bool) -> No
 
 
 def statuses(table: Any) -> dict[str, Any]:
-    """Return the states of a table's global indexes, and whether they are being filled."""
+    """Map the name of each global index to its status and its ``Backfilling`` flag."""
     return {
         each["IndexName"]: (each["IndexStatus"], each.get("Backfilling"))
         for each in table["GlobalSecondaryIndexes"]
@@ -243,7 +245,7 @@ def test_an_index_can_come_to_items_and_go(
     assert statuses(made["TableDescription"])["late"] == ("CREATING", False)
     with monkeypatch.context() as patch:
         for name in ("STEP_DURATION_US", "INDEX_WAIT_US"):
-            patch.setattr(backfill, name, 0)  # There are too many items for one request.
+            patch.setattr(backfill, name, 0)  # Keep the backfill from finishing within one request.
         with pytest.raises(ClientError, match="Only 1 online index can be created or deleted"):
             client.update_table(**wanted)
         with pytest.raises(ClientError, match="Cannot read from backfilling"):
@@ -277,7 +279,7 @@ def test_an_index_of_a_small_table_is_there_at_once(node: DynamoNode) -> None:
         now = statuses(client.describe_table(TableName="small")["Table"])
         assert now[f"by-{name}"] == ("ACTIVE", None)
     for number in range(3):
-        # Another node may not know of the indexes yet.
+        # Simulate a node whose cached table description does not have the indexes yet.
         node.api.catalog._open["small"] = stale
         item = {"id": {"S": str(number)}, "one": {"S": "x"}}
         client.put_item(TableName="small", Item=item)

@@ -1,4 +1,4 @@
-"""Changes in the logs of many partitions, told as one shard: none is missed or comes twice."""
+"""Tests for merging the Raft logs of many partitions into one shard without gaps or duplicates."""
 
 import json
 from random import Random
@@ -129,7 +129,7 @@ def test_a_table_that_is_always_written_to_does_not_hold_up_the_stream_of_anothe
 
 
 def reader_of(answers: list[bytes]) -> LogEntryReader:
-    """Return a reader of rows whose questions, to leaders and owners, have these answers."""
+    """Return a log reader that receives these canned responses from leaders and owners."""
 
     def answered(questions: list[Any]) -> Steps[list[Any]]:
         return answers[: len(questions)]
@@ -168,7 +168,7 @@ def test_rows_that_a_leader_lacks_come_from_an_owner_that_has_them() -> None:
     leader, lagging, whole = encoded(15, 20), encoded(8, 8), encoded(10, 20)
     for owners, first in (([lagging, whole], 10), ([lagging, lagging], 15)):
         (read,) = read_by(reader_of([leader, *owners]), (0, 10, 20))
-        assert read.start == log_key(0, first)  # The rest is gone.
+        assert read.start == log_key(0, first)  # Earlier entries have been trimmed on every node.
 
 
 def test_a_program_that_follows_misses_nothing_whatever_the_clock_says(

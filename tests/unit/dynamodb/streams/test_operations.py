@@ -1,4 +1,4 @@
-"""Streams by DynamoDB's API: what programs are told of the changes of tables."""
+"""Tests for the operations of DynamoDB Streams and for the records that consumers receive."""
 
 from typing import Any
 
@@ -177,7 +177,7 @@ def test_streams_of_a_deleted_table_can_be_read_for_a_day(table: StreamedTable) 
             assert table.streams.list_streams(TableName=name)["Streams"] == listed
         assert table.client.list_tables()["TableNames"] == ["things"]
         for _ in range(5):
-            table.node.step()  # Its items are removed.
+            table.node.step()  # Let the node remove the deleted table's items.
     table.node.pass_time(DAY)
     assert "not found" in refused(table.streams.describe_stream, StreamArn=table.arn)
     assert len(table.streams.list_streams()["Streams"]) == 1
@@ -191,7 +191,7 @@ def test_the_stream_of_a_deleted_table_is_whole(
     drop = Catalog.drop
 
     def drop_later(catalog: Catalog, call: ApiCall, record: TableRecord) -> Steps[None]:
-        """Drop a table after somebody else has written, or fail."""
+        """Drop the table just after a concurrent write, or fail if ``fails`` is set."""
         if fails:
             raise Failure("InternalServerError", "no majority")
         opened = yield from catalog.open(call, record)

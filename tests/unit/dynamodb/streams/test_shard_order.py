@@ -1,4 +1,4 @@
-"""All who follow a shard are told its changes in one order, whatever clocks say."""
+"""Tests that all consumers of a shard see its records in the same order, despite clock skew."""
 
 import json
 from base64 import urlsafe_b64decode, urlsafe_b64encode
@@ -30,13 +30,14 @@ DAY = 86_400_000_000
 
 
 class Follower:
-    """A program that drops what is not above its last sequence number, as AWS's libraries do."""
+    """A stream consumer that requires increasing sequence numbers, as AWS's libraries do."""
 
     def __init__(self, table: StreamedTable, kind: str, since: int) -> None:
-        self.since = since  # so many changes were made before
+        self.since = since  # The number of changes made before this consumer's starting position.
         self.iterator = table.iterator(table.shards[0], kind)
         self.last = ""
-        self.told: list[tuple[str, str]] = []  # sequence numbers, with what was written
+        # The sequence number and the written value of each record received.
+        self.told: list[tuple[str, str]] = []
         self.asked: Client | None = None
 
     def ask(self, table: StreamedTable, limit: int) -> None:
@@ -55,7 +56,7 @@ class Follower:
         return len(answer["Records"])
 
     def begin_again(self, table: StreamedTable) -> None:
-        """Go on from the last sequence number, as after a restart."""
+        """Resume from the last sequence number, as a consumer does after a restart."""
         if self.last:
             place = {"SequenceNumber": self.last}
             self.iterator = table.iterator(table.shards[0], "AFTER_SEQUENCE_NUMBER", **place)
@@ -63,7 +64,7 @@ class Follower:
 
 @pytest.fixture
 def wrong_clocks(monkeypatch: pytest.MonkeyPatch) -> Random:
-    """Have each row be of a leader with another clock."""
+    """Shift the timestamp of every Raft entry at random, as if leaders' clocks were skewed."""
     random, pack_row = Random(4), leader.encode_entry
 
     def packed(term: int, time: int, *row: Any) -> bytes:
@@ -90,7 +91,8 @@ def test_everybody_is_told_every_change_once_and_under_the_same_number(
             is_late = random.random() < 0.5
             kind = "LATEST" if is_late else "TRIM_HORIZON"
             followers.append(Follower(table, kind, written if is_late else 0))
-        with monkeypatch.context() as patch:  # All ask at once, and go on in any order.
+        # All consumers send a request at once, and the calls are interleaved at random.
+        with monkeypatch.context() as patch:
             patch.setattr(ApiCall, "_run_next_step", lambda call: waiting.append(call))
             for each in followers:
                 if random.random() < 0.2:
@@ -119,7 +121,7 @@ def after(table: StreamedTable, number: str) -> str:
 
 
 def describe_anew(table: StreamedTable, monkeypatch: pytest.MonkeyPatch, **changes: Any) -> None:
-    """Store other facts of the table's stream, as another cluster or release would have."""
+    """Change the stream's stored metadata, as if another cluster or release had written it."""
 
     def changed(_: Any, record: TableRecord, *__: Any) -> TableRecord:
         (stream,) = record.streams
@@ -255,7 +257,7 @@ def test_nothing_is_left_of_the_order_of_a_stream_that_has_ended(
 
 
 def orders_in(table: StreamedTable) -> list[bytes]:
-    """Return the keys that have the order of a shard."""
+    """Return the keys of the live records that store a shard's order."""
     found = table.node.one.store.scan(SPACE_RECORDS, SPACE_LOG, 10_000)
     return [key for key, copy in found if b"order " in copy and is_alive(record_of(copy))]
 

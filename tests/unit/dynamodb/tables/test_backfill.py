@@ -1,4 +1,4 @@
-"""Background work on tables: new indexes, time to live, and repairs after lost writes."""
+"""Tests for background work on tables: index backfill, TTL changes and index repair."""
 
 import json
 from collections.abc import Callable
@@ -33,7 +33,7 @@ from tests.support.fakes.dynamodb import (
 )
 
 ITEMS = 40
-ENOUGH_SECONDS = 60  # For a backfill that advances by one slice a second.
+ENOUGH_SECONDS = 60  # Long enough for a backfill that advances by one slice per second.
 TTL = {"Enabled": True, "AttributeName": "until"}
 
 
@@ -54,7 +54,7 @@ def with_items(indexed: bool) -> DynamoNode:
 
 @pytest.fixture
 def large(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Every table counts as too large for requests to work on, and needs many steps."""
+    """Treat every table as large, so that it is backfilled in the background in many steps."""
     for name, value in (
         ("SMALL_TABLE_ITEMS", -1),
         ("LARGE_TABLE_ITEMS", 0),
@@ -87,14 +87,14 @@ def ids(node: DynamoNode, **options: str) -> list[int]:
 
 
 def replace_node(node: DynamoNode) -> None:
-    """Continue with another API, which knows only what is stored, like a restarted node."""
+    """Replace the API with a new instance that has no in-memory state, as a restart does."""
     node.api.closing = True
     node.open_port()
     node.api.maintenance.start()
 
 
 def internally(node: DynamoNode, steps: Callable[[ApiCall], Steps[Any]]) -> Any:
-    """Run steps at the node, to read or to damage what the API stores."""
+    """Run ``steps`` as an internal API call, to read or corrupt the API's stored data."""
     results = []
 
     def operation(call: ApiCall) -> Steps[bytes]:
@@ -125,7 +125,9 @@ def store_description(node: DynamoNode, **changes: Any) -> None:
 
 
 def lose(node: DynamoNode, entries: list[int], items: list[int]) -> None:
-    """Remove index entries without their items, and items without their entries."""
+    """Simulate lost writes: remove only the index entries of ``entries``, and only the items of
+    ``items``.
+    """
 
     def steps(call: ApiCall) -> Steps[None]:
         opened = yield from node.api.catalog.find(call, "items", AccessLevel.WRITE)
@@ -292,7 +294,8 @@ def test_only_changes_of_the_topology_that_can_lose_writes_need_a_repair() -> No
 def test_cleanup_removes_orphans_and_keeps_the_claims_of_running_writes() -> None:
     node = with_items(indexed=True)
     lose(node, entries=[], items=[5, 6])
-    node.boto3().put_item(TableName="items", Item=item(6))  # Its entry has a stale claim, too.
+    # The item's index entry now also has a stale claim.
+    node.boto3().put_item(TableName="items", Item=item(6))
     restore(node)
     node.api.maintenance.start()
     node.run_in_background(2)

@@ -1,4 +1,4 @@
-"""Tables by DynamoDB's API: made, described, changed and deleted."""
+"""Tests for creating, describing, updating and deleting DynamoDB tables."""
 
 import json
 from typing import Any

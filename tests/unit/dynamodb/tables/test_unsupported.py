@@ -1,4 +1,4 @@
-"""Features that kvorum lacks: who describes or switches off one succeeds, who needs it is told."""
+"""Tests for unsupported DynamoDB features: they can be described or disabled, but not used."""
 
 from typing import Any
 
@@ -10,7 +10,7 @@ from tests.support.fakes.dynamodb import DynamoNode, index, table
 
 @pytest.fixture(scope="module")
 def client() -> Any:
-    """A client of a node with a table ``tab``."""
+    """A boto3 client for a node with a table ``tab``."""
     client = DynamoNode().boto3()
     indexes = [index("by-n", "n")]
     client.create_table(**table("tab", "id", "n", GlobalSecondaryIndexes=indexes))
