@@ -63,14 +63,18 @@ def service() -> Any:
     return botocore.session.get_session().get_service_model("dynamodb")
 
 
-def changed(shape: Any, part: Any, change: Callable[[Any, Any], Any]) -> Any:
+def transformed(shape: Any, part: Any, change: Callable[[Any, Any], Any]) -> Any:
     """Apply ``change`` recursively to every structure and map in a part of a request."""
     if shape.type_name == "list":
-        return [changed(shape.member, each, change) for each in part]
+        return [transformed(shape.member, child, change) for child in part]
     if shape.type_name == "map":
-        return change(None, {key: changed(shape.value, each, change) for key, each in part.items()})
+        return change(
+            None, {key: transformed(shape.value, child, change) for key, child in part.items()}
+        )
     if shape.type_name == "structure":
-        members = {key: changed(shape.members[key], each, change) for key, each in part.items()}
+        members = {
+            key: transformed(shape.members[key], child, change) for key, child in part.items()
+        }
         return change(shape, members)
     return part
 
@@ -83,31 +87,31 @@ def with_nulls(shape: Any, part: dict[str, Any]) -> dict[str, Any]:
     return part if shape is None else dict.fromkeys(shape.members) | part
 
 
-def turned(shape: Any, part: dict[str, Any]) -> dict[str, Any]:
+def with_reversed_members(shape: Any, part: dict[str, Any]) -> dict[str, Any]:
     return dict(reversed(part.items()))
 
 
-def answers(change: Callable[[Any, Any], Any] | None, **form: Any) -> list[tuple[str, int, Any]]:
+def responses(change: Callable[[Any, Any], Any] | None, **form: Any) -> list[tuple[str, int, Any]]:
     """Send all ``REQUESTS`` to a new node and return the responses."""
-    node, found = DynamoNode(), []
+    node, results = DynamoNode(), []
     for operation, request in REQUESTS:
         shape = service().operation_model(operation).input_shape
-        given = ({"TableName": "tab"} if "TableName" in shape.members else {}) | request
+        parameters = ({"TableName": "tab"} if "TableName" in shape.members else {}) | request
         if change is not None:
-            given = changed(shape, given, change)
-        reply = node.call(operation, json.dumps(given, **form).encode())
-        told = {} if not reply.body else reply.json()
+            parameters = transformed(shape, parameters, change)
+        reply = node.call(operation, json.dumps(parameters, **form).encode())
+        body = {} if not reply.body else reply.json()
         for name in ("TableDescription", "Table"):
             # Table ids are random, so they cannot be compared.
-            told.get(name, {}).pop("TableId", None)
-        found.append((operation, reply.status, told))
-    return found
+            body.get(name, {}).pop("TableId", None)
+        results.append((operation, reply.status, body))
+    return results
 
 
 @pytest.mark.parametrize(
     ("change", "form"),
     [
-        (turned, {}),
+        (with_reversed_members, {}),
         (with_nulls, {}),
         (with_unknown, {}),
         (None, {"indent": "\t"}),
@@ -115,8 +119,10 @@ def answers(change: Callable[[Any, Any], Any] | None, **form: Any) -> list[tuple
     ],
     ids=["order", "nulls", "unknown", "white space", "short"],
 )
-def test_the_form_of_a_request_has_no_meaning(change: Any, form: dict[str, Any]) -> None:
-    expected = answers(None)
+def test_member_order_nulls_unknown_members_and_whitespace_do_not_affect_response(
+    change: Any, form: dict[str, Any]
+) -> None:
+    expected = responses(None)
     assert {status for _, status, _ in expected} == {200, 400}
-    for one, other in zip(answers(change, **form), expected, strict=True):
-        assert one == other
+    for actual, baseline in zip(responses(change, **form), expected, strict=True):
+        assert actual == baseline

@@ -11,7 +11,7 @@ from kvorum.dynamodb.items import transactions
 from kvorum.dynamodb.stalls import DRAIN_TIME_US
 from tests.support.fakes.dynamodb import DynamoNode, index, stored_values, suspended, table
 
-MINUTE = 60_000_000
+MINUTE_US = 60_000_000
 PAYMENT = {
     "ClientRequestToken": "once",
     "TransactItems": [
@@ -55,7 +55,7 @@ def freeze(node: DynamoNode, minutes: int) -> None:
     the retry window.
     """
     for _ in range(minutes * 6):
-        node.pass_time(MINUTE // 6)
+        node.pass_time(MINUTE_US // 6)
         node.step()
 
 
@@ -88,10 +88,10 @@ def test_write_leaves_no_index_entry_behind_when_its_connection_is_reset(
 def test_transaction_that_fails_while_locking_unlocks_its_items(
     node: DynamoNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    carry_out = transactions.run_writes
+    run_writes = transactions.run_writes
 
     def failing(call: ApiCall, opened: Any) -> Any:
-        yield from carry_out(call, opened[:1])
+        yield from run_writes(call, opened[:1])
         raise Failure("InternalServerError", "the partition of an index is unavailable")
 
     monkeypatch.setattr(transactions, "run_writes", failing)
@@ -137,7 +137,7 @@ def test_request_that_waited_unread_during_a_freeze_is_not_applied(node: DynamoN
     node.boto3().transact_write_items(**PAYMENT)
     freeze(node, 12)
     node.api.stalls.start()
-    node.pass_time(12 * MINUTE)
+    node.pass_time(12 * MINUTE_US)
     assert node.call("TransactWriteItems", json.dumps(PAYMENT).encode()).status == 500
     assert balances(node) == PAID
     node.pass_time(DRAIN_TIME_US)
@@ -146,9 +146,9 @@ def test_request_that_waited_unread_during_a_freeze_is_not_applied(node: DynamoN
 
 
 def test_lock_from_the_future_does_not_block_its_item(node: DynamoNode) -> None:
-    node.one.env.wall += 1000 * MINUTE
+    node.one.env.wall += 1000 * MINUTE_US
     suspended(node, 5, "TransactWriteItems", PAYMENT)
-    node.one.env.wall -= 1000 * MINUTE
+    node.one.env.wall -= 1000 * MINUTE_US
     assert any(b"\0" in value for value in stored_values(node, "bank"))
     node.boto3().put_item(TableName="bank", Item={"id": {"S": "payer"}, "n": {"N": "1"}})
     assert balances(node) == {"payer": "1", "payee": "100"}

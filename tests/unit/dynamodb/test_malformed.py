@@ -8,7 +8,7 @@ from typing import Any
 
 from tests.support.fakes.dynamodb import DynamoNode, table
 
-TRIED = 1500
+ATTEMPTS = 1500
 KEY = {"p": {"S": "a"}}
 VALUES = {":n": {"N": "1"}, ":s": {"S": "x"}}
 REQUESTS: dict[str, dict[str, Any]] = {
@@ -35,19 +35,19 @@ JUNK = [
 PARTS = ["", "(", ")", " ", "=", ":s", "#m", "[", "]", ".", "\0", "é", " AND "]
 
 
-def places(document: Any, path: tuple[Any, ...] = ()) -> Iterator[tuple[Any, ...]]:
+def json_paths(document: Any, path: tuple[Any, ...] = ()) -> Iterator[tuple[Any, ...]]:
     if path:
         yield path
     if isinstance(document, dict | list):
         names = document if isinstance(document, dict) else range(len(document))
         for name in names:
-            yield from places(document[name], (*path, name))
+            yield from json_paths(document[name], (*path, name))
 
 
 def damaged(request: dict[str, Any], random: Random) -> dict[str, Any]:
     """Return a copy of the request with one random member removed, replaced or misspelled."""
     wrong = copy.deepcopy(request)
-    *path, last = random.choice(list(places(wrong)))
+    *path, last = random.choice(list(json_paths(wrong)))
     inner: Any = wrong
     for name in path:
         inner = inner[name]
@@ -62,14 +62,14 @@ def damaged(request: dict[str, Any], random: Random) -> dict[str, Any]:
     return wrong
 
 
-def test_every_request_has_its_answer() -> None:
+def test_randomly_corrupted_requests_never_cause_server_error() -> None:
     node, random = DynamoNode(), Random(1)
     node.boto3().create_table(**table("tab", "p"))
-    answers = []
-    for _ in range(TRIED):
+    statuses = []
+    for _ in range(ATTEMPTS):
         operation = random.choice(list(REQUESTS))
         request = damaged({"TableName": "tab"} | REQUESTS[operation], random)
         reply = node.call(operation, json.dumps(request).encode())
         assert reply.status in (200, 400), (request, reply)
-        answers.append(reply.status)
-    assert answers.count(200) > TRIED // 20
+        statuses.append(reply.status)
+    assert statuses.count(200) > ATTEMPTS // 20

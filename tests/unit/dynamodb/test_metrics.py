@@ -46,8 +46,8 @@ def test_requests_are_counted_by_operation_outcome_and_error(node: DynamoNode) -
     node.pass_time(600_000_000)
     waiting.pop()._run_next_step()
     assert node.answer_to(late).status == 500
-    found = scraped(node, "requests_total", "operation", "outcome", "error")
-    assert {labels: count for labels, count in found.items() if count} == {
+    samples = scraped(node, "requests_total", "operation", "outcome", "error")
+    assert {labels: count for labels, count in samples.items() if count} == {
         ("BatchGetItem", "ok", ""): 1,
         ("CreateTable", "ok", ""): 1,
         ("DeleteItem", "server_error", "InternalServerError"): 1,
@@ -57,7 +57,7 @@ def test_requests_are_counted_by_operation_outcome_and_error(node: DynamoNode) -
         ("unknown", "client_error", "SerializationException"): 1,
         ("unknown", "client_error", "UnknownOperationException"): 1,
     }
-    assert found["UpdateItem", "server_error", "InternalServerError"] == 0
+    assert samples["UpdateItem", "server_error", "InternalServerError"] == 0
 
 
 def test_request_that_the_http_layer_rejects_is_counted_once(node: DynamoNode) -> None:
@@ -76,9 +76,9 @@ def test_indexed_writes_and_transactions_count_no_native_request_as_failed(
     puts = [{"TableName": "indexed", "Item": {"id": {"S": n}, "g": {"S": n}}} for n in "ab"]
     client.put_item(**puts[0])
     client.transact_write_items(TransactItems=[{"Put": put} for put in puts])
-    counts = [each.put for each in node.one.env.counters.tables.values()]
-    assert sum(each.conflicts for each in counts) > 0
-    assert sum(each.refused + each.unknown for each in counts) == 0
+    counts = [counter.put for counter in node.one.env.counters.tables.values()]
+    assert sum(counter.conflicts for counter in counts) > 0
+    assert sum(counter.refused + counter.unknown for counter in counts) == 0
 
 
 def test_duration_covers_the_whole_operation(node: DynamoNode) -> None:

@@ -57,7 +57,7 @@ def node(monkeypatch: pytest.MonkeyPatch) -> SecureNode:
     return SecureNode()
 
 
-def test_users_do_what_they_may(node: SecureNode) -> None:
+def test_signed_requests_are_authorized_by_user_permissions(node: SecureNode) -> None:
     assert node.signed("bob.1", "CreateTable", TABLE).status == 400
     assert node.signed("ann.1", "CreateTable", TABLE).status == 200
     assert node.signed("ann.1", "PutItem", ITEM).body == b"{}"
@@ -74,9 +74,9 @@ def test_users_do_what_they_may(node: SecureNode) -> None:
     assert node.signed("bob.1", "ListTables", {}).body == b'{"TableNames":["carts"]}'
 
 
-def test_nobody_comes_in_without_a_signature_of_now(node: SecureNode) -> None:
+def test_missing_invalid_or_expired_signature_is_rejected(node: SecureNode) -> None:
     large = {"TableName": "carts", "Item": {"id": {"S": "x" * (1 << 21)}}}
-    answers = [
+    responses = [
         ("MissingAuthenticationToken", node.call("ListTables", b"{}")),
         ("IncompleteSignature", node.call("ListTables", b"{}", Authorization="AWS4-HMAC-SHA256 x")),
         ("UnrecognizedClient", node.signed("ann.1", "ListTables", {}, key="wrong")),
@@ -84,8 +84,8 @@ def test_nobody_comes_in_without_a_signature_of_now(node: SecureNode) -> None:
         ("UnrecognizedClient", node.signed("eve.1", "PutItem", large)),
     ]
     node.pass_time(1_000_000_000)
-    answers.append(("InvalidSignature", node.signed("ann.1", "ListTables", {})))
-    for name, answer in answers:
-        assert answer.status == 400
-        assert f"#{name}Exception".encode() in answer.body
-    assert b"Signature expired" in answers[-1][1].body
+    responses.append(("InvalidSignature", node.signed("ann.1", "ListTables", {})))
+    for name, response in responses:
+        assert response.status == 400
+        assert f"#{name}Exception".encode() in response.body
+    assert b"Signature expired" in responses[-1][1].body

@@ -22,17 +22,17 @@ GET = "/tables/default/keys/a"
 CHUNKED = request("PUT", PUT, Transfer_Encoding="chunked")
 
 
-def test_a_request_may_arrive_byte_by_byte(client: Client) -> None:
+def test_request_is_parsed_when_it_arrives_byte_by_byte(client: Client) -> None:
     data = request("PUT", PUT, b"value", Content_Type="text/plain") + request("GET", GET)
     client.send(*[data[at : at + 1] for at in range(len(data))])
-    stored, found = client.take()
+    stored, fetched = client.take()
     assert stored.status == 204
-    assert (found.status, found.body) == (200, b"value")
-    assert found.headers["content-type"] == "text/plain"
-    assert ("connection" in found.headers, client.ended) == (False, False)
+    assert (fetched.status, fetched.body) == (200, b"value")
+    assert fetched.headers["content-type"] == "text/plain"
+    assert ("connection" in fetched.headers, client.ended) == (False, False)
 
 
-def test_pipelined_requests_are_answered_in_order_and_writes_alone(client: Client) -> None:
+def test_pipelined_requests_run_in_order_and_reads_see_earlier_writes(client: Client) -> None:
     data = b"".join(
         request("PUT", f"{PUT}&w=1", b"%d" % number) + request("GET", GET) for number in range(20)
     )
@@ -43,19 +43,21 @@ def test_pipelined_requests_are_answered_in_order_and_writes_alone(client: Clien
     assert [reply.status for reply in replies[1::2]] == [200] + [300] * 19
 
 
-def test_the_host_of_an_absolute_target_counts_and_the_header_does_not(client: Client) -> None:
-    ask = b"GET http://%b" + GET.encode() + b" HTTP/1.1\r\nHost: %b\r\n\r\n"
-    client.send(ask % (b"127.0.0.1:7480", b"example.org"), ask % (b"example.org", b"127.0.0.1"))
+def test_host_in_absolute_target_overrides_host_header(client: Client) -> None:
+    template = b"GET http://%b" + GET.encode() + b" HTTP/1.1\r\nHost: %b\r\n\r\n"
+    client.send(
+        template % (b"127.0.0.1:7480", b"example.org"), template % (b"example.org", b"127.0.0.1")
+    )
     assert [reply.status for reply in client.take()] == [404, 421]
 
 
-def test_a_program_for_dynamodb_is_told_that_it_has_the_wrong_port(client: Client) -> None:
+def test_dynamodb_request_on_rest_port_gets_hint_about_dynamodb_flag(client: Client) -> None:
     client.send(request("POST", "/", b"{}", X_Amz_Target="DynamoDB_20120810.ListTables"))
     (reply,) = client.take()
     assert (reply.status, "--dynamodb" in reply.json()["message"]) == (400, True)
 
 
-def test_an_empty_body_is_no_body_in_chunks_too(client: Client) -> None:
+def test_empty_chunked_body_counts_as_no_body(client: Client) -> None:
     chunked = request("GET", GET, Transfer_Encoding="chunked")
     client.send(chunked + b"0\r\n\r\n", request("GET", GET))
     assert [reply.status for reply in client.take()] == [404, 404]
@@ -64,7 +66,7 @@ def test_an_empty_body_is_no_body_in_chunks_too(client: Client) -> None:
     assert (reply.status, reply.json()["detail"]) == (400, "this request must not have a body")
 
 
-def test_a_request_begins_when_the_one_before_it_is_answered(one: OneNode) -> None:
+def test_pipelined_request_starts_after_previous_response(one: OneNode) -> None:
     client = HttpNode(one).client()
     client.send(request("GET", GET) * 3)
     for _ in range(3):
@@ -74,7 +76,7 @@ def test_a_request_begins_when_the_one_before_it_is_answered(one: OneNode) -> No
         assert len(client.take_now()) == 1
 
 
-def test_reading_stops_while_too_much_waits(one: OneNode) -> None:
+def test_reading_pauses_while_too_many_requests_are_queued(one: OneNode) -> None:
     client = HttpNode(one).client()
     client.send(request("GET", GET) * (QUEUED_REQUESTS_MAX + 2))
     assert not client.transport.reading
@@ -85,7 +87,7 @@ def test_reading_stops_while_too_much_waits(one: OneNode) -> None:
     assert len(client.take_now()) == QUEUED_REQUESTS_MAX + 2
 
 
-def test_others_go_first_after_a_large_read(client: Client) -> None:
+def test_connection_yields_to_event_loop_after_large_read(client: Client) -> None:
     head, body = request("PUT", PUT, b"x" * (2 * LARGE_READ_BYTES)).split(b"\r\n\r\n")
     client.connection.data_received(head + b"\r\n\r\n" + body[: LARGE_READ_BYTES + 1])
     assert not client.transport.reading
@@ -98,7 +100,7 @@ def test_others_go_first_after_a_large_read(client: Client) -> None:
     ]
 
 
-def test_nothing_begins_for_who_does_not_read_its_answers(one: OneNode) -> None:
+def test_no_request_starts_while_writing_is_paused(one: OneNode) -> None:
     client = HttpNode(one).client()
     client.connection.pause_writing()
     client.send(request("GET", GET))
@@ -150,7 +152,7 @@ def test_nothing_begins_for_who_does_not_read_its_answers(one: OneNode) -> None:
          b"x-kvorum-context: b\r\n\r\n", "bad_header"),
     ],
 )  # fmt: skip
-def test_what_could_mean_two_things_ends_the_connection(
+def test_ambiguous_request_closes_connection_to_prevent_smuggling(
     client: Client, data: bytes, code: str
 ) -> None:
     data = data.replace(b"/%b", PUT.encode())
@@ -159,7 +161,7 @@ def test_what_could_mean_two_things_ends_the_connection(
     assert Client(client.http).ask("GET", GET).status == 404
 
 
-def test_a_request_that_is_only_wrong_leaves_the_connection_open(client: Client) -> None:
+def test_well_framed_invalid_request_keeps_connection_open(client: Client) -> None:
     refused(client, request("GET", "/nowhere"), "no_route", ends=False)
     refused(client, b"GET / HTTP/1.1\r\n\r\n", "bad_header", ends=False)
     refused(client, request("PUT", PUT + "&x=1", b"value"), "bad_query", ends=False)
@@ -168,14 +170,14 @@ def test_a_request_that_is_only_wrong_leaves_the_connection_open(client: Client)
     assert client.http.api._body_bytes == 0
 
 
-def test_a_node_on_loopback_answers_to_its_own_names_only() -> None:
+def test_loopback_node_rejects_foreign_host_header() -> None:
     strange = b"GET / HTTP/1.1\r\nHost: evil.example\r\n\r\n"
     refused(HttpNode().client(), strange, "misdirected", ends=False)
     (reply,) = HttpNode(loopback=False).client().send(strange).take()
     assert reply.status == 200
 
 
-def test_http_1_0_ends_after_its_answer_unless_asked() -> None:
+def test_http_1_0_connection_closes_unless_keep_alive_is_requested() -> None:
     client = HttpNode().client().send(b"GET / HTTP/1.0\r\n\r\n")
     (reply,) = client.take()
     assert reply.headers["connection"] == "close"
@@ -186,7 +188,7 @@ def test_http_1_0_ends_after_its_answer_unless_asked() -> None:
     assert not client.ended
 
 
-def test_what_follows_the_last_request_is_not_looked_at(client: Client) -> None:
+def test_data_after_connection_close_request_is_ignored(client: Client) -> None:
     client.send(request("GET", "/", Connection="close") + request("PUT", PUT, b"x"))
     client.send(b"nonsense")
     (reply,) = client.take()
@@ -195,7 +197,7 @@ def test_what_follows_the_last_request_is_not_looked_at(client: Client) -> None:
 
 
 @pytest.mark.parametrize("size", [1, 7, 1 << 16])
-def test_an_offer_of_another_protocol_is_passed_over(size: int) -> None:
+def test_protocol_upgrade_offer_is_ignored(size: int) -> None:
     """Java's HttpClient and curl can offer an h2c upgrade on any request, even one with a body."""
     offer = {"Connection": "Upgrade, HTTP2-Settings", "Upgrade": "h2c", "HTTP2-Settings": "AA"}
     chunked = request("PUT", f"{PUT}&w=1", Transfer_Encoding="chunked", **offer)
@@ -216,7 +218,7 @@ def test_an_offer_of_another_protocol_is_passed_over(size: int) -> None:
     assert not client.ended
 
 
-def test_a_request_with_an_offer_is_refused_and_ended_as_any_other() -> None:
+def test_upgrade_request_still_honors_connection_close_and_body_limit() -> None:
     offer = {"Connection": "Upgrade, close", "Upgrade": "h2c"}
     client = HttpNode().client().send(request("PUT", PUT, b"x", **offer) + request("GET", GET))
     (reply,) = client.take()
@@ -227,7 +229,7 @@ def test_a_request_with_an_offer_is_refused_and_ended_as_any_other() -> None:
     refused(HttpNode().client(), head, "too_large")
 
 
-def test_a_body_that_is_too_large_is_refused_before_it_is_kept() -> None:
+def test_oversized_body_is_rejected_before_it_is_buffered() -> None:
     config = NodeConfig(value_bytes_max=1000, peer_queue_bytes_max=2000)
     client = HttpNode(config=config).client()
     head = f"PUT {PUT} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1001\r\n\r\n".encode()
@@ -239,13 +241,13 @@ def test_a_body_that_is_too_large_is_refused_before_it_is_kept() -> None:
     assert client.http.api._body_bytes == 0
 
 
-def test_a_request_that_takes_no_body_is_given_none() -> None:
+def test_get_and_delete_reject_request_body() -> None:
     refused(HttpNode().client(), request("GET", GET, b"x"), "bad_body", ends=False)
     refused(HttpNode().client(), request("DELETE", PUT, b"x"), "bad_body", ends=False)
     assert HttpNode().client().ask("GET", GET, b"").status == 404
 
 
-def test_all_bodies_together_are_bounded() -> None:
+def test_total_size_of_buffered_bodies_is_limited() -> None:
     http = HttpNode(config=NodeConfig(http_body_bytes_max=1500))
     slow = http.client()
     slow.send(request("PUT", PUT, b"x" * 1000)[:-1])
@@ -256,7 +258,7 @@ def test_all_bodies_together_are_bounded() -> None:
     assert http.api._body_bytes == 0
 
 
-def test_what_a_lost_connection_was_sending_is_forgotten() -> None:
+def test_partial_body_is_released_when_connection_is_lost() -> None:
     http = HttpNode()
     slow = http.client()
     slow.send(request("PUT", PUT, b"x" * 1000)[:-1])
@@ -266,7 +268,7 @@ def test_what_a_lost_connection_was_sending_is_forgotten() -> None:
 
 
 @pytest.mark.parametrize("size", [1, 10_000])
-def test_headers_without_end_are_refused(size: int) -> None:
+def test_endless_header_is_rejected(size: int) -> None:
     client = HttpNode(config=NodeConfig(http_head_bytes_max=65_536)).client()
     client.send(b"GET / HTTP/1.1\r\nHost: localhost\r\nX: ")
     for _ in range(200_000 // size):
@@ -277,7 +279,7 @@ def test_headers_without_end_are_refused(size: int) -> None:
     assert code_of(reply) == "head_too_large"
 
 
-def test_too_many_headers_are_refused() -> None:
+def test_too_many_or_too_large_headers_are_rejected() -> None:
     headers = {f"X-{number}": "1" for number in range(HEADERS_MAX)}
     refused(HttpNode().client(), request("GET", "/", **headers), "head_too_large")
     large = {f"X-{number}": "1" * 9000 for number in range(8)}
@@ -287,12 +289,12 @@ def test_too_many_headers_are_refused() -> None:
     refused(HttpNode().client(), head, "head_too_large")
 
 
-def test_a_path_that_is_too_long_is_refused() -> None:
+def test_overlong_uri_is_rejected() -> None:
     path = "/tables/default/keys/" + "x" * 16_400
     refused(HttpNode().client(), request("GET", path), "uri_too_long", ends=False)
 
 
-def test_chunks_are_put_together(client: Client) -> None:
+def test_chunked_body_is_reassembled(client: Client) -> None:
     client.send(
         f"PUT {PUT} HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: Chunked\r\n\r\n".encode(),
         b"3;extension=1\r\nabc\r\n",
@@ -307,7 +309,7 @@ def test_chunks_are_put_together(client: Client) -> None:
     ("begun", "filler"),
     [(b"3;extension=", b"x"), (b"3;extension=", b"0"), (b"1\r\nx\r\n0\r\nTrailer: ", b"x")],
 )
-def test_chunks_that_are_mostly_framing_are_refused(
+def test_oversized_chunk_extension_or_trailer_is_rejected(
     client: Client, begun: bytes, filler: bytes
 ) -> None:
     client.send(CHUNKED, begun, *[filler * 60_000] * 3)
@@ -316,7 +318,7 @@ def test_chunks_that_are_mostly_framing_are_refused(
     assert client.ended
 
 
-def test_who_waits_for_a_word_before_the_body_gets_it(client: Client) -> None:
+def test_expect_header_gets_100_continue_before_body(client: Client) -> None:
     data = request("PUT", PUT, b"value", Expect="100-continue")
     client.send(data[:-5])
     assert [reply.status for reply in client.take()] == [100]
@@ -327,13 +329,13 @@ def test_who_waits_for_a_word_before_the_body_gets_it(client: Client) -> None:
     assert [reply.status for reply in client.take()] == [204]
 
 
-def test_who_waits_for_a_word_and_sends_too_much_gets_another() -> None:
+def test_expect_header_with_oversized_body_or_unknown_value_is_rejected() -> None:
     head = f"PUT {PUT} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 99999999\r\n"
     refused(HttpNode().client(), f"{head}Expect: 100-continue\r\n\r\n".encode(), "too_large")
     refused(HttpNode().client(), f"{head}Expect: 200-ok\r\n\r\n".encode(), "expectation_failed")
 
 
-def test_the_word_comes_after_the_answers_that_are_due_before(one: OneNode) -> None:
+def test_100_continue_is_sent_after_earlier_pipelined_responses(one: OneNode) -> None:
     client = HttpNode(one).client()
     client.send(request("GET", GET) + request("PUT", PUT, b"v", Expect="100-continue")[:-1])
     assert client.take() == []
@@ -341,7 +343,7 @@ def test_the_word_comes_after_the_answers_that_are_due_before(one: OneNode) -> N
     assert [reply.status for reply in client.take_now()] == [404, 100]
 
 
-def test_a_stopping_node_says_goodbye(one: OneNode) -> None:
+def test_stopping_node_finishes_running_requests_and_rejects_new_ones(one: OneNode) -> None:
     http = HttpNode(one)
     busy, idle = http.client(), http.client()
     busy.send(request("GET", GET))
@@ -355,16 +357,16 @@ def test_a_stopping_node_says_goodbye(one: OneNode) -> None:
     http.api.end_all()
 
 
-def test_a_stopping_node_waits_a_moment_for_requests_on_their_way() -> None:
+def test_stopping_node_waits_briefly_for_requests_in_transit() -> None:
     """Without a response, a client could not know whether its request had been applied.
 
     This holds for both new and keep-alive connections.
     """
     http = HttpNode()
-    new, kept, idle = http.client(), http.client(), http.client()
-    assert kept.ask("PUT", PUT, b"v").status == 204
+    new, keep_alive, idle = http.client(), http.client(), http.client()
+    assert keep_alive.ask("PUT", PUT, b"v").status == 204
     http.api.closing = True
-    for client in (new, kept):
+    for client in (new, keep_alive):
         assert http.api.busy
         refused(client, request("PUT", PUT, b"w"), "stopping")
     assert http.api.busy
@@ -374,7 +376,7 @@ def test_a_stopping_node_waits_a_moment_for_requests_on_their_way() -> None:
     http.api.end_all()
 
 
-def test_a_fault_of_ours_ends_only_the_connection() -> None:
+def test_unexpected_exception_closes_only_its_connection() -> None:
     http = HttpNode()
     client, other = http.client(), http.client()
 
@@ -391,7 +393,7 @@ def test_a_fault_of_ours_ends_only_the_connection() -> None:
     assert other.ask("GET", "/").status == 200
 
 
-class Unasking(HttpExchange):
+class IdleExchange(HttpExchange):
     """An exchange that sends no request to the node, and so expects no response."""
 
     def begin(self) -> None:
@@ -405,12 +407,12 @@ class Unasking(HttpExchange):
         (encode(TableAnswer(1, [], [])), "unexpected TableAnswer"),
     ],
 )
-def test_an_answer_that_was_not_asked_for_ends_only_the_connection(
+def test_unexpected_response_from_node_closes_only_its_connection(
     answer: bytes, asked: str
 ) -> None:
     http = HttpNode()
     client, other = http.client(), http.client()
-    assert client.connection.number_request(Unasking(client.connection)) == 1
+    assert client.connection.number_request(IdleExchange(client.connection)) == 1
     with capture_logs() as logged:
         client.connection.send(answer)
         http.turns.end()
@@ -419,7 +421,7 @@ def test_an_answer_that_was_not_asked_for_ends_only_the_connection(
     assert other.ask("GET", "/").status == 200
 
 
-def test_a_broken_invariant_is_the_nodes_affair(client: Client) -> None:
+def test_assertion_error_propagates_to_the_node(client: Client) -> None:
     http = client.http
 
     def broken(*_: object, **__: object) -> NoReturn:

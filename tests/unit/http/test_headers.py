@@ -50,7 +50,7 @@ def test_etags_are_compared_weakly() -> None:
         (b"application/json;q=nan", False),
     ],
 )
-def test_json_is_given_to_whom_prefers_it(header: bytes | None, wanted: bool) -> None:
+def test_json_is_chosen_if_accept_header_prefers_it(header: bytes | None, wanted: bool) -> None:
     assert accepts(header, JSON, MULTIPART) == wanted
 
 
@@ -68,11 +68,11 @@ def test_json_is_given_to_whom_prefers_it(header: bytes | None, wanted: bool) ->
         (b"x-gzipped", False),
     ],
 )
-def test_gzip_is_given_to_whom_takes_it(header: bytes | None, wanted: bool) -> None:
+def test_gzip_is_chosen_if_accept_encoding_allows_it(header: bytes | None, wanted: bool) -> None:
     assert accepts_gzip(header) == wanted
 
 
-def test_json_is_declared_or_comes_from_no_browser() -> None:
+def test_json_content_type_is_required_from_browsers() -> None:
     require_json({b"content-type": b"Application/JSON; charset=utf-8", b"origin": b"null"})
     form = {b"content-type": b"application/x-www-form-urlencoded"}
     require_json(form)
@@ -101,11 +101,11 @@ FOREIGN = [
 
 
 @pytest.mark.parametrize("host", [*LOCAL, *FOREIGN])
-def test_names_that_others_can_point_here_are_known(host: bytes) -> None:
+def test_only_localhost_names_and_ip_addresses_count_as_local_hosts(host: bytes) -> None:
     assert is_local_host(host) == (host in LOCAL)
 
 
-def test_line_ends_are_not_plain() -> None:
+def test_is_plain_rejects_control_and_non_ascii_characters() -> None:
     assert is_plain(b"text/plain")
     assert not is_plain(b"text\r\nx")
     assert not is_plain(b"text\x00")
@@ -123,5 +123,7 @@ def test_line_ends_are_not_plain() -> None:
         (b"*", b"", b"*"),
     ],
 )
-def test_a_target_in_absolute_form_names_its_host(target: bytes, host: bytes, path: bytes) -> None:
+def test_absolute_form_target_is_split_into_host_and_path(
+    target: bytes, host: bytes, path: bytes
+) -> None:
     assert without_authority(target) == (host, path)

@@ -37,7 +37,7 @@ def echo() -> Client:
     return http.client()
 
 
-def test_an_api_answers_requests_and_problems_in_its_own_way() -> None:
+def test_subclass_defines_its_own_responses_and_error_format() -> None:
     client = echo()
     reply = client.ask("GET", "/any/path")
     assert (reply.status, reply.headers["x-echo"], reply.body) == (200, "1", b"/any/path")
@@ -47,7 +47,7 @@ def test_an_api_answers_requests_and_problems_in_its_own_way() -> None:
     assert (reply.status, reply.body) == (400, b"bad_header")
 
 
-def test_an_api_says_which_of_its_headers_stand_once() -> None:
+def test_duplicate_header_is_rejected_only_if_listed_in_single_headers() -> None:
     client = echo()
     for name, status in ((b"X-Other", 200), (b"X-Echo", 400)):
         twice = b"GET / HTTP/1.1\r\nHost: localhost\r\n%b: a\r\n%b: b\r\n\r\n" % (name, name)

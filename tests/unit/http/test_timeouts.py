@@ -12,7 +12,7 @@ PUT = "/tables/default/keys/a?durability=none"
 GET = "/tables/default/keys/a"
 
 
-def test_a_request_that_comes_too_slowly_is_given_up() -> None:
+def test_slowly_sent_request_times_out() -> None:
     http = HttpNode(config=NodeConfig(http_request_timeout_ms=5_000))
     slow = http.client().send(b"GET / HTTP/1.1\r\nX: ")
     silent = http.client()
@@ -26,7 +26,7 @@ def test_a_request_that_comes_too_slowly_is_given_up() -> None:
     assert not silent.ended
 
 
-def test_a_large_body_may_take_longer() -> None:
+def test_large_body_extends_request_timeout() -> None:
     http = HttpNode(config=NodeConfig(http_request_timeout_ms=1_000))
     data = request("PUT", PUT, b"x" * 100_000)
     slow = http.client().send(data[:70_000])
@@ -36,7 +36,7 @@ def test_a_large_body_may_take_longer() -> None:
     assert code_of(slow.take()[0]) == "request_timeout"
 
 
-def test_an_idle_connection_ends_after_a_while() -> None:
+def test_idle_connection_is_closed_after_idle_timeout() -> None:
     http = HttpNode(config=NodeConfig(http_idle_timeout_ms=10_000))
     client = http.client()
     for _ in range(3):
@@ -48,7 +48,7 @@ def test_an_idle_connection_ends_after_a_while() -> None:
     assert client.transport.written == b""
 
 
-def test_who_does_not_read_is_cut_off(client: Client) -> None:
+def test_client_that_stops_reading_is_disconnected(client: Client) -> None:
     http = client.http
     client.ask("GET", "/")
     client.transport.unread = 1000
@@ -62,7 +62,7 @@ def test_who_does_not_read_is_cut_off(client: Client) -> None:
     assert client.transport.closed
 
 
-def test_who_reads_nothing_of_a_long_answer_is_cut_off_in_time(
+def test_client_that_reads_none_of_large_response_is_disconnected_after_timeout(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     http = client.http
@@ -77,7 +77,7 @@ def test_who_reads_nothing_of_a_long_answer_is_cut_off_in_time(
     assert client.transport.closed
 
 
-def test_who_reads_while_more_is_written_is_not_cut_off(client: Client) -> None:
+def test_reading_client_stays_connected_while_write_buffer_grows(client: Client) -> None:
     http = client.http
     client.transport.unread = 1000
     client.connection.pause_writing()
@@ -94,7 +94,7 @@ def test_who_reads_while_more_is_written_is_not_cut_off(client: Client) -> None:
     assert not client.transport.closed
 
 
-def test_the_peer_has_time_to_read_the_last_answer() -> None:
+def test_connection_lingers_so_client_can_read_final_response() -> None:
     http = HttpNode()
     client = http.client().send(b"nonsense\r\n\r\n")
     assert client.transport.eof
@@ -108,7 +108,7 @@ def test_the_peer_has_time_to_read_the_last_answer() -> None:
 
 
 @pytest.mark.parametrize("half_closes", [False, True])
-def test_a_slow_reader_gets_all_of_the_last_answer(client: Client, half_closes: bool) -> None:
+def test_slow_reader_receives_complete_final_response(client: Client, half_closes: bool) -> None:
     http = client.http
     client.transport.unread = 100
     client.send(request("GET", "/", Connection="close"))
@@ -124,7 +124,7 @@ def test_a_slow_reader_gets_all_of_the_last_answer(client: Client, half_closes: 
     assert client.transport.closed
 
 
-def test_who_ends_its_side_and_reads_slowly_gets_all_of_its_answer() -> None:
+def test_half_closed_connection_stays_open_while_response_is_unread() -> None:
     http = HttpNode()
     client = http.client().send(request("GET", "/"))
     client.transport.unread = 100
@@ -134,7 +134,7 @@ def test_who_ends_its_side_and_reads_slowly_gets_all_of_its_answer() -> None:
 
 
 @pytest.mark.parametrize("data", [b"nonsense\r\n\r\n", request("GET", GET, Connection="close")])
-def test_what_follows_the_last_request_is_bounded(data: bytes) -> None:
+def test_connection_closes_after_too_much_data_follows_final_request(data: bytes) -> None:
     client = HttpNode(OneNode(durable=False).connect()).client().send(data)
     client.send(*[b"x" * (DROPPED_BYTES_MAX // 4)] * 4)
     assert not client.transport.closed
@@ -142,7 +142,7 @@ def test_what_follows_the_last_request_is_bounded(data: bytes) -> None:
     assert client.transport.closed
 
 
-def test_who_does_not_read_the_last_answer_is_cut_off(client: Client) -> None:
+def test_client_that_does_not_read_final_response_is_disconnected(client: Client) -> None:
     http = client.http
     client.transport.unread = 100
     client.send(request("GET", "/", Connection="close"))
@@ -152,7 +152,7 @@ def test_who_does_not_read_the_last_answer_is_cut_off(client: Client) -> None:
     assert client.transport.closed
 
 
-def test_who_has_sent_all_may_still_read(one: OneNode) -> None:
+def test_half_closed_client_still_receives_response(one: OneNode) -> None:
     client = HttpNode(one).client().send(request("GET", GET)).end()
     assert not client.transport.closed
     one.accepts(2)
@@ -162,7 +162,7 @@ def test_who_has_sent_all_may_still_read(one: OneNode) -> None:
     assert client.transport.eof
 
 
-def test_past_the_limit_the_longest_idle_connection_goes() -> None:
+def test_connection_limit_evicts_longest_idle_connection() -> None:
     http = HttpNode(config=NodeConfig(clients_max=2))
     first, second = http.client(), http.client()
     http.one.env.now += 10
@@ -172,7 +172,7 @@ def test_past_the_limit_the_longest_idle_connection_goes() -> None:
     assert first.ask("GET", "/").status == third.ask("GET", "/").status == 200
 
 
-def test_past_the_limit_one_that_has_just_come_stays() -> None:
+def test_connection_limit_does_not_evict_new_connection() -> None:
     """Connections with a slow, incomplete request are evicted first, even if they
     still send data.
     """
@@ -189,7 +189,7 @@ def test_past_the_limit_one_that_has_just_come_stays() -> None:
 
 
 @pytest.mark.parametrize("other", ["dawdles", "does not read"])
-def test_past_the_limit_one_that_awaits_its_answer_goes_last(other: str) -> None:
+def test_connection_limit_evicts_connection_awaiting_response_last(other: str) -> None:
     one = OneNode(durable=False, config=NodeConfig(clients_max=2)).connect()
     http = HttpNode(one)
     waiting = http.client().send(request("GET", GET))

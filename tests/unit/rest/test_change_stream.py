@@ -9,11 +9,11 @@ from tests.support.fakes.http_node import Client, HttpNode, problem, request
 from tests.support.processes.http import HttpResponse
 
 CHANGES = "/tables/seats/changes"
-SECOND = 1_000_000
+SECOND_US = 1_000_000
 SEATS = b'{"resolution": "atomic"}'
 
 
-def seats() -> tuple[HttpNode, Client]:
+def node_with_atomic_table() -> tuple[HttpNode, Client]:
     """Return a new single-node cluster with an atomic table ``seats``, and a client for it."""
     http = HttpNode()
     client = http.client()
@@ -36,8 +36,8 @@ def events_of(reply: HttpResponse) -> tuple[list[Any], str]:
     return data, lines[-2].removeprefix("id: ")
 
 
-def test_an_event_source_goes_on_where_it_was() -> None:
-    http, client = seats()
+def test_change_feed_resumes_from_last_event_id() -> None:
+    http, client = node_with_atomic_table()
     put(http, client, "12A", b"ann")
     changes, last = events_of(client.ask("GET", CHANGES))
     assert changes == [], "it begins now"
@@ -49,30 +49,30 @@ def test_an_event_source_goes_on_where_it_was() -> None:
     assert events_of(client.ask("GET", CHANGES, Last_Event_ID=later)) == ([], later)
 
 
-def test_one_answer_reads_a_part_of_a_log_that_other_tables_have_filled() -> None:
-    http, client = seats()
+def test_each_response_scans_limited_part_of_log_filled_by_other_tables() -> None:
+    http, client = node_with_atomic_table()
     client.ask("PUT", "/tables/busy", SEATS, Content_Type="application/json")
     _, last = events_of(client.ask("GET", CHANGES))
     for key in ("a", "b", "c"):
         put(http, client, key, bytes(READ_BYTES), "busy")
     put(http, client, "12A", b"ann")
-    told, answers = [], -1
+    received, response_count = [], -1
     while True:
         changes, later = events_of(client.ask("GET", CHANGES, Last_Event_ID=last))
-        told += changes
-        answers += 1
+        received += changes
+        response_count += 1
         if later == last:
             break
         last = later
-    assert [change["key"]["text"] for change in told] == ["12A"]
-    assert answers >= 3
+    assert [change["key"]["text"] for change in received] == ["12A"]
+    assert response_count >= 3
 
 
-def test_a_change_is_told_as_soon_as_it_is_there() -> None:
-    http, client = seats()
+def test_waiting_request_returns_as_soon_as_change_arrives() -> None:
+    http, client = node_with_atomic_table()
     waiting = http.client()
     waiting.send(request("GET", f"{CHANGES}?wait=30", None))
-    http.one.advance(12 * SECOND)
+    http.one.advance(12 * SECOND_US)
     assert not waiting.take_now()
     put(http, client, "12A", b"ann")
     http.one.advance(POLL_INTERVAL_US)
@@ -80,8 +80,8 @@ def test_a_change_is_told_as_soon_as_it_is_there() -> None:
     assert events_of(reply)[0][0]["key"] == {"text": "12A"}
 
 
-def test_bad_questions_are_refused() -> None:
-    _, client = seats()
+def test_change_feed_rejects_invalid_table_or_last_event_id() -> None:
+    _, client = node_with_atomic_table()
     assert problem(client.ask("GET", "/tables/default/changes"))["code"] == "bad_request"
     assert problem(client.ask("GET", "/tables/none/changes"))["code"] == "unknown_table"
     for wrong in ("x", "====", "eJwzBAAAMgA"):
@@ -92,33 +92,33 @@ def test_bad_questions_are_refused() -> None:
         assert problem(reply)["code"] == "bad_header"
 
 
-def test_an_event_source_of_another_cluster_is_told_so_and_gets_all_changes() -> None:
+def test_position_from_another_cluster_gets_reset_event_and_all_changes() -> None:
     """An HTTP error would close a browser's EventSource permanently, without
     exposing the reason.
     """
-    http, client = seats()
+    http, client = node_with_atomic_table()
     put(http, client, "12A", b"ann")
     partitions = http.one.ring.partitions
     # A position in the future, as from a cluster whose clock is ahead.
-    later = http.one.env.wall + 3600 * SECOND
+    later = http.one.env.wall + 3600 * SECOND_US
     for other in ([1] * partitions, [later] * partitions, [1] * (partitions + 1)):
         reply = client.ask("GET", CHANGES, Last_Event_ID=encode_position(other).decode())
-        (why, change), last = events_of(reply)
+        (reset_event, change), last = events_of(reply)
         assert b"event: anew\ndata: " in reply.body
-        assert "another cluster" in why["detail"]
+        assert "another cluster" in reset_event["detail"]
         assert change["value"]["text"] == "ann"
         assert events_of(client.ask("GET", CHANGES, Last_Event_ID=last)) == ([], last)
 
 
-def test_an_event_source_asks_again_until_a_new_cluster_has_its_table() -> None:
-    http, client = seats()
+def test_event_source_gets_empty_responses_until_missing_table_is_recreated() -> None:
+    http, client = node_with_atomic_table()
     put(http, client, "12A", b"ann")
     _, last = events_of(client.ask("GET", CHANGES))
-    again = {"Last_Event_ID": last, "Accept": "text/event-stream"}
+    reconnect_headers = {"Last_Event_ID": last, "Accept": "text/event-stream"}
     assert client.ask("DELETE", "/tables/seats").status == 204
     assert client.ask("GET", CHANGES, Last_Event_ID=last).status == 404, "a program wants to know"
-    assert events_of(client.ask("GET", CHANGES, **again)) == ([], last)
+    assert events_of(client.ask("GET", CHANGES, **reconnect_headers)) == ([], last)
     client.ask("PUT", "/tables/seats", SEATS, Content_Type="application/json")
     put(http, client, "12A", b"ben")
-    changes, _ = events_of(client.ask("GET", CHANGES, **again))
+    changes, _ = events_of(client.ask("GET", CHANGES, **reconnect_headers))
     assert [change["value"]["text"] for change in changes] == ["ben"]

@@ -10,7 +10,7 @@ from kvorum.text_encoding import from_base64url, to_base64url
 
 
 @given(st.binary(min_size=1, max_size=100))
-def test_a_context_comes_back_as_it_went(context: bytes) -> None:
+def test_context_round_trips_through_base64url(context: bytes) -> None:
     text = to_base64url(context)
     assert b"=" not in text
     assert decode_context(text) == context
@@ -20,19 +20,19 @@ def test_a_context_comes_back_as_it_went(context: bytes) -> None:
 @pytest.mark.parametrize(
     "text", [b"", b"=", b"a", b"ab c", b"ab+/", b"ab\n", b"a.b", b"\xff\xff", b"!!!!", b"abc*"]
 )
-def test_what_is_no_context_is_refused(text: bytes) -> None:
+def test_malformed_context_is_rejected(text: bytes) -> None:
     with pytest.raises(HttpProblem) as raised:
         decode_context(text)
     assert raised.value.code == "bad_context"
 
 
 @given(st.binary(min_size=8, max_size=8), st.integers(0, (1 << 64) - 1), st.integers(0, 10**15 - 1))
-def test_a_put_id_comes_back_as_it_went(client: bytes, counter: int, milliseconds: int) -> None:
+def test_put_id_round_trips_through_text(client: bytes, counter: int, milliseconds: int) -> None:
     put_id = PutId(client, counter, milliseconds * 1000)
     assert parse_put_id(str(put_id).encode()) == put_id
 
 
-def test_a_put_id_holds_the_bytes_that_stand_beside_the_value() -> None:
+def test_put_id_text_is_milliseconds_and_hex_of_client_and_counter() -> None:
     put_id = PutId(b"client 1", 258, 1_767_225_600_000_123)
     assert str(put_id) == "1767225600000-636c69656e7420310201000000000000"
 
@@ -45,13 +45,13 @@ def test_a_put_id_holds_the_bytes_that_stand_beside_the_value() -> None:
         b"1.5-" + b"0" * 32, b"1-" + b"0" * 30 + b"\xff\xff",
     ],
 )  # fmt: skip
-def test_what_is_no_put_id_is_refused(text: bytes) -> None:
+def test_malformed_put_id_is_rejected(text: bytes) -> None:
     with pytest.raises(HttpProblem) as raised:
         parse_put_id(text)
     assert raised.value.code == "bad_header"
 
 
-def test_the_type_of_a_value_is_kept_if_it_can_stand_in_a_header() -> None:
+def test_content_type_is_stored_only_if_valid_as_header_value() -> None:
     assert stored_content_type({}) == b""
     assert stored_content_type({b"content-type": b"text/plain; charset=utf-8"}) == (
         b"text/plain; charset=utf-8"

@@ -37,7 +37,9 @@ def order(number: int, state: str, due: int | None = None) -> dict[str, Any]:
     return item | ({} if due is None else {"due": {"N": str(due)}})
 
 
-def found(client: Any, index: str, name: str, value: str, **more: Any) -> list[dict[str, Any]]:
+def query_index(
+    client: Any, index: str, name: str, value: str, **more: Any
+) -> list[dict[str, Any]]:
     pages = client.get_paginator("query").paginate(
         TableName="orders",
         IndexName=index,
@@ -54,13 +56,19 @@ def numbers(items: list[dict[str, Any]]) -> list[int]:
     return [int(item["at"]["N"]) for item in items]
 
 
-def test_an_index_follows_its_items(client: Any) -> None:
+def test_index_reflects_puts_updates_and_deletes(client: Any) -> None:
     for number, due in enumerate((30, -5, 7, 7, 100)):
         client.put_item(TableName="orders", Item=order(number, "new", due))
     # This item is not in the index, because it has no ``due`` attribute.
     client.put_item(TableName="orders", Item=order(9, "new"))
-    assert numbers(found(client, "by-state", "state", "new")) in ([1, 2, 3, 0, 4], [1, 3, 2, 0, 4])
-    assert numbers(found(client, "by-due", "id", "alice", ScanIndexForward=False))[:2] == [4, 0]
+    assert numbers(query_index(client, "by-state", "state", "new")) in (
+        [1, 2, 3, 0, 4],
+        [1, 3, 2, 0, 4],
+    )
+    assert numbers(query_index(client, "by-due", "id", "alice", ScanIndexForward=False))[:2] == [
+        4,
+        0,
+    ]
     client.update_item(
         TableName="orders",
         Key={"id": {"S": "alice"}, "at": {"N": "4"}},
@@ -69,12 +77,12 @@ def test_an_index_follows_its_items(client: Any) -> None:
         ExpressionAttributeValues={":s": {"S": "sent"}},
     )
     client.delete_item(TableName="orders", Key={"id": {"S": "alice"}, "at": {"N": "1"}})
-    assert numbers(found(client, "by-state", "state", "sent")) == [4]
-    assert sorted(numbers(found(client, "by-state", "state", "new"))) == [0, 2, 3]
+    assert numbers(query_index(client, "by-state", "state", "sent")) == [4]
+    assert sorted(numbers(query_index(client, "by-state", "state", "new"))) == [0, 2, 3]
     assert client.scan(TableName="orders", IndexName="by-state")["Count"] == 4
 
 
-def test_a_write_that_fails_leaves_its_entries(client: Any) -> None:
+def test_failed_conditional_write_leaves_index_unchanged(client: Any) -> None:
     client.put_item(TableName="orders", Item=order(20, "kept", 1))
     for state in ("kept", "other"):
         with pytest.raises(ClientError):
@@ -83,18 +91,18 @@ def test_a_write_that_fails_leaves_its_entries(client: Any) -> None:
                 Item=order(20, state, 1),
                 ConditionExpression="attribute_not_exists(id)",
             )
-    assert numbers(found(client, "by-state", "state", "kept")) == [20]
-    assert found(client, "by-state", "state", "other") == []
+    assert numbers(query_index(client, "by-state", "state", "kept")) == [20]
+    assert query_index(client, "by-state", "state", "other") == []
 
 
-def test_an_index_shows_what_it_projects(client: Any) -> None:
+def test_index_returns_only_projected_attributes_and_validates_its_keys(client: Any) -> None:
     item = order(30, "projected", 1) | {"n": {"N": "1"}, "more": {"S": "x"}}
     client.put_item(TableName="orders", Item=item)
-    short = {name: each for name, each in item.items() if name not in ("due", "more")}
-    assert found(client, "short", "state", "projected") == [short]
-    assert found(client, "by-state", "state", "projected") == [item]
+    short = {name: value for name, value in item.items() if name not in ("due", "more")}
+    assert query_index(client, "short", "state", "projected") == [short]
+    assert query_index(client, "by-state", "state", "projected") == [item]
     with pytest.raises(ClientError, match="index short does not project \\[more\\]"):
-        found(client, "short", "state", "projected", ProjectionExpression="more")
+        query_index(client, "short", "state", "projected", ProjectionExpression="more")
     with pytest.raises(ClientError, match="index short does not project \\[more\\]"):
         client.execute_statement(Statement="SELECT more FROM orders.short")
     with pytest.raises(ClientError, match="Index Key state Expected: S Actual: N IndexName: short"):
@@ -103,7 +111,7 @@ def test_an_index_shows_what_it_projects(client: Any) -> None:
         client.put_item(TableName="orders", Item=item | {"state": {"S": "x" * 2049}})
 
 
-def test_a_page_fetches_no_more_items_than_its_limit(node: DynamoNode, client: Any) -> None:
+def test_index_read_fetches_no_more_items_than_its_limit(node: DynamoNode, client: Any) -> None:
     for number in range(10):
         client.put_item(TableName="orders", Item=order(200 + number, "limited", number))
     counters = node.one.env.counters
@@ -122,31 +130,31 @@ def test_a_page_fetches_no_more_items_than_its_limit(node: DynamoNode, client: A
         assert counters.gets - before <= 2 * limit + node.one.ring.partitions + 3
 
 
-def test_a_local_index_fetches_what_it_lacks(client: Any) -> None:
+def test_local_index_fetches_unprojected_attributes_from_table(client: Any) -> None:
     item = {"id": {"S": "bob"}, "at": {"N": "1"}, "due": {"N": "2"}}
     client.put_item(TableName="orders", Item=item | {"n": {"N": "3"}})
-    for wanted, shown, units in (
+    for options, expected, units in (
         ({}, item, 0),
         ({"ProjectionExpression": "n"}, {"n": {"N": "3"}}, 0.5),
         ({"FilterExpression": "attribute_exists(n)"}, item, 0.5),
         ({"Select": "ALL_ATTRIBUTES"}, item | {"n": {"N": "3"}}, 0.5),
     ):
-        answer = client.query(
+        response = client.query(
             TableName="orders",
             IndexName="by-due",
             KeyConditionExpression="id = :v",
             ExpressionAttributeValues={":v": {"S": "bob"}},
             ReturnConsumedCapacity="INDEXES",
-            **wanted,
+            **options,
         )
-        assert answer["Items"] == [shown]
-        assert answer["ConsumedCapacity"]["Table"]["CapacityUnits"] == units
+        assert response["Items"] == [expected]
+        assert response["ConsumedCapacity"]["Table"]["CapacityUnits"] == units
     statement = "SELECT n FROM orders.\"%s\" WHERE id = 'bob'"
-    answer = client.execute_statement(Statement=statement % "by-due")
-    assert answer["Items"] == [{"n": {"N": "3"}}]
+    response = client.execute_statement(Statement=statement % "by-due")
+    assert response["Items"] == [{"n": {"N": "3"}}]
 
 
-def test_entries_of_local_indexes_count_for_the_size_of_an_item(client: Any) -> None:
+def test_local_index_entries_count_toward_item_size_limit(client: Any) -> None:
     indexes = [index("by-due", "id", "due")]
     client.create_table(**table("large", "id at:N", "due:N", LocalSecondaryIndexes=indexes))
     item = order(1, "x") | {"n": {"S": "x" * 210_000}}
@@ -163,7 +171,7 @@ def test_entries_of_local_indexes_count_for_the_size_of_an_item(client: Any) -> 
         )
 
 
-def test_a_fetched_item_takes_four_kilobytes_of_a_page(client: Any) -> None:
+def test_item_fetched_through_local_index_counts_4_kb_toward_page_size(client: Any) -> None:
     items = [order(number, "many", number) | {"id": {"S": "carol"}} for number in range(260)]
     for first in range(0, len(items), 20):
         writes = [{"PutRequest": {"Item": item}} for item in items[first : first + 20]]
@@ -191,7 +199,7 @@ UNITS: list[tuple[dict[str, Any] | None, dict[str, float]]] = [
 
 
 @pytest.mark.parametrize("batches", [False, True])
-def test_a_write_tells_what_it_does_to_indexes(client: Any, batches: bool) -> None:
+def test_write_reports_consumed_capacity_per_index(client: Any, batches: bool) -> None:
     options = {"ReturnConsumedCapacity": "INDEXES", "ReturnItemCollectionMetrics": "SIZE"}
     key = {name: order(40, "")[name] for name in ("id", "at")}
     for item, units in UNITS:
@@ -199,22 +207,22 @@ def test_a_write_tells_what_it_does_to_indexes(client: Any, batches: bool) -> No
             write = (
                 {"DeleteRequest": {"Key": key}} if item is None else {"PutRequest": {"Item": item}}
             )
-            told = client.batch_write_item(RequestItems={"orders": [write]}, **options)
-            (capacity,) = told["ConsumedCapacity"]
-            (metrics,) = told["ItemCollectionMetrics"]["orders"]
+            response = client.batch_write_item(RequestItems={"orders": [write]}, **options)
+            (capacity,) = response["ConsumedCapacity"]
+            (metrics,) = response["ItemCollectionMetrics"]["orders"]
         else:
-            told = (
+            response = (
                 client.delete_item(TableName="orders", Key=key, **options)
                 if item is None
                 else client.put_item(TableName="orders", Item=item, **options)
             )
-            capacity, metrics = told["ConsumedCapacity"], told["ItemCollectionMetrics"]
+            capacity, metrics = response["ConsumedCapacity"], response["ItemCollectionMetrics"]
         assert metrics == {"ItemCollectionKey": {"id": key["id"]}, "SizeEstimateRangeGB": [0, 1]}
         of_indexes = capacity.get("GlobalSecondaryIndexes", {}) | capacity.get(
             "LocalSecondaryIndexes", {}
         )
-        assert {name: each["CapacityUnits"] for name, each in of_indexes.items()} == {
-            name: each for name, each in units.items() if each
+        assert {name: usage["CapacityUnits"] for name, usage in of_indexes.items()} == {
+            name: usage for name, usage in units.items() if usage
         }
         assert capacity["CapacityUnits"] == capacity["Table"]["CapacityUnits"] + sum(units.values())
 
@@ -222,60 +230,64 @@ def test_a_write_tells_what_it_does_to_indexes(client: Any, batches: bool) -> No
 def statuses(table: Any) -> dict[str, Any]:
     """Map the name of each global index to its status and its ``Backfilling`` flag."""
     return {
-        each["IndexName"]: (each["IndexStatus"], each.get("Backfilling"))
-        for each in table["GlobalSecondaryIndexes"]
+        description["IndexName"]: (description["IndexStatus"], description.get("Backfilling"))
+        for description in table["GlobalSecondaryIndexes"]
     }
 
 
-def test_an_index_can_come_to_items_and_go(
+def test_global_index_can_be_added_to_populated_table_and_deleted(
     node: DynamoNode, client: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for number in range(70):
         client.put_item(TableName="orders", Item=order(100 + number, "many") | {"n": {"N": "1"}})
     client.put_item(TableName="orders", Item=order(99, "many") | {"n": {"S": "no number"}})
     late = {"GlobalSecondaryIndexUpdates": [{"Create": index("late", "state", "n")}]}
-    for wrong, told in (
+    for wrong, message in (
         ("n:N", "Some index key attribute have no definition"),
         ("n:N state:N", "Attributes cannot be redefined. Please check that your attribute has the"),
     ):
-        with pytest.raises(ClientError, match=told):
+        with pytest.raises(ClientError, match=message):
             client.update_table(TableName="orders", AttributeDefinitions=defined(wrong), **late)
-    wanted = {"TableName": "orders", "AttributeDefinitions": defined("n:N state due"), **late}
-    made = client.update_table(**wanted)
-    assert statuses(made["TableDescription"])["late"] == ("CREATING", False)
+    update = {"TableName": "orders", "AttributeDefinitions": defined("n:N state due"), **late}
+    created = client.update_table(**update)
+    assert statuses(created["TableDescription"])["late"] == ("CREATING", False)
     with monkeypatch.context() as patch:
         for name in ("STEP_DURATION_US", "INDEX_WAIT_US"):
             patch.setattr(backfill, name, 0)  # Keep the backfill from finishing within one request.
         with pytest.raises(ClientError, match="Only 1 online index can be created or deleted"):
-            client.update_table(**wanted)
+            client.update_table(**update)
         with pytest.raises(ClientError, match="Cannot read from backfilling"):
-            found(client, "late", "state", "many")
+            query_index(client, "late", "state", "many")
     node.pass_time(10_000_000)
     waiting = node.call_twice("DescribeTable", b'{"TableName": "orders"}')
     assert [reply.status for reply in waiting] == [200, 200]
-    shown = client.describe_table(TableName="orders")["Table"]["GlobalSecondaryIndexes"]
-    assert [(each["IndexName"], each["IndexStatus"]) for each in shown][2:] == [("late", "ACTIVE")]
-    assert sorted(numbers(found(client, "late", "state", "many"))) == [*range(100, 170)]
-    gone = client.update_table(
+    indexes = client.describe_table(TableName="orders")["Table"]["GlobalSecondaryIndexes"]
+    assert [(description["IndexName"], description["IndexStatus"]) for description in indexes][
+        2:
+    ] == [("late", "ACTIVE")]
+    assert sorted(numbers(query_index(client, "late", "state", "many"))) == [*range(100, 170)]
+    after_delete = client.update_table(
         TableName="orders", GlobalSecondaryIndexUpdates=[{"Delete": {"IndexName": "late"}}]
     )["TableDescription"]
-    assert statuses(gone)["late"] == ("DELETING", None)
-    assert "n" not in [each["AttributeName"] for each in gone["AttributeDefinitions"]]
+    assert statuses(after_delete)["late"] == ("DELETING", None)
+    assert "n" not in [
+        description["AttributeName"] for description in after_delete["AttributeDefinitions"]
+    ]
     with pytest.raises(ClientError, match="does not have the specified index: late"):
-        found(client, "late", "state", "many")
+        query_index(client, "late", "state", "many")
 
 
-def test_an_index_of_a_small_table_is_there_at_once(node: DynamoNode) -> None:
+def test_new_index_of_small_table_is_active_immediately(node: DynamoNode) -> None:
     client = node.boto3()
     client.create_table(**table("small", "id"))
-    (stale,) = [each for each in node.api.catalog._open.values() if each.name == "small"]
+    (stale,) = [cached for cached in node.api.catalog._open.values() if cached.name == "small"]
     for name in ("one", "two"):
-        told = client.update_table(
+        description = client.update_table(
             TableName="small",
             AttributeDefinitions=defined(f"id {name}"),
             GlobalSecondaryIndexUpdates=[{"Create": index(f"by-{name}", name)}],
         )["TableDescription"]
-        assert statuses(told)[f"by-{name}"] == ("CREATING", False)
+        assert statuses(description)[f"by-{name}"] == ("CREATING", False)
         now = statuses(client.describe_table(TableName="small")["Table"])
         assert now[f"by-{name}"] == ("ACTIVE", None)
     for number in range(3):
@@ -288,25 +300,25 @@ def test_an_index_of_a_small_table_is_there_at_once(node: DynamoNode) -> None:
     assert client.scan(TableName="small", IndexName="by-one")["Count"] == 3
 
 
-def test_a_table_has_twenty_global_indexes_at_most(client: Any) -> None:
-    wanted = [index(f"by-{number}", "id") for number in range(21)]
+def test_table_is_limited_to_20_global_indexes(client: Any) -> None:
+    indexes = [index(f"by-{number}", "id") for number in range(21)]
     with pytest.raises(ClientError, match="exceeds the per-table limit of 20"):
-        client.create_table(**table("many", "id", GlobalSecondaryIndexes=wanted))
-    client.create_table(**table("many", "id", GlobalSecondaryIndexes=wanted[1:]))
-    for one, told in (
-        (wanted[0], "exceeds per-table limit of 20"),
-        (wanted[1], "Attempting to create an index which already exists"),
+        client.create_table(**table("many", "id", GlobalSecondaryIndexes=indexes))
+    client.create_table(**table("many", "id", GlobalSecondaryIndexes=indexes[1:]))
+    for new_index, message in (
+        (indexes[0], "exceeds per-table limit of 20"),
+        (indexes[1], "Attempting to create an index which already exists"),
     ):
-        with pytest.raises(ClientError, match=told):
+        with pytest.raises(ClientError, match=message):
             client.update_table(
                 TableName="many",
                 AttributeDefinitions=defined("id"),
-                GlobalSecondaryIndexUpdates=[{"Create": one}],
+                GlobalSecondaryIndexUpdates=[{"Create": new_index}],
             )
 
 
 @pytest.mark.parametrize(("keys", "most"), [("note", 2048), ("kind note", 1024)])
-def test_an_item_whose_value_is_too_long_is_not_in_a_later_index(keys: str, most: int) -> None:
+def test_backfill_skips_item_with_oversized_index_key(keys: str, most: int) -> None:
     node = DynamoNode()
     client = node.boto3()
     client.create_table(**table("notes", "id"))
@@ -324,7 +336,7 @@ def test_an_item_whose_value_is_too_long_is_not_in_a_later_index(keys: str, most
     assert item["id"] == {"S": "short"}
 
 
-def test_a_repeated_call_fills_an_index_with_other_items_than_before(
+def test_retried_call_can_backfill_different_items_than_first_attempt(
     node: DynamoNode, client: Any
 ) -> None:
     client.create_table(**table("later", "id at"))
@@ -337,33 +349,38 @@ def test_a_repeated_call_fills_an_index_with_other_items_than_before(
             GlobalSecondaryIndexUpdates=[{"Create": index(name * 3, name)}],
         )
         node.pass_time(10_000_000)
-        answer = node.call(
+        response = node.call(
             "DescribeTable",
             b'{"TableName": "later"}',
             Amz_Sdk_Invocation_Id="8865bdaf",
             Amz_Sdk_Request=f"attempt={attempt}",
         )
-        assert answer.status == 200
+        assert response.status == 200
         client.delete_item(TableName="later", Key={"id": {"S": "one"}, "at": {"S": name}})
 
 
-def test_entries_of_items_that_expire_end_after_them_and_never_before() -> None:
+def test_index_entry_expires_after_its_item_and_never_before() -> None:
     node = DynamoNode()
     client = node.boto3()
     indexes = [index("by-user", "user")]
     client.create_table(**table("sessions", "id", "user", GlobalSecondaryIndexes=indexes))
-    wanted = {"Enabled": True, "AttributeName": "until"}
-    client.update_time_to_live(TableName="sessions", TimeToLiveSpecification=wanted)
-    (hidden,) = [each for each in node.one.node.registry.all_settings() if each.name.endswith(".1")]
+    ttl = {"Enabled": True, "AttributeName": "until"}
+    client.update_time_to_live(TableName="sessions", TimeToLiveSpecification=ttl)
+    (index_table,) = [
+        settings
+        for settings in node.one.node.registry.all_settings()
+        if settings.name.endswith(".1")
+    ]
 
     def entries() -> int:
         low, high = SPACE_RECORDS, SPACE_HINTS
-        found = [
-            copy
-            for key, copy in node.one.store.scan(low, high, 1000)
-            if key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] == hidden.id and is_alive(record_of(copy))
+        live = [
+            stored
+            for key, stored in node.one.store.scan(low, high, 1000)
+            if key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] == index_table.id
+            and is_alive(record_of(stored))
         ]
-        return len(found)
+        return len(live)
 
     item = {"id": {"S": "one"}, "user": {"S": "ann"}}
     for hours in (1, 30, 60, 400, 20):
@@ -380,7 +397,7 @@ def test_entries_of_items_that_expire_end_after_them_and_never_before() -> None:
     assert entries() == 0
 
 
-def test_keys_of_an_index_may_have_several_attributes(node: DynamoNode) -> None:
+def test_index_supports_multi_attribute_keys(node: DynamoNode) -> None:
     client = node.boto3()
     schema = [
         {"AttributeName": name, "KeyType": "HASH" if name in "ab" else "RANGE"} for name in "abcd"
@@ -393,7 +410,7 @@ def test_keys_of_an_index_may_have_several_attributes(node: DynamoNode) -> None:
 
     def ids(condition: str, **more: Any) -> str:
         names = [name for name in (":a", ":b", ":c", ":d") if name in condition]
-        answer = client.query(
+        response = client.query(
             TableName="parts",
             IndexName="all",
             KeyConditionExpression=condition,
@@ -402,7 +419,7 @@ def test_keys_of_an_index_may_have_several_attributes(node: DynamoNode) -> None:
             },
             **more,
         )
-        return "".join(item["id"]["S"] for item in answer["Items"])
+        return "".join(item["id"]["S"] for item in response["Items"])
 
     assert ids("a = :a AND b = :b") == "210"
     assert ids("a = :a AND b = :b AND c > :c") == "0"
@@ -410,33 +427,33 @@ def test_keys_of_an_index_may_have_several_attributes(node: DynamoNode) -> None:
     unequal = (
         "RANGE key attributes c must have equality .* a condition is present on key attribute d"
     )
-    for condition, told in (
+    for condition, message in (
         ("a = :a", "missed key schema element: b"),
         ("a = :a AND b = :b AND d = :d", unequal),
         ("a = :a AND b = :b AND c > :c AND d = :d", unequal),
     ):
-        with pytest.raises(ClientError, match=told):
+        with pytest.raises(ClientError, match=message):
             ids(condition)
 
 
-def test_long_sort_keys_are_compared_to_their_end(node: DynamoNode) -> None:
+def test_index_query_compares_long_sort_keys_in_full(node: DynamoNode) -> None:
     client = node.boto3()
     indexes = [index("by-a", "a", "b")]
     client.create_table(**table("long", "id", "a b", GlobalSecondaryIndexes=indexes))
     for end in "123":
         item = {"id": {"S": end}, "a": {"S": "a"}, "b": {"S": "x" * 1000 + end}}
         client.put_item(TableName="long", Item=item)
-    for operator, wanted in (("=", ["2"]), (">", ["3"]), ("<=", ["1", "2"])):
-        answer = client.query(
+    for operator, expected in (("=", ["2"]), (">", ["3"]), ("<=", ["1", "2"])):
+        response = client.query(
             TableName="long",
             IndexName="by-a",
             KeyConditionExpression=f"a = :a AND b {operator} :b",
             ExpressionAttributeValues={":a": {"S": "a"}, ":b": {"S": "x" * 1000 + "2"}},
         )
-        assert sorted(item["id"]["S"] for item in answer["Items"]) == wanted
+        assert sorted(item["id"]["S"] for item in response["Items"]) == expected
 
 
-def test_parts_of_keys_and_other_types_are_refused(client: Any) -> None:
+def test_update_rejects_paths_into_key_attributes_and_invalid_index_keys(client: Any) -> None:
     key = {"id": {"S": "alice"}, "at": {"N": "50"}}
     client.put_item(TableName="orders", Item=key | {"n": {"N": "1"}})
     for expression, refusal in (

@@ -18,29 +18,33 @@ from tests.support.fakes.dynamodb import refused
 from tests.support.fakes.streams import StreamedTable, event_names_and_keys
 
 
-def test_who_misses_changes_that_are_gone_is_told_so_or_begins_with_the_oldest(
+def test_after_trim_old_iterator_fails_and_new_iterator_starts_at_oldest_record(
     table: StreamedTable,
 ) -> None:
     for number in range(3):
         table.put(1, a=str(number))
     (shard,) = table.shards
-    numbers = [each["dynamodb"]["SequenceNumber"] for each in table.follow([table.iterator(shard)])]
-    answer = table.streams.get_records(ShardIterator=table.iterator(shard), Limit=1)
-    for seat in table.node.one.node.feature(AtomicTables).groups._logs.values():
-        seat._store.drop_range(seat._key(0), seat._key(parse_sequence_number(numbers[1])[2] + 1))
-    follows = {"ShardIterator": answer["NextShardIterator"]}
-    assert "TrimmedDataAccessException" in refused(table.streams.get_records, **follows)
+    numbers = [
+        event["dynamodb"]["SequenceNumber"] for event in table.follow([table.iterator(shard)])
+    ]
+    response = table.streams.get_records(ShardIterator=table.iterator(shard), Limit=1)
+    for raft_log in table.node.one.node.feature(AtomicTables).groups._logs.values():
+        raft_log._store.drop_range(
+            raft_log._key(0), raft_log._key(parse_sequence_number(numbers[1])[2] + 1)
+        )
+    next_request = {"ShardIterator": response["NextShardIterator"]}
+    assert "TrimmedDataAccessException" in refused(table.streams.get_records, **next_request)
     iterators = table.iterators()
     for kind in ("AT", "AFTER"):
         for number in numbers[:2]:
-            place = {"SequenceNumber": number}
-            iterators.append(table.iterator(shard, f"{kind}_SEQUENCE_NUMBER", **place))
+            position = {"SequenceNumber": number}
+            iterators.append(table.iterator(shard, f"{kind}_SEQUENCE_NUMBER", **position))
     for iterator in iterators:
-        left = [each["dynamodb"]["SequenceNumber"] for each in table.follow([iterator])]
-        assert left == [numbers[2]]
+        remaining = [event["dynamodb"]["SequenceNumber"] for event in table.follow([iterator])]
+        assert remaining == [numbers[2]]
 
 
-def test_changes_of_many_partitions_come_in_their_order_from_any_of_them_on(
+def test_records_of_many_partitions_are_ordered_from_any_starting_position(
     table: StreamedTable,
 ) -> None:
     random = Random(1)
@@ -48,42 +52,42 @@ def test_changes_of_many_partitions_come_in_their_order_from_any_of_them_on(
         table.put(random.randrange(30), a=str(random.random()))
         table.node.pass_time(random.choice((1, 1, 500_000)))
     (shard,) = table.shards
-    records = [each["dynamodb"] for each in table.follow([table.iterator(shard)], Limit=170)]
+    records = [event["dynamodb"] for event in table.follow([table.iterator(shard)], Limit=170)]
     assert len(records) == 600
-    numbers = [each["SequenceNumber"] for each in records]
+    numbers = [event["SequenceNumber"] for event in records]
     assert numbers == sorted(set(numbers))
-    for place in (0, 1, 300, 598, 599):
+    for position in (0, 1, 300, 598, 599):
         for kind in ("AT", "AFTER"):
             iterator = table.iterator(
-                shard, f"{kind}_SEQUENCE_NUMBER", SequenceNumber=numbers[place]
+                shard, f"{kind}_SEQUENCE_NUMBER", SequenceNumber=numbers[position]
             )
-            rest = [each["dynamodb"] for each in table.follow([iterator])]
-            assert rest == records[place + (kind == "AFTER") :]
-        time = records[place]["ApproximateCreationDateTime"]
+            rest = [event["dynamodb"] for event in table.follow([iterator])]
+            assert rest == records[position + (kind == "AFTER") :]
+        time = records[position]["ApproximateCreationDateTime"]
         since = table.follow([table.iterator(shard, "AT_TIMESTAMP", Timestamp=time)])
         assert next(since)["dynamodb"]["ApproximateCreationDateTime"] == time
 
 
 @pytest.mark.parametrize("limit", [1, 3, 10])
-def test_who_goes_on_from_changes_of_one_moment_gets_the_others(
+def test_resuming_between_records_with_equal_timestamps_skips_none(
     table: StreamedTable, limit: int
 ) -> None:
     for first in (0, 25):
-        puts = [{"PutRequest": {"Item": {"Id": {"N": str(first + each)}}}} for each in range(25)]
+        puts = [{"PutRequest": {"Item": {"Id": {"N": str(first + event)}}}} for event in range(25)]
         table.client.batch_write_item(RequestItems={"things": puts})
     table.node.pass_time(1)
     (shard,) = table.shards
     records = table.follow([table.iterator(shard)], Limit=limit)
-    numbers = [each["dynamodb"]["SequenceNumber"] for each in records]
+    numbers = [event["dynamodb"]["SequenceNumber"] for event in records]
     assert numbers == sorted(set(numbers))
     assert len(numbers) == 50
-    for place, number in enumerate(numbers):
+    for position, number in enumerate(numbers):
         iterator = table.iterator(shard, "AFTER_SEQUENCE_NUMBER", SequenceNumber=number)
-        rest = [each["dynamodb"]["SequenceNumber"] for each in table.follow([iterator])]
-        assert rest == numbers[place + 1 :]
+        rest = [event["dynamodb"]["SequenceNumber"] for event in table.follow([iterator])]
+        assert rest == numbers[position + 1 :]
 
 
-def test_changes_of_other_tables_do_not_hide_those_of_a_stream(
+def test_stream_is_complete_when_other_tables_fill_the_log(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     for module in ("dynamodb.streams.log_merger", "features.atomic.leader_scan"):
@@ -98,20 +102,20 @@ def test_changes_of_other_tables_do_not_hide_those_of_a_stream(
     (shard,) = table.shards
     records = list(table.follow([table.iterator(shard)]))
     assert event_names_and_keys(iter(records)) == [("INSERT", str(number)) for number in range(20)]
-    for place in (0, 10, 18):
-        number = records[place]["dynamodb"]["SequenceNumber"]
+    for position in (0, 10, 18):
+        number = records[position]["dynamodb"]["SequenceNumber"]
         iterator = table.iterator(shard, "AFTER_SEQUENCE_NUMBER", SequenceNumber=number)
-        assert list(table.follow([iterator])) == records[place + 1 :]
+        assert list(table.follow([iterator])) == records[position + 1 :]
 
 
-def test_a_table_that_is_always_written_to_does_not_hold_up_the_stream_of_another(
+def test_continuous_writes_to_another_table_do_not_stall_get_records(
     table: StreamedTable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     table.create("others")
     node = table.node
     (iterator,) = table.iterators()
     table.put(1)
-    go_on, waiting = ApiCall._run_next_step, list[ApiCall]()
+    run_step, waiting = ApiCall._run_next_step, list[ApiCall]()
     monkeypatch.setattr(ApiCall, "_run_next_step", lambda call: waiting.append(call))
     body = json.dumps({"ShardIterator": iterator}).encode()
     reader = node.sent("", body, X_Amz_Target="DynamoDBStreams_20120810.GetRecords")
@@ -119,7 +123,7 @@ def test_a_table_that_is_always_written_to_does_not_hold_up_the_stream_of_anothe
     for _ in range(200):
         node.sent("PutItem", put)
         for _ in range(len(waiting)):
-            go_on(waiting.pop(0))
+            run_step(waiting.pop(0))
             node.turns.end()
         node.pass_time(19_000)
         node.step()
@@ -128,11 +132,11 @@ def test_a_table_that_is_always_written_to_does_not_hold_up_the_stream_of_anothe
     assert len(node.answer_to(reader).json()["Records"]) == 1
 
 
-def reader_of(answers: list[bytes]) -> LogEntryReader:
+def reader_of(responses: list[bytes]) -> LogEntryReader:
     """Return a log reader that receives these canned responses from leaders and owners."""
 
-    def answered(questions: list[Any]) -> Steps[list[Any]]:
-        return answers[: len(questions)]
+    def answered(requests: list[Any]) -> Steps[list[Any]]:
+        return responses[: len(requests)]
         yield
 
     groups = SimpleNamespace(primary_region=SimpleNamespace(owners=lambda _: (0, 1, 2)))
@@ -142,9 +146,9 @@ def reader_of(answers: list[bytes]) -> LogEntryReader:
     return LogEntryReader(cast(ApiCall, call), b"")
 
 
-def read_by(reader: LogEntryReader, *asked: Span) -> list[LeaderScanResult]:
+def read_by(reader: LogEntryReader, *spans: Span) -> list[LeaderScanResult]:
     with pytest.raises(StopIteration) as end:
-        next(reader.read(asked))
+        next(reader.read(spans))
     return cast(list[LeaderScanResult], end.value.value)
 
 
@@ -153,25 +157,25 @@ def encoded(first: int, end: int, content: bytes = b"") -> bytes:
     return msgspec.msgpack.encode(LeaderScanResult(log_key(0, first), log_key(0, end), rows))
 
 
-def test_few_logs_are_read_at_once_while_their_rows_are_large() -> None:
-    answers = [encoded(1, 2)]
-    reader = reader_of(answers)
+def test_reader_reads_fewer_logs_concurrently_when_entries_are_large() -> None:
+    responses = [encoded(1, 2)]
+    reader = reader_of(responses)
     for _ in range(9):
         read_by(reader, (0, 1, 2))
     assert reader.at_once == LOGS_AT_ONCE
-    answers[0] = encoded(1, 2, bytes(1 << 20))
+    responses[0] = encoded(1, 2, bytes(1 << 20))
     read_by(reader, (0, 1, 2))
     assert reader.at_once == FEW_LOGS < LOGS_AT_ONCE
 
 
-def test_rows_that_a_leader_lacks_come_from_an_owner_that_has_them() -> None:
-    leader, lagging, whole = encoded(15, 20), encoded(8, 8), encoded(10, 20)
-    for owners, first in (([lagging, whole], 10), ([lagging, lagging], 15)):
+def test_entries_missing_on_leader_are_read_from_another_owner() -> None:
+    leader, lagging, complete = encoded(15, 20), encoded(8, 8), encoded(10, 20)
+    for owners, first in (([lagging, complete], 10), ([lagging, lagging], 15)):
         (read,) = read_by(reader_of([leader, *owners]), (0, 10, 20))
         assert read.start == log_key(0, first)  # Earlier entries have been trimmed on every node.
 
 
-def test_a_program_that_follows_misses_nothing_whatever_the_clock_says(
+def test_consumer_misses_no_records_when_clock_jumps(
     table: StreamedTable,
 ) -> None:
     random = Random(2)
@@ -184,31 +188,31 @@ def test_a_program_that_follows_misses_nothing_whatever_the_clock_says(
             table.node.one.env.wall += random.randrange(-3_000_000, 3_000_000)
         while number % 7 == 0 or number == 399:
             limit = random.choice((1, 3, 100))
-            answer = table.streams.get_records(ShardIterator=iterator, Limit=limit)
-            iterator = answer["NextShardIterator"]
-            for record in [each["dynamodb"] for each in answer["Records"]]:
+            response = table.streams.get_records(ShardIterator=iterator, Limit=limit)
+            iterator = response["NextShardIterator"]
+            for record in [event["dynamodb"] for event in response["Records"]]:
                 assert items.get(record["Keys"]["Id"]["N"]) == record.get("OldImage")
                 items[record["Keys"]["Id"]["N"]] = record["NewImage"]
-            count += len(answer["Records"])
-            if not answer["Records"] or number < 399:
+            count += len(response["Records"])
+            if not response["Records"] or number < 399:
                 break
     assert count == 400
 
 
-def test_who_goes_on_from_a_sequence_number_misses_nothing_that_is_written_meanwhile(
+def test_resuming_from_sequence_number_misses_no_concurrent_writes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("kvorum.dynamodb.api_call.REQUESTS_PER_YIELD", 1)
     table = StreamedTable()
     node, random = table.node, Random(3)
     (shard,) = table.shards
-    go_on, waiting, written = ApiCall._run_next_step, list[ApiCall](), 0
+    run_step, waiting, written = ApiCall._run_next_step, list[ApiCall](), 0
     seen: list[dict[str, Any]] = []
     is_over = False
     while not is_over:
-        place = {"SequenceNumber": seen[-1]["SequenceNumber"]} if seen else {}
+        position = {"SequenceNumber": seen[-1]["SequenceNumber"]} if seen else {}
         kind = "AFTER_SEQUENCE_NUMBER" if seen else "TRIM_HORIZON"
-        body = json.dumps({"ShardIterator": table.iterator(shard, kind, **place)}).encode()
+        body = json.dumps({"ShardIterator": table.iterator(shard, kind, **position)}).encode()
         target = "DynamoDBStreams_20120810.GetRecords"
         with monkeypatch.context() as patch:
             patch.setattr(ApiCall, "_run_next_step", lambda call: waiting.append(call))
@@ -223,12 +227,12 @@ def test_who_goes_on_from_a_sequence_number_misses_nothing_that_is_written_meanw
                         node.sent("TransactWriteItems", together.encode())
                     written += 1
                 if waiting:
-                    go_on(waiting.pop(random.randrange(len(waiting))))
+                    run_step(waiting.pop(random.randrange(len(waiting))))
                 else:
                     node.step()
                 node.turns.end()
                 node.one.env.wall += 1
         records = node.answer_to(reader).json()["Records"]
-        seen += [each["dynamodb"] for each in records]
+        seen += [event["dynamodb"] for event in records]
         is_over = written == 150 and not records
-    assert sorted(int(each["Keys"]["Id"]["N"]) for each in seen) == [*range(150)]
+    assert sorted(int(event["Keys"]["Id"]["N"]) for event in seen) == [*range(150)]

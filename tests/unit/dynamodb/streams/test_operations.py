@@ -15,18 +15,18 @@ from kvorum.dynamodb.streams.records import parse_sequence_number, sequence_numb
 from tests.support.fakes.dynamodb import DynamoNode, refused
 from tests.support.fakes.streams import BOTH, StreamedTable, event_names_and_keys
 
-DAY = 86_400_000_000
+DAY_US = 86_400_000_000
 
 
-def test_a_record_has_what_the_documentation_shows(table: StreamedTable) -> None:
+def test_stream_records_match_aws_documentation_example(table: StreamedTable) -> None:
     table.put(101, Message="New item!")
     table.put(101, Message="This item has changed")
     table.put(101, Message="This item has changed")
     table.delete(101)
     table.delete(101)
     records = list(table.follow(table.iterators()))
-    assert [each["eventName"] for each in records] == ["INSERT", "MODIFY", "REMOVE"]
-    assert [each["dynamodb"]["SizeBytes"] for each in records] == [26, 59, 38]
+    assert [record["eventName"] for record in records] == ["INSERT", "MODIFY", "REMOVE"]
+    assert [record["dynamodb"]["SizeBytes"] for record in records] == [26, 59, 38]
     key = {"Id": {"N": "101"}}
     first, second = {"S": "New item!"}, {"S": "This item has changed"}
     changed = records[1]["dynamodb"]
@@ -36,8 +36,8 @@ def test_a_record_has_what_the_documentation_shows(table: StreamedTable) -> None
     assert changed["StreamViewType"] == BOTH
     assert "OldImage" not in records[0]["dynamodb"]
     assert "NewImage" not in records[2]["dynamodb"]
-    assert len({each["eventID"] for each in records}) == 3
-    numbers = [each["dynamodb"]["SequenceNumber"] for each in records]
+    assert len({record["eventID"] for record in records}) == 3
+    numbers = [record["dynamodb"]["SequenceNumber"] for record in records]
     assert numbers == sorted(numbers)
     assert records[0]["eventSource"] == "aws:dynamodb"
     assert records[0]["awsRegion"] == "eu-west-1"
@@ -47,7 +47,7 @@ def test_a_record_has_what_the_documentation_shows(table: StreamedTable) -> None
     ("view", "images"),
     [("KEYS_ONLY", ""), ("NEW_IMAGE", "NewImage"), ("OLD_IMAGE", "OldImage")],
 )
-def test_a_stream_shows_what_its_view_names(view: str, images: str) -> None:
+def test_stream_view_type_selects_the_images(view: str, images: str) -> None:
     table = StreamedTable(view)
     table.put(1, a="x")
     table.put(1, a="y")
@@ -55,22 +55,26 @@ def test_a_stream_shows_what_its_view_names(view: str, images: str) -> None:
     assert {name for name in record if name.endswith("Image")} == ({images} if images else set())
 
 
-def test_batches_and_transactions_are_told_item_by_item(table: StreamedTable) -> None:
+def test_batches_and_transactions_produce_one_record_per_written_item(table: StreamedTable) -> None:
     items = [{"Id": {"N": str(number)}} for number in range(5)]
     table.client.batch_write_item(
         RequestItems={"things": [{"PutRequest": {"Item": item}} for item in items]}
     )
     put = {"TableName": "things", "Item": items[0] | {"a": {"S": "b"}}}
-    gone = {"TableName": "things", "Key": items[1]}
+    delete = {"TableName": "things", "Key": items[1]}
     check = {"ConditionExpression": "attribute_exists(Id)"}
-    writes = [{"Put": put}, {"Delete": gone}, {"ConditionCheck": gone | {"Key": items[2]} | check}]
+    writes = [
+        {"Put": put},
+        {"Delete": delete},
+        {"ConditionCheck": delete | {"Key": items[2]} | check},
+    ]
     table.client.transact_write_items(TransactItems=writes)
-    found = sorted(event_names_and_keys(table.follow(table.iterators())))
+    events = sorted(event_names_and_keys(table.follow(table.iterators())))
     inserted = [("INSERT", str(number)) for number in range(5)]
-    assert found == [*inserted, ("MODIFY", "0"), ("REMOVE", "1")]
+    assert events == [*inserted, ("MODIFY", "0"), ("REMOVE", "1")]
 
 
-def test_iterators_begin_where_they_are_told_to(table: StreamedTable) -> None:
+def test_shard_iterator_type_selects_starting_position(table: StreamedTable) -> None:
     for number in range(6):
         table.put(1, a=str(number))
         table.node.pass_time(2_000_000)
@@ -78,15 +82,15 @@ def test_iterators_begin_where_they_are_told_to(table: StreamedTable) -> None:
     assert not list(table.follow(latest))
     (shard,) = [each for each in table.shards if list(table.follow([table.iterator(each)]))]
 
-    def values(kind: str, **place: Any) -> str:
-        records = table.follow([table.iterator(shard, kind, **place)], Limit=2)
+    def values(kind: str, **position: Any) -> str:
+        records = table.follow([table.iterator(shard, kind, **position)], Limit=2)
         return "".join([each["dynamodb"]["NewImage"]["a"]["S"] for each in records])
 
     assert values("TRIM_HORIZON") == "012345"
     third = list(table.follow([table.iterator(shard)]))[2]["dynamodb"]
-    place = {"SequenceNumber": third["SequenceNumber"]}
-    assert values("AT_SEQUENCE_NUMBER", **place) == "2345"
-    assert values("AFTER_SEQUENCE_NUMBER", **place) == "345"
+    position = {"SequenceNumber": third["SequenceNumber"]}
+    assert values("AT_SEQUENCE_NUMBER", **position) == "2345"
+    assert values("AFTER_SEQUENCE_NUMBER", **position) == "345"
     assert values("AT_TIMESTAMP", Timestamp=third["ApproximateCreationDateTime"]) == "2345"
     first = shard["SequenceNumberRange"]["StartingSequenceNumber"]
     assert values("AT_SEQUENCE_NUMBER", SequenceNumber=first) == "012345"
@@ -94,27 +98,30 @@ def test_iterators_begin_where_they_are_told_to(table: StreamedTable) -> None:
     assert event_names_and_keys(table.follow(latest)) == [("MODIFY", "1")]
 
 
-def test_an_answer_has_as_many_records_as_are_wanted(table: StreamedTable) -> None:
+def test_get_records_honors_limit(table: StreamedTable) -> None:
     for number in range(5):
         table.put(1, a=str(number))
     sizes = []
     for iterator in table.iterators():
         for _ in range(3):
-            answer = table.streams.get_records(ShardIterator=iterator, Limit=2)
-            sizes.append(len(answer["Records"]))
-            iterator = answer["NextShardIterator"]
+            response = table.streams.get_records(ShardIterator=iterator, Limit=2)
+            sizes.append(len(response["Records"]))
+            iterator = response["NextShardIterator"]
     assert sorted(sizes)[-3:] == [1, 2, 2]
     for number in range(300):
         table.put(1, b=str(number))
     table.node.pass_time(1)
-    answers = [table.streams.get_records(ShardIterator=each) for each in table.iterators()]
-    assert max(len(answer["Records"]) for answer in answers) == 305
+    responses = [
+        table.streams.get_records(ShardIterator=shard_iterator)
+        for shard_iterator in table.iterators()
+    ]
+    assert max(len(response["Records"]) for response in responses) == 305
     assert "less than or equal to 1000" in refused(
         table.streams.get_records, ShardIterator=iterator, Limit=1001
     )
 
 
-def test_a_stream_has_the_changes_while_it_is_enabled() -> None:
+def test_stream_contains_only_changes_made_while_enabled() -> None:
     table = StreamedTable("")
     table.put(1)
     table.set_stream(True, StreamViewType="KEYS_ONLY")
@@ -125,7 +132,7 @@ def test_a_stream_has_the_changes_while_it_is_enabled() -> None:
         TableName="things",
         StreamSpecification={"StreamEnabled": True, "StreamViewType": "NEW_IMAGE"},
     )
-    open_ones = table.iterators()
+    open_iterators = table.iterators()
     table.set_stream(False)
     table.put(3)
     described = table.client.describe_table(TableName="things")["Table"]
@@ -134,15 +141,15 @@ def test_a_stream_has_the_changes_while_it_is_enabled() -> None:
     assert "has no stream to disable" in refused(
         table.client.update_table, TableName="things", StreamSpecification={"StreamEnabled": False}
     )
-    told_of = table.streams.describe_stream(StreamArn=first)["StreamDescription"]
-    assert told_of["StreamStatus"] == "DISABLED"
+    stream_description = table.streams.describe_stream(StreamArn=first)["StreamDescription"]
+    assert stream_description["StreamStatus"] == "DISABLED"
     (shard,) = table.shards
     last = shard["SequenceNumberRange"]["EndingSequenceNumber"]
     end = table.iterator(shard, "AFTER_SEQUENCE_NUMBER", SequenceNumber=last)
-    answer = table.streams.get_records(ShardIterator=end)
-    assert (answer["Records"], "NextShardIterator" in answer) == ([], False)
-    assert event_names_and_keys(table.follow(open_ones)) == [("INSERT", "2")]
-    for iterator in open_ones:
+    response = table.streams.get_records(ShardIterator=end)
+    assert (response["Records"], "NextShardIterator" in response) == ([], False)
+    assert event_names_and_keys(table.follow(open_iterators)) == [("INSERT", "2")]
+    for iterator in open_iterators:
         while iterator:
             iterator = table.streams.get_records(ShardIterator=iterator).get("NextShardIterator")
     table.node.pass_time(1000)
@@ -150,14 +157,14 @@ def test_a_stream_has_the_changes_while_it_is_enabled() -> None:
     table.put(4)
     assert event_names_and_keys(table.follow(table.iterators())) == [("INSERT", "4")]
     assert len(table.streams.list_streams(TableName="things")["Streams"]) == 2
-    table.node.pass_time(DAY)
+    table.node.pass_time(DAY_US)
     streams = table.streams.list_streams(TableName="things")["Streams"]
-    assert [each["StreamArn"] for each in streams] == [table.arn]
+    assert [stream["StreamArn"] for stream in streams] == [table.arn]
 
 
 def test_streams_of_a_deleted_table_can_be_read_for_a_day(table: StreamedTable) -> None:
     table.put(1)
-    open_ones = table.iterators("LATEST")
+    open_iterators = table.iterators("LATEST")
     table.put(2)
     table.client.delete_table(TableName="things")
     table.node.pass_time(1000)
@@ -168,23 +175,23 @@ def test_streams_of_a_deleted_table_can_be_read_for_a_day(table: StreamedTable) 
             ("INSERT", "1"),
             ("INSERT", "2"),
         ]
-        assert event_names_and_keys(table.follow(open_ones)) == [("INSERT", "2")]
+        assert event_names_and_keys(table.follow(open_iterators)) == [("INSERT", "2")]
         described = table.streams.describe_stream(StreamArn=table.arn)["StreamDescription"]
         assert described["StreamStatus"] == "DISABLED"
         listed = table.streams.list_streams()["Streams"]
-        assert [each["StreamArn"] for each in listed] == [table.arn, second["LatestStreamArn"]]
+        assert [stream["StreamArn"] for stream in listed] == [table.arn, second["LatestStreamArn"]]
         for name in ("things", table.arn.partition("/stream/")[0]):
             assert table.streams.list_streams(TableName=name)["Streams"] == listed
         assert table.client.list_tables()["TableNames"] == ["things"]
         for _ in range(5):
             table.node.step()  # Let the node remove the deleted table's items.
-    table.node.pass_time(DAY)
+    table.node.pass_time(DAY_US)
     assert "not found" in refused(table.streams.describe_stream, StreamArn=table.arn)
     assert len(table.streams.list_streams()["Streams"]) == 1
 
 
 @pytest.mark.parametrize("fails", [False, True])
-def test_the_stream_of_a_deleted_table_is_whole(
+def test_stream_of_deleted_table_includes_writes_up_to_the_deletion(
     table: StreamedTable, monkeypatch: pytest.MonkeyPatch, fails: bool
 ) -> None:
     table.put(1)
@@ -219,13 +226,15 @@ def test_the_stream_of_a_table_that_could_not_be_deleted_is_listed_once(
     with monkeypatch.context() as patch:
         patch.setattr(Catalog, "replace", fail)
         assert "no majority" in refused(table.client.delete_table, TableName="things")
-    assert [each["StreamArn"] for each in table.streams.list_streams()["Streams"]] == [table.arn]
+    assert [stream["StreamArn"] for stream in table.streams.list_streams()["Streams"]] == [
+        table.arn
+    ]
     table.put(1)
     table.client.delete_table(TableName="things")
     assert event_names_and_keys(table.follow(table.iterators())) == [("INSERT", "1")]
 
 
-def test_who_looks_for_streams_creates_no_table() -> None:
+def test_listing_streams_does_not_create_catalog_table() -> None:
     node = DynamoNode()
     streams = node.boto3("dynamodbstreams")
     assert streams.list_streams()["Streams"] == []
@@ -234,7 +243,7 @@ def test_who_looks_for_streams_creates_no_table() -> None:
     assert node.one.node.registry.by_name(CATALOG) is None
 
 
-def test_streams_and_shards_are_listed_page_by_page(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_list_streams_and_describe_stream_paginate(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvorum.dynamodb.streams.shard_order.SHARD_PARTITIONS", 2)
     table = StreamedTable()
     for name in ("also", "then"):
@@ -243,7 +252,7 @@ def test_streams_and_shards_are_listed_page_by_page(monkeypatch: pytest.MonkeyPa
     assert table.streams.list_streams(TableName="none.such")["Streams"] == []
     names, page = [], table.streams.list_streams(Limit=1)
     while True:
-        names += [each["TableName"] for each in page["Streams"]]
+        names += [stream["TableName"] for stream in page["Streams"]]
         if "LastEvaluatedStreamArn" not in page:
             break
         last = page["LastEvaluatedStreamArn"]
@@ -252,12 +261,12 @@ def test_streams_and_shards_are_listed_page_by_page(monkeypatch: pytest.MonkeyPa
     shards: list[Any] = []
     request: dict[str, Any] = {"StreamArn": table.arn, "Limit": 3}
     while True:
-        part = table.streams.describe_stream(**request)["StreamDescription"]
-        assert len(part["Shards"]) <= 3
-        shards += part["Shards"]
-        if "LastEvaluatedShardId" not in part:
+        description = table.streams.describe_stream(**request)["StreamDescription"]
+        assert len(description["Shards"]) <= 3
+        shards += description["Shards"]
+        if "LastEvaluatedShardId" not in description:
             break
-        request["ExclusiveStartShardId"] = part["LastEvaluatedShardId"]
+        request["ExclusiveStartShardId"] = description["LastEvaluatedShardId"]
     assert shards == table.shards
     assert len(shards) == table.node.one.ring.partitions / 2
     for number in range(20):
@@ -267,22 +276,22 @@ def test_streams_and_shards_are_listed_page_by_page(monkeypatch: pytest.MonkeyPa
     )
 
 
-def test_the_service_deletes_what_expires_within_seconds(table: StreamedTable) -> None:
-    wanted = {"Enabled": True, "AttributeName": "until"}
-    table.client.update_time_to_live(TableName="things", TimeToLiveSpecification=wanted)
+def test_ttl_expiry_produces_remove_record_with_service_identity(table: StreamedTable) -> None:
+    ttl = {"Enabled": True, "AttributeName": "until"}
+    table.client.update_time_to_live(TableName="things", TimeToLiveSpecification=ttl)
     until = {"N": str(table.node.one.env.wall // 1_000_000 + 10)}
     table.client.put_item(TableName="things", Item={"Id": {"N": "1"}, "until": until})
     for _ in range(12):
         table.node.pass_time(1_000_000)
         table.node.step()
-    made, gone = table.follow(table.iterators())
-    assert "userIdentity" not in made
-    assert gone["eventName"] == "REMOVE"
-    assert gone["dynamodb"]["OldImage"]["until"] == until
-    assert gone["userIdentity"] == {"Type": "Service", "PrincipalId": "dynamodb.amazonaws.com"}
+    inserted, removed = table.follow(table.iterators())
+    assert "userIdentity" not in inserted
+    assert removed["eventName"] == "REMOVE"
+    assert removed["dynamodb"]["OldImage"]["until"] == until
+    assert removed["userIdentity"] == {"Type": "Service", "PrincipalId": "dynamodb.amazonaws.com"}
 
 
-def test_what_no_stream_has_is_refused(table: StreamedTable) -> None:
+def test_invalid_stream_requests_are_rejected(table: StreamedTable) -> None:
     streams = table.streams
     iterator = table.iterators()[0]
     assert iterator.startswith(f"{table.arn}|")
@@ -320,7 +329,7 @@ def test_what_no_stream_has_is_refused(table: StreamedTable) -> None:
     assert "ExpiredIteratorException" in refused(streams.get_records, ShardIterator=iterator)
 
 
-def test_sequence_numbers_are_no_longer_than_those_of_the_service() -> None:
-    place = 253_402_300_799_999_999 // 100, 65_535, (1 << 63) - 1
-    assert len(sequence_number(*place)) == 40
-    assert parse_sequence_number(sequence_number(*place)) == place
+def test_largest_sequence_number_fits_aws_limit_of_40_digits() -> None:
+    position = 253_402_300_799_999_999 // 100, 65_535, (1 << 63) - 1
+    assert len(sequence_number(*position)) == 40
+    assert parse_sequence_number(sequence_number(*position)) == position

@@ -25,11 +25,11 @@ from tests.support.fakes.http_node import Client
 from tests.support.fakes.streams import StreamedTable, event_names_and_keys
 
 GET_RECORDS = "DynamoDBStreams_20120810.GetRecords"
-A_MINUTE = 60_000_000
-DAY = 86_400_000_000
+MINUTE_US = 60_000_000
+DAY_US = 86_400_000_000
 
 
-class Follower:
+class ShardConsumer:
     """A stream consumer that requires increasing sequence numbers, as AWS's libraries do."""
 
     def __init__(self, table: StreamedTable, kind: str, since: int) -> None:
@@ -37,90 +37,94 @@ class Follower:
         self.iterator = table.iterator(table.shards[0], kind)
         self.last = ""
         # The sequence number and the written value of each record received.
-        self.told: list[tuple[str, str]] = []
-        self.asked: Client | None = None
+        self.received: list[tuple[str, str]] = []
+        self.pending_request: Client | None = None
 
-    def ask(self, table: StreamedTable, limit: int) -> None:
+    def request_records(self, table: StreamedTable, limit: int) -> None:
         body = json.dumps({"ShardIterator": self.iterator, "Limit": limit}).encode()
-        self.asked = table.node.sent("", body, X_Amz_Target=GET_RECORDS)
+        self.pending_request = table.node.sent("", body, X_Amz_Target=GET_RECORDS)
 
-    def take(self, table: StreamedTable) -> int:
-        assert self.asked is not None
-        answer = table.node.answer_to(self.asked).json()
-        self.asked = None
-        for record in [each["dynamodb"] for each in answer["Records"]]:
+    def receive_records(self, table: StreamedTable) -> int:
+        assert self.pending_request is not None
+        response = table.node.answer_to(self.pending_request).json()
+        self.pending_request = None
+        for record in [event["dynamodb"] for event in response["Records"]]:
             assert record["SequenceNumber"] > self.last
             self.last = record["SequenceNumber"]
-            self.told.append((self.last, record["NewImage"]["a"]["S"]))
-        self.iterator = answer["NextShardIterator"]
-        return len(answer["Records"])
+            self.received.append((self.last, record["NewImage"]["a"]["S"]))
+        self.iterator = response["NextShardIterator"]
+        return len(response["Records"])
 
-    def begin_again(self, table: StreamedTable) -> None:
+    def restart(self, table: StreamedTable) -> None:
         """Resume from the last sequence number, as a consumer does after a restart."""
         if self.last:
-            place = {"SequenceNumber": self.last}
-            self.iterator = table.iterator(table.shards[0], "AFTER_SEQUENCE_NUMBER", **place)
+            position = {"SequenceNumber": self.last}
+            self.iterator = table.iterator(table.shards[0], "AFTER_SEQUENCE_NUMBER", **position)
 
 
 @pytest.fixture
 def wrong_clocks(monkeypatch: pytest.MonkeyPatch) -> Random:
     """Shift the timestamp of every Raft entry at random, as if leaders' clocks were skewed."""
-    random, pack_row = Random(4), leader.encode_entry
+    random, encode_entry = Random(4), leader.encode_entry
 
-    def packed(term: int, time: int, *row: Any) -> bytes:
-        return pack_row(term, time + random.randrange(-A_MINUTE, A_MINUTE), *row)
+    def packed(term: int, time: int, *fields: Any) -> bytes:
+        return encode_entry(term, time + random.randrange(-MINUTE_US, MINUTE_US), *fields)
 
     monkeypatch.setattr(leader, "encode_entry", packed)
     return random
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_everybody_is_told_every_change_once_and_under_the_same_number(
+def test_all_consumers_receive_each_change_once_with_same_sequence_number(
     wrong_clocks: Random, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     table, random = StreamedTable(), Random(seed)
-    go_on, waiting = ApiCall._run_next_step, list[ApiCall]()
-    followers = [Follower(table, "TRIM_HORIZON", 0)]
+    run_step, waiting = ApiCall._run_next_step, list[ApiCall]()
+    consumers = [ShardConsumer(table, "TRIM_HORIZON", 0)]
     written = 0
-    while written < 150 or any(each.since + len(each.told) < written for each in followers):
+    while written < 150 or any(
+        consumer.since + len(consumer.received) < written for consumer in consumers
+    ):
         if written < 150:
             for _ in range(random.randrange(12)):
                 table.put(random.randrange(30), a=str(written))
                 written += 1
-        if len(followers) < 4 and random.random() < 0.2:
+        if len(consumers) < 4 and random.random() < 0.2:
             is_late = random.random() < 0.5
             kind = "LATEST" if is_late else "TRIM_HORIZON"
-            followers.append(Follower(table, kind, written if is_late else 0))
+            consumers.append(ShardConsumer(table, kind, written if is_late else 0))
         # All consumers send a request at once, and the calls are interleaved at random.
         with monkeypatch.context() as patch:
             patch.setattr(ApiCall, "_run_next_step", lambda call: waiting.append(call))
-            for each in followers:
+            for consumer in consumers:
                 if random.random() < 0.2:
-                    patch.setattr(ApiCall, "_run_next_step", go_on)
-                    each.begin_again(table)
+                    patch.setattr(ApiCall, "_run_next_step", run_step)
+                    consumer.restart(table)
                     patch.setattr(ApiCall, "_run_next_step", lambda call: waiting.append(call))
-                each.ask(table, random.choice((1, 3, 1000)))
+                consumer.request_records(table, random.choice((1, 3, 1000)))
             while waiting:
-                go_on(waiting.pop(random.randrange(len(waiting))))
+                run_step(waiting.pop(random.randrange(len(waiting))))
                 table.node.turns.end()
-        for each in followers:
-            each.take(table)
-    first = followers[0].told
+        for consumer in consumers:
+            consumer.receive_records(table)
+    first = consumers[0].received
     assert sorted(int(text) for _, text in first) == [*range(written)]
-    for each in followers[1:]:
-        assert each.told == [one for one in first if int(one[1]) >= each.since]
+    for consumer in consumers[1:]:
+        assert consumer.received == [record for record in first if int(record[1]) >= consumer.since]
 
 
 def numbers_of(table: StreamedTable, iterator: str, **limit: int) -> list[str]:
-    return [each["dynamodb"]["SequenceNumber"] for each in table.follow([iterator], **limit)]
+    return [record["dynamodb"]["SequenceNumber"] for record in table.follow([iterator], **limit)]
 
 
-def after(table: StreamedTable, number: str) -> str:
-    place = {"SequenceNumber": number}
-    return table.iterator(table.shards[0], "AFTER_SEQUENCE_NUMBER", **place)
+def iterator_after(table: StreamedTable, number: str) -> str:
+    position = {"SequenceNumber": number}
+    return table.iterator(table.shards[0], "AFTER_SEQUENCE_NUMBER", **position)
 
 
-def describe_anew(table: StreamedTable, monkeypatch: pytest.MonkeyPatch, **changes: Any) -> None:
+def change_stream_metadata(
+    table: StreamedTable, monkeypatch: pytest.MonkeyPatch, **changes: Any
+) -> None:
     """Change the stream's stored metadata, as if another cluster or release had written it."""
 
     def changed(_: Any, record: TableRecord, *__: Any) -> TableRecord:
@@ -132,13 +136,13 @@ def describe_anew(table: StreamedTable, monkeypatch: pytest.MonkeyPatch, **chang
         table.set_stream(True, StreamViewType="KEYS_ONLY")
 
 
-def test_changes_keep_the_numbers_that_an_earlier_release_gave_them(
+def test_records_keep_sequence_numbers_assigned_by_earlier_release(
     table: StreamedTable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for number in range(12):
         table.put(number)
         table.node.pass_time(1)
-    describe_anew(table, monkeypatch, cluster="")
+    change_stream_metadata(table, monkeypatch, cluster="")
     (shard,) = table.shards
     assert numbers_of(table, table.iterator(shard, "LATEST")) == []
     assert not orders_in(table)
@@ -151,8 +155,11 @@ def test_changes_keep_the_numbers_that_an_earlier_release_gave_them(
     assert everything[:12] == numbers
     assert everything == sorted(set(everything))
     assert len(everything) == 24
-    for place in (0, 5, 11, 12, 20):
-        assert numbers_of(table, after(table, everything[place])) == everything[place + 1 :]
+    for position in (0, 5, 11, 12, 20):
+        assert (
+            numbers_of(table, iterator_after(table, everything[position]))
+            == everything[position + 1 :]
+        )
     label = table.arn.rpartition("/")[2]
     begin = "things", label, 0, wall // 1_000_000, [0] * table.node.one.ring.partitions
     old = urlsafe_b64encode(msgspec.msgpack.encode(begin)).decode()
@@ -160,22 +167,22 @@ def test_changes_keep_the_numbers_that_an_earlier_release_gave_them(
 
 
 @pytest.mark.parametrize("starts", [[1], [1 << 52] * 8, [1] * 8])
-def test_the_stream_of_a_restored_table_tells_what_is_written_from_then_on(
+def test_stream_of_restored_table_contains_only_writes_after_restore(
     table: StreamedTable, monkeypatch: pytest.MonkeyPatch, starts: list[int]
 ) -> None:
     table.put(1)
-    answer = table.streams.get_records(ShardIterator=table.iterators()[0])
-    last = answer["Records"][-1]["dynamodb"]["SequenceNumber"]
-    describe_anew(table, monkeypatch, cluster="00ff", starts=starts)
+    response = table.streams.get_records(ShardIterator=table.iterators()[0])
+    last = response["Records"][-1]["dynamodb"]["SequenceNumber"]
+    change_stream_metadata(table, monkeypatch, cluster="00ff", starts=starts)
     monkeypatch.setattr(table.node.turns.node.ring, "cluster_id", bytes(8))
     table.put(2)
-    before = {"ShardIterator": answer["NextShardIterator"]}
+    before = {"ShardIterator": response["NextShardIterator"]}
     assert "ExpiredIteratorException" in refused(table.streams.get_records, **before)
-    for place in (*table.iterators(), after(table, last)):
-        assert event_names_and_keys(table.follow([place])) == [("INSERT", "2")]
+    for position in (*table.iterators(), iterator_after(table, last)):
+        assert event_names_and_keys(table.follow([position])) == [("INSERT", "2")]
 
 
-def test_who_begins_with_the_latest_changes_need_not_wait_for_the_order_of_all_others(
+def test_latest_iterator_does_not_wait_for_backlog_to_be_ordered(
     table: StreamedTable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for number in range(400):
@@ -187,8 +194,8 @@ def test_who_begins_with_the_latest_changes_need_not_wait_for_the_order_of_all_o
     table.put(1, a="400")
     assert event_names_and_keys(table.follow([latest])) == [("MODIFY", "1")]
     (first,) = table.iterators()
-    records = [each["dynamodb"] for each in table.follow([first], Limit=90)]
-    numbers = [each["SequenceNumber"] for each in records]
+    records = [event["dynamodb"] for event in table.follow([first], Limit=90)]
+    numbers = [event["SequenceNumber"] for event in records]
     assert numbers == sorted(set(numbers))
     assert len(numbers) == 401
     items: dict[str, Any] = {}
@@ -196,11 +203,13 @@ def test_who_begins_with_the_latest_changes_need_not_wait_for_the_order_of_all_o
         key = record["Keys"]["Id"]["N"]
         assert items.get(key) == record.get("OldImage")
         items[key] = record["NewImage"]
-    for place in (0, 100, 399):
-        assert numbers_of(table, after(table, numbers[place])) == numbers[place + 1 :]
+    for position in (0, 100, 399):
+        assert (
+            numbers_of(table, iterator_after(table, numbers[position])) == numbers[position + 1 :]
+        )
 
 
-def test_who_begins_at_a_time_is_spared_the_pages_of_long_before(
+def test_at_timestamp_iterator_skips_much_older_pages(
     table: StreamedTable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for number in range(40):
@@ -213,30 +222,30 @@ def test_who_begins_at_a_time_is_spared_the_pages_of_long_before(
     pages, pages_in = list[int](), ShardOrder._pages_in
 
     def counted(order: ShardOrder, rows: Any) -> list[StoredPage]:
-        found = pages_in(order, rows)
-        pages.append(len(found))
-        return found
+        decoded = pages_in(order, rows)
+        pages.append(len(decoded))
+        return decoded
 
     monkeypatch.setattr(ShardOrder, "_pages_in", counted)
     assert list(table.follow([iterator])) == records[30:]
     assert sum(pages) < 20
 
 
-def test_who_comes_back_after_days_without_changes_has_missed_nothing(table: StreamedTable) -> None:
+def test_caught_up_consumer_can_resume_after_whole_log_is_trimmed(table: StreamedTable) -> None:
     for number in range(20):
         table.put(number)
     (shard,) = table.shards
     last = numbers_of(table, table.iterator(shard), Limit=1)[-1]
-    for seat in table.node.one.node.feature(AtomicTables).groups._logs.values():
-        seat._store.drop_range(seat._key(0), seat._key(seat.last_index + 1))
-    assert numbers_of(table, after(table, last)) == []
+    for raft_log in table.node.one.node.feature(AtomicTables).groups._logs.values():
+        raft_log._store.drop_range(raft_log._key(0), raft_log._key(raft_log.last_index + 1))
+    assert numbers_of(table, iterator_after(table, last)) == []
     table.put(30)
-    for iterator in (after(table, last), table.iterator(shard)):
+    for iterator in (iterator_after(table, last), table.iterator(shard)):
         assert event_names_and_keys(table.follow([iterator])) == [("INSERT", "30")]
 
 
 @pytest.mark.parametrize("is_deleted", [False, True])
-def test_nothing_is_left_of_the_order_of_a_stream_that_has_ended(
+def test_stored_shard_order_expires_after_stream_ends(
     table: StreamedTable, is_deleted: bool
 ) -> None:
     table.put(1)
@@ -249,7 +258,7 @@ def test_nothing_is_left_of_the_order_of_a_stream_that_has_ended(
         table.set_stream(False)
     assert len(numbers_of(table, later)) == 2
     assert orders_in(table)
-    table.node.pass_time(3 * DAY)
+    table.node.pass_time(3 * DAY_US)
     for _ in range(12):
         table.node.pass_time(1_000_000)
         table.node.step()
@@ -258,11 +267,11 @@ def test_nothing_is_left_of_the_order_of_a_stream_that_has_ended(
 
 def orders_in(table: StreamedTable) -> list[bytes]:
     """Return the keys of the live records that store a shard's order."""
-    found = table.node.one.store.scan(SPACE_RECORDS, SPACE_LOG, 10_000)
-    return [key for key, copy in found if b"order " in copy and is_alive(record_of(copy))]
+    rows = table.node.one.store.scan(SPACE_RECORDS, SPACE_LOG, 10_000)
+    return [key for key, stored in rows if b"order " in stored and is_alive(record_of(stored))]
 
 
-def test_beside_nodes_of_an_earlier_release_streams_are_told_as_there(
+def test_mixed_version_cluster_uses_legacy_iterators_and_sequence_numbers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     with monkeypatch.context() as patch:
@@ -279,9 +288,10 @@ def test_beside_nodes_of_an_earlier_release_streams_are_told_as_there(
         assert numbers == sorted(set(numbers))
         assert len(numbers) == 20
         assert (
-            max(parse_sequence_number(each)[1] for each in numbers) < table.node.one.ring.partitions
+            max(parse_sequence_number(sequence)[1] for sequence in numbers)
+            < table.node.one.ring.partitions
         )
-        assert numbers_of(table, after(table, numbers[7])) == numbers[8:]
+        assert numbers_of(table, iterator_after(table, numbers[7])) == numbers[8:]
         table.put(30)
         assert event_names_and_keys(table.follow([latest])) == [("INSERT", "30")]
     table.node.pass_time(2_000_000)

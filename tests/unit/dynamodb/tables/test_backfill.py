@@ -41,7 +41,7 @@ def item(number: int, group: str = "a") -> dict[str, Any]:
     return {"id": {"S": str(number)}, "g": {"S": group}}
 
 
-def with_items(indexed: bool) -> DynamoNode:
+def node_with_items(indexed: bool) -> DynamoNode:
     node = DynamoNode()
     client = node.boto3()
     options = {"GlobalSecondaryIndexes": [index("by-g", "g")]} if indexed else {}
@@ -72,18 +72,20 @@ def add_index(node: DynamoNode) -> None:
 
 
 def index_status(node: DynamoNode) -> str:
-    (shown,) = node.boto3().describe_table(TableName="items")["Table"]["GlobalSecondaryIndexes"]
-    return str(shown["IndexStatus"])
+    (description,) = node.boto3().describe_table(TableName="items")["Table"][
+        "GlobalSecondaryIndexes"
+    ]
+    return str(description["IndexStatus"])
 
 
 def ttl_status(node: DynamoNode) -> str:
-    shown = node.boto3().describe_time_to_live(TableName="items")["TimeToLiveDescription"]
-    return str(shown["TimeToLiveStatus"])
+    description = node.boto3().describe_time_to_live(TableName="items")["TimeToLiveDescription"]
+    return str(description["TimeToLiveStatus"])
 
 
 def ids(node: DynamoNode, **options: str) -> list[int]:
-    found = node.boto3().scan(TableName="items", **options)["Items"]
-    return sorted(int(each["id"]["S"]) for each in found)
+    items = node.boto3().scan(TableName="items", **options)["Items"]
+    return sorted(int(scanned["id"]["S"]) for scanned in items)
 
 
 def replace_node(node: DynamoNode) -> None:
@@ -93,7 +95,7 @@ def replace_node(node: DynamoNode) -> None:
     node.api.maintenance.start()
 
 
-def internally(node: DynamoNode, steps: Callable[[ApiCall], Steps[Any]]) -> Any:
+def run_internal_call(node: DynamoNode, steps: Callable[[ApiCall], Steps[Any]]) -> Any:
     """Run ``steps`` as an internal API call, to read or corrupt the API's stored data."""
     results = []
 
@@ -107,7 +109,7 @@ def internally(node: DynamoNode, steps: Callable[[ApiCall], Steps[Any]]) -> Any:
 
 
 def description(node: DynamoNode) -> TableRecord:
-    stored, _ = internally(
+    stored, _ = run_internal_call(
         node, lambda call: node.api.catalog.read(call, "items", AccessLevel.READ)
     )
     return msgspec.json.decode(stored, type=TableRecord)
@@ -116,15 +118,17 @@ def description(node: DynamoNode) -> TableRecord:
 def store_description(node: DynamoNode, **changes: Any) -> None:
     value = encode(msgspec.structs.replace(description(node), **changes))
     table_id = node.one.node.registry.by_name("dynamodb").id  # type: ignore[union-attr]
-    place = DESCRIPTIONS_KEY, b"items"
-    internally(
+    storage_key = DESCRIPTIONS_KEY, b"items"
+    run_internal_call(
         node,
-        lambda call: call.send_all([call.change_request(table_id, place, REPLACE_ITEM, value)]),
+        lambda call: call.send_all(
+            [call.change_request(table_id, storage_key, REPLACE_ITEM, value)]
+        ),
     )
     node.api.catalog.forget("items")
 
 
-def lose(node: DynamoNode, entries: list[int], items: list[int]) -> None:
+def lose_writes(node: DynamoNode, entries: list[int], items: list[int]) -> None:
     """Simulate lost writes: remove only the index entries of ``entries``, and only the items of
     ``items``.
     """
@@ -134,13 +138,15 @@ def lose(node: DynamoNode, entries: list[int], items: list[int]) -> None:
         (by_group,) = opened.indexes
         delete = encode({"TableName": "items", "Key": {"id": {"S": "any"}}})
         for number in entries + items:
-            table_id, place = opened.id, opened.schema.key_of({"id": item(number)["id"]})
+            table_id, storage_key = opened.id, opened.schema.key_of({"id": item(number)["id"]})
             if number in entries:
                 table_id = by_group.id
-                place = index_entry_key(by_group.schema, item(number), digest_of(place))
-            yield from call.send_all([call.change_request(table_id, place, DELETE_ITEM, delete)])
+                storage_key = index_entry_key(by_group.schema, item(number), digest_of(storage_key))
+            yield from call.send_all(
+                [call.change_request(table_id, storage_key, DELETE_ITEM, delete)]
+            )
 
-    internally(node, steps)
+    run_internal_call(node, steps)
 
 
 def restore(node: DynamoNode) -> None:
@@ -151,7 +157,7 @@ def restore(node: DynamoNode) -> None:
 @pytest.mark.usefixtures("large")
 class TestLargeTable:
     def test_index_is_filled_without_any_request(self) -> None:
-        node = with_items(indexed=False)
+        node = node_with_items(indexed=False)
         node.api.maintenance.start()
         add_index(node)
         assert index_status(node) == "CREATING"
@@ -162,7 +168,7 @@ class TestLargeTable:
         assert ids(node, IndexName="by-g") == [*range(ITEMS)]
 
     def test_time_to_live_reaches_all_items_and_leaves_them_when_disabled(self) -> None:
-        node = with_items(indexed=False)
+        node = node_with_items(indexed=False)
         client = node.boto3()
         node.api.maintenance.start()
         late = {"until": {"N": str(node.one.env.wall // 1_000_000 + 5000)}}
@@ -182,7 +188,7 @@ class TestLargeTable:
         assert ids(node) == [99]
 
     def test_another_node_continues_from_the_saved_position(self) -> None:
-        node = with_items(indexed=False)
+        node = node_with_items(indexed=False)
         node.api.maintenance.start()
         add_index(node)
         node.run_in_background(9)
@@ -196,7 +202,7 @@ class TestLargeTable:
 
     @pytest.mark.parametrize("operation", ["UpdateTable", "DeleteTable"])
     def test_saving_progress_does_not_fail_a_concurrent_request(self, operation: str) -> None:
-        node = with_items(indexed=False)
+        node = node_with_items(indexed=False)
         node.api.maintenance.start()
         add_index(node)
         node.pass_time(10_000_000)
@@ -209,8 +215,8 @@ class TestLargeTable:
         assert node.answer_to(client).status == 200
 
     def test_index_cannot_be_read_until_it_is_repaired(self) -> None:
-        node = with_items(indexed=True)
-        lose(node, entries=[3, 17], items=[5])
+        node = node_with_items(indexed=True)
+        lose_writes(node, entries=[3, 17], items=[5])
         assert len(ids(node, IndexName="by-g")) == ITEMS - 3
         restore(node)
         statement = {"Statement": 'SELECT * FROM "items"."by-g"'}
@@ -218,16 +224,16 @@ class TestLargeTable:
             ("Scan", {"TableName": "items", "IndexName": "by-g"}),
             ("ExecuteStatement", statement),
         ):
-            answer = node.call(operation, json.dumps(body).encode())
-            assert answer.status == 503
-            assert "after a restore or a failover" in answer.json()["message"]
+            response = node.call(operation, json.dumps(body).encode())
+            assert response.status == 503
+            assert "after a restore or a failover" in response.json()["message"]
         assert index_status(node) == "CREATING"
         replace_node(node)
         node.run_in_background(ENOUGH_SECONDS)
         assert ids(node, IndexName="by-g") == ids(node) == [*range(5), *range(6, ITEMS)]
 
     def test_table_of_an_earlier_release_stays_readable(self) -> None:
-        node = with_items(indexed=True)
+        node = node_with_items(indexed=True)
         store_description(node, lineage=None)
         assert ids(node, IndexName="by-g") == [*range(ITEMS)]
         replace_node(node)
@@ -237,7 +243,7 @@ class TestLargeTable:
 
 
 def test_small_table_has_time_to_live_enabled_at_once() -> None:
-    node = with_items(indexed=False)
+    node = node_with_items(indexed=False)
     past = {"until": {"N": str(node.one.env.wall // 1_000_000 - 100)}}
     node.boto3().put_item(TableName="items", Item=item(99) | past)
     node.boto3().update_time_to_live(TableName="items", TimeToLiveSpecification=TTL)
@@ -246,15 +252,15 @@ def test_small_table_has_time_to_live_enabled_at_once() -> None:
 
 
 def test_first_read_after_a_restore_waits_for_the_repair() -> None:
-    node = with_items(indexed=True)
-    lose(node, entries=[3, 17], items=[])
+    node = node_with_items(indexed=True)
+    lose_writes(node, entries=[3, 17], items=[])
     restore(node)
     assert ids(node, IndexName="by-g") == [*range(ITEMS)]
 
 
 def test_first_read_after_a_failover_waits_for_the_repair(monkeypatch: pytest.MonkeyPatch) -> None:
-    node = with_items(indexed=True)
-    lose(node, entries=[3, 17], items=[])
+    node = node_with_items(indexed=True)
+    lose_writes(node, entries=[3, 17], items=[])
     monkeypatch.setattr(
         catalog,
         "lineage_of",
@@ -267,14 +273,14 @@ def test_first_read_after_a_failover_waits_for_the_repair(monkeypatch: pytest.Mo
 
 
 def test_backup_of_an_earlier_release_is_repaired() -> None:
-    node = with_items(indexed=True)
-    lose(node, entries=[3], items=[])
+    node = node_with_items(indexed=True)
+    lose_writes(node, entries=[3], items=[])
     store_description(node, lineage=None, created=description(node).created - 60)
     assert ids(node, IndexName="by-g") == [*range(ITEMS)]
 
 
-def test_only_changes_of_the_topology_that_can_lose_writes_need_a_repair() -> None:
-    node = with_items(indexed=False)
+def test_only_topology_changes_that_can_lose_writes_require_index_repair() -> None:
+    node = node_with_items(indexed=False)
     settings = node.one.node.registry.by_name("dynamodb")
     assert settings is not None
 
@@ -292,14 +298,14 @@ def test_only_changes_of_the_topology_that_can_lose_writes_need_a_repair() -> No
 
 
 def test_cleanup_removes_orphans_and_keeps_the_claims_of_running_writes() -> None:
-    node = with_items(indexed=True)
-    lose(node, entries=[], items=[5, 6])
+    node = node_with_items(indexed=True)
+    lose_writes(node, entries=[], items=[5, 6])
     # The item's index entry now also has a stale claim.
     node.boto3().put_item(TableName="items", Item=item(6))
     restore(node)
     node.api.maintenance.start()
     node.run_in_background(2)
-    lose(node, entries=[7], items=[])  # As if anti-entropy had brought item 7 only now.
+    lose_writes(node, entries=[7], items=[])  # As if anti-entropy had brought item 7 only now.
     node.pass_time(CLAIM_ABANDONED_AFTER_US - 3_000_000)
     client, waiting = suspended(node, 3, "PutItem", {"TableName": "items", "Item": item(99)})
     assert any(b'"99"' in entry for entry in stored_values(node, "items", index_number=1))
@@ -315,26 +321,28 @@ def test_cleanup_removes_orphans_and_keeps_the_claims_of_running_writes() -> Non
 
 @pytest.mark.parametrize(("steps", "group"), [(5, "a"), (6, "b")], ids=["undecided", "committed"])
 def test_repair_resolves_restored_locks(steps: int, group: str) -> None:
-    node = with_items(indexed=True)
+    node = node_with_items(indexed=True)
     puts = [{"Put": {"TableName": "items", "Item": item(number, "b")}} for number in (1, 2)]
     suspended(node, steps, "TransactWriteItems", {"TransactItems": puts})
     assert any(b"\0" in value for value in stored_values(node, "items"))
-    lose(node, entries=[1], items=[])
+    lose_writes(node, entries=[1], items=[])
     restore(node)
     node.pass_time(30_000_000)
     replace_node(node)
     node.run_in_background(2)
     assert not any(b"\0" in value for value in stored_values(node, "items"))
-    found = node.boto3().scan(TableName="items", IndexName="by-g")["Items"]
-    assert len(found) == ITEMS
-    assert [each["g"]["S"] for each in found if each["id"]["S"] in ("1", "2")] == [group] * 2
+    indexed = node.boto3().scan(TableName="items", IndexName="by-g")["Items"]
+    assert len(indexed) == ITEMS
+    assert [
+        indexed_item["g"]["S"] for indexed_item in indexed if indexed_item["id"]["S"] in ("1", "2")
+    ] == [group] * 2
 
 
-def test_table_is_not_created_empty_while_a_restore_has_yet_to_rename_it() -> None:
-    node = with_items(indexed=True)
+def test_storage_table_is_not_recreated_empty_during_restore() -> None:
+    node = node_with_items(indexed=True)
     name = description(node).stored_in
     rename = TableSet(0, name, new_name=f"{name}.restoring-0123456789abcdef")
-    internally(node, lambda call: call.send_control(rename))
+    run_internal_call(node, lambda call: call.send_control(rename))
     restore(node)
     replace_node(node)
     node.run_in_background(2)
@@ -342,8 +350,8 @@ def test_table_is_not_created_empty_while_a_restore_has_yet_to_rename_it() -> No
     assert node.one.node.registry.by_name(name) is None
 
 
-def test_loser_of_a_create_table_race_is_told_that_the_table_exists() -> None:
-    node = with_items(indexed=False)
-    answers = node.call_twice("CreateTable", json.dumps(table("raced", "id")).encode())
-    (loser,) = [answer.json() for answer in answers if answer.status != 200]
+def test_loser_of_create_table_race_gets_table_already_exists_error() -> None:
+    node = node_with_items(indexed=False)
+    responses = node.call_twice("CreateTable", json.dumps(table("raced", "id")).encode())
+    (loser,) = [response.json() for response in responses if response.status != 200]
     assert loser["message"] == "Table already exists: raced"

@@ -24,17 +24,17 @@ def client(node: DynamoNode) -> Any:
 
 
 def create(client: Any, name: str, **options: Any) -> Any:
-    wish = {"KeySchema": HASH, "AttributeDefinitions": [ID], "BillingMode": "PAY_PER_REQUEST"}
-    return client.create_table(**({"TableName": name} | wish | options))["TableDescription"]
+    definition = {"KeySchema": HASH, "AttributeDefinitions": [ID], "BillingMode": "PAY_PER_REQUEST"}
+    return client.create_table(**({"TableName": name} | definition | options))["TableDescription"]
 
 
-def test_a_table_made_anew_has_no_items_of_the_old_one(client: Any) -> None:
+def test_recreated_table_has_no_items_of_deleted_table(client: Any) -> None:
     first = create(client, "again")
     client.put_item(TableName="again", Item={"id": {"S": "one"}})
     assert "Table already exists: again" in refused(create, client=client, name="again")
-    gone = client.delete_table(TableName="again")["TableDescription"]
-    assert gone["TableStatus"] == "DELETING"
-    assert "KeySchema" not in gone
+    deleted = client.delete_table(TableName="again")["TableDescription"]
+    assert deleted["TableStatus"] == "DELETING"
+    assert "KeySchema" not in deleted
     assert "Requested resource not found" in refused(client.scan, TableName="again")
     protect = {"TableName": "again", "DeletionProtectionEnabled": True}
     assert "not found" in refused(client.update_table, **protect)
@@ -43,25 +43,25 @@ def test_a_table_made_anew_has_no_items_of_the_old_one(client: Any) -> None:
     assert client.scan(TableName="again")["Count"] == 0
 
 
-def test_tables_are_listed_page_by_page(client: Any) -> None:
+def test_list_tables_paginates_in_name_order(client: Any) -> None:
     names = [f"listed.{'x' * length}" for length in (200, 248, 1, 2)]
     for name in names:
         create(client, name)
     pages = client.get_paginator("list_tables").paginate(PaginationConfig={"PageSize": 2})
-    found = [name for page in pages for name in page["TableNames"] if name.startswith("listed")]
-    assert found == sorted(names)
+    listed = [name for page in pages for name in page["TableNames"] if name.startswith("listed")]
+    assert listed == sorted(names)
     client.get_waiter("table_exists").wait(TableName=names[0])
 
 
-def test_a_call_that_comes_twice_makes_one_table(node: DynamoNode) -> None:
-    wish = {"TableName": "once", "KeySchema": HASH, "AttributeDefinitions": [ID]}
-    body = json.dumps(wish | {"BillingMode": "PAY_PER_REQUEST"}).encode()
-    made = node.call_twice("CreateTable", body, Amz_Sdk_Invocation_Id="once")
-    first, second = [reply.json()["TableDescription"]["TableId"] for reply in made]
+def test_retried_create_table_creates_one_table(node: DynamoNode) -> None:
+    definition = {"TableName": "once", "KeySchema": HASH, "AttributeDefinitions": [ID]}
+    body = json.dumps(definition | {"BillingMode": "PAY_PER_REQUEST"}).encode()
+    replies = node.call_twice("CreateTable", body, Amz_Sdk_Invocation_Id="once")
+    first, second = [reply.json()["TableDescription"]["TableId"] for reply in replies]
     assert first == second
 
 
-def test_settings_and_tags_are_kept(client: Any) -> None:
+def test_table_settings_and_tags_are_validated_and_stored(client: Any) -> None:
     arn = create(client, "settings", Tags=[{"Key": "a", "Value": "1"}])["TableArn"]
     client.tag_resource(ResourceArn=arn, Tags=[{"Key": "b", "Value": "2"}])
     client.untag_resource(ResourceArn=arn, TagKeys=["a"])
@@ -73,11 +73,11 @@ def test_settings_and_tags_are_kept(client: Any) -> None:
     ):
         assert text in refused(client.tag_resource, ResourceArn=arn, Tags=tags)
     assert client.list_tags_of_resource(ResourceArn=arn)["Tags"] == [{"Key": "b", "Value": "2"}]
-    wanted = {"Enabled": True, "AttributeName": "expires"}
-    client.update_time_to_live(TableName="settings", TimeToLiveSpecification=wanted)
-    told = client.describe_time_to_live(TableName="settings")["TimeToLiveDescription"]
-    assert told == {"TimeToLiveStatus": "ENABLED", "AttributeName": "expires"}
-    other = {"TableName": "settings", "TimeToLiveSpecification": wanted | {"AttributeName": "x"}}
+    ttl = {"Enabled": True, "AttributeName": "expires"}
+    client.update_time_to_live(TableName="settings", TimeToLiveSpecification=ttl)
+    reported = client.describe_time_to_live(TableName="settings")["TimeToLiveDescription"]
+    assert reported == {"TimeToLiveStatus": "ENABLED", "AttributeName": "expires"}
+    other = {"TableName": "settings", "TimeToLiveSpecification": ttl | {"AttributeName": "x"}}
     assert "current AttributeName is expires" in refused(client.update_time_to_live, **other)
     client.update_table(TableName="settings", DeletionProtectionEnabled=True)
     assert "currently protected against deletion" in refused(
@@ -87,20 +87,20 @@ def test_settings_and_tags_are_kept(client: Any) -> None:
     client.update_table(
         TableName="settings", BillingMode="PROVISIONED", ProvisionedThroughput=units
     )
-    shown = client.describe_table(TableName="settings")["Table"]
-    raised = shown["ProvisionedThroughput"].pop("LastIncreaseDateTime")
-    assert shown["ProvisionedThroughput"] == units | {"NumberOfDecreasesToday": 0}
+    description = client.describe_table(TableName="settings")["Table"]
+    raised = description["ProvisionedThroughput"].pop("LastIncreaseDateTime")
+    assert description["ProvisionedThroughput"] == units | {"NumberOfDecreasesToday": 0}
     assert "will not change" in refused(
         client.update_table, TableName="settings", ProvisionedThroughput=units
     )
     less = {"ReadCapacityUnits": 5, "WriteCapacityUnits": 1}
     client.update_table(TableName="settings", ProvisionedThroughput=less)
-    told = client.describe_table(TableName="settings")["Table"]["ProvisionedThroughput"]
-    assert told.pop("LastDecreaseDateTime") >= told["LastIncreaseDateTime"] == raised
-    assert told == less | {"NumberOfDecreasesToday": 1, "LastIncreaseDateTime": raised}
+    reported = client.describe_table(TableName="settings")["Table"]["ProvisionedThroughput"]
+    assert reported.pop("LastDecreaseDateTime") >= reported["LastIncreaseDateTime"] == raised
+    assert reported == less | {"NumberOfDecreasesToday": 1, "LastIncreaseDateTime": raised}
 
 
-def test_a_setting_without_effect_that_matters_is_refused(client: Any) -> None:
+def test_resource_policy_and_replica_updates_are_rejected_as_unsupported(client: Any) -> None:
     assert "does not support ResourcePolicy" in refused(
         create, client=client, name="guarded", ResourcePolicy="{}"
     )
@@ -111,7 +111,7 @@ def test_a_setting_without_effect_that_matters_is_refused(client: Any) -> None:
     )
 
 
-def test_an_update_tells_the_units_so_far(client: Any) -> None:
+def test_update_table_response_shows_previous_provisioned_throughput(client: Any) -> None:
     def units(reads: int) -> dict[str, dict[str, int]]:
         return {"ProvisionedThroughput": {"ReadCapacityUnits": reads, "WriteCapacityUnits": 1}}
 
@@ -119,52 +119,55 @@ def test_an_update_tells_the_units_so_far(client: Any) -> None:
     indexes = [index | units(1)]
     create(client, "few", BillingMode="PROVISIONED", GlobalSecondaryIndexes=indexes, **units(1))
     updates = [{"Update": {"IndexName": "all"} | units(2)}]
-    told = client.update_table(TableName="few", GlobalSecondaryIndexUpdates=updates, **units(3))
+    reported = client.update_table(TableName="few", GlobalSecondaryIndexUpdates=updates, **units(3))
     now = client.describe_table(TableName="few")
-    for shown, state, reads in (
-        (told["TableDescription"], "UPDATING", (1, 1)),
+    for description, state, reads in (
+        (reported["TableDescription"], "UPDATING", (1, 1)),
         (now["Table"], "ACTIVE", (3, 2)),
     ):
-        (own,) = shown["GlobalSecondaryIndexes"]
-        assert (shown["TableStatus"], own["IndexStatus"]) == (state, state)
-        given = [each["ProvisionedThroughput"]["ReadCapacityUnits"] for each in (shown, own)]
-        assert tuple(given) == reads
+        (index_description,) = description["GlobalSecondaryIndexes"]
+        assert (description["TableStatus"], index_description["IndexStatus"]) == (state, state)
+        read_units = [
+            resource["ProvisionedThroughput"]["ReadCapacityUnits"]
+            for resource in (description, index_description)
+        ]
+        assert tuple(read_units) == reads
     client.update_table(TableName="few", BillingMode="PAY_PER_REQUEST")
-    told = client.update_table(
+    reported = client.update_table(
         TableName="few", BillingMode="PROVISIONED", GlobalSecondaryIndexUpdates=updates, **units(4)
     )
-    assert told["TableDescription"]["ProvisionedThroughput"]["ReadCapacityUnits"] == 4
+    assert reported["TableDescription"]["ProvisionedThroughput"]["ReadCapacityUnits"] == 4
 
 
-def test_a_table_on_demand_may_have_limits(client: Any) -> None:
+def test_on_demand_table_accepts_throughput_limits(client: Any) -> None:
     limits = {"MaxReadRequestUnits": 5, "MaxWriteRequestUnits": 6}
     assert create(client, "limited", OnDemandThroughput=limits)["OnDemandThroughput"] == limits
     less = {"MaxReadRequestUnits": -1}
     client.update_table(TableName="limited", OnDemandThroughput=less)
-    told = client.describe_table(TableName="limited")["Table"]
-    assert told["OnDemandThroughput"] == {"MaxWriteRequestUnits": 6}
+    reported = client.describe_table(TableName="limited")["Table"]
+    assert reported["OnDemandThroughput"] == {"MaxWriteRequestUnits": 6}
     text = "Requested MaxReadRequestUnits for OnDemandThroughput for table is outside"
     assert text in refused(create, client=client, name="wrong", OnDemandThroughput=less)
     units = {"ReadCapacityUnits": 5, "WriteCapacityUnits": 6}
     provisioned = {"TableName": "limited", "BillingMode": "PROVISIONED"}
     assert "ProvisionedThroughput must be" in refused(client.update_table, **provisioned)
-    told = client.update_table(**provisioned, ProvisionedThroughput=units)["TableDescription"]
-    assert "OnDemandThroughput" not in told
+    reported = client.update_table(**provisioned, ProvisionedThroughput=units)["TableDescription"]
+    assert "OnDemandThroughput" not in reported
     assert "cannot be specified when the table BillingMode" in refused(
         client.update_table, TableName="limited", OnDemandThroughput=limits
     )
 
 
-def test_the_units_that_a_table_is_ready_for_only_grow(client: Any) -> None:
+def test_warm_throughput_can_only_increase(client: Any) -> None:
     def warm(reads: int) -> dict[str, int]:
         return {"ReadUnitsPerSecond": reads, "WriteUnitsPerSecond": 4000}
 
-    told = create(client, "hot", WarmThroughput=warm(13_000))["WarmThroughput"]
-    assert told == warm(13_000) | {"Status": "UPDATING"}
+    reported = create(client, "hot", WarmThroughput=warm(13_000))["WarmThroughput"]
+    assert reported == warm(13_000) | {"Status": "UPDATING"}
     create(client, "warm")
     client.update_table(TableName="warm", WarmThroughput=warm(13_000))
-    told = client.describe_table(TableName="warm")["Table"]["WarmThroughput"]
-    assert told == warm(13_000) | {"Status": "ACTIVE"}
+    reported = client.describe_table(TableName="warm")["Table"]["WarmThroughput"]
+    assert reported == warm(13_000) | {"Status": "ACTIVE"}
     text = refused(client.update_table, TableName="warm", WarmThroughput=warm(12_500))
     assert "lower than current WarmThroughput" in text
     units = {"ReadCapacityUnits": 5, "WriteCapacityUnits": 5}
@@ -176,16 +179,16 @@ def test_the_units_that_a_table_is_ready_for_only_grow(client: Any) -> None:
     assert "for table is lower than initial throughput for OnDemand" in text
 
 
-def test_a_wish_for_encryption_is_shown(client: Any) -> None:
-    told = create(client, "encrypted", SSESpecification={"Enabled": True})["SSEDescription"]
-    assert told["Status"] == "ENABLED"
+def test_sse_specification_appears_in_table_description(client: Any) -> None:
+    reported = create(client, "encrypted", SSESpecification={"Enabled": True})["SSEDescription"]
+    assert reported["Status"] == "ENABLED"
     region = client.meta.region_name
-    assert told["KMSMasterKeyArn"].startswith(f"arn:aws:kms:{region}:")
+    assert reported["KMSMasterKeyArn"].startswith(f"arn:aws:kms:{region}:")
     client.update_table(TableName="encrypted", SSESpecification={"Enabled": False})
     assert "SSEDescription" not in client.describe_table(TableName="encrypted")["Table"]
 
 
-def test_items_expire_while_their_table_says_so(node: DynamoNode, client: Any) -> None:
+def test_items_expire_only_while_ttl_is_enabled(node: DynamoNode, client: Any) -> None:
     create(client, "brief")
     now = node.one.env.wall // 1_000_000
     times = {"early": now + 100.5, "late": now + 5000, "never": now - 10**9}
@@ -199,8 +202,8 @@ def test_items_expire_while_their_table_says_so(node: DynamoNode, client: Any) -
         return sorted(item["id"]["S"] for item in client.scan(TableName="brief")["Items"])
 
     put("before")
-    wanted = {"Enabled": True, "AttributeName": "expires"}
-    client.update_time_to_live(TableName="brief", TimeToLiveSpecification=wanted)
+    ttl = {"Enabled": True, "AttributeName": "expires"}
+    client.update_time_to_live(TableName="brief", TimeToLiveSpecification=ttl)
     put("after")
     item = {"id": {"S": "missed"}, "expires": {"N": str(now - 1)}}
     client.put_item(TableName="brief", Item=item)
@@ -208,7 +211,7 @@ def test_items_expire_while_their_table_says_so(node: DynamoNode, client: Any) -
     node.pass_time(200_000_000)
     assert left() == ["after late", "after never", "before late", "before never"]
     assert "Item" not in client.get_item(TableName="brief", Key={"id": {"S": "after early"}})
-    off = {"TableName": "brief", "TimeToLiveSpecification": wanted | {"Enabled": False}}
+    off = {"TableName": "brief", "TimeToLiveSpecification": ttl | {"Enabled": False}}
     assert "modified multiple times" in refused(client.update_time_to_live, **off)
     node.pass_time(3_600_000_000)
     client.update_time_to_live(**off)
@@ -244,5 +247,7 @@ def test_items_expire_while_their_table_says_so(node: DynamoNode, client: Any) -
         ({"BillingMode": "X"}, "enum value set: [PROVISIONED, PAY_PER_REQUEST]"),
     ],
 )
-def test_a_table_that_cannot_be_is_refused(client: Any, options: dict[str, Any], text: str) -> None:
+def test_invalid_table_definition_is_rejected(
+    client: Any, options: dict[str, Any], text: str
+) -> None:
     assert text in refused(create, client=client, name="wrong", **options)

@@ -17,30 +17,32 @@ def client() -> Any:
     return client
 
 
-def test_a_wish_for_recovery_is_shown_without_a_moment_to_restore(client: Any) -> None:
-    for wish, days in (
+def test_point_in_time_recovery_setting_is_reported_without_restorable_times(client: Any) -> None:
+    for specification, days in (
         ({"PointInTimeRecoveryEnabled": True}, 35),
         ({"PointInTimeRecoveryEnabled": True, "RecoveryPeriodInDays": 7}, 7),
         ({"PointInTimeRecoveryEnabled": False}, None),
     ):
-        told = client.update_continuous_backups(
-            TableName="tab", PointInTimeRecoverySpecification=wish
+        response = client.update_continuous_backups(
+            TableName="tab", PointInTimeRecoverySpecification=specification
         )["ContinuousBackupsDescription"]
-        shown = client.describe_continuous_backups(TableName="tab")["ContinuousBackupsDescription"]
-        assert told == shown
+        description = client.describe_continuous_backups(TableName="tab")[
+            "ContinuousBackupsDescription"
+        ]
+        assert response == description
         recovery = {"PointInTimeRecoveryStatus": "DISABLED"}
         if days is not None:
             recovery = {"PointInTimeRecoveryStatus": "ENABLED", "RecoveryPeriodInDays": days}
-        assert shown["PointInTimeRecoveryDescription"] == recovery
+        assert description["PointInTimeRecoveryDescription"] == recovery
 
 
-def test_what_describes_or_switches_off_succeeds(client: Any) -> None:
+def test_describing_or_disabling_unsupported_feature_succeeds(client: Any) -> None:
     arn = client.describe_table(TableName="tab")["Table"]["TableArn"]
     assert client.list_backups(TableName="tab")["BackupSummaries"] == []
     for name in ({}, {"IndexName": "by-n"}):
-        told = client.describe_contributor_insights(TableName="tab", **name)
-        assert told["ContributorInsightsStatus"] == "DISABLED"
-        assert told.get("IndexName") == name.get("IndexName")
+        response = client.describe_contributor_insights(TableName="tab", **name)
+        assert response["ContributorInsightsStatus"] == "DISABLED"
+        assert response.get("IndexName") == name.get("IndexName")
     client.update_contributor_insights(TableName="tab", ContributorInsightsAction="DISABLE")
     client.delete_resource_policy(ResourceArn=arn)
 
@@ -83,7 +85,7 @@ REFUSED: list[tuple[str, dict[str, Any], str]] = [
 
 
 @pytest.mark.parametrize(("operation", "request_", "text"), REFUSED)
-def test_what_needs_a_missing_feature_is_refused(
+def test_operation_that_needs_unsupported_feature_is_rejected(
     client: Any, operation: str, request_: dict[str, Any], text: str
 ) -> None:
     with pytest.raises(ClientError, match=text):
