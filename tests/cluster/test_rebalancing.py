@@ -1,4 +1,4 @@
-"""Real nodes join and leave while clients write, and nothing that was acknowledged is lost."""
+"""Checks that no acknowledged write is lost while real nodes join and leave under load."""
 
 import shutil
 import subprocess
@@ -15,7 +15,7 @@ from tests.support.waiting import wait_until
 
 
 def join(cluster: RunningCluster, name: str) -> NodeProcess:
-    """Start a new node, and return when the others have let it in."""
+    """Start a new node, and wait until it is a member."""
     node = cluster.add_node(name, Address("127.0.0.1", free_ports(1)[0]))
     with cluster.connect() as client:
         wait_until(
@@ -27,7 +27,9 @@ def join(cluster: RunningCluster, name: str) -> NodeProcess:
 
 
 def wait_until_settled(cluster: RunningCluster, *names: str) -> None:
-    """Wait until these are all members, and own everything."""
+    """Wait until exactly these nodes are members, all own partitions, and no
+    partition is moving.
+    """
 
     def is_settled() -> bool:
         topology = client.learn_topology()
@@ -43,20 +45,20 @@ def wait_until_settled(cluster: RunningCluster, *names: str) -> None:
 
 
 def kill_planner(cluster: RunningCluster) -> None:
-    """End the node that moves the partitions as soon as any is on its way, and start it again."""
+    """Kill and restart the node that plans the rebalancing, as soon as a partition is moving."""
     with cluster.connect() as client:
         wait_until(
             lambda: any(entry.others for entry in client.learn_topology().partitions),
             "nothing moves",
         )
         topology = client.learn_topology()
-    name = next(each.name for each in topology.members if each.id == min(topology.voters))
+    name = next(member.name for member in topology.members if member.id == min(topology.voters))
     cluster.processes[name].kill()
     cluster.start_again(name)
 
 
-def test_a_cluster_grows_from_one_node_and_each_is_replaced_while_clients_write() -> None:
-    """Nodes are killed and lose their disks meanwhile. No write is lost, and no delete undone."""
+def test_growing_and_replacing_every_node_under_load_loses_no_writes() -> None:
+    """Nodes are also killed and lose their disks. No write may be lost and no delete undone."""
     deleted: list[str] = []
     with running_cluster(1, "lmdb", n=3) as cluster:
         with Writers(cluster) as writers, cluster.connect() as client:
@@ -87,19 +89,19 @@ def test_a_cluster_grows_from_one_node_and_each_is_replaced_while_clients_write(
                 if new == "e":
                     kill_planner(cluster)
                 delete_some()
-                gone = cluster.processes[old]
-                wait_until(lambda gone=gone: not gone.running, f"{old} does not leave", 60)
-                assert gone.exit_code == 0, gone.log_tail()
+                leaving = cluster.processes[old]
+                wait_until(lambda leaving=leaving: not leaving.running, f"{old} does not leave", 60)
+                assert leaving.exit_code == 0, leaving.log_tail()
                 del cluster.processes[old]
             wait_until_settled(cluster, "d", "e", "f")
         with cluster.connect() as client:
-            wanted: Wanted = {key: [value_of(key).decode()] for key in writers.written}
-            assert not mismatched_keys(client, wanted)
-            assert not any(found.values for found in client.table("default").get_many(deleted))
+            expected: Wanted = {key: [value_of(key).decode()] for key in writers.written}
+            assert not mismatched_keys(client, expected)
+            assert not any(result.values for result in client.table("default").get_many(deleted))
 
 
 def test_all_addresses_can_be_changed_in_the_topology_file() -> None:
-    """The cluster decides its topology itself, and the file is the only place where people look."""
+    """Edits of the file must take effect, although the cluster agrees on its topology by itself."""
     with running_cluster(engine="lmdb") as cluster:
         with cluster.connect() as client:
             client.table("default").put("alice", b"book")

@@ -1,9 +1,11 @@
-"""Nodes are given garbage, as clients, as members and as the other side of their own connections.
+"""Fuzzes the native protocol and the HTTP ports of real nodes.
 
-So are their HTTP ports: requests nearly right, cut, joined, doubled, and none at all. No node may
-die, hang, answer 500, lose a write of somebody else, keep the memory, or take a request for what it
-is not. Every run tries the same garbage; ``KVORUM_FUZZ_SEED`` makes other, ``KVORUM_FUZZ_ROUNDS``
-more.
+Malformed frames come from clients, from members, and in response to the nodes' own connections.
+HTTP requests are corrupted, truncated, spliced or random. No node may crash, hang, respond with
+status 500, lose another client's write, leak memory, or execute a smuggled request.
+
+The input is the same in every run. Set ``KVORUM_FUZZ_SEED`` for different input, and
+``KVORUM_FUZZ_ROUNDS`` for more.
 """
 
 import http.client
@@ -47,11 +49,11 @@ from tests.support.waiting import Stopwatch
 
 SEED = int(os.environ.get("KVORUM_FUZZ_SEED", "20260401"))
 ROUNDS = int(os.environ.get("KVORUM_FUZZ_ROUNDS", "200"))
-MEMORY_MAY_GROW = 64 << 20
+MEMORY_GROWTH_BYTES_MAX = 64 << 20
 GOOD_CLIENT_SECONDS = 2.0
 STATUS = re.compile(rb"^HTTP/1\.1 (\d{3}) ", re.MULTILINE)
 HEAD = b"Host: localhost\r\n"
-# How a second request may be hidden in the body of the first, whose length stands for %d.
+# Headers that try to smuggle a second request in the body of the first. %d is the body's length.
 SMUGGLING = (
     b"Content-Length: %d\r\n", b"Content-Length:%d\r\n", b"content-length: 0%d\r\n",
     b"Content-Length: %d\r\nTransfer-Encoding: chunked\r\n",
@@ -76,10 +78,10 @@ PIECES = [
     b"\xff\xfe", b"\xe2\x80\xa8", b"A" * 300, b"X: " + b"y" * 3000 + b"\r\n", b"[" * 500, b"{}",
     b'"\\ud800"', b"1e999", b"Accept-Encoding: gzip;q=\r\n", b"If-None-Match: \r\n",
 ]  # fmt: skip
-AFTERWARDS_SECONDS = 1.0  # for one update
+AFTERWARDS_SECONDS = 1.0  # Time limit for one update after the fuzzing.
 WARM = {f"warm-{number}": b"v" * 1000 for number in range(2000)}
 _numbers = count(1)
-ABSENT = "d"  # a member of the topology that does not run; the fuzzer takes its place
+ABSENT = "d"  # A member of the topology that is stopped, so that the fuzzer can impersonate it.
 CONFIG = {"reconnect_last_ms": 200, "http_request_timeout_ms": 1_000, "http_idle_timeout_ms": 5_000}
 
 ALLOWED = {
@@ -128,7 +130,7 @@ ADMIN_CORPUS = [
 
 @contextmanager
 def good_client(once: Callable[[], None], seconds: float = GOOD_CLIENT_SECONDS) -> Iterator[None]:
-    """Somebody goes on doing ``once`` meanwhile, and is served well and in time each time."""
+    """Call ``once`` repeatedly in a thread, and assert that every call succeeds in time."""
     over = threading.Event()
     failures: list[str] = []
 
@@ -138,7 +140,8 @@ def good_client(once: Callable[[], None], seconds: float = GOOD_CLIENT_SECONDS) 
             try:
                 once()
             except Exception as error:
-                failures.append(repr(error))  # Whatever it is: in a thread nobody would see it.
+                # An exception in a thread would otherwise go unnoticed.
+                failures.append(repr(error))
             if watch.is_past(seconds):
                 failures.append(f"it took {watch.seconds():.2f} s")
             over.wait(0.01)
@@ -154,17 +157,17 @@ def good_client(once: Callable[[], None], seconds: float = GOOD_CLIENT_SECONDS) 
 
 
 @contextmanager
-def no_node_grows(cluster: RunningCluster) -> Iterator[None]:
-    """Afterwards all nodes still run, have met nothing unexpected, and have not grown."""
+def expect_no_crash_or_leak(cluster: RunningCluster) -> Iterator[None]:
+    """Assert afterwards that no node has crashed, logged a traceback or leaked memory."""
     nodes = {name: node for name, node in cluster.processes.items() if node.running}
     before = {name: resident_bytes(node.pid) for name, node in nodes.items()}
-    told = {name: len(node.log.read_text()) for name, node in nodes.items()}
+    log_lengths = {name: len(node.log.read_text()) for name, node in nodes.items()}
     yield
     for name, node in nodes.items():
         assert node.running, f"node {name} died: {node.exit_code}"
         grown = resident_bytes(node.pid) - before[name]
-        assert grown < MEMORY_MAY_GROW, f"node {name} has {grown} bytes more than before"
-        new = node.log.read_text()[told[name] :]
+        assert grown < MEMORY_GROWTH_BYTES_MAX, f"node {name} has {grown} bytes more than before"
+        new = node.log.read_text()[log_lengths[name] :]
         assert "Traceback" not in new, f"node {name} met what it did not expect: {new[-3000:]}"
 
 
@@ -183,12 +186,14 @@ def cluster() -> Iterator[RunningCluster]:
 
 @pytest.fixture(scope="module")
 def deceived() -> Iterator[RunningCluster]:
-    """One of its own for garbage in a member's name: some of it is believed, and goes around."""
+    """Provide a separate cluster for fuzzing as a member, because nodes may spread
+    accepted input.
+    """
     yield from cluster_with_an_absent_member()
 
 
 class FrameGarbler:
-    """Makes frames that are nearly right, or not at all."""
+    """Generates corrupted and random frames of the native protocol."""
 
     def __init__(self, random: Random, topology: Topology) -> None:
         self.random = random
@@ -204,7 +209,7 @@ class FrameGarbler:
         frame = bytearray(random.choice(self.corpus))
         kind = random.randrange(10)
         if kind == 0:
-            return bytes(frame)  # A good frame, most likely in the wrong place.
+            return bytes(frame)  # A valid frame, which is probably unexpected on this connection.
         if kind == 1:
             return random.randbytes(random.randrange(1, 200))
         if kind == 2:
@@ -220,13 +225,13 @@ class FrameGarbler:
             frame += random.randbytes(random.randrange(1, 50))
             return (len(frame) - 4).to_bytes(4, "little") + bytes(frame[4:])
         if kind == 6:
-            return bytes(frame[: random.randrange(1, len(frame))])  # left open
+            return bytes(frame[: random.randrange(1, len(frame))])  # An incomplete frame.
         for _ in range(random.choice((1, 1, 2, 8))):
-            place = random.randrange(4, len(frame))
+            position = random.randrange(4, len(frame))
             if random.random() < 0.5:
-                frame[place] ^= 1 << random.randrange(8)
+                frame[position] ^= 1 << random.randrange(8)
             else:
-                frame[place] = random.choice((0, 1, 2, 127, 128, 254, 255))
+                frame[position] = random.choice((0, 1, 2, 127, 128, 254, 255))
         return bytes(frame)
 
     def frames(self) -> bytes:
@@ -234,7 +239,7 @@ class FrameGarbler:
 
 
 def _real_batches(topology: Topology) -> list[bytes]:
-    """Batches whose keys every node owns, with records of every kind under the same few keys."""
+    """Return valid batches that put and get every kind of record under a few keys."""
     batches = []
     for table in (b"default\0", b"table id"):
         link = Link(2, [], {}, 1 << 20, 1 << 20)
@@ -257,22 +262,24 @@ def _real_batches(topology: Topology) -> list[bytes]:
 
 
 @contextmanager
-def nothing_worse(cluster: RunningCluster, is_deceived: bool = False) -> Iterator[None]:
-    """Afterwards all nodes run, have served good clients at once, and have not grown."""
-    # Only those: in the absent member's place there may be one that lies to clients too.
+def expect_healthy_cluster(cluster: RunningCluster, is_deceived: bool = False) -> Iterator[None]:
+    """Assert that the nodes serve well-behaved clients during and after the block,
+    without leaks.
+    """
+    # Skip the absent member, because an impostor at its address may also send garbage to clients.
     addresses = [node.address for name, node in cluster.processes.items() if name != ABSENT]
     address = address_of(cluster, "a")
     connection = http.client.HTTPConnection(address.host, address.port, timeout=10)
     with (
-        no_node_grows(cluster),
+        expect_no_crash_or_leak(cluster),
         closing(connection),
         Client(addresses, only_given=True) as client,
         good_client(partial(put_and_get, client)),
         good_client(partial(put_and_get_over_http, connection, 2 if is_deceived else 0)),
     ):
         yield
-    for each in addresses:
-        with Client(each, only_given=True) as client:
+    for node_address in addresses:
+        with Client(node_address, only_given=True) as client:
             watch = Stopwatch()
             client.table("default").update("afterwards", lambda values: b"still here")
             assert watch.seconds() < AFTERWARDS_SECONDS
@@ -281,23 +288,25 @@ def nothing_worse(cluster: RunningCluster, is_deceived: bool = False) -> Iterato
 def put_and_get(client: kvorum.Client) -> None:
     number = next(_numbers)
     table = client.table("default")
-    # A node may have forwarded it to the member that lies; then it is sent again.
+    # Retry, because a node may have forwarded the put to the impostor.
     table.put(f"good-{number}", b"%d" % number, retry=True)
     assert table.get(f"good-{number}").value == b"%d" % number, f"put {number} is not there"
 
 
 def put_and_get_over_http(connection: http.client.HTTPConnection, unknown_max: int) -> None:
-    """The outcome of so many puts in a row may be unknown, as a member that lies has taken them."""
+    """Put and get a key. Up to ``unknown_max`` puts in a row may time out because
+    of the impostor.
+    """
     path = f"/tables/default/keys/good-{next(_numbers)}"
     for method, body in (("PUT", path.encode()), ("GET", None)):
         connection.request(method, path, body)
         with connection.getresponse() as response:
-            got = response.read()
+            content = response.read()
         if body and response.status == 504 and unknown_max:
             put_and_get_over_http(connection, unknown_max - 1)
             return
-        assert response.status in (200, 204), f"{method} {path}: {got[:1000]!r}"
-        assert body is not None or got == path.encode(), (path, got[:200])
+        assert response.status in (200, 204), f"{method} {path}: {content[:1000]!r}"
+        assert body is not None or content == path.encode(), (path, content[:200])
 
 
 def address_of(cluster: RunningCluster, name: str, port: str = "http") -> Address:
@@ -306,47 +315,51 @@ def address_of(cluster: RunningCluster, name: str, port: str = "http") -> Addres
     return address
 
 
-def shake_hands(cluster: RunningCluster, stranger: RawClient, role: str, target: int) -> None:
+def shake_hands(cluster: RunningCluster, raw_client: RawClient, role: str, target: int) -> None:
     if role == ROLE_CLIENT:
-        answer = stranger.greet(client_hello())
+        response = raw_client.greet(client_hello())
     else:
         absent = cluster.processes[ABSENT].member.id
-        answer = stranger.greet(member_hello(cluster.topology, absent, target, role))
-    assert isinstance(answer, Welcome), answer
+        response = raw_client.greet(member_hello(cluster.topology, absent, target, role))
+    assert isinstance(response, Welcome), response
 
 
 @pytest.mark.parametrize(
     "role", ["", ROLE_CLIENT, ROLE_DATA, ROLE_LARGE, ROLE_CONTROL, ROLE_FORWARD]
 )
-def test_garbage_harms_nobody(cluster: RunningCluster, deceived: RunningCluster, role: str) -> None:
-    """With a role: after a valid handshake. Some connections stay open until the end."""
+def test_malformed_frames_do_not_affect_nodes_or_other_clients(
+    cluster: RunningCluster, deceived: RunningCluster, role: str
+) -> None:
+    """With a role, the frames follow a valid handshake. Some connections stay open
+    until the end.
+    """
     if role not in ("", ROLE_CLIENT):
         cluster = deceived
     random = Random(f"{SEED} {role}")
     garbler = FrameGarbler(random, cluster.topology)
     targets = [node.member for name, node in cluster.processes.items() if name != ABSENT]
-    kept: list[RawClient] = []
-    with nothing_worse(cluster, cluster is deceived):
+    left_open: list[RawClient] = []
+    with expect_healthy_cluster(cluster, cluster is deceived):
         for _ in range(ROUNDS):
             target = random.choice(targets)
-            stranger = RawClient(target.address)
+            raw_client = RawClient(target.address)
             if role:
-                shake_hands(cluster, stranger, role, target.id)
-            stranger.send(garbler.frames())
+                shake_hands(cluster, raw_client, role, target.id)
+            raw_client.send(garbler.frames())
             if random.random() < 0.3:
-                stranger.send(garbler.frames())
-            if random.random() < 0.2 and len(kept) < 40:
-                kept.append(stranger)
+                raw_client.send(garbler.frames())
+            if random.random() < 0.2 and len(left_open) < 40:
+                left_open.append(raw_client)
             else:
-                stranger.close()
-        for stranger in kept:
-            stranger.close()
+                raw_client.close()
+        for raw_client in left_open:
+            raw_client.close()
     with cluster.connect() as client:
         assert all(client.status(name).counters["bad_frames"] > 0 for name in "abc")
 
 
-class LyingMember(FakeNode):
-    """Takes the absent member's place, and answers every connection with garbage."""
+class ImpostorMember(FakeNode):
+    """Impersonates the absent member, and responds to every connection with malformed frames."""
 
     def __init__(self, cluster: RunningCluster, garbler: FrameGarbler) -> None:
         member = cluster.processes[ABSENT].member
@@ -370,20 +383,22 @@ class LyingMember(FakeNode):
             self.answered += 1
 
 
-def test_a_member_that_answers_garbage_harms_nobody(deceived: RunningCluster) -> None:
+def test_malformed_responses_from_a_member_do_not_affect_other_nodes(
+    deceived: RunningCluster,
+) -> None:
     garbler = FrameGarbler(Random(f"{SEED} answers"), deceived.topology)
-    with nothing_worse(deceived, True), LyingMember(deceived, garbler) as member:
+    with expect_healthy_cluster(deceived, True), ImpostorMember(deceived, garbler) as member:
         watch = Stopwatch()
         while member.connections < ROUNDS // 6 and not watch.is_past(8.0):
             time.sleep(0.05)
     assert member.answered > 10
 
 
-# Over HTTP.
+# Fuzzing of the HTTP ports.
 
 
 class RequestGarbler:
-    """Makes requests that are nearly right, or not at all."""
+    """Generates corrupted and random HTTP requests."""
 
     def __init__(self, random: Random, corpus: Sequence[bytes]) -> None:
         self.random = random
@@ -408,19 +423,19 @@ class RequestGarbler:
             lines.insert(random.randrange(len(lines)), random.choice(lines))
             return b"\r\n".join(lines)
         for _ in range(random.choice((1, 1, 2, 5))):
-            place = random.randrange(len(request) + 1)
+            position = random.randrange(len(request) + 1)
             if random.random() < 0.6:
-                request[place:place] = random.choice(PIECES)
-            elif place < len(request):
-                request[place] = random.randrange(256)
+                request[position:position] = random.choice(PIECES)
+            elif position < len(request):
+                request[position] = random.randrange(256)
         return bytes(request)
 
     def requests(self) -> bytes:
         return b"".join(self.request() for _ in range(self.random.choice((1, 1, 2, 6))))
 
 
-def answers(connection: socket.socket) -> bytes:
-    """What the node says within a moment."""
+def read_responses(connection: socket.socket) -> bytes:
+    """Return the data that the node sends until it pauses for 20 ms."""
     data = b""
     connection.settimeout(0.02)
     with suppress(OSError):
@@ -429,21 +444,23 @@ def answers(connection: socket.socket) -> bytes:
     return data
 
 
-def check(said: bytes, sent: bytes, allowed: Collection[int]) -> None:
-    found = {int(status) for status in STATUS.findall(said)}
-    assert found <= set(allowed), (
-        f"{sorted(found.difference(allowed))} to {sent!r}: {said[:2000]!r}"
+def check_responses(received: bytes, sent: bytes, allowed: Collection[int]) -> None:
+    statuses = {int(status) for status in STATUS.findall(received)}
+    assert statuses <= set(allowed), (
+        f"{sorted(statuses.difference(allowed))} to {sent!r}: {received[:2000]!r}"
     )
-    assert not said or said.startswith(b"HTTP/1.1 "), said[:200]
+    assert not received or received.startswith(b"HTTP/1.1 "), received[:200]
 
 
 def send_garbage(
     address: Address, random: Random, corpus: Sequence[bytes], allowed: set[int]
 ) -> None:
-    """So many rounds of it; some connections are kept until the end, as if forgotten."""
+    """Send malformed requests on ``ROUNDS`` connections, and leave some of them
+    open until the end.
+    """
     garbler = RequestGarbler(random, corpus)
-    kept: list[socket.socket] = []
-    heard = 0
+    left_open: list[socket.socket] = []
+    response_count = 0
     for _ in range(ROUNDS):
         connection = socket.create_connection((address.host, address.port), timeout=10)
         sent = b""
@@ -457,24 +474,24 @@ def send_garbage(
                     connection.sendall(data[cut:])
                 else:
                     connection.sendall(data)
-            said = answers(connection)
-            heard += bool(said)
-            check(said, sent, allowed)
-        if random.random() < 0.1 and len(kept) < 40:
-            kept.append(connection)
+            received = read_responses(connection)
+            response_count += bool(received)
+            check_responses(received, sent, allowed)
+        if random.random() < 0.1 and len(left_open) < 40:
+            left_open.append(connection)
         else:
             connection.close()
-    for connection in kept:
+    for connection in left_open:
         connection.close()
-    assert heard > ROUNDS // 3
+    assert response_count > ROUNDS // 3
 
 
 def send_smuggled(
     address: Address, random: Random, outer: bytes, hidden: bytes, allowed: set[int]
 ) -> None:
-    """``outer``: the first line and headers of a request that would carry the hidden one."""
-    for turn in range(ROUNDS // 3):
-        form = SMUGGLING[turn % len(SMUGGLING)] % len(hidden)
+    """Send ``hidden`` as the body of a request whose request line and headers are ``outer``."""
+    for attempt in range(ROUNDS // 3):
+        form = SMUGGLING[attempt % len(SMUGGLING)] % len(hidden)
         request = outer + form + b"\r\n" + hidden
         with socket.create_connection((address.host, address.port), timeout=10) as connection:
             cut = random.randrange(1, len(request))
@@ -483,43 +500,45 @@ def send_smuggled(
                 if random.random() < 0.3:
                     time.sleep(0.001)
                 connection.sendall(request[cut:])
-            check(answers(connection), request, allowed)
+            check_responses(read_responses(connection), request, allowed)
 
 
 def send_header_floods(address: Address, refusal: bytes) -> None:
-    """More headers than a port may keep, in many lines or one; all it may answer is a refusal."""
+    """Send oversized headers, in many lines or in one. Any response must start with ``refusal``."""
     refused = 0
-    for turn in range(20):
+    for attempt in range(20):
         with socket.create_connection((address.host, address.port), timeout=10) as connection:
             connection.sendall(b"GET / HTTP/1.1\r\n" + HEAD)
-            line = (b"X-%d: " % turn) + b"y" * (turn * 500) + (b"\r\n" if turn % 2 else b"")
+            line = (
+                (b"X-%d: " % attempt) + b"y" * (attempt * 500) + (b"\r\n" if attempt % 2 else b"")
+            )
             with suppress(BrokenPipeError, ConnectionResetError):
                 for _ in range((4 << 20) // len(line)):
                     connection.sendall(line)
-            said = b""
+            received = b""
             with suppress(OSError):
-                said = connection.recv(1 << 16)
-            assert not said or said.startswith(refusal), said[:100]
-            refused += bool(said)
+                received = connection.recv(1 << 16)
+            assert not received or received.startswith(refusal), received[:100]
+            refused += bool(received)
     assert refused, "a flood may drown the refusal, but not each time"
 
 
 @pytest.mark.parametrize(("port", "corpus"), [("http", CORPUS), ("admin", ADMIN_CORPUS)])
-def test_garbage_over_http_harms_nobody(
+def test_malformed_http_requests_do_not_affect_nodes_or_other_clients(
     cluster: RunningCluster, port: str, corpus: list[bytes]
 ) -> None:
-    with nothing_worse(cluster):
+    with expect_healthy_cluster(cluster):
         send_garbage(address_of(cluster, "b", port), Random(SEED), corpus, ALLOWED)
 
 
-def test_what_is_smuggled_is_never_carried_out(cluster: RunningCluster) -> None:
+def test_smuggled_http_request_is_never_executed(cluster: RunningCluster) -> None:
     """Whatever stands around it, a second request hidden in the first one is not run."""
     address = address_of(cluster, "a")
     outer = b"PUT /tables/default/keys/outer HTTP/1.1\r\n" + HEAD
     hidden = (
         b"PUT /tables/default/keys/smuggled HTTP/1.1\r\n" + HEAD + b"Content-Length: 1\r\n\r\nx"
     )
-    with nothing_worse(cluster):
+    with expect_healthy_cluster(cluster):
         send_smuggled(address, Random(f"{SEED} smuggling"), outer, hidden, ALLOWED)
     connection = http.client.HTTPConnection(address.host, address.port, timeout=10)
     connection.request("GET", "/tables/default/keys/smuggled")
@@ -528,6 +547,6 @@ def test_what_is_smuggled_is_never_carried_out(cluster: RunningCluster) -> None:
     connection.close()
 
 
-def test_floods_of_headers_are_cut_short(cluster: RunningCluster) -> None:
-    with nothing_worse(cluster):
+def test_http_header_flood_is_rejected_with_status_431(cluster: RunningCluster) -> None:
+    with expect_healthy_cluster(cluster):
         send_header_floods(address_of(cluster, "b"), b"HTTP/1.1 431 ")

@@ -1,4 +1,4 @@
-"""A session that is connected to every node of a cluster, which the test plays."""
+"""A fixture for a client session that is connected to all nodes of a scripted cluster."""
 
 import pytest
 
@@ -7,6 +7,6 @@ from tests.support.fakes.scripted_session import ScriptedIoAdapter
 
 @pytest.fixture
 def world() -> ScriptedIoAdapter:
-    shell = ScriptedIoAdapter()
-    shell.connect_all()
-    return shell
+    adapter = ScriptedIoAdapter()
+    adapter.connect_all()
+    return adapter

@@ -1,4 +1,4 @@
-"""Exceptions from outside, such as Ctrl-C, that come while a client is at work for everybody."""
+"""Asynchronous exceptions, such as Ctrl-C, must not corrupt the shared state of a client."""
 
 import threading
 from typing import cast
@@ -18,7 +18,7 @@ def interrupt(*given: object) -> None:
 
 
 class InterruptedLock:
-    """Ctrl-C comes as soon as it is released."""
+    """A lock that raises KeyboardInterrupt immediately after it is released."""
 
     def __init__(self) -> None:
         self.released = 0
@@ -28,15 +28,15 @@ class InterruptedLock:
         raise KeyboardInterrupt
 
 
-def test_a_request_whose_answer_was_cut_short_is_asked_again(
+def test_request_is_resent_if_handling_its_response_was_interrupted(
     world: ScriptedIoAdapter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     get = world.get()
-    member, asked = only(world)
+    member, request = only(world)
     with monkeypatch.context() as patch:
         patch.setattr(Get, "finish", interrupt)
         with pytest.raises(KeyboardInterrupt):
-            world.show(member, asked, [b"book"])
+            world.show(member, request, [b"book"])
     world.session.reconnect_and_resend()
     world.session.advance()
     world.welcome(member)
@@ -44,14 +44,14 @@ def test_a_request_whose_answer_was_cut_short_is_asked_again(
     assert get.outcome().value == b"book"
 
 
-def test_a_put_that_is_done_is_struck_off_however_it_was_cut_short(
+def test_completed_put_is_released_even_if_its_callback_is_interrupted(
     world: ScriptedIoAdapter,
 ) -> None:
     put = world.put()
     put.on_done = interrupt
-    member, asked = only(world)
+    member, request = only(world)
     with pytest.raises(KeyboardInterrupt):
-        world.confirm(member, asked)
+        world.confirm(member, request)
     world.session.reconnect_and_resend()
     world.session.advance()
     world.welcome(member)
@@ -60,8 +60,10 @@ def test_a_put_that_is_done_is_struck_off_however_it_was_cut_short(
     assert world.one_asked(member).lowest_open == 2
 
 
-def test_nothing_is_sent_on_where_a_frame_may_have_been_cut_short(world: ScriptedIoAdapter) -> None:
-    """The node would take what comes next for the rest of it, as a part of the value."""
+def test_connection_with_a_possibly_partial_frame_is_replaced(world: ScriptedIoAdapter) -> None:
+    """The node would read the next bytes as the rest of the partial frame, and so as part of a
+    value.
+    """
     put = world.put()
     member, first = only(world)
     before = world.channel(member)
@@ -75,7 +77,7 @@ def test_nothing_is_sent_on_where_a_frame_may_have_been_cut_short(world: Scripte
     assert put.outcome().context == b"context"
 
 
-def test_connecting_begins_anew_without_having_failed() -> None:
+def test_interrupted_connect_restarts_without_failing_requests() -> None:
     world = ScriptedIoAdapter()
     world.session.start()
     get = world.get()
@@ -87,10 +89,10 @@ def test_connecting_begins_anew_without_having_failed() -> None:
     assert get.outcome().value == b"book"
 
 
-def test_a_table_is_looked_up_though_the_first_to_want_it_was_cut_short(
+def test_interrupted_table_lookup_is_repeated_for_the_next_request(
     world: ScriptedIoAdapter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """All others wait for the answer to a question that may never have been sent."""
+    """Otherwise, later requests would wait for the response to a lookup that was never sent."""
     first = make_get("carts", "alice", b"", None, None)
     with monkeypatch.context() as patch:
         patch.setattr("kvorum.client.core.metadata_refresh.make_table_request", interrupt)
@@ -105,8 +107,8 @@ def test_a_table_is_looked_up_though_the_first_to_want_it_was_cut_short(
     assert world.one_asked(1).table == CARTS.id
 
 
-def test_a_sleeping_thread_is_woken_once_even_if_that_is_cut_short() -> None:
-    """The next one to wake it failed: nobody may release a lock that is free."""
+def test_waiting_thread_is_woken_only_once_even_if_interrupted() -> None:
+    """A second wake-up would fail, because releasing an unlocked lock is an error."""
     call = BlockingCall()
     signal = InterruptedLock()
     call.signal = cast(threading.Lock, signal)

@@ -1,4 +1,4 @@
-"""Requests that differ in their form alone mean the same, for each operation."""
+"""Tests that the JSON formatting of a request does not affect the response to any operation."""
 
 import json
 from collections.abc import Callable
@@ -22,7 +22,7 @@ WHERE = "WHERE p = 'a' AND s = 1"
 ARN = {"ResourceArn": "arn:aws:dynamodb:us-east-1:000000000000:table/tab"}
 TTL = {"TimeToLiveSpecification": {"Enabled": True, "AttributeName": "t"}}
 PITR = {"PointInTimeRecoverySpecification": {"PointInTimeRecoveryEnabled": True}}
-# One after the other, on the table ``tab``.
+# These requests run in order against the table ``tab``.
 REQUESTS: list[tuple[str, dict[str, Any]]] = [
     ("CreateTable", table("tab", "p s:N", "n:N", GlobalSecondaryIndexes=[INDEX]) | TAGS),
     ("DescribeTable", {}),
@@ -63,14 +63,18 @@ def service() -> Any:
     return botocore.session.get_session().get_service_model("dynamodb")
 
 
-def changed(shape: Any, part: Any, change: Callable[[Any, Any], Any]) -> Any:
-    """Return a part of a request whose structures, and maps, are as ``change`` returns them."""
+def transformed(shape: Any, part: Any, change: Callable[[Any, Any], Any]) -> Any:
+    """Apply ``change`` recursively to every structure and map in a part of a request."""
     if shape.type_name == "list":
-        return [changed(shape.member, each, change) for each in part]
+        return [transformed(shape.member, child, change) for child in part]
     if shape.type_name == "map":
-        return change(None, {key: changed(shape.value, each, change) for key, each in part.items()})
+        return change(
+            None, {key: transformed(shape.value, child, change) for key, child in part.items()}
+        )
     if shape.type_name == "structure":
-        members = {key: changed(shape.members[key], each, change) for key, each in part.items()}
+        members = {
+            key: transformed(shape.members[key], child, change) for key, child in part.items()
+        }
         return change(shape, members)
     return part
 
@@ -83,30 +87,31 @@ def with_nulls(shape: Any, part: dict[str, Any]) -> dict[str, Any]:
     return part if shape is None else dict.fromkeys(shape.members) | part
 
 
-def turned(shape: Any, part: dict[str, Any]) -> dict[str, Any]:
+def with_reversed_members(shape: Any, part: dict[str, Any]) -> dict[str, Any]:
     return dict(reversed(part.items()))
 
 
-def answers(change: Callable[[Any, Any], Any] | None, **form: Any) -> list[tuple[str, int, Any]]:
-    """Return what a new node answers to all requests."""
-    node, found = DynamoNode(), []
+def responses(change: Callable[[Any, Any], Any] | None, **form: Any) -> list[tuple[str, int, Any]]:
+    """Send all ``REQUESTS`` to a new node and return the responses."""
+    node, results = DynamoNode(), []
     for operation, request in REQUESTS:
         shape = service().operation_model(operation).input_shape
-        given = ({"TableName": "tab"} if "TableName" in shape.members else {}) | request
+        parameters = ({"TableName": "tab"} if "TableName" in shape.members else {}) | request
         if change is not None:
-            given = changed(shape, given, change)
-        reply = node.call(operation, json.dumps(given, **form).encode())
-        told = {} if not reply.body else reply.json()
+            parameters = transformed(shape, parameters, change)
+        reply = node.call(operation, json.dumps(parameters, **form).encode())
+        body = {} if not reply.body else reply.json()
         for name in ("TableDescription", "Table"):
-            told.get(name, {}).pop("TableId", None)  # It is random.
-        found.append((operation, reply.status, told))
-    return found
+            # Table ids are random, so they cannot be compared.
+            body.get(name, {}).pop("TableId", None)
+        results.append((operation, reply.status, body))
+    return results
 
 
 @pytest.mark.parametrize(
     ("change", "form"),
     [
-        (turned, {}),
+        (with_reversed_members, {}),
         (with_nulls, {}),
         (with_unknown, {}),
         (None, {"indent": "\t"}),
@@ -114,8 +119,10 @@ def answers(change: Callable[[Any, Any], Any] | None, **form: Any) -> list[tuple
     ],
     ids=["order", "nulls", "unknown", "white space", "short"],
 )
-def test_the_form_of_a_request_has_no_meaning(change: Any, form: dict[str, Any]) -> None:
-    expected = answers(None)
+def test_member_order_nulls_unknown_members_and_whitespace_do_not_affect_response(
+    change: Any, form: dict[str, Any]
+) -> None:
+    expected = responses(None)
     assert {status for _, status, _ in expected} == {200, 400}
-    for one, other in zip(answers(change, **form), expected, strict=True):
-        assert one == other
+    for actual, baseline in zip(responses(change, **form), expected, strict=True):
+        assert actual == baseline

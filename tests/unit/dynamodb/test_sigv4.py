@@ -1,4 +1,4 @@
-"""Signatures of requests, as botocore makes them: who signs them, and what they may do then."""
+"""Tests for authentication and authorization of requests that botocore signs with SigV4."""
 
 import json
 import time
@@ -22,7 +22,7 @@ RIGHTS = {"ann": ("dynamodb.*", AccessLevel.ADMIN), "bob": ("dynamodb.carts", Ac
 
 
 class SecureNode(DynamoNode):
-    """A node whose port is encrypted, and whose users are those of ``RIGHTS``."""
+    """A node that requires authentication and has the users listed in ``RIGHTS``."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -37,7 +37,7 @@ class SecureNode(DynamoNode):
         self.open_port()
 
     def signed(self, login: str, operation: str, body: dict[str, Any], key: str = "") -> Any:
-        """Return the answer to a request that a login has signed, with its own key or another."""
+        """Sign and send a request as ``login``, with ``key`` if given, and return the response."""
         user, _, serial = login.partition(".")
         credentials = Credentials(login, key or key_of(SECRET, user, int(serial)))
         headers = {"X-Amz-Target": f"DynamoDB_20120810.{operation}"}
@@ -57,7 +57,7 @@ def node(monkeypatch: pytest.MonkeyPatch) -> SecureNode:
     return SecureNode()
 
 
-def test_users_do_what_they_may(node: SecureNode) -> None:
+def test_signed_requests_are_authorized_by_user_permissions(node: SecureNode) -> None:
     assert node.signed("bob.1", "CreateTable", TABLE).status == 400
     assert node.signed("ann.1", "CreateTable", TABLE).status == 200
     assert node.signed("ann.1", "PutItem", ITEM).body == b"{}"
@@ -74,9 +74,9 @@ def test_users_do_what_they_may(node: SecureNode) -> None:
     assert node.signed("bob.1", "ListTables", {}).body == b'{"TableNames":["carts"]}'
 
 
-def test_nobody_comes_in_without_a_signature_of_now(node: SecureNode) -> None:
+def test_missing_invalid_or_expired_signature_is_rejected(node: SecureNode) -> None:
     large = {"TableName": "carts", "Item": {"id": {"S": "x" * (1 << 21)}}}
-    answers = [
+    responses = [
         ("MissingAuthenticationToken", node.call("ListTables", b"{}")),
         ("IncompleteSignature", node.call("ListTables", b"{}", Authorization="AWS4-HMAC-SHA256 x")),
         ("UnrecognizedClient", node.signed("ann.1", "ListTables", {}, key="wrong")),
@@ -84,8 +84,8 @@ def test_nobody_comes_in_without_a_signature_of_now(node: SecureNode) -> None:
         ("UnrecognizedClient", node.signed("eve.1", "PutItem", large)),
     ]
     node.pass_time(1_000_000_000)
-    answers.append(("InvalidSignature", node.signed("ann.1", "ListTables", {})))
-    for name, answer in answers:
-        assert answer.status == 400
-        assert f"#{name}Exception".encode() in answer.body
-    assert b"Signature expired" in answers[-1][1].body
+    responses.append(("InvalidSignature", node.signed("ann.1", "ListTables", {})))
+    for name, response in responses:
+        assert response.status == 400
+        assert f"#{name}Exception".encode() in response.body
+    assert b"Signature expired" in responses[-1][1].body
