@@ -1,4 +1,4 @@
-"""Large records are restored in parts."""
+"""A restore splits a large record into parts that merge back into the same record."""
 
 import pytest
 from hypothesis import given

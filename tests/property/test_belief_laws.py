@@ -1,4 +1,4 @@
-"""Beliefs merge in whatever order they come, and a refutation always wins."""
+"""Member statuses merge to the same result in any order, and a refutation always wins."""
 
 from random import Random
 

@@ -1,4 +1,4 @@
-"""The hybrid clock only ever rises, whatever the wall clock does."""
+"""The hybrid clock always increases, regardless of what the wall clock does."""
 
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,4 +1,4 @@
-"""What is typed is what a command gets, in whatever order and spelling it is typed."""
+"""The command-line parser passes on the typed values, in any order and spelling of options."""
 
 from typing import Annotated, Any, get_args
 
@@ -28,12 +28,12 @@ def sample(
     durability: Annotated[DurabilityName | None, "--durability", ""] = None,
     sloppy: Annotated[bool | None, "--sloppy/--strict", ""] = None,
 ) -> None:
-    """Take one parameter of each kind."""
+    """A command with one parameter of each kind."""
 
 
 @st.composite
 def command_lines(draw: st.DrawFn) -> tuple[list[str], dict[str, Any]]:
-    """Draw a command line, and what it stands for."""
+    """Generate a command line, and the arguments that the parser should produce from it."""
     words: list[list[str]] = []
     meant: dict[str, Any] = dict.fromkeys(["value", "many", "share", "durability", "sloppy"])
     meant |= {"count": 0, "json": False}

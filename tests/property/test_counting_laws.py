@@ -1,5 +1,7 @@
-"""A put counts each node once, fallbacks only where they may count, and answers neither too early
-nor too late: against a count by hand, over whatever befalls the nodes it has asked.
+"""The put coordinator's quorum counting, compared with a simple model under random failures.
+
+A put must count each node once, count fallback nodes only in a sloppy quorum, and respond neither
+too early nor too late.
 """
 
 import pytest
@@ -16,7 +18,7 @@ steps = st.lists(st.tuples(st.integers(0, 9), st.sampled_from(ACTIONS)), max_siz
 
 
 class Put:
-    """One put of the default table's key at member 1, an owner; n=3 of 6, three fallbacks."""
+    """A put coordinated by member 1, which owns the key. The cluster has 6 nodes and n=3."""
 
     def __init__(self, w: int, durability: int, sloppy: bool, absent: set[int]) -> None:
         self.one = OneNode(count=6)
@@ -86,7 +88,7 @@ def test_a_put_is_answered_at_the_moment_when_enough_hold_it(
         able = [m for m in put.members if sloppy or m in put.owners]
         assert 1 + len(able) < w, "refused though enough nodes are believed alive"
         sent = [entry.op for member in put.members for entry in put.one.asked(member)]
-        assert set(sent) <= {OP_GET}, "refused, and sent"  # The key may be read first.
+        assert set(sent) <= {OP_GET}, "refused, and sent"  # The coordinator may read the key first.
         return
     for choice, action in steps:
         put.step(choice, action)

@@ -1,4 +1,4 @@
-"""Counters, at three stores that merge as they like, against what each delete had seen."""
+"""CRDT counters on three stores that merge in any order, compared with a simple model."""
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -19,20 +19,21 @@ from kvorum.model.records.version_vector import make_actor, make_dot
 
 STORES = st.integers(0, 2)
 ADDS = st.tuples(st.just("add"), STORES, st.integers(-3, 5))
-DELETES = st.tuples(st.just("delete"), STORES, STORES)  # whose copy is read as well
+# The last item is a second store, whose record the delete also reads.
+DELETES = st.tuples(st.just("delete"), STORES, STORES)
 MERGES = st.tuples(st.just("merge"), STORES, STORES)
-CRASHES = st.tuples(st.just("crash"), STORES, st.just(0))  # the store gets a new id
+CRASHES = st.tuples(st.just("crash"), STORES, st.just(0))  # A crash gives the store a new actor.
 
 
 class Copy:
-    """A store's record, and the same in plain Python: who has added what, and what was deleted."""
+    """A store's counter record, together with a model of its increments and deletes."""
 
     def __init__(self, store: int) -> None:
         self.store = store
         self.life = 1
         self.last = 0
         self.record = b""
-        self.adds: dict[int, int] = {}  # number -> amount
+        self.adds: dict[int, int] = {}  # Maps the number of a step to the amount that it added.
         self.deleted: set[int] = set()
 
     def next_dot(self) -> bytes:

@@ -1,4 +1,4 @@
-"""DynamoDB's expressions: a text means what its operators say, and no text does harm."""
+"""DynamoDB expressions follow operator precedence, and no input crashes the parsers."""
 
 import json
 from collections.abc import Callable
@@ -19,7 +19,7 @@ from kvorum.dynamodb.schema import incremental_json
 VALUES: dict[str, Any] = {":0": {"N": "0"}, ":1": {"N": "1"}, ":s": {"SS": ["a"]}}
 ITEM: dict[str, Any] = {"a": {"N": "0"}, "b": {"L": [{"N": "1"}]}, "c": {"M": {"a": {"N": "1"}}}}
 
-# A condition as the words of both languages; Python knows what they mean.
+# Each condition is a pair of DynamoDB text and equivalent Python, which gives the expected result.
 leaves = st.sampled_from([("a = :0", "True"), ("a = :1", "False")])
 trees = st.recursive(
     leaves,
@@ -40,7 +40,7 @@ trees = st.recursive(
 
 
 def message_of(call: Callable[[], Any]) -> str:
-    """Return why a call is refused; nothing if it is carried out."""
+    """Return the error message of a call, or an empty string if the call succeeds."""
     try:
         call()
     except Failure as failure:
@@ -52,7 +52,7 @@ def message_of(call: Callable[[], Any]) -> str:
 def test_and_or_and_not_bind_as_in_python(tree: tuple[str, str]) -> None:
     text, python = tree
     if "((" in text:
-        return  # Some of these parentheses have no use, which is refused.
+        return  # Double parentheses may be redundant, and the parser rejects redundant parentheses.
     assert parse_condition(text, Placeholders(None, VALUES)).holds(ITEM) is eval(python)
 
 
@@ -81,7 +81,7 @@ values = st.recursive(
 
 
 def meaning_of(read: Callable[[bytes], Any], text: bytes) -> Any:
-    """Return what JSON stands for; None if it is malformed."""
+    """Decode JSON with the given function. Return None if the JSON is malformed."""
     try:
         return read(text)
     except (ValueError, msgspec.DecodeError):

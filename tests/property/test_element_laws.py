@@ -1,4 +1,4 @@
-"""Sets and maps, at three replicas that merge as they like, against what each writer had seen."""
+"""CRDT sets and maps on three replicas that merge in any order, compared with a simple model."""
 
 from itertools import count
 from typing import NamedTuple
@@ -31,15 +31,16 @@ NAMES = st.sampled_from([b"", b"book", b"pen", b"lamp"])
 
 
 class Change(NamedTuple):
-    """A write of some elements at one replica, which may read other copies before."""
+    """A write of some elements at one replica, which may first read from other replicas."""
 
     replica: int
-    sources: set[int]  # whose copies it reads
-    parts: dict[bytes, bytes | None]  # by name; None: the element is removed
+    sources: set[int]  # The replicas that are read before the write.
+    # Maps an element's name to its new value, or to None if the element is removed.
+    parts: dict[bytes, bytes | None]
 
 
 class Merge(NamedTuple):
-    """One replica takes in the copy of another."""
+    """One replica merges the record of another replica into its own."""
 
     replica: int
     source: int
@@ -55,14 +56,15 @@ MERGES = st.builds(Merge, st.sampled_from(REPLICAS), st.sampled_from(REPLICAS))
 
 
 class Copy:
-    """A replica: its record, and the same in plain Python."""
+    """A replica's record, together with a model of the writes that the record contains."""
 
     def __init__(self, replica: int) -> None:
         self.actor = make_actor(b"store 0%d" % replica, 1)
         self.counter = 0
         self.record = b""
-        self.seen: set[int] = set()  # writes by number
-        self.alive: dict[int, tuple[bytes, bytes]] = {}  # write -> name and value
+        self.seen: set[int] = set()  # The numbers of all writes that this replica has seen.
+        # Maps the number of each live write to the element's name and value.
+        self.alive: dict[int, tuple[bytes, bytes]] = {}
 
     def merge(self, other: "Copy") -> None:
         if self.record and other.record:
@@ -99,13 +101,16 @@ def shown(resolution: Resolution, record: bytes, now: int = 0) -> dict[bytes, by
 
 
 def expected(resolution: Resolution, copy: Copy) -> dict[bytes, bytes]:
-    """Writes are numbered in the order of their clocks, so of one name the later one comes last."""
+    """Return the model's elements.
+
+    Writes are numbered in clock order, so the last write of a name wins.
+    """
     fields = dict(copy.alive[write] for write in sorted(copy.alive))
     return fields if resolution is Resolution.MAP else dict.fromkeys(fields, b"")
 
 
 def assert_shortcut(other: Copy, record: bytes) -> None:
-    """A replica that stores a record without looking closer is right to do so."""
+    """Check that the fast paths, which store a record without merging, agree with a full merge."""
     if other.record:
         if supersedes(record, other.record):
             assert merge(other.record, record) == record

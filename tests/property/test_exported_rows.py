@@ -1,4 +1,4 @@
-"""What export writes comes back by an import, whatever bytes a record has."""
+"""Importing an export returns the original records, whichever bytes they contain."""
 
 import io
 

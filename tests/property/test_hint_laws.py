@@ -1,8 +1,8 @@
-"""The laws of hints: joined in any order, twice, they say the same.
+"""Merging hints is commutative, associative and idempotent.
 
-Their records are of one history: what three replicas of a key hold at some moment, whatever they
-wrote and told each other before. (Two records that nobody could ever hold side by side, having
-seen the same and kept different values, need not obey any law.)
+The records in the hints come from a single history: they are states that three replicas of a key
+can reach by writing and replicating. The laws need not hold for records that cannot coexist, for
+example two records that have the same dots but different values.
 """
 
 from hypothesis import given

@@ -1,7 +1,7 @@
-"""The short way of a put writes what the long way writes, whatever came before.
+"""The fast path of a put writes the same record as the slow path, after any history.
 
-Two replicas live through the same story; one of them never takes the shortcut. Apart from the
-clocks, of which the short way may use one more, everything they hold must be equal.
+Two replicas execute the same steps, and one of them never takes the fast path. Their states must be
+equal except for the timestamps, because the fast path may consume an extra clock tick.
 """
 
 from hypothesis import given
@@ -15,7 +15,7 @@ from tests.support.records import records
 
 
 class LongWay(VersionWriter):
-    """Mints without the shortcut."""
+    """A version writer that never takes the fast path."""
 
     def create_version(self, key, *what):
         if not self.confirmed:
@@ -24,7 +24,7 @@ class LongWay(VersionWriter):
 
 
 def told(replica: OneReplica, outcome: int) -> object:
-    """All that the rest of the node sees of a put and of what it left."""
+    """Return everything that other components can observe about a put and the stored record."""
     if outcome != MINTED:
         return outcome, replica.refusal
     version = replica.version

@@ -1,4 +1,4 @@
-"""Whatever the cluster looks like, a plan keeps its promises, and the ring agrees with it."""
+"""The initial placement of any cluster is balanced and zone-aware, and the ring agrees with it."""
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -46,13 +46,13 @@ def test_owners_are_distinct_in_spread_zones_and_hold_their_fair_share(
             count < sum(member.zone == zone for member in members)
             for zone, count in zip("vwxyz", held, strict=True)
         ]
-        # No zone holds two more than a zone that still has somebody to offer.
+        # No zone has two more replicas than a zone that still has an unused member.
         assert max(held) <= min(
             [count + 1 for count, free in zip(held, spare, strict=True) if free], default=n
         )
     report = evaluate_placement(members, placement, n)
     assert report.zone_violations == 0
-    # Whole replicas, rounded once among zones and once within each.
+    # Shares are rounded to integers twice: once among the zones, and once within each zone.
     assert all(abs(share.replicas - share.fair) < 2 for share in report.shares)
 
 
@@ -84,7 +84,7 @@ def test_a_damaged_file_is_refused_or_still_a_sound_topology(data: st.DataObject
 def fallbacks_by_brute_force(
     owners: list[tuple[int, ...]], zone_of: dict[int, str], partition: int
 ) -> list[int]:
-    """Take, one after the other, the first met along the ring in the least used zones."""
+    """Repeatedly pick the first member along the ring that is in one of the least used zones."""
     met: list[int] = []
     for step in range(len(owners)):
         met += owners[(partition + step) % len(owners)]

@@ -1,4 +1,4 @@
-"""Quorum verdicts against every future there could be, enumerated."""
+"""Quorum verdicts, compared with an enumeration of all possible future responses."""
 
 from itertools import product
 
@@ -14,7 +14,8 @@ from kvorum.model.quorum import (
 
 PLACES = range(3)
 
-# What is known of one node: has it acked, is it on disk, may it still ack, can it still sync?
+# The possible states of one replica: whether it has acknowledged the write, whether the write is on
+# its disk, and whether it can still acknowledge or sync.
 SILENT, ASKED, ASKED_DISKLESS, ACKED, ACKED_DISKLESS, ON_DISK, ON_DISK_LAST = range(7)
 FUTURES = {
     SILENT: [(0, 0)],

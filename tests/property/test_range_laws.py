@@ -1,4 +1,4 @@
-"""A page of a range equals the gets of its keys, whatever replicas have missed of each other."""
+"""A range read returns the same results as gets of its keys, even if replicas have diverged."""
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -12,11 +12,11 @@ from tests.support.fakes.wired_nodes import Cluster
 
 KEY = b"alice"
 MEMBERS = (1, 2, 3)
-# Short ones and long ones, and some that end as the bounds of pages do.
+# Short and long sort keys. Some end in a zero byte, as the bounds of pages do.
 SORT_KEYS = (b"", b"\0", b"a", b"a\0", b"a\0\0", b"ab", b"b" * 600, b"b" * 600 + b"\0", b"\xff")
 
 sort_keys = st.sampled_from(SORT_KEYS)
-# A write reaches one member or all; every third one is a delete.
+# A write reaches one member, or all members (0). About a third of the writes are deletes.
 writes = st.lists(
     st.tuples(st.sampled_from((0, *MEMBERS)), sort_keys, st.integers(0, 2)), max_size=25
 )
@@ -31,7 +31,7 @@ def get(cluster: Cluster, at: int, sort_key: bytes) -> Found:
 
 
 def write(cluster: Cluster, at: int, sort_key: bytes, value: bytes) -> None:
-    """Write with what the member itself holds as the context; nobody else hears of it."""
+    """Write to a single member, with that member's own causal context."""
     one = cluster[at]
     one.get(KEY, r=1, sort_key=sort_key)
     found = one.client.outcome()

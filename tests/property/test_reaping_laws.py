@@ -1,8 +1,9 @@
-"""Deletes stay deleted, whatever the order in which rounds, records and losses meet.
+"""Deleted values never reappear after their tombstones are reaped (removed).
 
-The real minting, merging, generations and rounds of whole nodes run on messages that a pool
-hands over in any order. Records on their way were read when they were sent, and may lie in the
-pool through several rounds; control messages may be lost. Nothing else happens by itself.
+The tests run the real versioning, merging, generations and reap rounds of complete nodes, and
+deliver messages from a pool in random order. A record in flight was read when it was sent, and may
+stay in the pool for several rounds. Control messages may be lost. Nothing happens unless the test
+triggers it.
 """
 
 from random import Random
@@ -25,12 +26,12 @@ from tests.support.fakes.recording import OneNode, generation_of
 from tests.support.fakes.replicas import mint
 from tests.support.members import some_topology
 
-SEEDS = settings().max_examples * 5 // 8  # as many as the profile asks for
+SEEDS = settings().max_examples * 5 // 8  # Scales with the Hypothesis profile.
 PARTITION_KEY = b"alice"
 
 
 class Owners:
-    """Three owners, and a pool of what is on its way between them."""
+    """The three owners of a key, and the pool of messages in flight between them."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
@@ -41,13 +42,16 @@ class Owners:
                 one.env.links[member].open(one.env.now)
         self.key = self.nodes[1].key(PARTITION_KEY)
         self.pool: list[tuple[Any, ...]] = []
-        self.late: list[tuple[Any, ...]] = []  # records that hang somewhere, for any length of time
+        # Record messages that are delayed for an arbitrary time.
+        self.late: list[tuple[Any, ...]] = []
         self.snapshots: dict[int, tuple[Any, Any]] = {}
-        self.reaped = DotSet()  # what records had seen that were let go; nothing of it is alive
+        # The dots of all reaped records. No value with one of these dots may be live.
+        self.reaped = DotSet()
         for one in self.nodes.values():
             self._watch(one)
-        self.written: dict[bytes, None] = {}  # values put
-        self.covered: dict[bytes, None] = {}  # values that a later write has seen
+        self.written: dict[bytes, None] = {}  # All values that were written.
+        # Values that a later write has seen, and therefore replaced.
+        self.covered: dict[bytes, None] = {}
         self.count = 0
         self.story: list[str] = []
 
@@ -56,7 +60,8 @@ class Owners:
 
         def watched(key: bytes) -> None:
             held = one.store.get(key)
-            if held and generation_of(one.node, key) >= 0:  # else it is being set aside
+            # Otherwise the partition is being set aside as stale, not reaped.
+            if held and generation_of(one.node, key) >= 0:
                 self.reaped.merge(dot_set_of(record_of(held)))
                 self.story.append(f"{one.me} lets go")
             store_delete(key)
@@ -64,13 +69,14 @@ class Owners:
         one.store.delete = watched
 
     def undead(self) -> list[bytes]:
-        """Values that are alive somewhere though a record that had seen them go was reaped."""
+        """Return the values that are live on some node although their tombstone was reaped."""
         found: list[bytes] = []
         partition = self.nodes[1].ring.partition_of_engine_key(self.key)
         drops = [one.node.generations.dropped(partition) for one in self.nodes.values()]
         for one in self.nodes.values():
             held = one.store.get(self.key)
-            # A store that was rolled back and has heard of nobody yet is not believed by anybody.
+            # Skip a store that was rolled back and has not heard from a peer yet, because no peer
+            # accepts its records.
             if held and generation_of(one.node, self.key) >= max(drops):
                 for value in map(Value, split_values(record_of(held))):
                     if not value.tombstone and self.reaped.covers(value.dot):
@@ -85,7 +91,7 @@ class Owners:
             value.data for value in map(Value, split_values(record_of(held))) if not value.tombstone
         ]
 
-    # Clients.
+    # Client operations.
 
     def put(self, member: int, reads: bool, tombstone: bool = False) -> None:
         one = self.nodes[member]
@@ -126,7 +132,7 @@ class Owners:
                 self.send(member, other)
 
     def send(self, member: int, target: int) -> None:
-        """The record as it is now, under the generation as it is now, on its way."""
+        """Send the member's current record to the target, tagged with the current generation."""
         one = self.nodes[member]
         held = one.store.get(self.key)
         generation = generation_of(one.node, self.key)
@@ -135,7 +141,7 @@ class Owners:
             way = self.late if late else self.pool
             way.append(("record", member, target, with_local_dot(held, NO_LOCAL_DOT), generation))
 
-    # What is on its way.
+    # Message delivery.
 
     def collect(self) -> None:
         for member, one in self.nodes.items():
@@ -159,7 +165,7 @@ class Owners:
         status = replica.on_put(self.key, copy, 0, generation)
         if status == LATER:
             self.pool.append(message)
-            self.pass_time(30_000)  # Questions are not asked again at once.
+            self.pass_time(30_000)  # A node waits before it retries a request.
         elif status == STALE_GENERATION:
             generations = other.node.generations
             again, newer = generations.read_again(self.key, replica.payload, hinted=False)
@@ -178,12 +184,12 @@ class Owners:
         self.deliver(message)
 
     def release(self) -> None:
-        """One of the records that hung somewhere goes on."""
+        """Move one delayed record message into the pool."""
         if self.late:
             self.pool.append(self.late.pop(self.random.randrange(len(self.late))))
 
     def meet(self) -> None:
-        """Everybody sends everybody what it holds, as exchange would."""
+        """Send every node's record to every other node, as anti-entropy would."""
         for member in self.nodes:
             for target in self.nodes:
                 if member != target:
@@ -191,7 +197,7 @@ class Owners:
         self.settle()
 
     def pass_time(self, microseconds: int) -> None:
-        """Whatever has fallen due by then fires once; so rounds begin."""
+        """Advance the clocks and fire the timers that are due, which starts reap rounds."""
         for one in self.nodes.values():
             one.env.now += microseconds
             one.env.wall += microseconds
@@ -199,7 +205,7 @@ class Owners:
             one.env.dirty.clear()
 
     def settle(self) -> None:
-        """Deliver all that is on its way, and sync all that is written, until nothing is left."""
+        """Deliver messages and sync the disks until no message is left."""
         for _ in range(3000):
             self.collect()
             for one in self.nodes.values():
@@ -210,7 +216,7 @@ class Owners:
             self.deliver(self.pool.pop(self.random.randrange(len(self.pool))))
         raise AssertionError(f"never quiet: {self.pool[:5]}")
 
-    # Disks.
+    # Disk faults.
 
     def snapshot(self, member: int) -> None:
         one = self.nodes[member]
@@ -218,7 +224,7 @@ class Owners:
         self.snapshots[member] = (one.disk.copied(), dict(one.engine.records))
 
     def roll_back(self, member: int) -> None:
-        """The member comes back with an older state of its disk."""
+        """Restart the member from an earlier snapshot of its disk."""
         if member not in self.snapshots:
             return
         one = self.nodes[member]
@@ -231,7 +237,7 @@ class Owners:
         self._begin(member)
 
     def crash(self, member: int) -> None:
-        """The process dies; all that it has written is on its disk."""
+        """Crash and restart the member's process, without losing any of its writes."""
         one = self.nodes[member]
         one.sync()
         one.store.close_abruptly()
@@ -241,7 +247,7 @@ class Owners:
     def _begin(self, member: int) -> None:
         one = self.nodes[member]
         self.pool = [each for each in self.pool if member not in each[1:3] or each[0] == "record"]
-        one._adopts = False  # Where the others stand they tell themselves.
+        one._adopts = False  # The node must learn the generations from its peers.
         one.start()
         self._watch(one)
         for other in one.others:
@@ -270,7 +276,7 @@ def act(owners: Owners, random: Random, faults: bool) -> None:
     elif chance < 0.475 and faults:
         owners.crash(member)
     elif chance < 0.50:
-        owners.meet()  # A quiet moment, in which rounds may succeed.
+        owners.meet()  # Let the replicas converge, so that reap rounds can succeed.
         owners.pass_time(10_000_000)
     elif chance < 0.52:
         owners.release()
@@ -279,7 +285,7 @@ def act(owners: Owners, random: Random, faults: bool) -> None:
 
 
 def finish(owners: Owners) -> None:
-    """No more clients and no more faults: everything on its way arrives, and rounds go on."""
+    """Stop writes and faults, deliver all messages, and let reap rounds complete."""
     while owners.late:
         owners.release()
     owners.settle()
@@ -311,11 +317,13 @@ def test_what_was_reaped_never_comes_back_and_what_was_not_seen_stays(faults: bo
             if not alive:
                 assert [one.store.get(owners.key) for one in owners.nodes.values()] == [None] * 3
         reaped += sum(one.env.counters.reaped_records for one in owners.nodes.values())
-    assert reaped > SEEDS  # Rounds did go through, many of them.
+    assert reaped > SEEDS  # Make sure that many records were actually reaped.
 
 
 def take_any_generation(patch: pytest.MonkeyPatch) -> None:
-    """Reap without generations: a record is taken whenever it was read."""
+    """Disable the generation check, so that a replica accepts records that were
+    read before a reap.
+    """
     honest = ReplicaHandler.on_put
 
     def on_put(self: ReplicaHandler, key: bytes, copy: bytes, epoch: int, generation: int) -> int:

@@ -1,4 +1,4 @@
-"""Whatever changes in a cluster, the plan that moves least keeps its promises."""
+"""Rebalancing plans are valid and move the fewest replicas, for any change of the members."""
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -9,7 +9,7 @@ from kvorum.model.placement.validate import check_plan
 
 
 class Change:
-    """A cluster that is placed, and who is there next."""
+    """A cluster's current placement, and the members after a change."""
 
     def __init__(
         self,
@@ -31,7 +31,7 @@ def a_member(draw: st.DrawFn, member_id: int) -> Member:
 
 @st.composite
 def changes(draw: st.DrawFn) -> Change:
-    """Draw a cluster, then joins, leaves, and other zones and weights, all at once."""
+    """Generate a cluster and simultaneous joins, leaves, zone changes and weight changes."""
     n, count = draw(st.integers(1, 4)), draw(st.integers(1, 8))
     members = [a_member(draw, at) for at in range(1, count + 1)]
     empty = [PartitionPlacement(())] * (1 << draw(st.integers(0, 6)))

@@ -1,4 +1,4 @@
-"""The laws of records, contexts and sets of dots (architecture: data model)."""
+"""Algebraic laws of records, causal contexts and dot sets."""
 
 from itertools import pairwise
 
@@ -68,7 +68,7 @@ NEW_DOT = dot(7, 1)
 
 
 def picked(count: int) -> st.SearchStrategy[list[bytes]]:
-    """Some of the records of one history."""
+    """Generate ``count`` records that belong to the same history."""
     return histories().flatmap(
         lambda held: st.lists(st.sampled_from(held), min_size=count, max_size=count)
     )
@@ -190,7 +190,7 @@ def test_garbage_is_refused(garbage: bytes) -> None:
 
 
 def read_as_from_outside(garbage: bytes) -> None:
-    """Both checks end, and what they let through can be worked with."""
+    """Check that both validators terminate, and that the input they accept is safe to process."""
     sound = first_record(value(NEW_DOT))
     try:
         check_record(garbage)
@@ -206,7 +206,7 @@ def read_as_from_outside(garbage: bytes) -> None:
         check_layout(garbage, 0)
     except RecordInvalid:
         return
-    # Only its lengths add up: reading it stays within it, whatever it says.
+    # Only the lengths were validated. That must be enough to keep reads within the buffer.
     assert sum(len(each) for each in split_values(garbage)) <= len(garbage)
     supersedes(garbage, sound)
     supersedes(sound, garbage)
@@ -276,7 +276,7 @@ def test_seeing_the_same_is_having_equal_sets(record: bytes, known: list[bytes])
 
 @given(st.lists(lww_values, min_size=1, max_size=6))
 def test_the_last_write_wins_in_whatever_order_it_is_met(values: list[bytes]) -> None:
-    # One dot is written once only.
+    # Remove duplicate dots, because a dot identifies a single write.
     written = list({each[:16]: each for each in values}.values())
     winner = max(written, key=lambda each: (Value(each).clock, each[:16]))
     for order in (written, written[::-1], sorted(written)):
@@ -320,7 +320,7 @@ def test_a_reader_is_shown_each_value_and_no_expired_one(record: bytes, now: int
 
 @given(st.lists(st.tuples(dots, st.integers(0, 2)), max_size=6))
 def test_values_under_one_put_id_are_shown_once(written: list[tuple[bytes, int]]) -> None:
-    """A put sent again elsewhere is minted again; rule 5 makes one of the two for readers."""
+    """A put that is retried at another node gets a second dot, but readers see only one value."""
     values = {
         under: value(under, b"%d" % put, put_id=b"a client%8d" % put) for under, put in written
     }
@@ -351,7 +351,9 @@ def test_records_within_larger_bytes_are_judged_as_by_themselves(
 def test_the_shortcut_of_the_last_writer_is_the_slow_path(
     record: bytes, known: list[bytes], place: int, partition_key: bytes
 ) -> None:
-    """``fast_overwrite``: only for a writer that has seen just what is here, under the own dot."""
+    """``fast_overwrite`` applies only if the context matches the record and the local dot is
+    current.
+    """
     everything = dot_set_of(record)
     for seen in (everything, seen_of_dots(known)):
         for actor, runs in sorted(everything.runs.items())[place:]:
@@ -390,7 +392,9 @@ new_dots = st.builds(dot, st.integers(0, 4), st.just(1), st.sampled_from((0, 1, 
 def test_the_shortcut_of_a_new_writer_is_the_slow_path(
     record: bytes, known: list[bytes], under: bytes, partition_key: bytes
 ) -> None:
-    """``fast_overwrite_with_new_actor``: for a new writer that has seen exactly this record."""
+    """``fast_overwrite_with_new_actor`` applies only to a new actor whose context matches the
+    record.
+    """
     everything = dot_set_of(record)
     new = value(under, b"new")
     held = encode_stored_record(NO_LOCAL_DOT, partition_key, record)
@@ -411,7 +415,7 @@ def test_the_shortcut_of_a_new_writer_is_the_slow_path(
 def test_the_shortcut_of_a_replica_is_the_merge(
     record: bytes, other: bytes, under: bytes, writes: int, partition_key: bytes
 ) -> None:
-    """``plain_successor``: it takes nothing but what a merge would leave of the two."""
+    """``plain_successor`` accepts a received record only if a merge would give that same record."""
     received = record if writes else other
     for counter in range(1, writes + 1):
         new = value(under[:ACTOR_BYTES] + counter.to_bytes(4, "big"))

@@ -1,4 +1,4 @@
-"""A walk over the ring gives each record of a table once, in order, and reads nothing twice."""
+"""A ring scan returns each record of a table once and in order, and reads no record twice."""
 
 from bisect import bisect_left
 from collections.abc import Callable
@@ -15,13 +15,13 @@ from kvorum.features.atomic.leader_scan import LeaderScanResult
 from kvorum.model.key_hashing import MAX_PARTITIONS, SPACE_RECORDS, partition_range
 
 OWN, OTHER = b"own", b"other"
-SLICE = 64  # records, of whatever table, that a node reads for one answer
+SLICE = 64  # The number of records, of any table, that a node reads for one response.
 PARTITIONS = 128
 SHIFT = (MAX_PARTITIONS // PARTITIONS).bit_length() - 1
 
 
 class Nodes:
-    """Answers questions for slices from sorted records, and counts what it reads."""
+    """Fake nodes that serve scan requests from sorted records, and count the records read."""
 
     def __init__(self, records: dict[bytes, bytes]) -> None:
         self.keys = sorted(records)
@@ -73,7 +73,9 @@ def position(partition: int, number: int) -> bytes:
     return SPACE_RECORDS + (partition << SHIFT).to_bytes(2, "big") + number.to_bytes(4, "big")
 
 
-crowds = st.dictionaries(  # partition -> how many records, and every how many is the table's own
+# Maps a partition to its record count and to k, where every k-th record belongs to the scanned
+# table.
+crowds = st.dictionaries(
     st.integers(0, PARTITIONS - 1), st.tuples(st.integers(1, 300), st.integers(1, 200)), max_size=20
 )
 

@@ -1,4 +1,4 @@
-"""What log, buffer and store promise, tried against every cut, every flip and any crash."""
+"""Durability of the write-ahead log and the store under truncation, bit flips and crashes."""
 
 from itertools import pairwise
 from random import Random
@@ -26,7 +26,7 @@ turns = st.lists(st.lists(entries, min_size=1, max_size=4), min_size=1, max_size
 
 
 def written(frames: list[list[Entry]], synced: bool = True) -> tuple[Disk, list[int]]:
-    """Return a log of these frames, each synced before the next, and the size after each."""
+    """Write these frames to a new log. Return the disk and the file size after each frame."""
     files = Disk()
     log = WriteAheadLog(files, DATA_ID, lambda size: b"\x5a" * size, replay(files, DATA_ID, ignore))
     (name,) = files.names()
@@ -64,7 +64,8 @@ def test_a_log_cut_anywhere_gives_back_its_whole_frames(frames: list[list[Entry]
         whole = sum(size <= cut for size in sizes[1:])
         expected = [entry for frame in frames[:whole] for entry in frame]
         assert read_back(content[:cut]) == expected
-        padded = content[:cut] + bytes(len(content) - cut)  # the size was saved, the bytes not
+        # The file size reached the disk, but the data did not.
+        padded = content[:cut] + bytes(len(content) - cut)
         whole = sum(padded[:size] == content[:size] for size in sizes[1:])
         assert read_back(padded) == [entry for frame in frames[:whole] for entry in frame]
 
@@ -72,7 +73,9 @@ def test_a_log_cut_anywhere_gives_back_its_whole_frames(frames: list[list[Entry]
 @settings(max_examples=10)
 @given(turns)
 def test_a_flipped_bit_costs_the_last_frame_or_the_start(frames: list[list[Entry]]) -> None:
-    """In the last frame it looks like a torn tail; before it, it is damage. Never anything else."""
+    """A flip in the last frame looks like a torn write. A flip anywhere else must
+    raise an error.
+    """
     files, sizes = written(frames)
     content = files.read(segment_name(0))
     without_last = [entry for frame in frames[:-1] for entry in frame]
@@ -91,7 +94,9 @@ def test_a_flipped_bit_costs_the_last_frame_or_the_start(frames: list[list[Entry
 @settings(max_examples=25)
 @given(turns)
 def test_what_was_lost_before_a_sync_takes_all_behind_it_along(frames: list[list[Entry]]) -> None:
-    """A disk writes pages in any order, and nobody was told that these are there."""
+    """A disk may write unsynced pages in any order, and these frames were never reported as
+    durable.
+    """
     files, sizes = written(frames, synced=False)
     content = files.read(segment_name(0))
     for number, (start, end) in enumerate(pairwise(sizes)):
@@ -103,7 +108,7 @@ def test_what_was_lost_before_a_sync_takes_all_behind_it_along(frames: list[list
 def test_a_value_that_looks_like_a_log_does_not_make_a_torn_tail_damage(
     noise: bytes, frames: list[list[Entry]]
 ) -> None:
-    """Another segment's frames inside a value have another salt."""
+    """Frames of another segment that are embedded in a value have a different salt."""
     other, _ = written(frames)
     evil = noise + other.read(segment_name(0))
     files = Disk()
@@ -115,10 +120,11 @@ def test_a_value_that_looks_like_a_log_does_not_make_a_torn_tail_damage(
 
 
 class StoreAgainstDict:
-    """One store with crashes of process and power at any point, against a history of dicts.
+    """Compares a store with a history of dicts, while the process or the power fails at any point.
 
-    ``history[p]`` is the content after position ``p``. After a crash the store must stand at
-    some position between what was promised and what was written, with exactly that content.
+    ``history[p]`` is the content after position ``p``. After a crash, the store must be at a
+    position between the last guaranteed one and the last written one, and have exactly the content
+    of that position.
     """
 
     def __init__(self, seed: int) -> None:
@@ -240,7 +246,7 @@ class StoreAgainstDict:
         self.files.free_bytes = 1 << 40
 
     def kill(self) -> None:
-        """The process dies, its files stay as they are."""
+        """Kill the process, leaving its files as they are."""
         promised = self.store.written_position
         self.restart(promised)
 
@@ -281,7 +287,7 @@ class StoreAgainstDict:
 
 
 def walk(seed: int, steps: int) -> None:
-    """Take steps in an order drawn from ``seed``, favouring the rare corners."""
+    """Run random operations generated from ``seed``, weighted to reach rare cases."""
     random = Random(seed)
 
     def key() -> bytes:
@@ -314,7 +320,7 @@ def walk(seed: int, steps: int) -> None:
 
 
 def test_a_store_survives_long_walks_among_crashes() -> None:
-    """A failing seed is in the message."""
+    """The failure message includes the seed."""
     for seed in range(300):
         try:
             walk(seed, 150)
@@ -335,7 +341,7 @@ def test_an_engine_without_space_at_the_start_costs_nothing(seed: int) -> None:
     full = _NoSpace()
     full.records.update(engine.records)
     with pytest.raises(OSError, match="the write-ahead log cannot be flushed to the engine"):
-        # Nothing in the log may count as durable from memory alone.
+        # Log entries that exist only in memory must not be treated as durable.
         store_on(files, full, random.randbytes)
     last = store_on(files, engine, random.randbytes)
     assert last.scan(b"\x01", b"\x02", 100) == content

@@ -1,4 +1,4 @@
-"""Members that hear of the same tables, in whatever order and how often, know the same."""
+"""Table registries that receive the same settings converge, in any order and with duplicates."""
 
 from random import Random
 
@@ -22,7 +22,7 @@ heard = st.lists(versions, max_size=12)
 
 
 def known(registry: TableRegistry) -> tuple[object, ...]:
-    """All that anybody can see of a registry."""
+    """Return everything that callers can observe about a registry."""
     return (
         registry.all_settings(),
         registry.tables(),

@@ -1,4 +1,4 @@
-"""A walk over a table gives its records, whatever was written, removed and read before."""
+"""A table scan returns the table's records after any sequence of writes, deletes and scans."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -31,7 +31,7 @@ LATER = encode_stored_record(
     NO_LOCAL_DOT, b"name", first_record(value(dot(8, 2), b"a longer value"))
 )
 
-# Neighbours in a leaf, in a place and under one key, and some far away.
+# Ring positions that share a Merkle leaf, a hash prefix or a key, and some that are far apart.
 positions = st.builds(
     lambda leaf, place, rest: leaf.to_bytes(2, "big") + place.to_bytes(2, "big") + bytes(rest),
     st.sampled_from((0, 1, 2, 300, 301, 65_535)),
@@ -57,7 +57,7 @@ steps = st.lists(
 
 
 class Held:
-    """A store with its inventory, beside a plain dict of what was written."""
+    """A store with its table statistics, and a dict of the records that it should contain."""
 
     def __init__(self) -> None:
         self.buffer = VolatileBuffer(MemoryEngine())
@@ -79,7 +79,9 @@ class Held:
             self.store.delete(key)
 
     def restart(self) -> None:
-        """Stop cleanly if all is known; else nothing of it is left."""
+        """Restart the statistics. They survive only if they were complete, and are
+        reset otherwise.
+        """
         encoded = self.inventory.encoded()
         self.inventory = TableStatsIndex()
         if encoded is None:
@@ -111,7 +113,7 @@ class Held:
 
 @contextmanager
 def thresholds(**changed: int) -> Iterator[None]:
-    """Change constants, since few records are to be treated as many."""
+    """Patch the given constants, so that a few records trigger the code paths for large tables."""
     with pytest.MonkeyPatch.context() as patch:
         for name, number in changed.items():
             patch.setattr(

@@ -1,10 +1,10 @@
-"""Three replicas of one key against an explicit causal history, whatever happens to them.
+"""Three replicas of one key, compared with an explicit causal history under writes and faults.
 
-The model knows no vectors: a replica is the set of all writes it has heard of, a context is such
-a set too, and what is alive is what no other write of the set has seen. The replicas are the
-real minting and merging (``tests/support/fakes/replicas.py``), and after every step they must say
-exactly what the model says. That is more than that nothing is lost and nothing comes back: a
-context that claimed a write its holder had not seen would differ as well.
+The model has no version vectors. A replica is the set of all writes that it has received, and a
+context is also a set of writes. A write is live if no other write in the set has seen it. The
+replicas use the real versioning and merging code (``tests/support/fakes/replicas.py``), and must
+match the model exactly after every step. This is stricter than checking for lost or resurrected
+writes, because it also detects a context that covers a write that its client has not seen.
 """
 
 from hypothesis import settings
@@ -32,7 +32,7 @@ client_numbers = st.integers(0, CLIENTS - 1)
 
 
 class ThreeReplicas(RuleBasedStateMachine):
-    """Writes are numbered; the model holds sets of these numbers."""
+    """A state machine that numbers the writes. The model consists of sets of these numbers."""
 
     kind = OneReplica
 
@@ -40,11 +40,11 @@ class ThreeReplicas(RuleBasedStateMachine):
     def begin(self) -> None:
         tape: list[int] = []
         self.replicas = [self.kind(tape) for _ in range(COUNT)]
-        self.heard = [NOTHING] * COUNT  # the model: what each replica has heard of
+        self.heard = [NOTHING] * COUNT  # The model: the writes that each replica has received.
         self.synced: list[tuple[bytes | None, frozenset[int]]] = [(None, NOTHING)] * COUNT
         self.backup: tuple[bytes | None, frozenset[int]] = (None, NOTHING)
-        self.contexts = [(b"", NOTHING)] * CLIENTS  # held by each client
-        self.past: list[frozenset[int]] = []  # what each write had seen
+        self.contexts = [(b"", NOTHING)] * CLIENTS  # The causal context of each client.
+        self.past: list[frozenset[int]] = []  # For each write, the writes that it had seen.
         self.dots: dict[bytes, int] = {}
 
     def alive_of(self, heard: frozenset[int]) -> frozenset[int]:
@@ -66,7 +66,8 @@ class ThreeReplicas(RuleBasedStateMachine):
     def read(self, at: int, client: int) -> None:
         self.contexts[client] = (self.replicas[at].read(), self.heard[at])
 
-    # Each write also reaches the replica ``to``, which is nobody else where it is ``at`` itself.
+    # Each write is also replicated to ``to``. If ``to`` equals ``at``, no other replica receives
+    # it.
     @rule(at=replica_numbers, to=replica_numbers, client=client_numbers, goes_on=st.booleans())
     def put_with_the_held_context(self, at: int, to: int, client: int, goes_on: bool) -> None:
         self.write(at, self.contexts[client], False)
@@ -99,7 +100,7 @@ class ThreeReplicas(RuleBasedStateMachine):
         self.send(here, (here + step) % COUNT)
         self.replicas[here].drop()
         self.heard[here] = NOTHING
-        if comes_back:  # from the third one, where it may be stale
+        if comes_back:  # The record comes back from the third replica, which may be stale.
             self.send((here - step) % COUNT, here)
 
     @rule(at=replica_numbers)
@@ -133,7 +134,8 @@ class ThreeReplicas(RuleBasedStateMachine):
     def restart_cleanly(self, at: int, answered: bool) -> None:
         replica = self.replicas[at]
         replica.restart(True, replica.copy)
-        # Before the first mint some other member must have answered, or a new id is drawn.
+        # Unless a peer has confirmed the store id before the first write, the node generates a new
+        # id.
         replica.minter.confirmed = answered
         self.sync(at)
 
@@ -170,7 +172,7 @@ class ThreeReplicas(RuleBasedStateMachine):
 
     @invariant()
     def no_unseen_write_is_lost_and_none_comes_back(self) -> None:
-        """Whatever the replicas would agree on: all that some replica still must hold."""
+        """Merging all replicas gives exactly the writes that are live in the model."""
         together = b""
         for record in filter(None, (replica.record for replica in self.replicas)):
             together = merge(together, record) if together else record

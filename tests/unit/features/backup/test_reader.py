@@ -1,4 +1,4 @@
-"""What a node tells who takes a backup: the hashes of its leaves, and whole records."""
+"""How a node serves a backup client: Merkle leaf hashes, and pages of complete records."""
 
 from functools import reduce
 from operator import xor

@@ -5,7 +5,7 @@ import pytest
 import kvorum
 from kvorum.testing import Cluster
 
-RECORDS = {f"{number:03}": b"book %d" % number for number in range(150)}  # more than two slices
+RECORDS = {f"{number:03}": b"book %d" % number for number in range(150)}  # More than two chunks.
 
 
 def fill(cluster: Cluster) -> list[str]:

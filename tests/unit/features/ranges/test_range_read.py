@@ -1,4 +1,4 @@
-"""Ranges: rows in order from either end, as fresh as gets, in pages and slices with bounds."""
+"""Range reads: ordering in both directions, paging, chunks, and the same freshness as gets."""
 
 from struct import pack
 
@@ -82,7 +82,7 @@ def found(answer: RangeAnswer) -> dict[bytes, Found]:
     return {sort_key: decode_found(payload) for sort_key, payload in answer.rows}
 
 
-# What a page contains.
+# Page contents.
 
 
 @pytest.mark.parametrize("reverse", [False, True])
@@ -127,7 +127,7 @@ def test_what_cannot_be_read_is_refused() -> None:
 
 
 def apart(cluster: Cluster, at: int, writes: dict[bytes, bytes]) -> None:
-    """Write some rows that reach one member alone."""
+    """Write rows to a single member, without replicating them."""
     cluster.stop(at)
     one = cluster[at]
     for sort_key, value in writes.items():
@@ -263,7 +263,7 @@ def test_a_page_ends_early_when_owners_fall_silent() -> None:
     one.client.take()
     one.question(query(r=2))
     one.end_turn()
-    cluster.settle()  # The first slice is compared.
+    cluster.settle()  # The replicas compare the first chunk.
     cluster.cut(1)
     cluster.advance(one.config.request_timeout_ms * 1000 + 100_000)
     answer = one.client.message(RangeAnswer)
@@ -275,14 +275,14 @@ def test_a_page_ends_early_when_owners_fall_silent() -> None:
     assert one.client.in_flight == one.node.feature(RangeReads).open == 0
 
 
-# What peers answer, played by the test.
+# Peer responses that the test supplies.
 
 
 ROW = first_record(a_value(dot(8, 1), b"row"))
 
 
 def ranging(one: OneNode) -> OneNode:
-    """Connect the node with members that answer ranges."""
+    """Connect the node to peers that support range reads."""
     one.connect()
     for link in (*one.env.links.values(), *one.env.large_links.values()):
         link.ranges = True
@@ -290,7 +290,10 @@ def ranging(one: OneNode) -> OneNode:
 
 
 class Asking:
-    """Member 1 holds one row, and has asked member 2, or both others, about what follows "c"."""
+    """A range read from "c" that waits for one or both peers.
+
+    The coordinator, member 1, has one row.
+    """
 
     def __init__(self, r: int = 2) -> None:
         self.one = ranging(OneNode())
@@ -306,7 +309,7 @@ class Asking:
         return self.asked[0]
 
     def other(self) -> int:
-        """The member that is asked next."""
+        """Return the member that the coordinator contacts after the first peer."""
         (member,) = (each for each in (2, 3) if each != self.peer and self.one.asked(each))
         return member
 

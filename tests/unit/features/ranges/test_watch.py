@@ -1,4 +1,4 @@
-"""Waiting for a key: the node answers once its copy has changed, and costs writers nothing."""
+"""Watching a key: timeouts, limits, shutdown, and watches on nodes that do not own the key."""
 
 from kvorum.errors import OVERLOADED, QUORUM_NOT_MET, UNKNOWN_TABLE
 from kvorum.features.ranges import watch

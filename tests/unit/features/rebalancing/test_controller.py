@@ -1,4 +1,4 @@
-"""Nodes move partitions to the members that should have them, while members come and go."""
+"""The rebalancing controller moves partitions as members join, leave and fail."""
 
 from collections.abc import Callable
 
@@ -30,7 +30,7 @@ KEYS = [b"%d" % number for number in range(20)]
 
 
 def live(cluster: Cluster, until: Callable[[], bool], seconds: int = 60) -> None:
-    """Let time pass, with a sync of all disks now and then, until something has happened."""
+    """Advance time and sync all disks periodically, until the condition holds."""
     for _ in range(10 * seconds):
         if until():
             return
@@ -47,9 +47,9 @@ def fill(cluster: Cluster) -> None:
 
 
 def decide(cluster: Cluster) -> None:
-    """Let the nodes meet: they decide a topology that names everybody's disk.
+    """Run until the voters have agreed on a topology that records every member's disk.
 
-    Until then no voter may be missing.
+    This first agreement needs all voters, not only a majority.
     """
     live(cluster, lambda: all(member.disk for member in topology_at(cluster).members))
     live(cluster, lambda: cluster[1].node.ring.is_stable)
@@ -60,7 +60,7 @@ def topology_at(cluster: Cluster, member: int = 1) -> Topology:
 
 
 def is_still(cluster: Cluster, *members: int) -> bool:
-    """Whether these members own all partitions, under one topology, and nothing moves."""
+    """Return whether these members own all partitions in the same epoch, with no move running."""
     ring = cluster[members[0]].node.ring
     return (
         ring.is_stable
@@ -82,7 +82,7 @@ def assert_all_owners_have_everything(cluster: Cluster) -> None:
 def test_removed_member_stops_and_keeps_its_data_when_most_voters_reject_it(
     record: bytes | None,
 ) -> None:
-    """Its own topology does not say that it has left or was declared lost."""
+    """The member's own topology does not record that it has left or was declared lost."""
     gone = OneNode(4, count=4)
     if record:
         gone.store.put(gone.key(), record)
@@ -117,7 +117,7 @@ def test_a_member_that_was_down_when_it_left_stops_when_most_voters_refuse_it() 
 
 
 def let_in(cluster: Cluster, new: int, through: int, *others: int) -> None:
-    """Let one more member join, and connect it with these."""
+    """Join a new member through an existing one, and connect it to that member and ``others``."""
     asked = cluster[through]
     asked.question(JoinQuery(1, "abcdef"[new - 1], "127.0.0.1", 7400 + new))
     live(cluster, lambda: bool(asked.client.payloads))
@@ -131,7 +131,7 @@ def let_in(cluster: Cluster, new: int, through: int, *others: int) -> None:
 def test_whoever_is_told_that_a_member_has_joined_finds_it_at_every_other_one() -> None:
     cluster = Cluster()
     decide(cluster)
-    cluster.cut(3)  # Two of three voters decide all the same.
+    cluster.cut(3)  # Two of the three voters are still a majority.
     asked = cluster[1]
     asked.question(JoinQuery(1, "d", "127.0.0.1", 7404))
     live(cluster, lambda: asked.node.ring.topology.named("d") is not None)
@@ -166,7 +166,7 @@ def test_a_large_cluster_moves_in_many_epochs_each_planned_over_many_turns(
 
 
 def test_a_dead_member_is_replaced_and_has_a_share_again_when_it_is_back() -> None:
-    """The planner is the dead one: another member goes on from the topology alone."""
+    """The dead member is the planner, so another member must take over using only the topology."""
     cluster = Cluster(count=5, config=NodeConfig(replace_after_s=2))
     fill(cluster)
     decide(cluster)
@@ -220,7 +220,7 @@ def test_a_change_that_needs_the_vote_of_a_node_that_is_away_is_refused_at_once(
 
 @pytest.mark.parametrize("decided", [True, False])
 def test_a_voter_whose_disk_is_gone_is_given_up_and_replaced(decided: bool) -> None:
-    """Also where nothing was ever decided, so that its vote would be needed."""
+    """This also works before the first agreement, which would otherwise need the lost voter."""
     cluster = Cluster(count=4)
     fill(cluster)
     if decided:
@@ -237,7 +237,7 @@ def test_a_voter_whose_disk_is_gone_is_given_up_and_replaced(decided: bool) -> N
 @pytest.mark.parametrize("asked", [1, 4])
 @pytest.mark.parametrize("decided", [True, False])
 def test_while_enough_voters_are_there_nothing_can_be_recovered(asked: int, decided: bool) -> None:
-    """Whichever node is asked: it asks the voters."""
+    """The node that receives the request checks with the voters, whether or not it is a voter."""
     cluster = Cluster(count=4)
     if decided:
         decide(cluster)
@@ -259,7 +259,8 @@ def test_what_a_client_asks_for_in_vain_is_refused_at_once() -> None:
     ahead = JoinQuery(1, "z", "127.0.0.1", 7500, wall=one.env.wall + 100 * SECOND)
     assert "the clock of z is 100 s ahead of that of a" in refusal_of(one, ahead)
     one.node.tables.learn([TableSettings("carts", b"a table!", 1, 1, Resolution.MAP)])
-    one.client.resolutions = FIRST_RESOLUTIONS  # It asks by a client of its own release.
+    # A joining node sends its request through a client of its own release.
+    one.client.resolutions = FIRST_RESOLUTIONS
     older = JoinQuery(1, "z", "127.0.0.1", 7500)
     text = "z runs an older kvorum that does not support the resolution map of table 'carts'"
     assert text in refusal_of(one, older)
@@ -296,7 +297,7 @@ def test_a_plan_that_its_judge_convicts_is_not_carried_out(monkeypatch: pytest.M
 
 
 def test_a_member_that_leaves_waits_while_too_few_others_are_alive() -> None:
-    """Else there would be fewer than n copies, and puts would be ok with fewer than w of them."""
+    """Otherwise there would be fewer than n replicas, and puts would succeed with fewer than w."""
     cluster = Cluster(count=4, config=NodeConfig(replace_after_s=2))
     fill(cluster)
     decide(cluster)
@@ -315,7 +316,7 @@ def test_a_member_that_leaves_waits_while_too_few_others_are_alive() -> None:
 
 
 def test_a_key_whose_owners_are_all_dead_still_takes_writes() -> None:
-    """Nobody could give its next owners anything, and they could not coordinate its puts."""
+    """New owners would have no source for the data, and so could not coordinate puts of the key."""
     cluster = Cluster(count=6, config=NodeConfig(replace_after_s=2))
     decide(cluster)
     dead = (4, 5, 6)

@@ -1,4 +1,4 @@
-"""Changes that clients ask for are made, or refused with a cause and a way out."""
+"""Requested membership changes are applied, or rejected with a reason and a remedy."""
 
 import pytest
 
@@ -41,7 +41,9 @@ def recover(*lost: str) -> RequestedChange:
 
 
 def made(edit: RequestedChange, topology: Topology) -> Topology:
-    """The next epoch, which voters accept, and in which nothing is left to do."""
+    """Apply a change, check that it is complete and a valid transition, and return the new
+    topology.
+    """
     found = edit.apply(topology, 1)
     assert not edit.is_applied(topology)
     assert edit.is_applied(found)
@@ -66,7 +68,7 @@ def test_a_new_member_is_told_its_id_and_the_topology_to_start_with() -> None:
 
 
 def test_a_member_that_asks_to_join_again_is_let_in_as_it_is() -> None:
-    """Its first answer may have been lost, or its disk."""
+    """The member may have lost the first response, or its disk."""
     assert join("z").is_applied(made(join("z"), THREE))
 
 
