@@ -10,7 +10,7 @@ from tests.support.records import records
 
 
 @given(records.filter(lambda record: head_of(record)[4] > 0))
-def test_the_parts_of_a_record_merge_into_it_again(record: bytes) -> None:
+def test_parts_of_split_record_merge_into_the_original(record: bytes) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(restore, "PART_BYTES", 0)
         first, *others = restore.split_record(record)

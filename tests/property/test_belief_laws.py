@@ -15,7 +15,7 @@ from kvorum.model.cluster.member_status import (
 )
 
 ME = 1
-beliefs = st.builds(
+statuses = st.builds(
     MemberStatus,
     member=st.just(ME),
     state=st.sampled_from(MemberState),
@@ -27,47 +27,47 @@ beliefs = st.builds(
 )
 
 
-@given(st.lists(beliefs))
-def test_incarnations_only_grow(heard: list[MemberStatus]) -> None:
+@given(st.lists(statuses))
+def test_incarnation_never_decreases(heard: list[MemberStatus]) -> None:
     members = MemberStatusTable([ME], 0)
-    for belief in heard:
+    for status in heard:
         before = members.of(ME)
-        members.merge_status(belief, 5)
+        members.merge_status(status, 5)
         after = members.of(ME)
         assert after.incarnation >= before.incarnation
         assert rank(after) >= rank(before)
         assert (ME in members.gone) == (after.state >= MemberState.DEAD)
 
 
-@given(st.lists(beliefs), st.randoms())
-def test_whoever_hears_the_same_in_another_order_believes_the_same(
+@given(st.lists(statuses), st.randoms())
+def test_member_status_is_independent_of_update_order(
     heard: list[MemberStatus], random: Random
 ) -> None:
-    one, other = MemberStatusTable([ME], 0), MemberStatusTable([ME], 0)
-    for belief in heard:
-        one.merge_status(belief, 0)
+    first, second = MemberStatusTable([ME], 0), MemberStatusTable([ME], 0)
+    for status in heard:
+        first.merge_status(status, 0)
     random.shuffle(heard)
-    for belief in heard:
-        other.merge_status(belief, 0)
-    assert rank(one.of(ME)) == rank(other.of(ME))
+    for status in heard:
+        second.merge_status(status, 0)
+    assert rank(first.of(ME)) == rank(second.of(ME))
 
 
-@given(beliefs, st.lists(beliefs))
-def test_a_refutation_wins_over_all_that_was_said_before(
+@given(statuses, st.lists(statuses))
+def test_refutation_overrides_all_earlier_statuses(
     own: MemberStatus, heard: list[MemberStatus]
 ) -> None:
     own = accusation(own, MemberState.ALIVE, 0)
-    for belief in heard:
-        own = make_refutation(own, belief) or own
+    for status in heard:
+        own = make_refutation(own, status) or own
     members = MemberStatusTable([ME], 0)
-    for belief in [*heard, own, *heard]:
-        members.merge_status(belief, 0)
-    believed = members.of(ME)
-    assert (believed.state, believed.incarnation) == (MemberState.ALIVE, own.incarnation)
+    for status in [*heard, own, *heard]:
+        members.merge_status(status, 0)
+    merged = members.of(ME)
+    assert (merged.state, merged.incarnation) == (MemberState.ALIVE, own.incarnation)
 
 
-@given(beliefs)
-def test_a_member_does_not_refute_its_own_word(own: MemberStatus) -> None:
+@given(statuses)
+def test_member_does_not_refute_its_own_or_an_older_status(own: MemberStatus) -> None:
     own = accusation(own, MemberState.ALIVE, 0)
     assert make_refutation(own, own) is None
     older = MemberStatus(ME, MemberState.LEFT, own.incarnation - 1)

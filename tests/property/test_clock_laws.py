@@ -5,14 +5,14 @@ from hypothesis import strategies as st
 
 from kvorum.model.records.hybrid_clock import HybridClock, median_offset
 
-walls = st.integers(0, 1_000)
+wall_times = st.integers(0, 1_000)
 
 
 @given(
     st.integers(0, 1_000),
-    st.lists(st.tuples(st.sampled_from(["tick", "above"]), walls, walls)),
+    st.lists(st.tuples(st.sampled_from(["tick", "above"]), wall_times, wall_times)),
 )
-def test_every_tick_is_above_all_that_went_before(
+def test_tick_is_greater_than_all_earlier_timestamps(
     floor: int, steps: list[tuple[str, int, int]]
 ) -> None:
     clock = HybridClock(floor, max_clock_skew=100)
@@ -27,14 +27,14 @@ def test_every_tick_is_above_all_that_went_before(
         highest = ticked
 
 
-@given(st.lists(walls))
-def test_a_restart_is_above_every_tick_that_a_lease_covered(seen: list[int]) -> None:
+@given(st.lists(wall_times))
+def test_first_tick_after_restart_is_greater_than_all_leased_ticks(seen: list[int]) -> None:
     clock = HybridClock(0, max_clock_skew=100, lease_span=200)
     issued = [0]
     for wall in seen:
-        wanted = clock.needs_lease(wall)
-        if wanted:
-            clock.extend_lease(wanted)
+        new_lease = clock.needs_lease(wall)
+        if new_lease:
+            clock.extend_lease(new_lease)
         issued.append(clock.tick(wall))
         assert issued[-1] <= clock.lease
     successor = HybridClock(clock.lease, max_clock_skew=100)
@@ -42,7 +42,7 @@ def test_a_restart_is_above_every_tick_that_a_lease_covered(seen: list[int]) -> 
 
 
 @given(st.lists(st.integers(-1000, 1000), min_size=1))
-def test_the_median_has_as_many_on_either_side(offsets: list[int]) -> None:
+def test_median_offset_has_at_most_half_of_the_offsets_on_each_side(offsets: list[int]) -> None:
     median = median_offset(offsets)
     assert 2 * sum(offset < median for offset in offsets) <= len(offsets)
     assert 2 * sum(offset > median for offset in offsets) <= len(offsets)

@@ -35,13 +35,13 @@ def sample(
 def command_lines(draw: st.DrawFn) -> tuple[list[str], dict[str, Any]]:
     """Generate a command line, and the arguments that the parser should produce from it."""
     words: list[list[str]] = []
-    meant: dict[str, Any] = dict.fromkeys(["value", "many", "share", "durability", "sloppy"])
-    meant |= {"count": 0, "json": False}
+    expected: dict[str, Any] = dict.fromkeys(["value", "many", "share", "durability", "sloppy"])
+    expected |= {"count": 0, "json": False}
     data = draw(st.lists(TEXTS, min_size=1, max_size=2))
-    meant |= dict(zip(["key", "value"], data, strict=False))
+    expected |= dict(zip(["key", "value"], data, strict=False))
     for name in draw(st.lists(st.sampled_from(sorted(VALUES)))):
         value = draw(VALUES[name])
-        meant[name] = [*(meant[name] or []), value] if name == "many" else value
+        expected[name] = [*(expected[name] or []), value] if name == "many" else value
         if name == "sloppy":
             words.append(["--sloppy" if value else "--strict"])
         else:
@@ -51,13 +51,15 @@ def command_lines(draw: st.DrawFn) -> tuple[list[str], dict[str, Any]]:
     if any(text[:1] == "-" for text in data):
         words.append(["--", *data])
     else:
-        places = sorted(draw(st.integers(0, len(words))) for _ in data)
-        for place, text in reversed([*zip(places, data, strict=True)]):
-            words.insert(place, [text])
-    return [word for each in words for word in each], meant
+        indexes = sorted(draw(st.integers(0, len(words))) for _ in data)
+        for index, text in reversed([*zip(indexes, data, strict=True)]):
+            words.insert(index, [text])
+    return [word for group in words for word in group], expected
 
 
 @given(command_lines())
-def test_what_is_typed_is_what_the_command_gets(line: tuple[list[str], dict[str, Any]]) -> None:
-    words, meant = line
-    assert parse(sample, words) == meant
+def test_parser_returns_the_typed_values_in_any_order_and_spelling(
+    line: tuple[list[str], dict[str, Any]],
+) -> None:
+    words, expected = line
+    assert parse(sample, words) == expected

@@ -38,26 +38,26 @@ class Put:
         self.on_disk: set[int] = set()
         self.outcome: object = None
 
-    def look(self) -> None:
+    def collect_outcome(self) -> None:
         for payload in self.one.client.outcomes():
             assert self.outcome is None, "answered twice"
             self.outcome = payload[1]
 
     @property
-    def enough(self) -> bool:
+    def has_quorum(self) -> bool:
         return len(self.acked) >= self.w and len(self.acked & self.on_disk) >= self.needed
 
     def step(self, choice: int, action: str) -> None:
         one = self.one
         if action == "back":
-            gone = [m for m in one.others if not one.env.links[m].connected]
-            if gone:
-                one.connect(gone[choice % len(gone)])
+            disconnected = [m for m in one.others if not one.env.links[m].connected]
+            if disconnected:
+                one.connect(disconnected[choice % len(disconnected)])
             return
-        asked = [member for member in one.others if one.asked(member)]
-        if not asked:
+        pending = [member for member in one.others if one.asked(member)]
+        if not pending:
             return
-        member = asked[choice % len(asked)]
+        member = pending[choice % len(pending)]
         if action.startswith("ok"):
             one.accepts(member)
             self.acked.add(member)
@@ -68,8 +68,8 @@ class Put:
             one.disconnect(member)
         elif action == "silence":
             for batch in list(one.env.links[member].in_flight):
-                for asker in batch.handlers:
-                    asker.on_overdue(member)
+                for handler in batch.handlers:
+                    handler.on_overdue(member)
         else:
             status = UNWRITABLE if action == "unwritable" else OVERLOADED
             one.answers(member, (status, b"no"))
@@ -79,20 +79,20 @@ class Put:
 @given(
     st.integers(1, 3), st.sampled_from((0, 1, 2, 3)), st.sets(st.integers(2, 6), max_size=3), steps
 )
-def test_a_put_is_answered_at_the_moment_when_enough_hold_it(
+def test_put_responds_exactly_when_the_write_quorum_is_reached(
     sloppy: bool, w: int, durability: int, absent: set[int], steps: list[tuple[int, str]]
 ) -> None:
     put = Put(w, durability, sloppy, absent)
-    put.look()
+    put.collect_outcome()
     if put.outcome is not None and not isinstance(put.outcome, Stored):
-        able = [m for m in put.members if sloppy or m in put.owners]
-        assert 1 + len(able) < w, "refused though enough nodes are believed alive"
+        eligible = [m for m in put.members if sloppy or m in put.owners]
+        assert 1 + len(eligible) < w, "refused though enough nodes are believed alive"
         sent = [entry.op for member in put.members for entry in put.one.asked(member)]
         assert set(sent) <= {OP_GET}, "refused, and sent"  # The coordinator may read the key first.
         return
     for choice, action in steps:
         put.step(choice, action)
-        put.look()
+        put.collect_outcome()
         for member in put.one.others:
             entries = put.one.asked(member)
             assert len(entries) <= 1, "one node is asked twice at a time"
@@ -107,7 +107,7 @@ def test_a_put_is_answered_at_the_moment_when_enough_hold_it(
             assert put.outcome.primaries_acked == len(set(members) & set(put.owners))
             assert put.outcome.on_disk >= put.needed
             return
-        assert not put.enough, "enough hold it, and there is no answer"
+        assert not put.has_quorum, "enough hold it, and there is no answer"
         if put.outcome is not None:
             assert isinstance(put.outcome, Unknown)
             return

@@ -25,22 +25,22 @@ MERGES = st.tuples(st.just("merge"), STORES, STORES)
 CRASHES = st.tuples(st.just("crash"), STORES, st.just(0))  # A crash gives the store a new actor.
 
 
-class Copy:
+class CounterReplica:
     """A store's counter record, together with a model of its increments and deletes."""
 
     def __init__(self, store: int) -> None:
         self.store = store
-        self.life = 1
-        self.last = 0
+        self.stamp = 1
+        self.last_counter = 0
         self.record = b""
         self.adds: dict[int, int] = {}  # Maps the number of a step to the amount that it added.
         self.deleted: set[int] = set()
 
     def next_dot(self) -> bytes:
-        self.last += 1
-        return make_dot(make_actor(b"store %02d" % self.store, self.life), self.last)
+        self.last_counter += 1
+        return make_dot(make_actor(b"store %02d" % self.store, self.stamp), self.last_counter)
 
-    def merge(self, other: "Copy") -> None:
+    def merge(self, other: "CounterReplica") -> None:
         both = self.record and other.record
         self.record = merge(self.record, other.record) if both else self.record or other.record
         self.adds |= other.adds
@@ -59,34 +59,36 @@ def _few_values(monkeypatch: pytest.MonkeyPatch) -> None:
 @given(st.lists(ADDS | DELETES | MERGES | CRASHES, max_size=40))
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
 def test_a_counter_is_the_sum_of_what_no_delete_has_seen(steps: list[tuple[str, int, int]]) -> None:
-    copies = [Copy(store) for store in range(3)]
-    for number, (what, store, other) in enumerate(steps):
-        copy = copies[store]
-        if what == "add":
-            copy.record = increment_counter(copy.record, other, copy.next_dot(), number)
-            copy.adds[number] = other
-        elif what == "delete":
-            copy.record = clear_counter(copy.record, copies[other].record, copy.next_dot(), number)
-            copy.deleted |= copy.adds.keys() | copies[other].adds.keys()
-        elif what == "merge":
-            copy.merge(copies[other])
+    replicas = [CounterReplica(store) for store in range(3)]
+    for number, (action, store, other) in enumerate(steps):
+        replica = replicas[store]
+        if action == "add":
+            replica.record = increment_counter(replica.record, other, replica.next_dot(), number)
+            replica.adds[number] = other
+        elif action == "delete":
+            replica.record = clear_counter(
+                replica.record, replicas[other].record, replica.next_dot(), number
+            )
+            replica.deleted |= replica.adds.keys() | replicas[other].adds.keys()
+        elif action == "merge":
+            replica.merge(replicas[other])
         else:
-            copy.life, copy.last = copy.life + 1, 0
-        if copy.record:
-            check_record(copy.record)
-            assert total_of(copy.record) == copy.total
-    for copy in (*copies, *copies):
-        copies[0].merge(copy)
-        copy.merge(copies[0])
-    assert copies[0].record == copies[1].record == copies[2].record
-    if copies[0].record:
-        (shown,) = split_values(as_one_value(copies[0].record))
-        value = Value(shown)
-        assert int(value.data or b"0") == copies[0].total
-        assert not value.tombstone or not copies[0].total
+            replica.stamp, replica.last_counter = replica.stamp + 1, 0
+        if replica.record:
+            check_record(replica.record)
+            assert total_of(replica.record) == replica.total
+    for replica in (*replicas, *replicas):
+        replicas[0].merge(replica)
+        replica.merge(replicas[0])
+    assert replicas[0].record == replicas[1].record == replicas[2].record
+    if replicas[0].record:
+        (encoded,) = split_values(as_one_value(replicas[0].record))
+        value = Value(encoded)
+        assert int(value.data or b"0") == replicas[0].total
+        assert not value.tombstone or not replicas[0].total
 
 
-def test_the_slots_of_many_stores_take_little_room() -> None:
+def test_counter_with_many_actors_stays_compact() -> None:
     record = b""
     for store in range(300):
         record = increment_counter(record, 1, make_dot(make_actor(b"%08d" % store, 1), 1), 0)

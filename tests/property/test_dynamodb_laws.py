@@ -39,7 +39,7 @@ trees = st.recursive(
 )
 
 
-def message_of(call: Callable[[], Any]) -> str:
+def error_message(call: Callable[[], Any]) -> str:
     """Return the error message of a call, or an empty string if the call succeeds."""
     try:
         call()
@@ -49,7 +49,7 @@ def message_of(call: Callable[[], Any]) -> str:
 
 
 @given(trees)
-def test_and_or_and_not_bind_as_in_python(tree: tuple[str, str]) -> None:
+def test_and_or_not_have_the_same_precedence_as_in_python(tree: tuple[str, str]) -> None:
     text, python = tree
     if "((" in text:
         return  # Double parentheses may be redundant, and the parser rejects redundant parentheses.
@@ -62,11 +62,11 @@ words = st.sampled_from(WORDS.split())
 
 
 @given(st.lists(words, max_size=12).map(" ".join))
-def test_any_text_is_carried_out_or_refused(text: str) -> None:
-    places = Placeholders(None, VALUES)
-    message_of(lambda: parse_condition(text, places).holds(ITEM))
-    message_of(lambda: parse_update(text, places).apply(ITEM))
-    message_of(lambda: parse_projection(text, places).of(ITEM))
+def test_arbitrary_expression_is_evaluated_or_rejected_without_crashing(text: str) -> None:
+    placeholders = Placeholders(None, VALUES)
+    error_message(lambda: parse_condition(text, placeholders).holds(ITEM))
+    error_message(lambda: parse_update(text, placeholders).apply(ITEM))
+    error_message(lambda: parse_projection(text, placeholders).of(ITEM))
 
 
 names = st.sampled_from(["S", "N", "M", "L", "BOOL", ":{", '{"S":"']) | st.text(max_size=3)
@@ -80,7 +80,7 @@ values = st.recursive(
 )
 
 
-def meaning_of(read: Callable[[bytes], Any], text: bytes) -> Any:
+def decode_or_none(read: Callable[[bytes], Any], text: bytes) -> Any:
     """Decode JSON with the given function. Return None if the JSON is malformed."""
     try:
         return read(text)
@@ -95,18 +95,22 @@ def meaning_of(read: Callable[[bytes], Any], text: bytes) -> Any:
     st.integers(0, 50),
     st.sampled_from(["", " ", '"', "\\", "{", "]", ",", ":", "1", "\t", "\0", "é"]),
 )
-def test_long_json_stands_for_the_same_as_short_json(
+def test_incremental_json_parser_agrees_with_msgspec(
     item: Any, indent: int | None, is_ascii: bool, place: int, typo: str
 ) -> None:
     text = json.dumps(item, indent=indent, ensure_ascii=is_ascii)
     assert incremental_json.read(text.encode()) == item
-    wrong = (text[:place] + typo + text[place + 1 :]).encode()
-    assert meaning_of(incremental_json.read, wrong) == meaning_of(msgspec.json.decode, wrong)
+    mutated = (text[:place] + typo + text[place + 1 :]).encode()
+    assert decode_or_none(incremental_json.read, mutated) == decode_or_none(
+        msgspec.json.decode, mutated
+    )
 
 
 @pytest.mark.parametrize("parse", [parse_condition, parse_update, parse_projection])
 @pytest.mark.parametrize("start", ["", "a = ", "SET a = ", "a"])
 @pytest.mark.parametrize("again", ["(", "NOT ", "size(", "if_not_exists(a,", "[0]", ".a", "a,"])
-def test_no_repetition_exhausts_the_stack(parse: Any, start: str, again: str) -> None:
+def test_deeply_nested_expression_is_rejected_without_stack_overflow(
+    parse: Any, start: str, again: str
+) -> None:
     text = (start + again * 2000)[:4096]
-    assert message_of(lambda: parse(text, Placeholders(None, VALUES))).startswith("Invalid")
+    assert error_message(lambda: parse(text, Placeholders(None, VALUES))).startswith("Invalid")

@@ -55,7 +55,7 @@ CHANGES = st.builds(
 MERGES = st.builds(Merge, st.sampled_from(REPLICAS), st.sampled_from(REPLICAS))
 
 
-class Copy:
+class ModelReplica:
     """A replica's record, together with a model of the writes that the record contains."""
 
     def __init__(self, replica: int) -> None:
@@ -66,21 +66,21 @@ class Copy:
         # Maps the number of each live write to the element's name and value.
         self.alive: dict[int, tuple[bytes, bytes]] = {}
 
-    def merge(self, other: "Copy") -> None:
+    def merge(self, other: "ModelReplica") -> None:
         if self.record and other.record:
             assert merge(self.record, other.record) == merge(other.record, self.record)
             self.record = merge(self.record, other.record)
         else:
             self.record = self.record or other.record
         self.alive = {
-            write: named
-            for write, named in {**self.alive, **other.alive}.items()
-            if all(write in one.alive or write not in one.seen for one in (self, other))
+            write: element
+            for write, element in {**self.alive, **other.alive}.items()
+            if all(write in side.alive or write not in side.seen for side in (self, other))
         }
         self.seen |= other.seen
 
 
-def part_of(resolution: Resolution, name: bytes, value: bytes | None) -> bytes:
+def encode_element(resolution: Resolution, name: bytes, value: bytes | None) -> bytes:
     if resolution is Resolution.SET:
         return (
             encode_element_removal(b"text", name)
@@ -92,7 +92,7 @@ def part_of(resolution: Resolution, name: bytes, value: bytes | None) -> bytes:
     return encode_element_write(b"text", pack_field(name, value))
 
 
-def shown(resolution: Resolution, record: bytes, now: int = 0) -> dict[bytes, bytes]:
+def visible_elements(resolution: Resolution, record: bytes, now: int = 0) -> dict[bytes, bytes]:
     values = visible_values(record, now) if record else []
     if resolution is Resolution.SET:
         return {value.data: b"" for value in values if not value.tombstone}
@@ -100,49 +100,49 @@ def shown(resolution: Resolution, record: bytes, now: int = 0) -> dict[bytes, by
     return dict(unpack_field(value.data) for value in values if not value.tombstone)
 
 
-def expected(resolution: Resolution, copy: Copy) -> dict[bytes, bytes]:
+def expected_elements(resolution: Resolution, replica: ModelReplica) -> dict[bytes, bytes]:
     """Return the model's elements.
 
     Writes are numbered in clock order, so the last write of a name wins.
     """
-    fields = dict(copy.alive[write] for write in sorted(copy.alive))
+    fields = dict(replica.alive[write] for write in sorted(replica.alive))
     return fields if resolution is Resolution.MAP else dict.fromkeys(fields, b"")
 
 
-def assert_shortcut(other: Copy, record: bytes) -> None:
+def assert_fast_paths_match_merge(other: ModelReplica, record: bytes) -> None:
     """Check that the fast paths, which store a record without merging, agree with a full merge."""
     if other.record:
         if supersedes(record, other.record):
             assert merge(other.record, record) == record
-        held = encode_stored_record(make_dot(other.actor, other.counter), b"alice", other.record)
+        stored = encode_stored_record(make_dot(other.actor, other.counter), b"alice", other.record)
         received = encode_stored_record(NO_LOCAL_DOT, b"alice", record)
-        found = longer_successor(held, received)
-        if found is not None:
+        successor = longer_successor(stored, received)
+        if successor is not None:
             assert merge(other.record, record) == record
-            assert found == with_local_dot(received, local_dot_of(held))
+            assert successor == with_local_dot(received, local_dot_of(stored))
 
 
 @given(
     st.sampled_from([Resolution.SET, Resolution.MAP]),
     st.lists(CHANGES | MERGES, max_size=25),
 )
-def test_each_replica_shows_what_was_written_but_for_what_its_writers_replaced(
+def test_sets_and_maps_match_the_model_and_converge(
     resolution: Resolution, steps: list[Change | Merge]
 ) -> None:
-    copies = [Copy(replica) for replica in REPLICAS]
+    replicas = [ModelReplica(replica) for replica in REPLICAS]
     clock = count(1)
     for step in steps:
-        copy = copies[step.replica]
+        copy = replicas[step.replica]
         if isinstance(step, Merge):
-            copy.merge(copies[step.source])
+            copy.merge(replicas[step.source])
             continue
         parts = step.parts
-        read = Copy(9)
+        read = ModelReplica(9)
         for source in step.sources:
-            read.merge(copies[source])
-        change = b"".join(part_of(resolution, *part) for part in parts.items())
+            read.merge(replicas[source])
+        change = b"".join(encode_element(resolution, *part) for part in parts.items())
         now = next(clock)
-        made, dot = apply_element_change(
+        updated, dot = apply_element_change(
             copy.record,
             read.record,
             resolution,
@@ -154,39 +154,43 @@ def test_each_replica_shows_what_was_written_but_for_what_its_writers_replaced(
             now,
         )
         copy.merge(read)
-        copy.record = made
+        copy.record = updated
         copy.counter = int.from_bytes(dot[12:], "big")
         check_record(copy.record)
-        for other in copies:
-            assert_shortcut(other, copy.record)
-        for write in [write for write, named in copy.alive.items() if named[0] in parts]:
+        for other in replicas:
+            assert_fast_paths_match_merge(other, copy.record)
+        for write in [write for write, element in copy.alive.items() if element[0] in parts]:
             del copy.alive[write]
-        for place, (name, value) in enumerate(parts.items()):
+        for index, (name, value) in enumerate(parts.items()):
             if value is not None:
-                copy.seen.add(now * 10 + place)
-                copy.alive[now * 10 + place] = (name, value)
-        assert shown(resolution, copy.record) == expected(resolution, copy)
-    for copy in (*copies, *copies):
-        copies[0].merge(copy)
-        copy.merge(copies[0])
-    assert copies[0].record == copies[1].record == copies[2].record
-    assert shown(resolution, copies[0].record) == expected(resolution, copies[0])
+                copy.seen.add(now * 10 + index)
+                copy.alive[now * 10 + index] = (name, value)
+        assert visible_elements(resolution, copy.record) == expected_elements(resolution, copy)
+    for copy in (*replicas, *replicas):
+        replicas[0].merge(copy)
+        copy.merge(replicas[0])
+    assert replicas[0].record == replicas[1].record == replicas[2].record
+    assert visible_elements(resolution, replicas[0].record) == expected_elements(
+        resolution, replicas[0]
+    )
     assert (
-        sum(Value(value).tombstone for value in split_values(copies[0].record or b"\1" + bytes(7)))
+        sum(
+            Value(value).tombstone for value in split_values(replicas[0].record or b"\1" + bytes(7))
+        )
         <= 3
     )
 
 
-def test_a_node_that_has_missed_a_remove_does_not_undo_it_with_its_next_change() -> None:
+def test_write_on_replica_that_missed_a_removal_does_not_restore_the_element() -> None:
     def change(record: bytes, read: bytes, name: bytes, value: bytes | None, dot: bytes) -> bytes:
-        elements = decode_change(part_of(Resolution.SET, name, value), Resolution.SET)
+        elements = decode_change(encode_element(Resolution.SET, name, value), Resolution.SET)
         return apply_element_change(
             record, read, Resolution.SET, elements, dot, 1, 0, NO_PUT_ID, 1
         )[0]
 
     here, there = (make_actor(b"store 0%d" % replica, 1) for replica in (1, 2))
-    held = change(b"", b"", b"cup", b"", make_dot(here, 1))
-    read = change(held, b"", b"cup", None, make_dot(there, 1))
-    made = change(held, read, b"pen", None, make_dot(here, 2))
-    assert supersedes(made, read)
-    assert shown(Resolution.SET, made) == {}
+    stored = change(b"", b"", b"cup", b"", make_dot(here, 1))
+    read = change(stored, b"", b"cup", None, make_dot(there, 1))
+    updated = change(stored, read, b"pen", None, make_dot(here, 2))
+    assert supersedes(updated, read)
+    assert visible_elements(Resolution.SET, updated) == {}

@@ -19,8 +19,8 @@ CELLS = st.binary(max_size=8) | st.text("'=+-@\t\r\n ,;\"1a\0\ufeff", max_size=5
 
 def record(key: bytes, sort_key: bytes, values: list[bytes]) -> Record[bytes]:
     versions = [
-        Value(pack_value(bytes([at + 1]) * 16, at + 1, 0, b"p" * 16, False, b"", value))
-        for at, value in enumerate(values)
+        Value(pack_value(bytes([index + 1]) * 16, index + 1, 0, b"p" * 16, False, b"", value))
+        for index, value in enumerate(values)
     ]
     return Record(key, sort_key, Found(versions, b"context", FOUND, 1, (1,)))
 
@@ -30,19 +30,19 @@ def record(key: bytes, sort_key: bytes, values: list[bytes]) -> Record[bytes]:
         st.tuples(CELLS.filter(bool), CELLS), st.lists(CELLS, min_size=1, max_size=3), max_size=3
     )
 )
-def test_each_form_gives_back_what_it_was_made_of(
+def test_export_and_import_round_trip_in_every_format(
     stored: dict[tuple[bytes, bytes], list[bytes]],
 ) -> None:
-    records = [record(*place, values) for place, values in stored.items()]
+    records = [record(*keys, values) for keys, values in stored.items()]
     header = csv_line(COLUMNS)
     for text in (
         b"".join(map(record_line, records)),
-        header + b"".join(csv_lines(one, False) for one in records),
-        header + b"".join(csv_lines(one, True) for one in records),
+        header + b"".join(csv_lines(exported, False) for exported in records),
+        header + b"".join(csv_lines(exported, True) for exported in records),
     ):
         rows = read_rows(lines_of(io.BytesIO(text), ""), None, Columns(), DataWarnings())
-        found = {}
+        imported = {}
         for row in rows:
             assert isinstance(row, Row), row
-            found[row.key, row.sort_key] = [value.data for value in row.values]
-        assert found == stored
+            imported[row.key, row.sort_key] = [value.data for value in row.values]
+        assert imported == stored

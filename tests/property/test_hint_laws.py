@@ -32,7 +32,7 @@ def hint(record: bytes, w: int, disks: int, created: int, owners: set[int]) -> H
 
 
 @st.composite
-def some_hints(draw: st.DrawFn, count: int) -> list[Hint]:
+def hint_lists(draw: st.DrawFn, count: int) -> list[Hint]:
     records = draw(histories())
     return [
         hint(
@@ -46,48 +46,52 @@ def some_hints(draw: st.DrawFn, count: int) -> list[Hint]:
     ]
 
 
-@given(some_hints(1))
-def test_a_hint_is_read_back_as_it_was_written(hints: list[Hint]) -> None:
+@given(hint_lists(1))
+def test_hint_encoding_round_trips(hints: list[Hint]) -> None:
     (hint,) = hints
     assert decode_hint(hint.encode()).encode() == hint.encode()
 
 
-@given(some_hints(2))
-def test_the_order_of_two_hints_does_not_matter(hints: list[Hint]) -> None:
-    one, other = hints
-    assert merge_hints(one, other).encode() == merge_hints(other, one).encode()
+@given(hint_lists(2))
+def test_hint_merge_is_commutative(hints: list[Hint]) -> None:
+    first, second = hints
+    assert merge_hints(first, second).encode() == merge_hints(second, first).encode()
 
 
-@given(some_hints(3))
-def test_how_three_hints_are_paired_does_not_matter(hints: list[Hint]) -> None:
+@given(hint_lists(3))
+def test_hint_merge_is_associative(hints: list[Hint]) -> None:
     a, b, c = hints
     assert merge_hints(merge_hints(a, b), c).encode() == merge_hints(a, merge_hints(b, c)).encode()
 
 
-@given(some_hints(2))
-def test_a_hint_that_comes_twice_changes_nothing_the_second_time(hints: list[Hint]) -> None:
-    one, other = hints
-    both = merge_hints(one, other)
-    assert merge_hints(both, other).encode() == merge_hints(both, one).encode() == both.encode()
+@given(hint_lists(2))
+def test_hint_merge_is_idempotent(hints: list[Hint]) -> None:
+    first, second = hints
+    merged = merge_hints(first, second)
+    assert (
+        merge_hints(merged, second).encode()
+        == merge_hints(merged, first).encode()
+        == merged.encode()
+    )
 
 
-@given(some_hints(2))
-def test_no_promise_and_no_write_is_made_less(hints: list[Hint]) -> None:
-    one, other = hints
-    both = merge_hints(one, other)
-    record = record_of(both.copy)
+@given(hint_lists(2))
+def test_hint_merge_keeps_all_writes_and_the_strictest_requirements(hints: list[Hint]) -> None:
+    first, second = hints
+    merged = merge_hints(first, second)
+    record = record_of(merged.copy)
     check_record(record)
-    for each in (one, other):
-        assert both.w >= each.w
-        assert both.disks >= each.disks
-        assert both.created <= each.created
-        assert {*each.owners} <= {*both.owners}
-        assert supersedes(record, record_of(each.copy))
-    assert record == merge(record_of(one.copy), record_of(other.copy))
+    for original in (first, second):
+        assert merged.w >= original.w
+        assert merged.disks >= original.disks
+        assert merged.created <= original.created
+        assert {*original.owners} <= {*merged.owners}
+        assert supersedes(record, record_of(original.copy))
+    assert record == merge(record_of(first.copy), record_of(second.copy))
 
 
-@given(some_hints(2), dots)
-def test_the_own_actor_stays_whatever_comes(hints: list[Hint], own: bytes) -> None:
-    one, other = hints
-    one.copy = encode_stored_record(own, b"alice", record_of(one.copy))
-    assert local_dot_of(merge_hints(one, other).copy) == own
+@given(hint_lists(2), dots)
+def test_hint_merge_keeps_the_local_dot(hints: list[Hint], own: bytes) -> None:
+    first, second = hints
+    first.copy = encode_stored_record(own, b"alice", record_of(first.copy))
+    assert local_dot_of(merge_hints(first, second).copy) == own

@@ -14,36 +14,36 @@ from tests.support.fakes.replicas import KEY, MINTED, PARTITION_KEY, SIBLINGS, O
 from tests.support.records import records
 
 
-class LongWay(VersionWriter):
+class SlowPathWriter(VersionWriter):
     """A version writer that never takes the fast path."""
 
-    def create_version(self, key, *what):
+    def create_version(self, key, *args):
         if not self.confirmed:
             self._renew_unconfirmed_id()
-        return self._create_slow_path(self._store.get(key), key, *what)
+        return self._create_slow_path(self._store.get(key), key, *args)
 
 
-def told(replica: OneReplica, outcome: int) -> object:
+def observable_state(replica: OneReplica, outcome: int) -> object:
     """Return everything that other components can observe about a put and the stored record."""
     if outcome != MINTED:
         return outcome, replica.refusal
     version = replica.version
-    copy = replica.copy
-    record = record_of(copy)
+    stored = replica.copy
+    record = record_of(stored)
     assert version.record == record
-    assert local_dot_of(copy) == version.dot
-    kept = replica.minter._records
-    values = [Value(each) for each in split_values(record)]
+    assert local_dot_of(stored) == version.dot
+    local_records = replica.minter._records
+    values = [Value(value) for value in split_values(record)]
     return (
         version.dot,
         record[: values_offset(record)],
         [
-            (each.dot, each.expiry, each.put_id, each.tombstone, each.content_type, each.data)
-            for each in values
+            (value.dot, value.expiry, value.put_id, value.tombstone, value.content_type, value.data)
+            for value in values
         ],
-        version.copy == copy,
-        kept.unreaped,
-        kept.many_actors,
+        version.copy == stored,
+        local_records.unreaped,
+        local_records.many_actors,
     )
 
 
@@ -53,37 +53,37 @@ others = st.tuples(st.sampled_from(["receive", "restart", "drop"]), records)
 steps = st.lists(st.one_of(puts, puts, puts, others), max_size=25)
 
 
-def context_of(kind: str, replica: OneReplica, kept: list[bytes]) -> bytes:
-    here = replica.read()
-    if kind == "none" or not here:
+def context_of(kind: str, replica: OneReplica, saved_contexts: list[bytes]) -> bytes:
+    current = replica.read()
+    if kind == "none" or not current:
         return b""
     if kind == "older":
-        return kept[len(kept) // 2] if kept else b""
+        return saved_contexts[len(saved_contexts) // 2] if saved_contexts else b""
     if kind == "damaged":
-        return here[:-6] + bytes((here[-6] ^ 1,)) + here[-5:]
+        return current[:-6] + bytes((current[-6] ^ 1,)) + current[-5:]
     if kind == "cut":
-        return here[: len(here) // 2]
-    return here[:8] + b"another key!" + here[20:] if kind == "foreign" else here
+        return current[: len(current) // 2]
+    return current[:8] + b"another key!" + current[20:] if kind == "foreign" else current
 
 
 @given(steps)
-def test_the_short_way_writes_what_the_long_way_writes(story: list[tuple]) -> None:
-    short, long = OneReplica([]), OneReplica([], LongWay)
-    kept: list[bytes] = []
+def test_fast_path_writes_the_same_record_as_slow_path(story: list[tuple]) -> None:
+    fast, slow = OneReplica([]), OneReplica([], SlowPathWriter)
+    saved_contexts: list[bytes] = []
     for number, step in enumerate(story):
-        for replica in (short, long):
+        for replica in (fast, slow):
             replica.environment.wall += 10
         if step[0] == "put":
-            _, kind, tombstone, ttl, keeps = step
+            _, kind, tombstone, ttl, saves_context = step
             data = b"" if tombstone else b"%d" % number
             outcomes = []
-            for replica in (short, long):
+            for replica in (fast, slow):
                 outcomes.append(
                     replica.mint(
                         KEY,
                         PARTITION_KEY,
                         SIBLINGS,
-                        context_of(kind, replica, kept),
+                        context_of(kind, replica, saved_contexts),
                         tombstone,
                         ttl,
                         number.to_bytes(16, "big"),
@@ -91,15 +91,15 @@ def test_the_short_way_writes_what_the_long_way_writes(story: list[tuple]) -> No
                         data,
                     )
                 )
-            assert told(short, outcomes[0]) == told(long, outcomes[1])
-            if keeps and short.read()[:20] == long.read()[:20]:
-                kept.append(short.read())
+            assert observable_state(fast, outcomes[0]) == observable_state(slow, outcomes[1])
+            if saves_context and fast.read()[:20] == slow.read()[:20]:
+                saved_contexts.append(fast.read())
             continue
-        for replica in (short, long):
+        for replica in (fast, slow):
             if step[0] == "receive":
                 replica.receive(step[1])
             elif step[0] == "restart":
                 replica.restart(True, replica.copy)
             else:
                 replica.drop()
-    assert (short.record is None) == (long.record is None)
+    assert (fast.record is None) == (slow.record is None)

@@ -31,7 +31,7 @@ def clusters(draw: st.DrawFn) -> tuple[tuple[Member, ...], int, int]:
 
 
 @given(clusters())
-def test_owners_are_distinct_in_spread_zones_and_hold_their_fair_share(
+def test_owners_are_distinct_spread_over_zones_and_balanced(
     cluster: tuple[tuple[Member, ...], int, int],
 ) -> None:
     members, n, partitions = cluster
@@ -41,14 +41,14 @@ def test_owners_are_distinct_in_spread_zones_and_hold_their_fair_share(
     for owners, fallbacks in placement:
         assert len(fallbacks) == min(3, len(members) - n)
         assert len(set(owners)) == n
-        held = [[zone_of[owner] for owner in owners].count(zone) for zone in "vwxyz"]
+        zone_counts = [[zone_of[owner] for owner in owners].count(zone) for zone in "vwxyz"]
         spare = [
             count < sum(member.zone == zone for member in members)
-            for zone, count in zip("vwxyz", held, strict=True)
+            for zone, count in zip("vwxyz", zone_counts, strict=True)
         ]
         # No zone has two more replicas than a zone that still has an unused member.
-        assert max(held) <= min(
-            [count + 1 for count, free in zip(held, spare, strict=True) if free], default=n
+        assert max(zone_counts) <= min(
+            [count + 1 for count, free in zip(zone_counts, spare, strict=True) if free], default=n
         )
     report = evaluate_placement(members, placement, n)
     assert report.zone_violations == 0
@@ -58,7 +58,7 @@ def test_owners_are_distinct_in_spread_zones_and_hold_their_fair_share(
 
 @settings(max_examples=40)
 @given(clusters())
-def test_a_plan_is_a_function_of_its_members_and_survives_the_file(
+def test_topology_is_deterministic_and_its_encoding_round_trips(
     cluster: tuple[tuple[Member, ...], int, int],
 ) -> None:
     members, n, partitions = cluster
@@ -69,11 +69,11 @@ def test_a_plan_is_a_function_of_its_members_and_survives_the_file(
 
 @settings(max_examples=300)
 @given(st.data())
-def test_a_damaged_file_is_refused_or_still_a_sound_topology(data: st.DataObject) -> None:
+def test_corrupted_topology_file_is_rejected_or_still_valid(data: st.DataObject) -> None:
     document = bytearray(encode_topology(some_topology(2, n=1, partitions=2)))
     for _ in range(data.draw(st.integers(1, 3))):
-        at = data.draw(st.integers(0, len(document) - 1))
-        document[at : at + data.draw(st.integers(0, 3))] = data.draw(st.binary(max_size=3))
+        offset = data.draw(st.integers(0, len(document) - 1))
+        document[offset : offset + data.draw(st.integers(0, 3))] = data.draw(st.binary(max_size=3))
     try:
         topology = decode_topology(bytes(document))
     except TopologyInvalid:
@@ -85,21 +85,21 @@ def fallbacks_by_brute_force(
     owners: list[tuple[int, ...]], zone_of: dict[int, str], partition: int
 ) -> list[int]:
     """Repeatedly pick the first member along the ring that is in one of the least used zones."""
-    met: list[int] = []
+    ring_order: list[int] = []
     for step in range(len(owners)):
-        met += owners[(partition + step) % len(owners)]
-    met += sorted(zone_of)
+        ring_order += owners[(partition + step) % len(owners)]
+    ring_order += sorted(zone_of)
     chosen = list(owners[partition])
     while len(chosen) < len(zone_of):
         used = [zone_of[member] for member in chosen]
-        free = [member for member in met if member not in chosen]
+        free = [member for member in ring_order if member not in chosen]
         fewest = min(used.count(zone_of[member]) for member in free)
         chosen.append(next(m for m in free if used.count(zone_of[m]) == fewest))
     return chosen[len(owners[partition]) :]
 
 
 @given(clusters(), st.binary(min_size=16, max_size=16))
-def test_the_ring_agrees_with_brute_force(
+def test_ring_lookups_match_brute_force(
     cluster: tuple[tuple[Member, ...], int, int], position: bytes
 ) -> None:
     members, n, partitions = cluster

@@ -12,7 +12,7 @@ from kvorum.model.quorum import (
     shortage_text,
 )
 
-PLACES = range(3)
+REPLICA_INDEXES = range(3)
 
 # The possible states of one replica: whether it has acknowledged the write, whether the write is on
 # its disk, and whether it can still acknowledge or sync.
@@ -29,10 +29,10 @@ FUTURES = {
 
 
 def mask(states: tuple[int, ...], members: tuple[int, ...]) -> int:
-    return sum(1 << place for place in PLACES if states[place] in members)
+    return sum(1 << index for index in REPLICA_INDEXES if states[index] in members)
 
 
-def test_every_put_verdict_is_what_the_futures_say() -> None:
+def test_put_verdict_matches_enumeration_of_possible_responses() -> None:
     for states in product(range(7), repeat=3):
         acked = mask(states, (ACKED, ACKED_DISKLESS, ON_DISK, ON_DISK_LAST))
         on_disk = mask(states, (ON_DISK, ON_DISK_LAST))
@@ -50,14 +50,14 @@ def test_every_put_verdict_is_what_the_futures_say() -> None:
             assert put_verdict(acked, on_disk, pending, diskless, w, needed) == expected
 
 
-def test_a_put_is_short_exactly_when_it_could_never_be_enough() -> None:
-    for able, diskless in product(range(8), repeat=2):
+def test_shortage_is_reported_exactly_when_the_quorum_is_unreachable() -> None:
+    for available, diskless in product(range(8), repeat=2):
         for w, durability in product((1, 2, 3), Durability):
             needed = disk_acks_needed(durability, w)
-            hopeless = put_verdict(0, 0, able, diskless, w, needed) == NEVER
-            assert (shortage_text(able, diskless, w, needed) != "") == hopeless
+            unreachable = put_verdict(0, 0, available, diskless, w, needed) == NEVER
+            assert (shortage_text(available, diskless, w, needed) != "") == unreachable
 
 
-def test_disk_acks_are_never_more_than_acks() -> None:
+def test_required_disk_acks_never_exceed_w() -> None:
     for w, durability in product(range(1, 8), Durability):
         assert 0 <= disk_acks_needed(durability, w) <= w

@@ -22,38 +22,38 @@ writes = st.lists(
 )
 
 
-def get(cluster: Cluster, at: int, sort_key: bytes) -> Found:
-    cluster[at].get(KEY, r=3, sort_key=sort_key)
+def get(cluster: Cluster, coordinator: int, sort_key: bytes) -> Found:
+    cluster[coordinator].get(KEY, r=3, sort_key=sort_key)
     cluster.settle()
-    found = cluster[at].client.outcome()
-    assert isinstance(found, Found)
-    return found
+    result = cluster[coordinator].client.outcome()
+    assert isinstance(result, Found)
+    return result
 
 
-def write(cluster: Cluster, at: int, sort_key: bytes, value: bytes) -> None:
+def write(cluster: Cluster, coordinator: int, sort_key: bytes, value: bytes) -> None:
     """Write to a single member, with that member's own causal context."""
-    one = cluster[at]
+    one = cluster[coordinator]
     one.get(KEY, r=1, sort_key=sort_key)
-    found = one.client.outcome()
-    assert isinstance(found, Found)
+    result = one.client.outcome()
+    assert isinstance(result, Found)
     flags = 0 if value else TOMBSTONE
-    one.put(KEY, value, found.context, w=1, durability=0, flags=flags, sort_key=sort_key, sloppy=0)
+    one.put(KEY, value, result.context, w=1, durability=0, flags=flags, sort_key=sort_key, sloppy=0)
     one.client.take()
 
 
-def join(cluster: Cluster) -> None:
+def connect_all(cluster: Cluster) -> None:
     for here in MEMBERS:
         for there in MEMBERS:
             if here != there:
                 cluster.join(here, there)
 
 
-def read(cluster: Cluster, at: int, query: RangeQuery) -> RangeAnswer:
-    cluster[at].question(query)
-    while not cluster[at].client.payloads:
+def read_range(cluster: Cluster, coordinator: int, query: RangeQuery) -> RangeAnswer:
+    cluster[coordinator].question(query)
+    while not cluster[coordinator].client.payloads:
         cluster.advance(1)
-    answer = cluster[at].client.message(RangeAnswer)
-    return answer
+    response = cluster[coordinator].client.message(RangeAnswer)
+    return response
 
 
 @settings(max_examples=40)
@@ -65,7 +65,7 @@ def read(cluster: Cluster, at: int, query: RangeQuery) -> RangeAnswer:
     reverse=st.booleans(),
     limit=st.integers(1, 4),
 )
-def test_pages_equal_the_gets_of_their_keys(
+def test_range_pages_match_gets_of_the_same_keys(
     writes: list[tuple[int, bytes, int]],
     at: int,
     start: bytes,
@@ -77,27 +77,27 @@ def test_pages_equal_the_gets_of_their_keys(
     for member in MEMBERS:
         cluster.stop(member)
     for number, (member, sort_key, kind) in enumerate(writes):
-        for each in (member,) if member else MEMBERS:
-            write(cluster, each, sort_key, b"%d" % number if kind else b"")
-    join(cluster)
+        for target in (member,) if member else MEMBERS:
+            write(cluster, target, sort_key, b"%d" % number if kind else b"")
+    connect_all(cluster)
     rows: dict[bytes, Found] = {}
     query = RangeQuery(1, DEFAULT_TABLE_ID, KEY, start, end, reverse, limit, True, 3)
     while True:
-        answer = read(cluster, at, query)
-        assert len(answer.rows) <= limit
-        rows |= {sort_key: decode_found(payload) for sort_key, payload in answer.rows}
-        if answer.resume is None:
+        response = read_range(cluster, at, query)
+        assert len(response.rows) <= limit
+        rows |= {sort_key: decode_found(payload) for sort_key, payload in response.rows}
+        if response.resume is None:
             break
         if reverse:
-            query.end = answer.resume
+            query.end = response.resume
         else:
-            query.start = answer.resume
+            query.start = response.resume
     gets = {sort_key: get(cluster, at, sort_key) for sort_key in sorted(SORT_KEYS, reverse=reverse)}
-    wanted = {
-        sort_key: found
-        for sort_key, found in gets.items()
-        if found and start <= sort_key and (end is None or sort_key < end)
+    expected = {
+        sort_key: result
+        for sort_key, result in gets.items()
+        if result and start <= sort_key and (end is None or sort_key < end)
     }
-    assert list(rows) == list(wanted)
-    for sort_key, found in wanted.items():
-        assert (rows[sort_key], rows[sort_key].context) == (found, found.context)
+    assert list(rows) == list(expected)
+    for sort_key, result in expected.items():
+        assert (rows[sort_key], rows[sort_key].context) == (result, result.context)

@@ -30,7 +30,7 @@ SEEDS = settings().max_examples * 5 // 8  # Scales with the Hypothesis profile.
 PARTITION_KEY = b"alice"
 
 
-class Owners:
+class ReapingCluster:
     """The three owners of a key, and the pool of messages in flight between them."""
 
     def __init__(self, seed: int) -> None:
@@ -43,52 +43,54 @@ class Owners:
         self.key = self.nodes[1].key(PARTITION_KEY)
         self.pool: list[tuple[Any, ...]] = []
         # Record messages that are delayed for an arbitrary time.
-        self.late: list[tuple[Any, ...]] = []
+        self.delayed: list[tuple[Any, ...]] = []
         self.snapshots: dict[int, tuple[Any, Any]] = {}
         # The dots of all reaped records. No value with one of these dots may be live.
         self.reaped = DotSet()
         for one in self.nodes.values():
-            self._watch(one)
+            self._track_deletes(one)
         self.written: dict[bytes, None] = {}  # All values that were written.
         # Values that a later write has seen, and therefore replaced.
         self.covered: dict[bytes, None] = {}
         self.count = 0
-        self.story: list[str] = []
+        self.history: list[str] = []
 
-    def _watch(self, one: OneNode) -> None:
+    def _track_deletes(self, one: OneNode) -> None:
         store_delete = one.store.delete
 
         def watched(key: bytes) -> None:
-            held = one.store.get(key)
+            stored = one.store.get(key)
             # Otherwise the partition is being set aside as stale, not reaped.
-            if held and generation_of(one.node, key) >= 0:
-                self.reaped.merge(dot_set_of(record_of(held)))
-                self.story.append(f"{one.me} lets go")
+            if stored and generation_of(one.node, key) >= 0:
+                self.reaped.merge(dot_set_of(record_of(stored)))
+                self.history.append(f"{one.me} lets go")
             store_delete(key)
 
         one.store.delete = watched
 
-    def undead(self) -> list[bytes]:
+    def resurrected_values(self) -> list[bytes]:
         """Return the values that are live on some node although their tombstone was reaped."""
-        found: list[bytes] = []
+        resurrected: list[bytes] = []
         partition = self.nodes[1].ring.partition_of_engine_key(self.key)
         drops = [one.node.generations.dropped(partition) for one in self.nodes.values()]
         for one in self.nodes.values():
-            held = one.store.get(self.key)
+            stored = one.store.get(self.key)
             # Skip a store that was rolled back and has not heard from a peer yet, because no peer
             # accepts its records.
-            if held and generation_of(one.node, self.key) >= max(drops):
-                for value in map(Value, split_values(record_of(held))):
+            if stored and generation_of(one.node, self.key) >= max(drops):
+                for value in map(Value, split_values(record_of(stored))):
                     if not value.tombstone and self.reaped.covers(value.dot):
-                        found.append(value.data)
-        return found
+                        resurrected.append(value.data)
+        return resurrected
 
     def values(self, member: int) -> list[bytes]:
-        held = self.nodes[member].store.get(self.key)
-        if not held:
+        stored = self.nodes[member].store.get(self.key)
+        if not stored:
             return []
         return [
-            value.data for value in map(Value, split_values(record_of(held))) if not value.tombstone
+            value.data
+            for value in map(Value, split_values(record_of(stored)))
+            if not value.tombstone
         ]
 
     # Client operations.
@@ -98,10 +100,10 @@ class Owners:
         generation = generation_of(one.node, self.key)
         if generation < 0 or not one.store.writable:
             return
-        held = one.store.get(self.key)
+        stored = one.store.get(self.key)
         context = b""
-        if reads and held:
-            record = record_of(held)
+        if reads and stored:
+            record = record_of(stored)
             context = context_of_record(self.key, record, highest_clock(record))
             self.covered |= dict.fromkeys(self.values(member))
         table = one.node.registry.live(DEFAULT_TABLE_ID)
@@ -125,8 +127,8 @@ class Owners:
             return
         if not tombstone:
             self.written[data] = None
-        what = "deletes" if tombstone else f"puts {data.decode()}"
-        self.story.append(f"{member} {what} {'after a read' if context else 'blindly'}")
+        action = "deletes" if tombstone else f"puts {data.decode()}"
+        self.history.append(f"{member} {action} {'after a read' if context else 'blindly'}")
         for other in self.nodes:
             if other != member:
                 self.send(member, other)
@@ -134,12 +136,14 @@ class Owners:
     def send(self, member: int, target: int) -> None:
         """Send the member's current record to the target, tagged with the current generation."""
         one = self.nodes[member]
-        held = one.store.get(self.key)
+        stored = one.store.get(self.key)
         generation = generation_of(one.node, self.key)
-        if held and generation >= 0:
+        if stored and generation >= 0:
             late = self.random.random() < 0.3
-            way = self.late if late else self.pool
-            way.append(("record", member, target, with_local_dot(held, NO_LOCAL_DOT), generation))
+            queue = self.delayed if late else self.pool
+            queue.append(
+                ("record", member, target, with_local_dot(stored, NO_LOCAL_DOT), generation)
+            )
 
     # Message delivery.
 
@@ -155,9 +159,9 @@ class Owners:
             return
         one, other = self.nodes[target], self.nodes[sender]
         if kind == "control":
-            answer = one.node.on_control(sender, rest[0])
-            if answer is not None:
-                one.env.sent.append((sender, answer))
+            response = one.node.on_control(sender, rest[0])
+            if response is not None:
+                one.env.sent.append((sender, response))
             return
         copy, generation = rest
         replica = one.node.replica
@@ -168,9 +172,9 @@ class Owners:
             self.pass_time(30_000)  # A node waits before it retries a request.
         elif status == STALE_GENERATION:
             generations = other.node.generations
-            again, newer = generations.read_again(self.key, replica.payload, hinted=False)
-            if again:
-                self.pool.append(("record", sender, target, again, newer))
+            reread, newer = generations.read_again(self.key, replica.payload, hinted=False)
+            if reread:
+                self.pool.append(("record", sender, target, reread, newer))
         else:
             assert status in (OK, NOT_READY), status
 
@@ -183,12 +187,12 @@ class Owners:
             return
         self.deliver(message)
 
-    def release(self) -> None:
+    def release_delayed(self) -> None:
         """Move one delayed record message into the pool."""
-        if self.late:
-            self.pool.append(self.late.pop(self.random.randrange(len(self.late))))
+        if self.delayed:
+            self.pool.append(self.delayed.pop(self.random.randrange(len(self.delayed))))
 
-    def meet(self) -> None:
+    def run_anti_entropy(self) -> None:
         """Send every node's record to every other node, as anti-entropy would."""
         for member in self.nodes:
             for target in self.nodes:
@@ -233,113 +237,117 @@ class Owners:
         one.disk = disk.copied()
         one.engine = DurableMemoryEngine()
         one.engine.records.update(records)
-        self.story.append(f"{member} is rolled back")
-        self._begin(member)
+        self.history.append(f"{member} is rolled back")
+        self._restart(member)
 
     def crash(self, member: int) -> None:
         """Crash and restart the member's process, without losing any of its writes."""
         one = self.nodes[member]
         one.sync()
         one.store.close_abruptly()
-        self.story.append(f"{member} crashes")
-        self._begin(member)
+        self.history.append(f"{member} crashes")
+        self._restart(member)
 
-    def _begin(self, member: int) -> None:
+    def _restart(self, member: int) -> None:
         one = self.nodes[member]
-        self.pool = [each for each in self.pool if member not in each[1:3] or each[0] == "record"]
+        self.pool = [
+            message for message in self.pool if member not in message[1:3] or message[0] == "record"
+        ]
         one._adopts = False  # The node must learn the generations from its peers.
         one.start()
-        self._watch(one)
+        self._track_deletes(one)
         for other in one.others:
             one.env.links[other].open(one.env.now)
             one.node.on_control_open(other)
             self.nodes[other].node.on_control_open(member)
 
 
-def act(owners: Owners, random: Random, faults: bool) -> None:
+def random_step(cluster: ReapingCluster, random: Random, faults: bool) -> None:
     member = random.randrange(1, 4)
     chance = random.random()
     if chance < 0.08:
-        owners.put(member, reads=random.random() < 0.6)
+        cluster.put(member, reads=random.random() < 0.6)
     elif chance < 0.17:
-        owners.put(member, reads=True, tombstone=True)
+        cluster.put(member, reads=True, tombstone=True)
     elif chance < 0.22:
-        owners.send(member, random.choice([each for each in owners.nodes if each != member]))
+        cluster.send(member, random.choice([peer for peer in cluster.nodes if peer != member]))
     elif chance < 0.30:
-        owners.pass_time(random.randrange(200_000, 2_000_000))
+        cluster.pass_time(random.randrange(200_000, 2_000_000))
     elif chance < 0.45:
-        owners.nodes[member].sync()
+        cluster.nodes[member].sync()
     elif chance < 0.46 and faults:
-        owners.snapshot(member)
+        cluster.snapshot(member)
     elif chance < 0.465 and faults:
-        owners.roll_back(member)
+        cluster.roll_back(member)
     elif chance < 0.475 and faults:
-        owners.crash(member)
+        cluster.crash(member)
     elif chance < 0.50:
-        owners.meet()  # Let the replicas converge, so that reap rounds can succeed.
-        owners.pass_time(10_000_000)
+        cluster.run_anti_entropy()  # Let the replicas converge, so that reap rounds can succeed.
+        cluster.pass_time(10_000_000)
     elif chance < 0.52:
-        owners.release()
+        cluster.release_delayed()
     else:
-        owners.step(lossy=True)
+        cluster.step(lossy=True)
 
 
-def finish(owners: Owners) -> None:
+def finish(cluster: ReapingCluster) -> None:
     """Stop writes and faults, deliver all messages, and let reap rounds complete."""
-    while owners.late:
-        owners.release()
-    owners.settle()
+    while cluster.delayed:
+        cluster.release_delayed()
+    cluster.settle()
     for _ in range(30):
-        owners.meet()
-        while owners.late:
-            owners.release()
-        owners.pass_time(10_000_000)
-        owners.settle()
+        cluster.run_anti_entropy()
+        while cluster.delayed:
+            cluster.release_delayed()
+        cluster.pass_time(10_000_000)
+        cluster.settle()
 
 
 @pytest.mark.parametrize("faults", [False, True], ids=["messages", "disks"])
-def test_what_was_reaped_never_comes_back_and_what_was_not_seen_stays(faults: bool) -> None:
+def test_reaping_neither_resurrects_deleted_values_nor_loses_live_ones(faults: bool) -> None:
     reaped = 0
     for seed in range(SEEDS):
-        owners = Owners(seed)
+        cluster = ReapingCluster(seed)
         random = Random(seed)
         for _ in range(random.choice([60, 120, 240])):
-            act(owners, random, faults)
-            assert not owners.undead(), (seed, owners.story)
-        finish(owners)
-        assert not owners.undead(), (seed, owners.story)
-        states = {tuple(owners.values(member)) for member in owners.nodes}
-        assert len(states) == 1, (seed, states, owners.story)
+            random_step(cluster, random, faults)
+            assert not cluster.resurrected_values(), (seed, cluster.history)
+        finish(cluster)
+        assert not cluster.resurrected_values(), (seed, cluster.history)
+        states = {tuple(cluster.values(member)) for member in cluster.nodes}
+        assert len(states) == 1, (seed, states, cluster.history)
         if not faults:
-            alive = owners.values(1)
-            lost = [v for v in owners.written if v not in owners.covered and v not in alive]
-            assert not lost, (seed, lost, owners.story)
+            alive = cluster.values(1)
+            lost = [v for v in cluster.written if v not in cluster.covered and v not in alive]
+            assert not lost, (seed, lost, cluster.history)
             if not alive:
-                assert [one.store.get(owners.key) for one in owners.nodes.values()] == [None] * 3
-        reaped += sum(one.env.counters.reaped_records for one in owners.nodes.values())
+                assert [one.store.get(cluster.key) for one in cluster.nodes.values()] == [None] * 3
+        reaped += sum(one.env.counters.reaped_records for one in cluster.nodes.values())
     assert reaped > SEEDS  # Make sure that many records were actually reaped.
 
 
-def take_any_generation(patch: pytest.MonkeyPatch) -> None:
+def disable_generation_check(patch: pytest.MonkeyPatch) -> None:
     """Disable the generation check, so that a replica accepts records that were
     read before a reap.
     """
-    honest = ReplicaHandler.on_put
+    original_on_put = ReplicaHandler.on_put
 
     def on_put(self: ReplicaHandler, key: bytes, copy: bytes, epoch: int, generation: int) -> int:
         own = self._taken[(key[1] << 8 | key[2]) >> self._shift]
-        return honest(self, key, copy, epoch, own if own >= 0 else generation)
+        return original_on_put(self, key, copy, epoch, own if own >= 0 else generation)
 
     patch.setattr(ReplicaHandler, "on_put", on_put)
 
 
-def test_without_generations_the_dead_come_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    take_any_generation(monkeypatch)
+def test_deleted_values_reappear_if_the_generation_check_is_disabled(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    disable_generation_check(monkeypatch)
     for seed in range(SEEDS):
-        owners = Owners(seed)
+        cluster = ReapingCluster(seed)
         random = Random(seed)
         for _ in range(random.choice([60, 120, 240])):
-            act(owners, random, faults=False)
-            if owners.undead():
+            random_step(cluster, random, faults=False)
+            if cluster.resurrected_values():
                 return
     pytest.fail("nothing that was reaped came back, though the rule against it is broken")

@@ -8,7 +8,7 @@ from kvorum.model.placement.rebalance import PartitionPlacement, least_moves, re
 from kvorum.model.placement.validate import check_plan
 
 
-class Change:
+class MembershipChange:
     """A cluster's current placement, and the members after a change."""
 
     def __init__(
@@ -24,27 +24,33 @@ class Change:
         return rebalance(self.members, self.n, present, self.gone)
 
 
-def a_member(draw: st.DrawFn, member_id: int) -> Member:
+def draw_member(draw: st.DrawFn, member_id: int) -> Member:
     zone, weight = draw(st.sampled_from("vwxyz")), draw(st.sampled_from([1, 1, 1, 2, 5, 1000]))
     return Member(member_id, f"m{member_id}", "localhost", 7000 + member_id, zone, weight)
 
 
 @st.composite
-def changes(draw: st.DrawFn) -> Change:
+def changes(draw: st.DrawFn) -> MembershipChange:
     """Generate a cluster and simultaneous joins, leaves, zone changes and weight changes."""
     n, count = draw(st.integers(1, 4)), draw(st.integers(1, 8))
-    members = [a_member(draw, at) for at in range(1, count + 1)]
+    members = [draw_member(draw, member_id) for member_id in range(1, count + 1)]
     empty = [PartitionPlacement(())] * (1 << draw(st.integers(0, 6)))
     present = rebalance(members, n, empty)
-    again = [a_member(draw, each.id) if draw(st.booleans()) else each for each in members]
-    again += [a_member(draw, count + more) for more in range(1, draw(st.integers(0, 3)) + 1)]
-    gone = draw(st.sets(st.integers(1, count), max_size=len(again) - 1))
-    return Change(draw(st.sampled_from([n, n, n + 1])), present, again, tuple(sorted(gone)))
+    new_members = [
+        draw_member(draw, member.id) if draw(st.booleans()) else member for member in members
+    ]
+    new_members += [
+        draw_member(draw, count + more) for more in range(1, draw(st.integers(0, 3)) + 1)
+    ]
+    gone = draw(st.sets(st.integers(1, count), max_size=len(new_members) - 1))
+    return MembershipChange(
+        draw(st.sampled_from([n, n, n + 1])), present, new_members, tuple(sorted(gone))
+    )
 
 
 @settings(max_examples=200)
 @given(changes())
-def test_every_plan_is_sound_and_its_own_continuation(change: Change) -> None:
+def test_plan_is_valid_and_replanning_changes_nothing(change: MembershipChange) -> None:
     planned = change.plan(change.present)
     assert check_plan(change.members, change.n, change.present, planned, change.gone) == ""
     assert change.plan(planned) == planned
@@ -52,8 +58,8 @@ def test_every_plan_is_sound_and_its_own_continuation(change: Change) -> None:
 
 @settings(max_examples=100)
 @given(changes(), st.data())
-def test_a_half_done_plan_is_finished_with_no_more_moves_than_it_had(
-    change: Change, data: st.DataObject
+def test_replanning_a_partly_executed_plan_is_valid_and_leaves_no_moves(
+    change: MembershipChange, data: st.DataObject
 ) -> None:
     planned = change.plan(change.present)
     half = [

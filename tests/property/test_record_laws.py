@@ -67,10 +67,10 @@ from tests.support.records import (
 NEW_DOT = dot(7, 1)
 
 
-def picked(count: int) -> st.SearchStrategy[list[bytes]]:
+def records_of_one_history(count: int) -> st.SearchStrategy[list[bytes]]:
     """Generate ``count`` records that belong to the same history."""
     return histories().flatmap(
-        lambda held: st.lists(st.sampled_from(held), min_size=count, max_size=count)
+        lambda stored: st.lists(st.sampled_from(stored), min_size=count, max_size=count)
     )
 
 
@@ -91,8 +91,8 @@ def test_merge_is_idempotent(left: bytes, right: bytes) -> None:
     assert merge(merged, left) == merge(right, merged) == merged
 
 
-@given(picked(3))
-def test_the_laws_hold_for_records_of_any_history(three: list[bytes]) -> None:
+@given(records_of_one_history(3))
+def test_merge_laws_hold_for_records_of_any_history(three: list[bytes]) -> None:
     left, middle, right = three
     merged = merge(left, right)
     assert merge(right, left) == merged
@@ -103,7 +103,7 @@ def test_the_laws_hold_for_records_of_any_history(three: list[bytes]) -> None:
 
 
 @given(st.lists(records | records.map(without_data), min_size=3, max_size=3))
-def test_the_laws_hold_where_data_was_dropped(three: list[bytes]) -> None:
+def test_merge_laws_hold_for_records_without_data(three: list[bytes]) -> None:
     left, middle, right = three
     assert merge(left, right) == merge(right, left)
     assert merge(merge(left, middle), right) == merge(left, merge(middle, right))
@@ -111,8 +111,8 @@ def test_the_laws_hold_where_data_was_dropped(three: list[bytes]) -> None:
     check_record(without_data(left))
 
 
-@given(picked(2))
-def test_what_a_superseding_record_replaces_is_not_missed(two: list[bytes]) -> None:
+@given(records_of_one_history(2))
+def test_merge_returns_the_superseding_record(two: list[bytes]) -> None:
     left, right = two
     if supersedes(left, right):
         assert merge(left, right) == merge(right, left) == left
@@ -121,12 +121,14 @@ def test_what_a_superseding_record_replaces_is_not_missed(two: list[bytes]) -> N
 
 
 @given(records, records)
-def test_superseding_is_having_seen_it_all(left: bytes, right: bytes) -> None:
+def test_record_supersedes_another_exactly_when_it_has_all_its_dots(
+    left: bytes, right: bytes
+) -> None:
     assert supersedes(left, right) == (dots_of(dot_set_of(right)) <= dots_of(dot_set_of(left)))
 
 
 @given(dot_lists, dot_lists)
-def test_sets_are_compared_in_place_as_when_taken_apart(one: list[bytes], two: list[bytes]) -> None:
+def test_encoded_dot_sets_compare_like_decoded_ones(one: list[bytes], two: list[bytes]) -> None:
     newer, older = seen_of_dots(one), seen_of_dots(two)
     newer_entries, newer_runs, newer_bytes = newer.encode()
     older_entries, older_runs, older_bytes = older.encode()
@@ -145,7 +147,9 @@ def test_sets_are_compared_in_place_as_when_taken_apart(one: list[bytes], two: l
 
 
 @given(dot_lists, dot_lists, dots)
-def test_a_set_of_runs_is_a_set_of_dots(one: list[bytes], two: list[bytes], probe: bytes) -> None:
+def test_dot_set_behaves_like_a_python_set(
+    one: list[bytes], two: list[bytes], probe: bytes
+) -> None:
     seen = seen_of_dots(one)
     assert dots_of(seen) == set(one)
     assert seen.covers(probe) == (probe in one)
@@ -156,14 +160,14 @@ def test_a_set_of_runs_is_a_set_of_dots(one: list[bytes], two: list[bytes], prob
     assert other.encode() == seen_of_dots(sorted({*one, *two})).encode()
     entries, runs, body = other.encode()
     assert is_canonical(b"h" + body, 1, entries, runs)
-    again = DotSet.decode(b"h" + body, 1, entries, runs)
-    assert again.runs == other.runs
-    for each in again.runs.values():
-        assert all(low[1] + 1 < high[0] for low, high in pairwise(each))
+    decoded = DotSet.decode(b"h" + body, 1, entries, runs)
+    assert decoded.runs == other.runs
+    for actor_runs in decoded.runs.values():
+        assert all(low[1] + 1 < high[0] for low, high in pairwise(actor_runs))
 
 
 @given(records, st.binary(max_size=6))
-def test_what_we_encode_is_canonical_and_decodes_to_the_same(record: bytes, before: bytes) -> None:
+def test_record_encoding_is_canonical_and_round_trips(record: bytes, before: bytes) -> None:
     check_record(record)
     assert encode(dot_set_of(record), values_by_dot(record)) == record
     if head_of(record)[4]:
@@ -171,33 +175,31 @@ def test_what_we_encode_is_canonical_and_decodes_to_the_same(record: bytes, befo
 
 
 @given(st.one_of(records, st.builds(lww_record, lww_values)), st.data())
-def test_a_mangled_record_is_refused_or_is_another_record(
-    record: bytes, data: st.DataObject
-) -> None:
+def test_corrupted_record_is_rejected_or_still_valid(record: bytes, data: st.DataObject) -> None:
     mangled = bytearray(record)
     for _ in range(data.draw(st.integers(1, 3))):
         position = data.draw(st.integers(0, len(mangled) - 1))
         mangled[position] = data.draw(st.integers(0, 255))
     end = data.draw(st.sampled_from([len(mangled), len(mangled) // 2, len(mangled) - 1]))
-    read_as_from_outside(bytes(mangled[:end]))
+    check_untrusted_record(bytes(mangled[:end]))
 
 
 @given(st.binary(max_size=200))
 @example(b"\1\0\xff\xff\xff\xff\xff\xff")
 @example(b"\1\0\0\0\0\0\xff\xff" + b"\xff" * 56)
-def test_garbage_is_refused(garbage: bytes) -> None:
-    read_as_from_outside(garbage)
+def test_random_bytes_are_rejected_or_form_a_valid_record(garbage: bytes) -> None:
+    check_untrusted_record(garbage)
 
 
-def read_as_from_outside(garbage: bytes) -> None:
+def check_untrusted_record(garbage: bytes) -> None:
     """Check that both validators terminate, and that the input they accept is safe to process."""
-    sound = first_record(value(NEW_DOT))
+    valid = first_record(value(NEW_DOT))
     try:
         check_record(garbage)
     except RecordInvalid:
         pass
     else:
-        assert merge(sound, garbage) == merge(garbage, sound)
+        assert merge(valid, garbage) == merge(garbage, valid)
         assert len(visible_values(garbage, 5)) <= head_of(garbage)[4]
         assert merge(garbage, garbage) == garbage
         if not garbage[1] & 1:
@@ -207,14 +209,16 @@ def read_as_from_outside(garbage: bytes) -> None:
     except RecordInvalid:
         return
     # Only the lengths were validated. That must be enough to keep reads within the buffer.
-    assert sum(len(each) for each in split_values(garbage)) <= len(garbage)
-    supersedes(garbage, sound)
-    supersedes(sound, garbage)
-    merge(garbage, sound)
+    assert sum(len(encoded) for encoded in split_values(garbage)) <= len(garbage)
+    supersedes(garbage, valid)
+    supersedes(valid, garbage)
+    merge(garbage, valid)
 
 
 @given(records, dot_lists)
-def test_a_put_removes_exactly_what_its_context_covers(record: bytes, known: list[bytes]) -> None:
+def test_put_removes_exactly_the_values_that_its_context_covers(
+    record: bytes, known: list[bytes]
+) -> None:
     updated = update(record, seen_of_dots(known), value(NEW_DOT))
     check_record(updated)
     assert set(values_by_dot(updated)) == (set(values_by_dot(record)) - set(known)) | {NEW_DOT}
@@ -222,13 +226,13 @@ def test_a_put_removes_exactly_what_its_context_covers(record: bytes, known: lis
 
 
 @given(records)
-def test_a_blind_put_removes_nothing(record: bytes) -> None:
+def test_put_without_context_removes_no_value(record: bytes) -> None:
     updated = update(record, None, value(NEW_DOT))
     assert values_by_dot(updated) == {**values_by_dot(record), NEW_DOT: value(NEW_DOT)}
 
 
 @given(st.integers(1, 3), st.binary(max_size=9), st.booleans(), st.integers(0, 3))
-def test_the_first_record_is_that_of_the_slow_path(
+def test_first_record_matches_update_of_a_missing_record(
     store: int, data: bytes, tombstone: bool, expiry: int
 ) -> None:
     new = value(dot(store, 1), data, tombstone=tombstone, expiry=expiry)
@@ -236,7 +240,7 @@ def test_the_first_record_is_that_of_the_slow_path(
 
 
 @given(records, dot_lists)
-def test_a_context_after_a_put_claims_nothing_unseen(record: bytes, known: list[bytes]) -> None:
+def test_context_after_put_excludes_unread_siblings(record: bytes, known: list[bytes]) -> None:
     updated = update(record, seen_of_dots(known), value(NEW_DOT))
     claimed = dots_of(context_after_put(updated, NEW_DOT))
     assert not claimed & (set(values_by_dot(updated)) - {NEW_DOT}), "the siblings it did not read"
@@ -245,7 +249,9 @@ def test_a_context_after_a_put_claims_nothing_unseen(record: bytes, known: list[
 
 
 @given(dot_lists, st.integers(0, 2**64 - 1))
-def test_a_context_carries_its_set(known: list[bytes], clock: int) -> None:
+def test_context_round_trips_its_dots_and_is_bound_to_its_key(
+    known: list[bytes], clock: int
+) -> None:
     context = context_of_dots(KEY, seen_of_dots(known), clock)
     check_context(KEY, context)
     assert dots_of(context_dots(context)) == set(known)
@@ -254,7 +260,7 @@ def test_a_context_carries_its_set(known: list[bytes], clock: int) -> None:
 
 
 @given(dot_lists, st.data())
-def test_a_mangled_context_is_refused(known: list[bytes], data: st.DataObject) -> None:
+def test_corrupted_context_is_rejected(known: list[bytes], data: st.DataObject) -> None:
     context = context_of_dots(KEY, seen_of_dots(known), 7)
     position = data.draw(st.integers(0, len(context) - 1))
     changed = data.draw(st.integers(0, 255).filter(lambda byte: byte != context[position]))
@@ -263,84 +269,87 @@ def test_a_mangled_context_is_refused(known: list[bytes], data: st.DataObject) -
 
 
 @given(st.binary(max_size=150))
-def test_a_garbage_context_is_refused(garbage: bytes) -> None:
+def test_random_bytes_are_rejected_as_context(garbage: bytes) -> None:
     with pytest.raises(ContextInvalid):
         check_context(KEY, garbage)
 
 
 @given(records, dot_lists)
-def test_seeing_the_same_is_having_equal_sets(record: bytes, known: list[bytes]) -> None:
+def test_has_same_dots_matches_set_equality(record: bytes, known: list[bytes]) -> None:
     context = context_of_dots(KEY, seen_of_dots(known), 3)
     assert has_same_dots(context, record) == (set(known) == dots_of(dot_set_of(record)))
 
 
 @given(st.lists(lww_values, min_size=1, max_size=6))
-def test_the_last_write_wins_in_whatever_order_it_is_met(values: list[bytes]) -> None:
+def test_last_write_wins_in_any_merge_order(values: list[bytes]) -> None:
     # Remove duplicate dots, because a dot identifies a single write.
-    written = list({each[:16]: each for each in values}.values())
-    winner = max(written, key=lambda each: (Value(each).clock, each[:16]))
+    written = list({encoded[:16]: encoded for encoded in values}.values())
+    winner = max(written, key=lambda encoded: (Value(encoded).clock, encoded[:16]))
     for order in (written, written[::-1], sorted(written)):
         record: bytes | None = None
         merged = lww_record(order[0])
-        for each in order:
-            record = update_lww(record, each)
-            merged = merge(lww_record(each), merged)
+        for encoded in order:
+            record = update_lww(record, encoded)
+            merged = merge(lww_record(encoded), merged)
         assert record == merged == lww_record(winner)
-    assert all(supersedes(merged, lww_record(each)) for each in written)
-    assert all(order_of(merged) >= order_of(lww_record(each)) for each in written)
+    assert all(supersedes(merged, lww_record(encoded)) for encoded in written)
+    assert all(order_of(merged) >= order_of(lww_record(encoded)) for encoded in written)
 
 
 @given(lww_values, lww_values, lww_values)
-def test_merging_lww_records_obeys_the_laws(one: bytes, two: bytes, three: bytes) -> None:
-    kept = {each[:16]: lww_record(each) for each in (one, two, three)}
-    a, b, c = (kept[each[:16]] for each in (one, two, three))
+def test_lww_merge_is_commutative_associative_and_idempotent(
+    one: bytes, two: bytes, three: bytes
+) -> None:
+    by_dot = {encoded[:16]: lww_record(encoded) for encoded in (one, two, three)}
+    a, b, c = (by_dot[encoded[:16]] for encoded in (one, two, three))
     assert merge(a, b) == merge(b, a)
     assert merge(a, merge(b, c)) == merge(merge(a, b), c)
     assert merge(a, a) == a
 
 
 @given(records, st.sampled_from([0, 1_999, 2_000, 2_001]))
-def test_a_reader_is_shown_each_value_and_no_expired_one(record: bytes, now: int) -> None:
-    shown = {each.dot: each for each in visible_values(record, now)}
-    assert set(shown) == set(values_by_dot(record))
-    for under, encoded in values_by_dot(record).items():
+def test_reader_sees_all_values_and_expired_values_as_tombstones(record: bytes, now: int) -> None:
+    visible = {version.dot: version for version in visible_values(record, now)}
+    assert set(visible) == set(values_by_dot(record))
+    for value_dot, encoded in values_by_dot(record).items():
         stored = Value(encoded)
         expired = 0 < stored.expiry <= now
-        assert shown[under].tombstone == (stored.tombstone or expired)
-        assert shown[under].data == (b"" if expired else stored.data)
-    answer = encode_visible(record, now)
-    check_record(answer)
-    assert [one.data for one in visible_values(answer, 0)] == [
-        one.data for one in visible_values(record, now)
+        assert visible[value_dot].tombstone == (stored.tombstone or expired)
+        assert visible[value_dot].data == (b"" if expired else stored.data)
+    response = encode_visible(record, now)
+    check_record(response)
+    assert [sibling.data for sibling in visible_values(response, 0)] == [
+        sibling.data for sibling in visible_values(record, now)
     ]
-    assert dot_set_of(answer).runs == dot_set_of(record).runs
-    if len(shown) == 1 and not record[1] & EXPIRES:
-        assert answer == record, "so a get need not ask how to show it"
+    assert dot_set_of(response).runs == dot_set_of(record).runs
+    if len(visible) == 1 and not record[1] & EXPIRES:
+        assert response == record, "so a get need not ask how to show it"
 
 
 @given(st.lists(st.tuples(dots, st.integers(0, 2)), max_size=6))
-def test_values_under_one_put_id_are_shown_once(written: list[tuple[bytes, int]]) -> None:
+def test_values_with_the_same_put_id_are_returned_once(written: list[tuple[bytes, int]]) -> None:
     """A put that is retried at another node gets a second dot, but readers see only one value."""
     values = {
-        under: value(under, b"%d" % put, put_id=b"a client%8d" % put) for under, put in written
+        value_dot: value(value_dot, b"%d" % put, put_id=b"a client%8d" % put)
+        for value_dot, put in written
     }
     record = encode(seen_of_dots(list(values)), values)
-    shown = [each.data for each in visible_values(record, 0)]
-    assert sorted(shown) == sorted({Value(each).data for each in values.values()})
-    answer = encode_visible(record, 0)
-    check_record(answer)
-    assert dot_set_of(answer).runs == dot_set_of(record).runs
+    visible = [version.data for version in visible_values(record, 0)]
+    assert sorted(visible) == sorted({Value(version).data for version in values.values()})
+    response = encode_visible(record, 0)
+    check_record(response)
+    assert dot_set_of(response).runs == dot_set_of(record).runs
 
 
-def test_value_of_gives_every_kind_of_value() -> None:
+def test_value_generator_covers_tombstones_expiry_and_content_types() -> None:
     kinds = [Value(value_of(dot(store, counter))) for store in (1, 2) for counter in range(1, 10)]
-    assert {one.tombstone for one in kinds} == {True, False}
-    assert {one.expiry for one in kinds} == {0, 2_000}
-    assert {one.content_type for one in kinds} == {b"", b"text/plain"}
+    assert {version.tombstone for version in kinds} == {True, False}
+    assert {version.expiry for version in kinds} == {0, 2_000}
+    assert {version.content_type for version in kinds} == {b"", b"text/plain"}
 
 
 @given(records, records, st.binary(max_size=9), st.binary(max_size=9))
-def test_records_within_larger_bytes_are_judged_as_by_themselves(
+def test_supersedes_at_an_offset_matches_supersedes(
     left: bytes, right: bytes, before: bytes, other: bytes
 ) -> None:
     expected = supersedes(left, right)
@@ -348,71 +357,71 @@ def test_records_within_larger_bytes_are_judged_as_by_themselves(
 
 
 @given(records, dot_lists, st.integers(0, 1), st.binary(max_size=9))
-def test_the_shortcut_of_the_last_writer_is_the_slow_path(
+def test_fast_overwrite_matches_the_slow_path(
     record: bytes, known: list[bytes], place: int, partition_key: bytes
 ) -> None:
     """``fast_overwrite`` applies only if the context matches the record and the local dot is
     current.
     """
-    everything = dot_set_of(record)
-    for seen in (everything, seen_of_dots(known)):
-        for actor, runs in sorted(everything.runs.items())[place:]:
+    all_dots = dot_set_of(record)
+    for seen in (all_dots, seen_of_dots(known)):
+        for actor, runs in sorted(all_dots.runs.items())[place:]:
             last = actor + runs[-1][1].to_bytes(4, "big")
             new = value(actor + (runs[-1][1] + 1).to_bytes(4, "big"), b"new")
-            said = Value(new)
+            version = Value(new)
             write = (
-                said.clock,
-                said.expiry,
-                said.put_id,
-                said.tombstone,
-                said.content_type,
-                said.data,
+                version.clock,
+                version.expiry,
+                version.put_id,
+                version.tombstone,
+                version.content_type,
+                version.data,
             )
-            held = encode_stored_record(last, partition_key, record)
+            stored = encode_stored_record(last, partition_key, record)
             context = context_of_dots(bytes(33), seen, 0)
-            made = fast_overwrite(held, partition_key, context, *write)
-            if made is None:
-                assert seen.runs != everything.runs or head_of(record)[3]
+            result = fast_overwrite(stored, partition_key, context, *write)
+            if result is None:
+                assert seen.runs != all_dots.runs or head_of(record)[3]
             else:
-                assert made == encode_stored_record(
+                assert result == encode_stored_record(
                     new[:16], partition_key, update(record, seen, new)
                 )
-                assert fast_overwrite(held, partition_key + b"x", context, *write) is None
+                assert fast_overwrite(stored, partition_key + b"x", context, *write) is None
                 damaged = context[:-1] + bytes((context[-1] ^ 1,))
-                assert fast_overwrite(held, partition_key, damaged, *write) is None
+                assert fast_overwrite(stored, partition_key, damaged, *write) is None
             stale = actor + (runs[-1][1] + 7).to_bytes(4, "big")
-            held = encode_stored_record(stale, partition_key, record)
-            assert fast_overwrite(held, partition_key, context, *write) is None
+            stored = encode_stored_record(stale, partition_key, record)
+            assert fast_overwrite(stored, partition_key, context, *write) is None
 
 
 new_dots = st.builds(dot, st.integers(0, 4), st.just(1), st.sampled_from((0, 1, 2, 3)))
 
 
 @given(records, dot_lists, new_dots, st.binary(max_size=9))
-def test_the_shortcut_of_a_new_writer_is_the_slow_path(
+def test_fast_overwrite_with_new_actor_matches_the_slow_path(
     record: bytes, known: list[bytes], under: bytes, partition_key: bytes
 ) -> None:
     """``fast_overwrite_with_new_actor`` applies only to a new actor whose context matches the
     record.
     """
-    everything = dot_set_of(record)
+    all_dots = dot_set_of(record)
     new = value(under, b"new")
-    held = encode_stored_record(NO_LOCAL_DOT, partition_key, record)
-    for seen in (everything, seen_of_dots(known)):
+    stored = encode_stored_record(NO_LOCAL_DOT, partition_key, record)
+    for seen in (all_dots, seen_of_dots(known)):
         encoded = seen.encode()[2]
-        made = fast_overwrite_with_new_actor(held, partition_key, encoded, 0, new)
-        if made is None:
-            is_known = under[:ACTOR_BYTES] in everything.runs
-            assert seen.runs != everything.runs or head_of(record)[3] or is_known
+        result = fast_overwrite_with_new_actor(stored, partition_key, encoded, 0, new)
+        if result is None:
+            is_known = under[:ACTOR_BYTES] in all_dots.runs
+            assert seen.runs != all_dots.runs or head_of(record)[3] or is_known
         else:
-            assert made == encode_stored_record(under, partition_key, update(record, seen, new))
+            assert result == encode_stored_record(under, partition_key, update(record, seen, new))
             assert (
-                fast_overwrite_with_new_actor(held, partition_key + b"x", encoded, 0, new) is None
+                fast_overwrite_with_new_actor(stored, partition_key + b"x", encoded, 0, new) is None
             )
 
 
 @given(records, records, new_dots, st.integers(0, 3), st.binary(max_size=9))
-def test_the_shortcut_of_a_replica_is_the_merge(
+def test_plain_successor_matches_merge(
     record: bytes, other: bytes, under: bytes, writes: int, partition_key: bytes
 ) -> None:
     """``plain_successor`` accepts a received record only if a merge would give that same record."""
@@ -420,18 +429,18 @@ def test_the_shortcut_of_a_replica_is_the_merge(
     for counter in range(1, writes + 1):
         new = value(under[:ACTOR_BYTES] + counter.to_bytes(4, "big"))
         received = update(received, dot_set_of(received), new)
-    follows = plain_successor(
+    successor = plain_successor(
         encode_stored_record(NO_LOCAL_DOT, partition_key, record),
         encode_stored_record(NO_LOCAL_DOT, partition_key, received),
     )
-    if follows is not None:
-        assert follows == encode_stored_record(NO_LOCAL_DOT, partition_key, received)
+    if successor is not None:
+        assert successor == encode_stored_record(NO_LOCAL_DOT, partition_key, received)
         assert not received[1] & HAS_TOMBSTONE
         assert merge(record, received) == received != record
 
 
 @given(records, dot_lists)
-def test_a_record_has_seen_a_context_if_it_has_seen_each_of_its_dots(
+def test_record_has_seen_context_exactly_when_it_has_all_its_dots(
     record: bytes, wanted: list[bytes]
 ) -> None:
     context = context_of_dots(KEY, seen_of_dots(wanted), 1)
@@ -439,28 +448,28 @@ def test_a_record_has_seen_a_context_if_it_has_seen_each_of_its_dots(
 
 
 @given(records, records)
-def test_a_merged_record_has_seen_what_either_has_and_no_record_has_seen_only_nothing(
+def test_merged_record_has_seen_both_contexts_and_missing_record_neither(
     left: bytes, right: bytes
 ) -> None:
     merged = merge(left, right)
-    for each in (left, right):
-        context = context_of_record(KEY, each, 1)
+    for record in (left, right):
+        context = context_of_record(KEY, record, 1)
         assert has_seen(merged, context)
         assert not has_seen(b"", context)
     assert has_seen(b"", context_of_dots(KEY, DotSet(), 0))
 
 
 @given(lww_values, lww_values)
-def test_a_last_write_has_seen_all_that_is_not_later(left: bytes, right: bytes) -> None:
-    for each in (left, right):
-        context = context_of_record(KEY, lww_record(each), Value(each).clock)
+def test_lww_record_has_seen_every_context_that_is_not_newer(left: bytes, right: bytes) -> None:
+    for encoded in (left, right):
+        context = context_of_record(KEY, lww_record(encoded), Value(encoded).clock)
         assert has_seen(merge(lww_record(left), lww_record(right)), context)
-        other = left if each is right else right
-        assert has_seen(lww_record(other), context) == (Value(other).clock >= Value(each).clock)
+        other = left if encoded is right else right
+        assert has_seen(lww_record(other), context) == (Value(other).clock >= Value(encoded).clock)
 
 
 @given(dots)
-def test_the_context_of_one_write_is_that_of_its_dot(only: bytes) -> None:
+def test_context_of_dot_matches_context_of_a_single_dot_set(only: bytes) -> None:
     context = context_of_dot(KEY, only, 7)
     check_context(KEY, context)
     assert context == context_of_dots(KEY, seen_of_dots([only]), 7)

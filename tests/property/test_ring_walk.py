@@ -15,12 +15,12 @@ from kvorum.features.atomic.leader_scan import LeaderScanResult
 from kvorum.model.key_hashing import MAX_PARTITIONS, SPACE_RECORDS, partition_range
 
 OWN, OTHER = b"own", b"other"
-SLICE = 64  # The number of records, of any table, that a node reads for one response.
+CHUNK_RECORDS = 64  # The number of records, of any table, that a node reads for one response.
 PARTITIONS = 128
 SHIFT = (MAX_PARTITIONS // PARTITIONS).bit_length() - 1
 
 
-class Nodes:
+class FakeNodes:
     """Fake nodes that serve scan requests from sorted records, and count the records read."""
 
     def __init__(self, records: dict[bytes, bytes]) -> None:
@@ -40,33 +40,33 @@ class Nodes:
     ) -> Callable[[], bytes]:
         def answer() -> bytes:
             first, last = bisect_left(self.keys, start), bisect_left(self.keys, end)
-            found = self.keys[first : min(last, first + SLICE)]
-            self.read += len(found)
-            reached = found[-1] + b"\0" if len(found) == SLICE else end
-            rows = [(key, b"") for key in found if self.records[key] == table]
+            keys = self.keys[first : min(last, first + CHUNK_RECORDS)]
+            self.read += len(keys)
+            reached = keys[-1] + b"\0" if len(keys) == CHUNK_RECORDS else end
+            rows = [(key, b"") for key in keys if self.records[key] == table]
             return msgspec.msgpack.encode(LeaderScanResult(start, reached, rows))
 
         return answer
 
-    def send_all(self, questions: list[Callable[[], bytes]]) -> Steps[list[bytes]]:
+    def send_all(self, requests: list[Callable[[], bytes]]) -> Steps[list[bytes]]:
         yield
-        return [question() for question in questions]
+        return [request() for request in requests]
 
     def pause(self, seconds: float) -> Steps[None]:
         yield
 
 
-def walk(nodes: Nodes, low: bytes, high: bytes, most: int) -> list[bytes]:
-    found: list[bytes] = []
+def walk(nodes: FakeNodes, low: bytes, high: bytes, limit: int) -> list[bytes]:
+    keys: list[bytes] = []
 
     def take(read: LeaderScanResult) -> Steps[bool]:
         yield
-        found.extend(key for key, _ in read.rows)
-        return len(found) >= most
+        keys.extend(key for key, _ in read.rows)
+        return len(keys) >= limit
 
     for _ in walk_ring(cast(ApiCall, cast(Any, nodes)), OWN, low, high, take):
         pass
-    return found
+    return keys
 
 
 def position(partition: int, number: int) -> bytes:
@@ -81,7 +81,7 @@ crowds = st.dictionaries(
 
 
 @given(crowds, st.integers(0, 5), st.integers(1, 5), st.integers(1, 2000))
-def test_each_record_comes_once_and_in_order(
+def test_ring_scan_returns_each_record_once_and_in_order(
     crowds: dict[int, tuple[int, int]], segment: int, segments: int, most: int
 ) -> None:
     records = {
@@ -90,16 +90,19 @@ def test_each_record_comes_once_and_in_order(
         for number in range(count)
     }
     low, high = (ring_segment_start(min(segment + more, segments), segments) for more in (0, 1))
-    wanted = [key for key in sorted(records) if low <= key < high and records[key] == OWN]
-    nodes = Nodes(records)
-    found = walk(nodes, low, high, most)
-    assert found == wanted[: len(found)]
-    assert len(found) >= min(most, len(wanted))
+    expected = [key for key in sorted(records) if low <= key < high and records[key] == OWN]
+    nodes = FakeNodes(records)
+    keys = walk(nodes, low, high, most)
+    assert keys == expected[: len(keys)]
+    assert len(keys) >= min(most, len(expected))
     assert nodes.read <= len(records)
 
 
-def test_a_full_page_of_a_large_table_reads_little_more_than_it_has() -> None:
+def test_page_of_a_large_table_reads_few_extra_records() -> None:
     records = {position(partition, n): OWN for partition in range(PARTITIONS) for n in range(300)}
-    nodes = Nodes(records)
-    assert len(walk(nodes, ring_segment_start(0, 1), ring_segment_start(1, 1), 1000)) < 1000 + SLICE
+    nodes = FakeNodes(records)
+    assert (
+        len(walk(nodes, ring_segment_start(0, 1), ring_segment_start(1, 1), 1000))
+        < 1000 + CHUNK_RECORDS
+    )
     assert nodes.read < 2000

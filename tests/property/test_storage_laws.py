@@ -22,10 +22,10 @@ Entry = tuple[int, bytes, bytes]
 entries = st.tuples(
     st.sampled_from([PUT, PUT, PUT, DELETE, DROP]), st.binary(max_size=8), st.binary(max_size=30)
 )
-turns = st.lists(st.lists(entries, min_size=1, max_size=4), min_size=1, max_size=5)
+frame_lists = st.lists(st.lists(entries, min_size=1, max_size=4), min_size=1, max_size=5)
 
 
-def written(frames: list[list[Entry]], synced: bool = True) -> tuple[Disk, list[int]]:
+def write_log(frames: list[list[Entry]], synced: bool = True) -> tuple[Disk, list[int]]:
     """Write these frames to a new log. Return the disk and the file size after each frame."""
     files = Disk()
     log = WriteAheadLog(files, DATA_ID, lambda size: b"\x5a" * size, replay(files, DATA_ID, ignore))
@@ -47,76 +47,76 @@ def ignore(operation: int, key: bytes, value: bytes) -> None:
     pass
 
 
-def read_back(content: bytes) -> list[Entry]:
+def replay_bytes(content: bytes) -> list[Entry]:
     files = Disk()
     files.write(segment_name(0), content)
-    found: list[Entry] = []
-    replay(files, DATA_ID, lambda *entry: found.append(entry))
-    return found
+    replayed: list[Entry] = []
+    replay(files, DATA_ID, lambda *entry: replayed.append(entry))
+    return replayed
 
 
 @settings(max_examples=25)
-@given(turns)
-def test_a_log_cut_anywhere_gives_back_its_whole_frames(frames: list[list[Entry]]) -> None:
-    files, sizes = written(frames)
+@given(frame_lists)
+def test_wal_truncated_anywhere_replays_its_complete_frames(frames: list[list[Entry]]) -> None:
+    files, sizes = write_log(frames)
     content = files.read(segment_name(0))
-    for cut in range(len(content) + 1):
-        whole = sum(size <= cut for size in sizes[1:])
-        expected = [entry for frame in frames[:whole] for entry in frame]
-        assert read_back(content[:cut]) == expected
+    for length in range(len(content) + 1):
+        complete = sum(size <= length for size in sizes[1:])
+        expected = [entry for frame in frames[:complete] for entry in frame]
+        assert replay_bytes(content[:length]) == expected
         # The file size reached the disk, but the data did not.
-        padded = content[:cut] + bytes(len(content) - cut)
-        whole = sum(padded[:size] == content[:size] for size in sizes[1:])
-        assert read_back(padded) == [entry for frame in frames[:whole] for entry in frame]
+        padded = content[:length] + bytes(len(content) - length)
+        complete = sum(padded[:size] == content[:size] for size in sizes[1:])
+        assert replay_bytes(padded) == [entry for frame in frames[:complete] for entry in frame]
 
 
 @settings(max_examples=10)
-@given(turns)
-def test_a_flipped_bit_costs_the_last_frame_or_the_start(frames: list[list[Entry]]) -> None:
+@given(frame_lists)
+def test_bit_flip_drops_the_last_frame_or_raises_wal_corrupt(frames: list[list[Entry]]) -> None:
     """A flip in the last frame looks like a torn write. A flip anywhere else must
     raise an error.
     """
-    files, sizes = written(frames)
+    files, sizes = write_log(frames)
     content = files.read(segment_name(0))
     without_last = [entry for frame in frames[:-1] for entry in frame]
     for bit in range(8 * len(content)):
         flipped = bytearray(content)
         flipped[bit // 8] ^= 1 << bit % 8
         try:
-            found = read_back(bytes(flipped))
+            replayed = replay_bytes(bytes(flipped))
         except WalCorrupt:
             assert bit // 8 < sizes[-2], "the last frame alone may pass for torn"
         else:
             assert bit // 8 >= sizes[-2]
-            assert found == without_last
+            assert replayed == without_last
 
 
 @settings(max_examples=25)
-@given(turns)
-def test_what_was_lost_before_a_sync_takes_all_behind_it_along(frames: list[list[Entry]]) -> None:
+@given(frame_lists)
+def test_replay_stops_at_the_first_lost_unsynced_frame(frames: list[list[Entry]]) -> None:
     """A disk may write unsynced pages in any order, and these frames were never reported as
     durable.
     """
-    files, sizes = written(frames, synced=False)
+    files, sizes = write_log(frames, synced=False)
     content = files.read(segment_name(0))
     for number, (start, end) in enumerate(pairwise(sizes)):
         torn = content[:start] + bytes(end - start) + content[end:] + bytes(100)
-        assert read_back(torn) == [entry for frame in frames[:number] for entry in frame]
+        assert replay_bytes(torn) == [entry for frame in frames[:number] for entry in frame]
 
 
-@given(st.binary(max_size=200), turns)
-def test_a_value_that_looks_like_a_log_does_not_make_a_torn_tail_damage(
+@given(st.binary(max_size=200), frame_lists)
+def test_torn_tail_containing_wal_frames_is_not_reported_as_corruption(
     noise: bytes, frames: list[list[Entry]]
 ) -> None:
     """Frames of another segment that are embedded in a value have a different salt."""
-    other, _ = written(frames)
-    evil = noise + other.read(segment_name(0))
+    other, _ = write_log(frames)
+    payload = noise + other.read(segment_name(0))
     files = Disk()
     log = WriteAheadLog(files, DATA_ID, lambda size: b"\x11" * size, replay(files, DATA_ID, ignore))
-    log.add(PUT, b"k", evil)
+    log.add(PUT, b"k", payload)
     assert log.write_pending(1)
     log.close()
-    assert read_back(files.read(segment_name(0))[:-1]) == []
+    assert replay_bytes(files.read(segment_name(0))[:-1]) == []
 
 
 class StoreAgainstDict:
@@ -135,33 +135,33 @@ class StoreAgainstDict:
         self.history: dict[int, dict[bytes, bytes]] = {0: {}}
         self.ticket: WalSyncTicket | None = None
         self.ran = False
-        self.commit: MemtableFlush | None = None
+        self.flush: MemtableFlush | None = None
         self.actors: set[tuple[bytes, int]] = set()
 
     def open(self) -> Store:
         return store_on(self.files, self.engine, self.random.randbytes)
 
     @property
-    def now(self) -> dict[bytes, bytes]:
+    def current_content(self) -> dict[bytes, bytes]:
         return self.history[self.store.position]
 
-    def note(self, content: dict[bytes, bytes]) -> None:
+    def record_content(self, content: dict[bytes, bytes]) -> None:
         self.history[self.store.position] = content
 
     def put(self, key: bytes, value: bytes) -> None:
-        before = self.now
+        before = self.current_content
         self.store.put(key, value)
-        self.note({**before, key: value})
+        self.record_content({**before, key: value})
 
     def delete(self, key: bytes) -> None:
-        before = self.now
+        before = self.current_content
         self.store.delete(key)
-        self.note({other: before[other] for other in before if other != key})
+        self.record_content({other: before[other] for other in before if other != key})
 
     def drop(self, lo: bytes, hi: bytes) -> None:
-        before = self.now
+        before = self.current_content
         self.store.drop_range(lo, hi)
-        self.note({key: before[key] for key in before if not lo <= key < hi})
+        self.record_content({key: before[key] for key in before if not lo <= key < hi})
 
     def stamp(self) -> None:
         stamp = self.store.next_stamp()
@@ -169,36 +169,36 @@ class StoreAgainstDict:
         assert actor not in self.actors, "an actor is never given out twice"
         self.actors.add(actor)
 
-    def gives_back_what_was_written(self) -> None:
-        content = self.now
+    def assert_gets_match_model(self) -> None:
+        content = self.current_content
         for number in range(12):
             key = b"\x01%d" % number
             assert self.store.get(key) == content.get(key)
 
     def scan(self, lo: bytes, hi: bytes, limit: int) -> None:
-        content = self.now
-        wanted = [(key, content[key]) for key in sorted(content) if lo <= key < hi]
-        assert self.store.buffer.scan(lo, hi, limit, reverse=True) == wanted[::-1][:limit]
-        found: list[tuple[bytes, bytes]] = []
-        while some := self.store.scan(lo, hi, limit):
-            assert len(some) <= limit
-            found += some
-            lo = some[-1][0] + b"\0"
-        assert found == wanted
+        content = self.current_content
+        expected = [(key, content[key]) for key in sorted(content) if lo <= key < hi]
+        assert self.store.buffer.scan(lo, hi, limit, reverse=True) == expected[::-1][:limit]
+        rows: list[tuple[bytes, bytes]] = []
+        while batch := self.store.scan(lo, hi, limit):
+            assert len(batch) <= limit
+            rows += batch
+            lo = batch[-1][0] + b"\0"
+        assert rows == expected
 
     def scan_runs(self, ends: list[bytes], limit: int) -> None:
-        content = self.now
+        content = self.current_content
         ends = sorted(ends)
         runs = list(zip(ends[::2], ends[1::2], strict=False))
-        wanted = [(key, content[key]) for key in sorted(content)]
-        wanted = [row for lo, hi in runs for row in wanted if lo <= row[0] < hi]
+        expected = [(key, content[key]) for key in sorted(content)]
+        expected = [row for lo, hi in runs for row in expected if lo <= row[0] < hi]
         while runs:
-            some, end = self.store.scan_runs(runs, limit, SCAN_BYTES)
-            assert some == [row for row in wanted if row[0] < end][:limit]
-            wanted = wanted[len(some) :]
+            batch, end = self.store.scan_runs(runs, limit, SCAN_BYTES)
+            assert batch == [row for row in expected if row[0] < end][:limit]
+            expected = expected[len(batch) :]
             assert end > runs[0][0]
             runs = [(max(lo, end), hi) for lo, hi in runs if hi > end]
-        assert not wanted
+        assert not expected
 
     def end_turn(self) -> None:
         if self.store.end_turn():
@@ -223,21 +223,21 @@ class StoreAgainstDict:
             self.store.end_turn()
         self.store.buffer.freeze()
 
-    def commit_slices(self, steps: int) -> None:
+    def flush_chunks(self, steps: int) -> None:
         for _ in range(steps):
             frozen = self.store.buffer.flushable
             if frozen is None:
                 return
-            if self.commit is None:
-                self.commit = MemtableFlush(self.engine, frozen)
-            if not self.commit.done:
-                self.commit.commit_chunk()
+            if self.flush is None:
+                self.flush = MemtableFlush(self.engine, frozen)
+            if not self.flush.done:
+                self.flush.commit_chunk()
             else:
                 self.store.buffer.retire()
-                self.commit = None
+                self.flush = None
 
     def drain_all(self) -> None:
-        if self.ticket is None and self.commit is None:
+        if self.ticket is None and self.flush is None:
             drain(self.store.buffer)
 
     def fill_disk(self, size: int) -> None:
@@ -259,8 +259,8 @@ class StoreAgainstDict:
         if self.ticket is not None:
             self.run_sync()
             self.finish_sync()
-        self.commit = None
-        store_id, position, content = self.store.store_id, self.store.position, self.now
+        self.flush = None
+        store_id, position, content = self.store.store_id, self.store.position, self.current_content
         assert self.store.close_clean(77)
         self.store = self.open()
         self.ticket = None
@@ -274,7 +274,7 @@ class StoreAgainstDict:
         newest = self.store.written_position
         old_id = self.store.store_id
         self.store = self.open()
-        self.ticket = self.commit = None
+        self.ticket = self.flush = None
         assert not self.store.clean_start
         assert self.store.store_id != old_id
         position = self.store.position
@@ -286,7 +286,7 @@ class StoreAgainstDict:
         self.history = {position: content}
 
 
-def walk(seed: int, steps: int) -> None:
+def run_random_operations(seed: int, steps: int) -> None:
     """Run random operations generated from ``seed``, weighted to reach rare cases."""
     random = Random(seed)
 
@@ -294,7 +294,7 @@ def walk(seed: int, steps: int) -> None:
         return b"\x01%d" % random.randrange(12)
 
     run = StoreAgainstDict(seed)
-    moves = [
+    operations = [
         (12, lambda: run.put(key(), random.randbytes(random.randint(1, 20)))),
         (3, lambda: run.delete(key())),
         (3, lambda: run.drop(*sorted((key(), key())))),
@@ -306,30 +306,30 @@ def walk(seed: int, steps: int) -> None:
         (4, lambda: run.run_sync() if run.ticket is not None else None),
         (4, lambda: run.finish_sync() if run.ticket is not None and run.ran else None),
         (4, lambda: run.freeze(random.random() < 0.7)),
-        (6, lambda: run.commit_slices(random.randint(1, 4))),
+        (6, lambda: run.flush_chunks(random.randint(1, 4))),
         (1, run.drain_all),
         (1, lambda: run.fill_disk(random.randrange(200))),
         (1, run.kill),
         (2, run.lose_power),
         (1, run.stop_cleanly),
     ]
-    weights = [weight for weight, _ in moves]
-    for _, move in random.choices(moves, weights, k=steps):
-        move()
-        run.gives_back_what_was_written()
+    weights = [weight for weight, _ in operations]
+    for _, operation in random.choices(operations, weights, k=steps):
+        operation()
+        run.assert_gets_match_model()
 
 
-def test_a_store_survives_long_walks_among_crashes() -> None:
+def test_store_matches_model_under_random_operations_and_crashes() -> None:
     """The failure message includes the seed."""
     for seed in range(300):
         try:
-            walk(seed, 150)
+            run_random_operations(seed, 150)
         except Exception as error:
             raise AssertionError(f"walk({seed}, 150) failed: {error!r}") from error
 
 
 @given(st.integers(min_value=0, max_value=10_000))
-def test_an_engine_without_space_at_the_start_costs_nothing(seed: int) -> None:
+def test_full_engine_at_startup_fails_without_losing_data(seed: int) -> None:
     random = Random(seed)
     files = Disk()
     engine = DurableMemoryEngine()

@@ -18,10 +18,10 @@ versions = st.builds(
     version=st.tuples(st.integers(0, 3), st.integers(1, 2)),
     dropped=st.booleans(),
 )
-heard = st.lists(versions, max_size=12)
+update_lists = st.lists(versions, max_size=12)
 
 
-def known(registry: TableRegistry) -> tuple[object, ...]:
+def observable_state(registry: TableRegistry) -> tuple[object, ...]:
     """Return everything that callers can observe about a registry."""
     return (
         registry.all_settings(),
@@ -31,40 +31,42 @@ def known(registry: TableRegistry) -> tuple[object, ...]:
     )
 
 
-@given(heard, st.randoms(use_true_random=False))
-def test_order_and_repetition_do_not_matter(first: list[TableSettings], dice: Random) -> None:
-    again = first + first[::2]
-    dice.shuffle(again)
-    assert known(TableRegistry(first)) == known(TableRegistry(again))
+@given(update_lists, st.randoms(use_true_random=False))
+def test_registry_is_independent_of_update_order_and_duplicates(
+    first: list[TableSettings], dice: Random
+) -> None:
+    shuffled = first + first[::2]
+    dice.shuffle(shuffled)
+    assert observable_state(TableRegistry(first)) == observable_state(TableRegistry(shuffled))
 
 
-@given(heard, heard, heard)
-def test_registries_may_merge_in_any_grouping(
+@given(update_lists, update_lists, update_lists)
+def test_registry_merge_is_associative(
     one: list[TableSettings], two: list[TableSettings], three: list[TableSettings]
 ) -> None:
     left = TableRegistry([*TableRegistry([*one, *two]).all_settings(), *three])
     right = TableRegistry([*one, *TableRegistry([*two, *three]).all_settings()])
-    assert known(left) == known(right)
+    assert observable_state(left) == observable_state(right)
 
 
-@given(heard)
-def test_merge_tells_the_truth_about_change(settings: list[TableSettings]) -> None:
+@given(update_lists)
+def test_merge_returns_whether_the_registry_changed(settings: list[TableSettings]) -> None:
     registry = TableRegistry()
-    for each in settings:
-        before = known(registry)
-        assert registry.merge(each) == (known(registry) != before)
-        assert not registry.merge(each)
+    for update in settings:
+        before = observable_state(registry)
+        assert registry.merge(update) == (observable_state(registry) != before)
+        assert not registry.merge(update)
 
 
-@given(heard)
-def test_live_tables_and_names_agree(settings: list[TableSettings]) -> None:
+@given(update_lists)
+def test_lookups_by_name_and_id_agree_with_the_live_tables(settings: list[TableSettings]) -> None:
     registry = TableRegistry(settings)
-    live = [each for each in registry.all_settings() if not each.dropped]
+    live = [update for update in registry.all_settings() if not update.dropped]
     assert sorted(live, key=lambda table: (table.name, table.id)) == registry.tables()
     for name in ("carts", "users"):
         named = [table for table in registry.tables() if table.name == name]
         assert registry.by_name(name) == (named[0] if named else None)
         assert registry.conflicts(name) == (tuple(named) if len(named) > 1 else ())
-    for each in settings:
-        held = registry.live(each.id)
-        assert held is None or not held.dropped
+    for update in settings:
+        live_table = registry.live(update.id)
+        assert live_table is None or not live_table.dropped

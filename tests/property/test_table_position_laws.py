@@ -26,8 +26,10 @@ from kvorum.storage.write_buffer import VolatileBuffer
 from tests.support.records import dot, value
 
 TABLES = (b"table  a", b"table  b")
-COPY = encode_stored_record(NO_LOCAL_DOT, b"name", first_record(value(dot(8, 1), b"value")))
-LATER = encode_stored_record(
+FIRST_VERSION = encode_stored_record(
+    NO_LOCAL_DOT, b"name", first_record(value(dot(8, 1), b"value"))
+)
+LATER_VERSION = encode_stored_record(
     NO_LOCAL_DOT, b"name", first_record(value(dot(8, 2), b"a longer value"))
 )
 
@@ -56,57 +58,57 @@ steps = st.lists(
 )
 
 
-class Held:
+class StoreWithModel:
     """A store with its table statistics, and a dict of the records that it should contain."""
 
     def __init__(self) -> None:
         self.buffer = VolatileBuffer(MemoryEngine())
         identity = Identity(1, "", 1, "a", "00" * 8, "00" * 8, 1, "00" * 8)
         self.store = Store(self.buffer, None, identity, bytes, None, 0)
-        self.inventory = TableStatsIndex()
-        self.truth: dict[bytes, bytes] = {}
+        self.stats = TableStatsIndex()
+        self.model: dict[bytes, bytes] = {}
 
     def write(self, key: bytes) -> None:
-        held = self.truth.get(key)
-        self.truth[key] = copy = COPY if held is None else LATER
-        self.inventory.change(key, held, copy)
-        self.store.put(key, copy)
+        previous = self.model.get(key)
+        self.model[key] = stored = FIRST_VERSION if previous is None else LATER_VERSION
+        self.stats.change(key, previous, stored)
+        self.store.put(key, stored)
 
     def forget(self, key: bytes) -> None:
-        held = self.truth.pop(key, None)
-        if held is not None:
-            self.inventory.change(key, held, None)
+        previous = self.model.pop(key, None)
+        if previous is not None:
+            self.stats.change(key, previous, None)
             self.store.delete(key)
 
     def restart(self) -> None:
         """Restart the statistics. They survive only if they were complete, and are
         reset otherwise.
         """
-        encoded = self.inventory.encoded()
-        self.inventory = TableStatsIndex()
+        encoded = self.stats.encoded()
+        self.stats = TableStatsIndex()
         if encoded is None:
-            self.inventory.reset_all()
+            self.stats.reset_all()
         else:
-            self.inventory.load(encoded)
+            self.stats.load(encoded)
 
-    def scan(self, most: int) -> None:
-        start = self.inventory.counted_to
+    def scan(self, limit: int) -> None:
+        start = self.stats.counted_to
         if start < SPACE_HINTS:
-            rows = self.store.scan(start, SPACE_HINTS, most)
-            end = rows[-1][0] + b"\0" if len(rows) == most else SPACE_HINTS
-            assert self.inventory.scanned(rows, start, end) == 0
+            rows = self.store.scan(start, SPACE_HINTS, limit)
+            end = rows[-1][0] + b"\0" if len(rows) == limit else SPACE_HINTS
+            assert self.stats.scanned(rows, start, end) == 0
 
-    def read(self, table_id: bytes, start: bytes, most: int) -> dict[bytes, bytes]:
-        walk = TableScanner(self.store, self.inventory, table_id, start, SPACE_HINTS)
-        found: dict[bytes, bytes] = {}
-        while not walk.done:
-            found |= dict(walk.read(most))
-        return found
+    def read(self, table_id: bytes, start: bytes, limit: int) -> dict[bytes, bytes]:
+        scanner = TableScanner(self.store, self.stats, table_id, start, SPACE_HINTS)
+        records: dict[bytes, bytes] = {}
+        while not scanner.done:
+            records |= dict(scanner.read(limit))
+        return records
 
-    def of(self, table_id: bytes) -> dict[bytes, bytes]:
+    def expected_records(self, table_id: bytes) -> dict[bytes, bytes]:
         return {
-            key: copy
-            for key, copy in sorted(self.truth.items())
+            key: stored
+            for key, stored in sorted(self.model.items())
             if key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] == table_id
         }
 
@@ -132,19 +134,23 @@ KEY = SPACE_RECORDS + bytes(16) + TABLES[0] + bytes(8)
     [("write", KEY), ("forget", KEY), ("read", (TABLES[0], SPACE_RECORDS, 1)), ("write", KEY)],
 )
 @given(st.sampled_from(((4, 2), (8192, 4096))), st.sampled_from((0, 8)), steps)
-def test_a_walk_finds_what_was_written_and_the_figures_are_right(
+def test_table_scan_and_statistics_match_the_model(
     kept: tuple[int, int], seek_rows: int, steps: list[tuple[str, Any]]
 ) -> None:
     with thresholds(UNSORTED_MAX=kept[0], DISTINCT_MAX=kept[1], SEEK_ROWS=seek_rows):
-        held = Held()
+        state = StoreWithModel()
         for step, argument in [*steps, ("scan", 1000)]:
             if step != "read":
-                getattr(held, step)(*([] if argument is None else [argument]))
+                getattr(state, step)(*([] if argument is None else [argument]))
                 continue
-            table_id, start, most = argument
-            wanted = {key: copy for key, copy in held.of(table_id).items() if key >= start}
-            assert list(held.read(table_id, start, most).items()) == list(wanted.items())
+            table_id, start, limit = argument
+            expected = {
+                key: stored
+                for key, stored in state.expected_records(table_id).items()
+                if key >= start
+            }
+            assert list(state.read(table_id, start, limit).items()) == list(expected.items())
         for table_id in TABLES:
-            assert held.read(table_id, SPACE_RECORDS, 64) == held.of(table_id)
-            copies = held.of(table_id).values()
-            assert held.inventory.of(table_id) == (len(copies), sum(map(len, copies)))
+            assert state.read(table_id, SPACE_RECORDS, 64) == state.expected_records(table_id)
+            records = state.expected_records(table_id).values()
+            assert state.stats.of(table_id) == (len(records), sum(map(len, records)))

@@ -40,16 +40,16 @@ class ThreeReplicas(RuleBasedStateMachine):
     def begin(self) -> None:
         tape: list[int] = []
         self.replicas = [self.kind(tape) for _ in range(COUNT)]
-        self.heard = [NOTHING] * COUNT  # The model: the writes that each replica has received.
+        self.received = [NOTHING] * COUNT  # The model: the writes that each replica has received.
         self.synced: list[tuple[bytes | None, frozenset[int]]] = [(None, NOTHING)] * COUNT
         self.backup: tuple[bytes | None, frozenset[int]] = (None, NOTHING)
         self.contexts = [(b"", NOTHING)] * CLIENTS  # The causal context of each client.
         self.past: list[frozenset[int]] = []  # For each write, the writes that it had seen.
         self.dots: dict[bytes, int] = {}
 
-    def alive_of(self, heard: frozenset[int]) -> frozenset[int]:
-        seen = NOTHING.union(*(self.past[write] for write in sorted(heard)))
-        return heard - seen
+    def live_writes(self, received: frozenset[int]) -> frozenset[int]:
+        seen = NOTHING.union(*(self.past[write] for write in sorted(received)))
+        return received - seen
 
     def write(self, at: int, context: tuple[bytes, frozenset[int]], tombstone: bool) -> None:
         number = len(self.past)
@@ -59,17 +59,17 @@ class ThreeReplicas(RuleBasedStateMachine):
         assert dot not in self.dots, "a dot was handed out twice"
         self.dots[dot] = number
         self.past.append(known)
-        self.heard[at] |= known | {number}
-        self.last = (after, self.heard[at] - self.alive_of(self.heard[at]) | {number})
+        self.received[at] |= known | {number}
+        self.last = (after, self.received[at] - self.live_writes(self.received[at]) | {number})
 
     @rule(at=replica_numbers, client=client_numbers)
     def read(self, at: int, client: int) -> None:
-        self.contexts[client] = (self.replicas[at].read(), self.heard[at])
+        self.contexts[client] = (self.replicas[at].read(), self.received[at])
 
     # Each write is also replicated to ``to``. If ``to`` equals ``at``, no other replica receives
     # it.
     @rule(at=replica_numbers, to=replica_numbers, client=client_numbers, goes_on=st.booleans())
-    def put_with_the_held_context(self, at: int, to: int, client: int, goes_on: bool) -> None:
+    def put_with_client_context(self, at: int, to: int, client: int, goes_on: bool) -> None:
         self.write(at, self.contexts[client], False)
         self.send(at, to)
         if goes_on:
@@ -87,48 +87,48 @@ class ThreeReplicas(RuleBasedStateMachine):
 
     @rule(at=replica_numbers, to=replica_numbers)
     def read_and_put_at_once(self, at: int, to: int) -> None:
-        self.write(at, (self.replicas[at].read(), self.heard[at]), False)
+        self.write(at, (self.replicas[at].read(), self.received[at]), False)
         self.send(at, to)
 
     @rule(here=replica_numbers, there=replica_numbers)
     def send(self, here: int, there: int) -> None:
         self.replicas[there].receive(self.replicas[here].record)
-        self.heard[there] |= self.heard[here]
+        self.received[there] |= self.received[here]
 
     @rule(here=replica_numbers, step=st.integers(1, COUNT - 1), comes_back=st.booleans())
-    def give_away_and_drop(self, here: int, step: int, comes_back: bool) -> None:
+    def hand_off_and_drop(self, here: int, step: int, comes_back: bool) -> None:
         self.send(here, (here + step) % COUNT)
         self.replicas[here].drop()
-        self.heard[here] = NOTHING
+        self.received[here] = NOTHING
         if comes_back:  # The record comes back from the third replica, which may be stale.
             self.send((here - step) % COUNT, here)
 
     @rule(at=replica_numbers)
     def sync(self, at: int) -> None:
-        self.synced[at] = (self.replicas[at].copy, self.heard[at])
+        self.synced[at] = (self.replicas[at].copy, self.received[at])
 
     @rule(at=replica_numbers)
     def back_up(self, at: int) -> None:
-        self.backup = (self.replicas[at].record, self.heard[at])
+        self.backup = (self.replicas[at].record, self.received[at])
 
     @precondition(lambda self: self.backup[0] is not None)
     @rule(at=replica_numbers)
     def restore_the_backup(self, at: int) -> None:
-        record, heard = self.backup
+        record, received = self.backup
         self.replicas[at].restore(record or b"")
-        self.heard[at] |= heard
+        self.received[at] |= received
 
     @rule(at=replica_numbers)
     def wipe_the_disk(self, at: int) -> None:
         self.replicas[at].wipe()
-        self.heard[at] = NOTHING
+        self.received[at] = NOTHING
         self.synced[at] = (None, NOTHING)
 
     @rule(at=replica_numbers)
     def crash_and_restart(self, at: int) -> None:
-        copy, heard = self.synced[at]
+        copy, received = self.synced[at]
         self.replicas[at].restart(False, copy)
-        self.heard[at] = heard
+        self.received[at] = received
 
     @rule(at=replica_numbers, answered=st.booleans())
     def restart_cleanly(self, at: int, answered: bool) -> None:
@@ -141,7 +141,7 @@ class ThreeReplicas(RuleBasedStateMachine):
 
     @precondition(lambda self: len(self.past) > 3)
     @rule()
-    def meet_all(self) -> None:
+    def sync_all_replicas(self) -> None:
         for here in range(COUNT):
             for there in range(COUNT):
                 self.send(here, there)
@@ -149,36 +149,36 @@ class ThreeReplicas(RuleBasedStateMachine):
         assert all(replica.record == first for replica in self.replicas), "equal, byte by byte"
 
     @invariant()
-    def replicas_say_what_the_model_says(self) -> None:
-        for replica, heard in zip(self.replicas, self.heard, strict=True):
+    def replicas_match_the_model(self) -> None:
+        for replica, received in zip(self.replicas, self.received, strict=True):
             record = replica.record
             if record is None:
-                assert not heard
+                assert not received
                 continue
-            assert {self.dots[each] for each in dots_of(dot_set_of(record))} == heard
-            kept = {self.dots[each] for each in values_by_dot(record)}
-            assert kept == self.alive_of(heard)
-            for each in values_by_dot(record).values():
-                one = Value(each)
-                number = self.dots[one.dot]
-                assert one.put_id == number.to_bytes(16, "big"), "another write's value"
-                assert one.data == (b"" if one.tombstone else b"%d" % number)
+            assert {self.dots[item] for item in dots_of(dot_set_of(record))} == received
+            live = {self.dots[item] for item in values_by_dot(record)}
+            assert live == self.live_writes(received)
+            for item in values_by_dot(record).values():
+                version = Value(item)
+                number = self.dots[version.dot]
+                assert version.put_id == number.to_bytes(16, "big"), "another write's value"
+                assert version.data == (b"" if version.tombstone else b"%d" % number)
 
     @invariant()
-    def contexts_claim_what_was_seen(self) -> None:
+    def contexts_match_the_model(self) -> None:
         for encoded, known in self.contexts:
             if encoded:
-                assert {self.dots[each] for each in dots_of(context_dots(encoded))} == known
+                assert {self.dots[item] for item in dots_of(context_dots(encoded))} == known
 
     @invariant()
-    def no_unseen_write_is_lost_and_none_comes_back(self) -> None:
+    def no_write_is_lost_or_resurrected(self) -> None:
         """Merging all replicas gives exactly the writes that are live in the model."""
-        together = b""
+        merged = b""
         for record in filter(None, (replica.record for replica in self.replicas)):
-            together = merge(together, record) if together else record
-            assert supersedes(together, record)
-        kept = {self.dots[each] for each in values_by_dot(together)} if together else set()
-        assert kept == self.alive_of(NOTHING.union(*self.heard))
+            merged = merge(merged, record) if merged else record
+            assert supersedes(merged, record)
+        live = {self.dots[item] for item in values_by_dot(merged)} if merged else set()
+        assert live == self.live_writes(NOTHING.union(*self.received))
 
 
 TestThreeReplicas = ThreeReplicas.TestCase

@@ -57,7 +57,7 @@ def names(count: int) -> list[bytes]:
     return [b"%05d" % number for number in range(count)]
 
 
-def lone(count: int, size: int = 4) -> OneNode:
+def single_node_with_rows(count: int, size: int = 4) -> OneNode:
     one = OneNode(count=1, n=1, durable=False)
     for name in names(count):
         one.put(KEY, name.ljust(size, b"."), durability=0, sort_key=name)
@@ -66,50 +66,50 @@ def lone(count: int, size: int = 4) -> OneNode:
     return one
 
 
-def page(one: OneNode, asked: RangeQuery) -> RangeAnswer:
-    one.question(asked)
+def read_page(one: OneNode, request: RangeQuery) -> RangeAnswer:
+    one.question(request)
     one.advance(1_000)
-    answer = one.client.message(RangeAnswer)
-    assert answer.request == asked.request
-    return answer
+    response = one.client.message(RangeAnswer)
+    assert response.request == request.request
+    return response
 
 
-def sort_keys(answer: RangeAnswer) -> list[bytes]:
-    return [sort_key for sort_key, _ in answer.rows]
+def sort_keys(response: RangeAnswer) -> list[bytes]:
+    return [sort_key for sort_key, _ in response.rows]
 
 
-def found(answer: RangeAnswer) -> dict[bytes, Found]:
-    return {sort_key: decode_found(payload) for sort_key, payload in answer.rows}
+def results_by_sort_key(response: RangeAnswer) -> dict[bytes, Found]:
+    return {sort_key: decode_found(payload) for sort_key, payload in response.rows}
 
 
 # Page contents.
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-def test_pages_join_without_a_gap(reverse: bool) -> None:
-    one = lone(150)
+def test_consecutive_pages_have_no_gaps_or_duplicates(reverse: bool) -> None:
+    one = single_node_with_rows(150)
     rows: list[bytes] = []
-    asked = query(limit=7, reverse=reverse)
+    request = query(limit=7, reverse=reverse)
     while True:
-        answer = page(one, asked)
-        rows += sort_keys(answer)
-        if answer.resume is None:
+        response = read_page(one, request)
+        rows += sort_keys(response)
+        if response.resume is None:
             break
-        assert len(answer.rows) == 7
+        assert len(response.rows) == 7
         if reverse:
-            asked.end = answer.resume
+            request.end = response.resume
         else:
-            asked.start = answer.resume
+            request.start = response.resume
     assert rows == sorted(names(150), reverse=reverse)
 
 
-def test_what_cannot_be_read_is_refused() -> None:
-    one = lone(1)
+def test_invalid_range_query_is_rejected() -> None:
+    one = single_node_with_rows(1)
     long = bytes(one.config.sort_key_bytes_max + 2)
     no_table, no_key = query(), query()
     no_table.table_id = b"no table"
     no_key.partition_key = b""
-    for asked, code in (
+    for request, code in (
         (no_table, UNKNOWN_TABLE),
         (no_key, BAD_REQUEST),
         (query(limit=0), BAD_REQUEST),
@@ -118,7 +118,7 @@ def test_what_cannot_be_read_is_refused() -> None:
         (query(long), TOO_LARGE),
         (query(end=long), TOO_LARGE),
     ):
-        refused = one.answer_to(asked, ControlRefused)
+        refused = one.answer_to(request, ControlRefused)
         assert refused.code == code, refused.text
     assert one.client.in_flight == 0
 
@@ -126,31 +126,31 @@ def test_what_cannot_be_read_is_refused() -> None:
 # Several replicas.
 
 
-def apart(cluster: Cluster, at: int, writes: dict[bytes, bytes]) -> None:
+def write_to_one_member(cluster: Cluster, member_id: int, writes: dict[bytes, bytes]) -> None:
     """Write rows to a single member, without replicating them."""
-    cluster.stop(at)
-    one = cluster[at]
+    cluster.stop(member_id)
+    one = cluster[member_id]
     for sort_key, value in writes.items():
         one.put(KEY, value, durability=0, w=1, sort_key=sort_key, sloppy=0)
     one.end_turn()
     one.client.take()
     for other in cluster.nodes:
-        if other != at:
-            cluster.join(at, other)
-            cluster.join(other, at)
+        if other != member_id:
+            cluster.join(member_id, other)
+            cluster.join(other, member_id)
 
 
-def read(cluster: Cluster, at: int, asked: RangeQuery) -> RangeAnswer:
-    cluster[at].question(asked)
+def read(cluster: Cluster, member_id: int, request: RangeQuery) -> RangeAnswer:
+    cluster[member_id].question(request)
     for _ in range(20):
         cluster.settle()
         cluster.advance(1)
-    answer = cluster[at].client.message(RangeAnswer)
-    return answer
+    response = cluster[member_id].client.message(RangeAnswer)
+    return response
 
 
-def test_a_replica_says_only_what_differs() -> None:
-    one = lone(10)
+def test_replica_returns_only_rows_whose_hashes_differ() -> None:
+    one = single_node_with_rows(10)
     replica = one.node.replica
     start = one.key(KEY)
     end = end_of_key(start)
@@ -163,9 +163,9 @@ def test_a_replica_says_only_what_differs() -> None:
 
     assert ask(same.hashes()) == OK
     assert ask(same.hashes()[8:] + b"unknown.") == RANGE_CHUNK
-    answer = decode_chunk_response(replica.payload)
-    assert [sort_key for sort_key, _ in answer.rows] == [b"00000"]
-    assert (answer.missing, answer.start, answer.end) == ([9], start, end)
+    response = decode_chunk_response(replica.payload)
+    assert [sort_key for sort_key, _ in response.rows] == [b"00000"]
+    assert (response.missing, response.start, response.end) == ([9], start, end)
     one.put(KEY, bytes(one.config.large_bytes), durability=0, sort_key=b"large")
     assert ask(same.hashes()) == USE_LARGE_CONNECTION
     statuses = [
@@ -174,7 +174,7 @@ def test_a_replica_says_only_what_differs() -> None:
     assert statuses == [MALFORMED] * (CHUNKS_PER_ITERATION_MAX - 1) + [LATER] * 2
 
 
-def test_background_work_gives_way_to_ranges_too() -> None:
+def test_range_read_latency_is_reported_for_throttling_background_work() -> None:
     one = OneNode().connect()
     for member in one.others:
         one.env.links[member].ranges = True
@@ -187,30 +187,30 @@ def test_background_work_gives_way_to_ranges_too() -> None:
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-def test_rows_are_merged_over_r_owners_and_repaired(reverse: bool) -> None:
+def test_range_read_merges_r_replicas_and_performs_read_repair(reverse: bool) -> None:
     cluster = Cluster()
     keys = names(200)
-    apart(cluster, 2, dict.fromkeys(keys[:150], b"two"))
-    apart(cluster, 3, dict.fromkeys(keys[100:], b"three"))
+    write_to_one_member(cluster, 2, dict.fromkeys(keys[:150], b"two"))
+    write_to_one_member(cluster, 3, dict.fromkeys(keys[100:], b"three"))
     rows: dict[bytes, Found] = {}
-    asked = query(r=3, reverse=reverse)
+    request = query(r=3, reverse=reverse)
     while True:
-        answer = read(cluster, 1, asked)
-        rows |= found(answer)
-        if answer.resume is None:
+        response = read(cluster, 1, request)
+        rows |= results_by_sort_key(response)
+        if response.resume is None:
             break
-        asked.start, asked.end = (b"", answer.resume) if reverse else (answer.resume, None)
+        request.start, request.end = (b"", response.resume) if reverse else (response.resume, None)
     assert list(rows) == sorted(keys, reverse=reverse)
     assert rows[keys[0]].values == (b"two",)
     assert sorted(rows[keys[120]].values) == [b"three", b"two"]
     cluster.settle()
-    wanted = {sort_key: rows[sort_key].values for sort_key in keys}
+    expected = {sort_key: rows[sort_key].values for sort_key in keys}
     for member in cluster.nodes:
-        held = found(read(cluster, member, query(r=1)))
-        assert {sort_key: each.values for sort_key, each in held.items()} == wanted
+        local_rows = results_by_sort_key(read(cluster, member, query(r=1)))
+        assert {sort_key: result.values for sort_key, result in local_rows.items()} == expected
 
 
-def test_a_node_that_owns_nothing_of_the_key_asks_its_owners() -> None:
+def test_non_owner_coordinates_a_range_read_from_the_owners() -> None:
     cluster = Cluster(5)
     owners = cluster[1].owners_of(KEY)
     for name in names(100):
@@ -219,12 +219,12 @@ def test_a_node_that_owns_nothing_of_the_key_asks_its_owners() -> None:
     for member, one in cluster.nodes.items():
         one.client.take()
         for reverse in (False, True):
-            rows = found(read(cluster, member, query(reverse=reverse)))
+            rows = results_by_sort_key(read(cluster, member, query(reverse=reverse)))
             assert list(rows) == sorted(names(100), reverse=reverse)
             assert {*rows[b"00000"].replicas} < {*owners}
 
 
-def test_fallbacks_answer_with_their_hints_where_owners_are_gone() -> None:
+def test_fallback_nodes_serve_ranges_from_hints_when_owners_are_down() -> None:
     cluster = Cluster(5)
     first, *others = cluster[1].owners_of(KEY)
     for owner in others:
@@ -234,18 +234,18 @@ def test_fallbacks_answer_with_their_hints_where_owners_are_gone() -> None:
         one.put(KEY, name, sort_key=name, w=2, durability=0)
         cluster.settle()
     one.client.take()
-    answer = read(cluster, first, query(r=2))
-    assert (sort_keys(answer), answer.flags & FALLBACK_READ) == (names(3), FALLBACK_READ)
+    response = read(cluster, first, query(r=2))
+    assert (sort_keys(response), response.flags & FALLBACK_READ) == (names(3), FALLBACK_READ)
     cluster.stop(first)
-    standing = next(each for each in one.fallbacks_of(KEY) if cluster[each].node.hints.count)
-    assert sort_keys(read(cluster, standing, query(r=1))) == names(3)
+    fallback = next(member for member in one.fallbacks_of(KEY) if cluster[member].node.hints.count)
+    assert sort_keys(read(cluster, fallback, query(r=1))) == names(3)
     refused = one.answer_to(
         RangeQuery(5, DEFAULT_TABLE_ID, KEY, b"", None, False, 9, True, 2, 0), ControlRefused
     )
     assert refused.code == QUORUM_NOT_MET
 
 
-def test_members_of_an_older_version_are_not_asked() -> None:
+def test_peers_without_range_support_are_not_contacted() -> None:
     one = OneNode().connect()
     for link in one.env.links.values():
         link.ranges = False
@@ -254,7 +254,7 @@ def test_members_of_an_older_version_are_not_asked() -> None:
     assert all(not one.asked(member) for member in one.others)
 
 
-def test_a_page_ends_early_when_owners_fall_silent() -> None:
+def test_page_ends_early_when_owners_time_out() -> None:
     cluster = Cluster()
     for name in names(ROWS_MAX + 1):
         cluster[1].put(KEY, name, sort_key=name, w=3, durability=0)
@@ -266,9 +266,9 @@ def test_a_page_ends_early_when_owners_fall_silent() -> None:
     cluster.settle()  # The replicas compare the first chunk.
     cluster.cut(1)
     cluster.advance(one.config.request_timeout_ms * 1000 + 100_000)
-    answer = one.client.message(RangeAnswer)
-    assert (sort_keys(answer), answer.resume) == (names(ROWS_MAX), names(ROWS_MAX)[-1] + b"\0")
-    one.question(query(answer.resume or b"", r=2))
+    response = one.client.message(RangeAnswer)
+    assert (sort_keys(response), response.resume) == (names(ROWS_MAX), names(ROWS_MAX)[-1] + b"\0")
+    one.question(query(response.resume or b"", r=2))
     cluster.advance(one.config.request_timeout_ms * 1000 + 100_000)
     refused = one.client.message(ControlRefused)
     assert refused.code == QUORUM_NOT_MET
@@ -281,7 +281,7 @@ def test_a_page_ends_early_when_owners_fall_silent() -> None:
 ROW = first_record(a_value(dot(8, 1), b"row"))
 
 
-def ranging(one: OneNode) -> OneNode:
+def connect_range_peers(one: OneNode) -> OneNode:
     """Connect the node to peers that support range reads."""
     one.connect()
     for link in (*one.env.links.values(), *one.env.large_links.values()):
@@ -289,31 +289,31 @@ def ranging(one: OneNode) -> OneNode:
     return one
 
 
-class Asking:
+class PendingRangeRead:
     """A range read from "c" that waits for one or both peers.
 
     The coordinator, member 1, has one row.
     """
 
     def __init__(self, r: int = 2) -> None:
-        self.one = ranging(OneNode())
+        self.one = connect_range_peers(OneNode())
         self.one.put(KEY, b"mine", durability=0, w=1, sort_key=b"m")
         for member in (2, 3):
             self.one.accepts(member)
         self.one.client.take()
         self.one.question(query(b"c", r=r))
-        self.asked = [member for member in (2, 3) if self.one.asked(member)]
+        self.contacted = [member for member in (2, 3) if self.one.asked(member)]
 
     @property
     def peer(self) -> int:
-        return self.asked[0]
+        return self.contacted[0]
 
-    def other(self) -> int:
+    def next_peer(self) -> int:
         """Return the member that the coordinator contacts after the first peer."""
-        (member,) = (each for each in (2, 3) if each != self.peer and self.one.asked(each))
+        (member,) = (peer for peer in (2, 3) if peer != self.peer and self.one.asked(peer))
         return member
 
-    def says(
+    def respond(
         self,
         member: int,
         rows: list[tuple[bytes, bytes]] | None = None,
@@ -324,62 +324,60 @@ class Asking:
         lacking: tuple[int, ...] = (),
     ) -> None:
         low = self.one.key(KEY)
-        answer = RangeChunkResponse(
+        response = RangeChunkResponse(
             low + start, end or end_of_key(low), behind, [*lacking], rows or []
         )
-        self.one.answers(member, (status, encode_chunk_message(answer)))
+        self.one.answers(member, (status, encode_chunk_message(response)))
 
     def page(self) -> RangeAnswer:
-        answer = self.one.client.message(RangeAnswer)
-        return answer
+        response = self.one.client.message(RangeAnswer)
+        return response
 
 
 @pytest.mark.parametrize("wrong", ["garbage", "late start", "another slice", "no record", "get"])
-def test_a_peer_that_answers_nonsense_does_not_count(wrong: str) -> None:
-    story = Asking()
+def test_malformed_peer_response_does_not_count_toward_the_quorum(wrong: str) -> None:
+    pending = PendingRangeRead()
     match wrong:
         case "garbage":
-            story.one.answers(story.peer, (RANGE_CHUNK, b"garbage"))
+            pending.one.answers(pending.peer, (RANGE_CHUNK, b"garbage"))
         case "late start":
-            story.says(story.peer, start=b"x")
+            pending.respond(pending.peer, start=b"x")
         case "another slice":
-            story.says(story.peer, [(b"a", ROW)])
+            pending.respond(pending.peer, [(b"a", ROW)])
         case "no record":
-            story.says(story.peer, [(b"d", b"garbage")])
+            pending.respond(pending.peer, [(b"d", b"garbage")])
         case _:
-            story.says(story.peer, status=RECORD_CATCHING_UP)
-    assert story.one.client.take() == []
-    story.says(story.other(), [(b"d", ROW)])
-    assert sort_keys(story.page()) == [b"d", b"m"]
+            pending.respond(pending.peer, status=RECORD_CATCHING_UP)
+    assert pending.one.client.take() == []
+    pending.respond(pending.next_peer(), [(b"d", ROW)])
+    assert sort_keys(pending.page()) == [b"d", b"m"]
 
 
-def test_a_slice_is_read_again_under_the_generation_that_a_peer_tells() -> None:
-    story = Asking()
+def test_chunk_is_retried_with_the_newer_generation_of_a_peer() -> None:
+    pending = PendingRangeRead()
     generation = make_generation(2, 2)
-    told = pack("<QQ", generation, 0)
-    story.one.answers(story.peer, (STALE_GENERATION, told))
-    story.one.advance(1_000)
-    again = [entry for member in (2, 3) for entry in story.one.asked(member)]
-    assert [entry.generation for entry in again] == [generation]
+    payload = pack("<QQ", generation, 0)
+    pending.one.answers(pending.peer, (STALE_GENERATION, payload))
+    pending.one.advance(1_000)
+    retries = [entry for member in (2, 3) for entry in pending.one.asked(member)]
+    assert [entry.generation for entry in retries] == [generation]
 
 
-def test_a_slice_under_way_is_read_again_when_its_owners_change() -> None:
-    story = Asking()
-    one = story.one
+def test_chunk_in_flight_is_retried_when_its_owners_change() -> None:
+    pending = PendingRangeRead()
+    one = pending.one
     partition = one.ring.partition_of_engine_key(one.key(KEY))
-    topology = with_entry(one.node.ring.topology, partition, owners=(1, *story.asked))
+    topology = with_entry(one.node.ring.topology, partition, owners=(1, *pending.contacted))
     one.learn(topology)
     one.advance(1_000)
-    assert len(one.asked(story.peer)) == 2
-    one.answers(story.peer, (RANGE_CHUNK, b""))
-    one.answers(story.peer, OK)
-    assert sort_keys(story.page()) == [b"m"]
+    assert len(one.asked(pending.peer)) == 2
+    one.answers(pending.peer, (RANGE_CHUNK, b""))
+    one.answers(pending.peer, OK)
+    assert sort_keys(pending.page()) == [b"m"]
 
 
 @pytest.mark.parametrize(("trouble", "code"), [("drop", UNKNOWN_TABLE), ("room", OVERLOADED)])
-def test_a_page_that_waits_for_its_turn_is_refused_if_it_cannot_be_read_then(
-    trouble: str, code: int
-) -> None:
+def test_queued_page_is_rejected_after_table_drop_or_overload(trouble: str, code: int) -> None:
     one = OneNode(count=1, n=1, config=NodeConfig(requests_in_flight_max=1))
     other = RecordingPort()
     table = one.create("carts")

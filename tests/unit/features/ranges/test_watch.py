@@ -12,7 +12,7 @@ from tests.support.fakes.recording import OneNode, RecordingPort
 SECOND = 1_000_000
 
 
-def ask(
+def send_watch(
     one: OneNode,
     mark: int | None = None,
     wait_ms: int = 0,
@@ -22,69 +22,69 @@ def ask(
     one.question(WaitQuery(5, DEFAULT_TABLE_ID, key or one.owned_key(), b"", mark, wait_ms), client)
 
 
-def mark_of(one: OneNode) -> int | None:
-    answer = one.client.message(WaitAnswer)
-    assert answer.request == 5
-    return answer.mark
+def response_mark(one: OneNode) -> int | None:
+    response = one.client.message(WaitAnswer)
+    assert response.request == 5
+    return response.mark
 
 
-def refusal(one: OneNode) -> int:
-    answer = one.client.message(ControlRefused)
-    return answer.code
+def rejection_code(one: OneNode) -> int:
+    response = one.client.message(ControlRefused)
+    return response.code
 
 
-def test_a_wait_ends_in_time_though_nothing_changes() -> None:
+def test_watch_times_out_when_the_key_does_not_change() -> None:
     one = OneNode(count=1, n=1)
-    ask(one)
-    mark = mark_of(one)
+    send_watch(one)
+    mark = response_mark(one)
     for wait_ms, longest in ((300, 300_000), (60_000, watch.WATCH_MAX_US)):
-        ask(one, mark, wait_ms)
+        send_watch(one, mark, wait_ms)
         one.advance(longest - 1)
         assert not one.client.payloads
         one.advance(watch.POLL_INTERVAL_US)
-        assert mark_of(one) == mark
+        assert response_mark(one) == mark
     assert not one.node.feature(KeyWatches)._open, "nobody is looked after"
 
 
-def test_a_node_without_the_key_answers_after_a_second() -> None:
+def test_non_owner_ends_a_watch_after_one_second() -> None:
     one = OneNode(count=5, n=3)
-    elsewhere = one.owned_key(owned=False)
-    ask(one, 17, 60_000, key=elsewhere)
-    assert mark_of(one) is None
-    ask(one, None, 60_000, key=elsewhere)
+    unowned_key = one.owned_key(owned=False)
+    send_watch(one, 17, 60_000, key=unowned_key)
+    assert response_mark(one) is None
+    send_watch(one, None, 60_000, key=unowned_key)
     one.advance(watch.NON_OWNER_WATCH_MAX_US - 1)
     assert not one.client.payloads
     one.advance(watch.POLL_INTERVAL_US)
-    assert mark_of(one) is None
+    assert response_mark(one) is None
 
 
-def test_who_has_gone_is_forgotten_and_too_many_are_refused() -> None:
+def test_watches_are_limited_and_released_when_the_client_disconnects() -> None:
     one = OneNode(count=1, n=1)
-    ask(one)
-    mark = mark_of(one)
-    gone = RecordingPort()
+    send_watch(one)
+    mark = response_mark(one)
+    disconnected = RecordingPort()
     for _ in range(watch.WATCHES_MAX):
-        ask(one, mark, 60_000, gone)
-    ask(one, mark, 60_000)
-    assert refusal(one) == OVERLOADED
-    gone.closed = True
+        send_watch(one, mark, 60_000, disconnected)
+    send_watch(one, mark, 60_000)
+    assert rejection_code(one) == OVERLOADED
+    disconnected.closed = True
     one.advance(watch.POLL_INTERVAL_US)
-    ask(one, mark, 60_000)
-    assert not [*one.client.payloads, *gone.payloads]
+    send_watch(one, mark, 60_000)
+    assert not [*one.client.payloads, *disconnected.payloads]
 
 
-def test_a_node_that_stops_keeps_nobody_waiting() -> None:
+def test_shutdown_rejects_open_and_new_watches() -> None:
     one = OneNode(count=1, n=1)
-    ask(one)
-    mark = mark_of(one)
-    ask(one, mark, 60_000)
+    send_watch(one)
+    mark = response_mark(one)
+    send_watch(one, mark, 60_000)
     CleanShutdown(InboundSessions(one.node, one.node.config), SECOND).advance_stop()
-    assert refusal(one) == QUORUM_NOT_MET
-    ask(one, mark, 60_000)
-    assert refusal(one) == QUORUM_NOT_MET
+    assert rejection_code(one) == QUORUM_NOT_MET
+    send_watch(one, mark, 60_000)
+    assert rejection_code(one) == QUORUM_NOT_MET
 
 
-def test_a_table_that_is_not_there_is_not_waited_for() -> None:
+def test_watch_on_unknown_table_is_rejected() -> None:
     one = OneNode()
     one.question(WaitQuery(5, b"no table", b"alice", b"", None, 60_000))
-    assert refusal(one) == UNKNOWN_TABLE
+    assert rejection_code(one) == UNKNOWN_TABLE

@@ -32,66 +32,66 @@ def join(name: str, port: int = 7500, host: str = "127.0.0.1") -> RequestedChang
 def change(
     name: str, action: str, fewer_copies: bool = False, port: int = 0, host: str = ""
 ) -> RequestedChange:
-    wish = MemberChange(7, name, action, host, port, fewer_copies=fewer_copies)
-    return MemberUpdate(RecordingPort(), wish, 0)
+    request = MemberChange(7, name, action, host, port, fewer_copies=fewer_copies)
+    return MemberUpdate(RecordingPort(), request, 0)
 
 
 def recover(*lost: str) -> RequestedChange:
     return Recovery(RecordingPort(), RecoverQuery(7, list(lost)), 0)
 
 
-def made(edit: RequestedChange, topology: Topology) -> Topology:
+def apply_checked(edit: RequestedChange, topology: Topology) -> Topology:
     """Apply a change, check that it is complete and a valid transition, and return the new
     topology.
     """
-    found = edit.apply(topology, 1)
+    updated = edit.apply(topology, 1)
     assert not edit.is_applied(topology)
-    assert edit.is_applied(found)
-    assert transition_error(topology, found) == ""
-    return found
+    assert edit.is_applied(updated)
+    assert transition_error(topology, updated) == ""
+    return updated
 
 
 def states(topology: Topology) -> dict[str, str]:
     return {member.name: member.state for member in topology.members}
 
 
-def test_a_new_member_is_told_its_id_and_the_topology_to_start_with() -> None:
+def test_join_response_contains_member_id_and_topology() -> None:
     edit = join("z")
-    topology = made(edit, THREE)
+    topology = apply_checked(edit, THREE)
     edit.client.in_flight = 1
     edit.finish(edit.response(topology))
     assert isinstance(edit.client, RecordingPort)
-    answer = edit.client.message(JoinAnswer)
-    assert (answer.request, answer.member) == (7, 4)
-    assert decode_topology(answer.document) == topology
+    response = edit.client.message(JoinAnswer)
+    assert (response.request, response.member) == (7, 4)
+    assert decode_topology(response.document) == topology
     assert edit.client.in_flight == 0
 
 
-def test_a_member_that_asks_to_join_again_is_let_in_as_it_is() -> None:
+def test_repeated_join_is_idempotent() -> None:
     """The member may have lost the first response, or its disk."""
-    assert join("z").is_applied(made(join("z"), THREE))
+    assert join("z").is_applied(apply_checked(join("z"), THREE))
 
 
-def test_a_member_leaves_stays_after_all_moves_house_and_is_lost() -> None:
-    leaving = made(change("d", "leave"), FOUR)
+def test_member_can_leave_undo_leave_change_address_and_be_declared_lost() -> None:
+    leaving = apply_checked(change("d", "leave"), FOUR)
     assert states(leaving)["d"] == "leaving"
-    stays = made(change("d", "stay"), leaving)
+    stays = apply_checked(change("d", "stay"), leaving)
     assert states(stays)["d"] == ""
-    moved = made(change("d", "set", port=7999), leaving)
+    moved = apply_checked(change("d", "set", port=7999), leaving)
     assert (moved.members[3].port, moved.members[3].state) == (7999, "leaving")
-    assert states(made(change("d", "lose"), moved))["d"] == "lost"
+    assert states(apply_checked(change("d", "lose"), moved))["d"] == "lost"
 
 
-def test_fewer_copies_must_be_allowed() -> None:
-    leaving = made(change("c", "leave", fewer_copies=True), THREE)
+def test_fewer_copies_option_allows_fewer_than_n_members() -> None:
+    leaving = apply_checked(change("c", "leave", fewer_copies=True), THREE)
     assert states(leaving)["c"] == "leaving"
-    assert states(made(change("b", "lose", fewer_copies=True), leaving))["b"] == "lost"
+    assert states(apply_checked(change("b", "lose", fewer_copies=True), leaving))["b"] == "lost"
 
 
-def test_a_member_is_given_up_without_a_question_if_nobody_else_could_stay() -> None:
-    assert states(made(change("c", "lose"), THREE))["c"] == "lost"
-    leaving = made(change("c", "leave", fewer_copies=True), THREE)
-    assert states(made(change("c", "lose"), leaving))["c"] == "lost"
+def test_declaring_lost_needs_no_fewer_copies_option_if_no_other_member_is_leaving() -> None:
+    assert states(apply_checked(change("c", "lose"), THREE))["c"] == "lost"
+    leaving = apply_checked(change("c", "leave", fewer_copies=True), THREE)
+    assert states(apply_checked(change("c", "lose"), leaving))["c"] == "lost"
 
 
 @pytest.mark.parametrize(
@@ -99,12 +99,16 @@ def test_a_member_is_given_up_without_a_question_if_nobody_else_could_stay() -> 
     [
         (join("a"), THREE, "Choose another name"),
         (join("z", port=7401), THREE, "member a already has the address .* give z another address"),
-        (join("d", port=7404), made(change("d", "leave"), FOUR), "wait until it has been removed"),
+        (
+            join("d", port=7404),
+            apply_checked(change("d", "leave"), FOUR),
+            "wait until it has been removed",
+        ),
         (change("z", "leave"), THREE, "no member 'z'; the members are a, b, c"),
         (change("c", "leave"), THREE, "with only a, b left.* or allow it with --fewer-copies"),
         (
             change("c", "lose"),
-            made(change("d", "leave"), FOUR),
+            apply_checked(change("d", "leave"), FOUR),
             r"with only a, b left.* because d would leave too. Keep d \(kvorum leave d --undo\), or",
         ),
         (
@@ -114,7 +118,7 @@ def test_a_member_is_given_up_without_a_question_if_nobody_else_could_stay() -> 
         ),
         (
             change("d", "stay"),
-            made(change("d", "lose"), FOUR),
+            apply_checked(change("d", "lose"), FOUR),
             "join again as a new node, under a new name",
         ),
         (join("a b"), THREE, "a b"),
@@ -124,14 +128,14 @@ def test_a_member_is_given_up_without_a_question_if_nobody_else_could_stay() -> 
         (recover("a", "b", "c"), THREE, "no member would be left"),
     ],
 )
-def test_what_cannot_be_done_is_refused(
+def test_invalid_member_change_is_rejected_with_an_explanation(
     edit: RequestedChange, topology: Topology, told: str
 ) -> None:
     with pytest.raises(BadRequest, match=told):
         edit.apply(topology, 1)
 
 
-def test_a_recovered_cluster_goes_on_without_its_lost_voters() -> None:
+def test_recovery_declares_members_lost_and_removes_them_as_voters() -> None:
     edit = recover("a", "b")
     topology = edit.apply(FOUR, 3)
     assert not edit.is_applied(topology), "it is made at once, or not at all"
@@ -143,16 +147,16 @@ def test_a_recovered_cluster_goes_on_without_its_lost_voters() -> None:
     assert edit.client.message() == MemberChanged(7, topology.epoch)
 
 
-def test_a_region_leaves_with_all_its_members_and_comes_back() -> None:
+def test_region_leave_and_its_undo_apply_to_all_members_of_the_region() -> None:
     topology = some_topology(6, partitions=1, regions=("", "us"))
 
     def of_region(name: str, action: str) -> RequestedChange:
         return MemberUpdate(RecordingPort(), MemberChange(7, name, action, of_region=True), 0)
 
-    leaving = made(of_region("us", "leave"), topology)
+    leaving = apply_checked(of_region("us", "leave"), topology)
     assert [name for name, state in states(leaving).items() if state] == ["b", "d", "f"]
     assert leaving.regions == ("",)
-    assert made(of_region("us", "stay"), leaving).regions == ("", "us")
+    assert apply_checked(of_region("us", "stay"), leaving).regions == ("", "us")
     with pytest.raises(BadRequest, match="home is the last region"):
         of_region("home", "leave").apply(leaving, 1)
     with pytest.raises(BadRequest, match="with only d, f left, there would be fewer than n=3"):
