@@ -30,6 +30,7 @@ RULES: Final = (
     (r"\basync_(\w+ import)\b", r"\1"),
 )
 SORT_IMPORTS: Final = (sys.executable, "-m", "ruff", "check", "--select=I", "--fix", "--quiet")
+FORMAT: Final = (sys.executable, "-m", "ruff", "format", "--quiet")
 
 
 def blocking(name: str) -> str:
@@ -40,8 +41,11 @@ def blocking(name: str) -> str:
     source = re.sub(r'\A""".*?"""\n', lambda _: head, source, flags=re.S)
     for pattern, replacement in RULES:
         source = re.sub(pattern, replacement, source)
-    command = [*SORT_IMPORTS, "--stdin-filename", str(FOLDER / name), "-"]
-    return subprocess.run(command, input=source, capture_output=True, text=True, check=True).stdout
+    for tool in (SORT_IMPORTS, FORMAT):
+        command = [*tool, "--stdin-filename", str(FOLDER / name), "-"]
+        done = subprocess.run(command, input=source, capture_output=True, text=True, check=True)
+        source = done.stdout
+    return source
 
 
 if __name__ == "__main__":

@@ -54,7 +54,7 @@ class PeerClocks:
         self._wall_base = env.wall - env.now  # Wall clock minus monotonic clock at the last check.
 
     def on_response(self, member: int, asked_at: int, wall: int) -> None:
-        """Record the clock in a peer's response to a request that was sent at ``probed_at``.
+        """Record the clock in a peer's response to a request that was sent at ``asked_at``.
 
         The reading is accurate to half the round-trip time.
         """
@@ -98,7 +98,7 @@ class PeerClocks:
 
     @property
     def offsets(self) -> dict[int, int]:
-        """For each member with a recent report, how many microseconds its clock is ahead of ours."""
+        """How many microseconds each recently reported clock is ahead of ours, by member."""
         oldest = self._env.now - CLOCK_REPORT_LIFETIME_US
         shift = self._env.now - self._env.wall
         return {
@@ -114,7 +114,7 @@ class PeerClocks:
 
     @property
     def ours_is_skewed(self) -> bool:
-        """Whether this node's clock is skewed. A large jump of the wall clock is detected at once."""
+        """Whether this node's clock is skewed. A large clock jump is detected at once."""
         moved = self._env.wall - self._env.now - self._wall_base
         if self._is_outdated or abs(moved) > self._max_clock_skew:
             self.check_skew()
@@ -122,7 +122,7 @@ class PeerClocks:
 
     @property
     def wall(self) -> int:
-        """The wall clock for expiry checks. It is 0 while the clock is skewed, so nothing expires."""
+        """The wall clock for expiry checks, or 0 while it is skewed, so that nothing expires."""
         return 0 if self.ours_is_skewed else self._env.wall
 
     @property

@@ -179,7 +179,7 @@ class Environment(ABC):
         """Keep links and connections to exactly these members.
 
         New links exist immediately, but connections are opened and closed after the current
-        iteration. The members in ``on_demand`` get a link and connections only when they are needed.
+        iteration. The members in ``on_demand`` get a link and connections only when needed.
         """
         self.on_demand = on_call or {}
         wanted = {member.id: None for member in others}

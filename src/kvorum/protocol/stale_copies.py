@@ -56,7 +56,7 @@ class StaleCopies(Task):
     def __init__(self, core: Core) -> None:
         self._core = core
         self._store = core.store
-        # For each partition that is being moved, its ``_announce_address`` generator.
+        # For each partition that is being moved, its ``_move`` generator.
         self._moving: dict[int, Iterator[int]] = {}
         self._allowance = 0  # The work units available to the current step.
         # True from a failure of the disk or engine until the retry timer fires.

@@ -12,7 +12,8 @@ sys.setswitchinterval(1e-6)
 for _ in range(40):
     for name in [name for name in sys.modules if name.startswith("kvorum")]:
         del sys.modules[name]
-    from kvorum.model.cluster.topology import Member, decode_topology, encode_topology, make_topology
+    from kvorum.model.cluster.topology import (Member, decode_topology, encode_topology,
+        make_topology)
     from kvorum.wire.codec import decode_answer, encode
     from kvorum.wire.framing import LENGTH_BYTES
     from kvorum.wire.messages import TopologyAnswer

@@ -182,7 +182,8 @@ def moves_ahead(client: Client) -> str:
     """
     copies = planned_transfers(client.learn_topology())
     seconds = seconds_to_move(copies, client.statuses())
-    return f"{sum(copies.values()):,} partition replicas will move, which takes {rough_duration_text(seconds)}"
+    duration = rough_duration_text(seconds)
+    return f"{sum(copies.values()):,} partition replicas will move, which takes {duration}"
 
 
 def _moving_text(topology: Topology, statuses: Statuses) -> str:
@@ -328,7 +329,8 @@ def plan(
     )
     _show_shares(members, now, then, moves, size)
     out.line(
-        f"{moved} of {copies} partition replicas would move, which takes {rough_duration_text(seconds)}; "
+        f"{moved} of {copies} partition replicas would move, "
+        f"which takes {rough_duration_text(seconds)}; "
         f"balance {now.efficiency:.2f} now, {then.efficiency:.2f} afterward, "
         f"{then.after_loss:.2f} after the loss of any one node"
     )

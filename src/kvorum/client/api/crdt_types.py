@@ -418,7 +418,7 @@ class Set(AnySet[V], MutableSet[V]):
     # mypy requires ``|=`` to accept everything that ``|`` accepts. But ``|`` creates a new set,
     # which may have elements of other types. Python's built-in sets break this rule too.
     @override
-    def __ior__(self, others: Iterable[V]) -> Self:  # type: ignore[override, misc]
+    def __ior__(self, others: Iterable[V]) -> Self:  # type: ignore[override]
         self.add(*others)
         return self
 

@@ -89,7 +89,7 @@ class LagMonitor:
             elif shared.peer_features.reports_lag.get(member):
                 env.send(member, self._probe_for(member))
             elif member in env.on_demand and (link := env.link_to(member)) is not None:
-                link.request_connection()  # The handshake will show whether the member supports lag probes.
+                link.request_connection()  # The handshake shows if it supports lag probes.
         self._schedule()
 
     def _probe_for(self, member: int) -> LagProbe:

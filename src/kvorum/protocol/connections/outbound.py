@@ -39,7 +39,7 @@ class OutboundSession(ConnectionSession):
         self.target = connector.member.id
         self.role = connector.role
         self.is_welcomed = False  # Whether the handshake has succeeded.
-        # The handshake response can be a ``TopologySuperseded``, which contains a complete topology.
+        # The handshake response can be a ``TopologySuperseded``, which contains a whole topology.
         if self.role == ROLE_CONTROL:
             self.reader.payload_bytes_max = self.node.config.frame_bytes_max
 

@@ -125,7 +125,7 @@ class FailureDetector:
         self._heard_at = core.env.now  # When a message last arrived from any member.
         self._last_number = 0
         self._order: list[int] = []
-        # Index of the next target in ``_item_write``, which is shuffled again after each pass.
+        # Index of the next target in ``_order``, which is shuffled again after each pass.
         self._next = 0
         # Members to probe out of order, because their connections have closed.
         self._urgent: dict[int, None] = {}

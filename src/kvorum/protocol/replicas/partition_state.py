@@ -479,7 +479,7 @@ class Partitions:
     def on_synced(self, partition: Partition, member: int, is_whole: bool = False) -> None:
         """Record an anti-entropy run with a member that began under the current assignment.
 
-        ``has_valid_checksum`` says that the member's replica was complete and not catching up at that time.
+        ``is_whole`` says that the member's replica was complete and not catching up at that time.
         """
         if member in partition.unsynced_owners:
             partition.unsynced_owners = tuple(
@@ -502,7 +502,7 @@ class Partitions:
 
         An owner knows whether its replica still waits for a complete one. A fallback node does not
         know that, so it must assume so whenever the owners that responded are catching up
-        (``respond_catching_up``).
+        (``are_behind``).
         """
         partition = self.get(self.ring.partition_of_engine_key(key))
         if partition.role < ReplicaRole.PENDING:

@@ -104,7 +104,7 @@ class ReplicaHandler(BatchHandler):
         # By partition: the reap generation under which this node accepts puts, or a negative
         # number.
         self._taken = partitions.writable
-        # Like ``_count_acks``, but also includes the partitions for which this node is a fallback.
+        # Like ``_taken``, but also includes the partitions for which this node is a fallback.
         self._current = partitions.current
         # By partition: the topology epoch in which its assignment last changed.
         self._epochs = partitions.epochs

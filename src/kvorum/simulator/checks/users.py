@@ -76,7 +76,7 @@ class UserChecks:
         self.changes: list[UserEdit] = []
 
     def check_response(self, login: UserKey, member: int, asked_at: int, admitted: bool) -> None:
-        """Check whether a member was right to admit or refuse a request sent at ``probed_at``."""
+        """Check whether a member was right to admit or refuse a request sent at ``asked_at``."""
         self._check_decision(
             login, (member,), asked_at, admitted, self._world.all_machines[member].name
         )

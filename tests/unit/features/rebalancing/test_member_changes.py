@@ -109,7 +109,7 @@ def test_declaring_lost_needs_no_fewer_copies_option_if_no_other_member_is_leavi
         (
             change("c", "lose"),
             apply_checked(change("d", "leave"), FOUR),
-            r"with only a, b left.* because d would leave too. Keep d \(kvorum leave d --undo\), or",
+            r"with only a, b left.* d would leave too. Keep d \(kvorum leave d --undo\), or",
         ),
         (
             change("a", "leave", fewer_copies=True),
