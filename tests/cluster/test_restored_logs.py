@@ -1,4 +1,4 @@
-"""Programs that follow atomic tables, or guard what locks protect, before and after a restore."""
+"""Tests change feed consumers and fencing tokens of atomic tables across a backup and restore."""
 
 import re
 import subprocess
@@ -28,7 +28,8 @@ def test_a_restored_cluster_tells_programs_to_begin_anew(partitions: int, tmp_pa
         changes = seats.changes("billing")
         assert {change.key for change in islice(changes, 20)} == {*SEATS}
         before = seats.put("lock", "ann").index
-        assert next(changes).key == "lock"  # It asks for more, so its place is noted.
+        # Requesting the next change saves the consumer's position.
+        assert next(changes).key == "lock"
         assert command(old, "backup", str(tmp_path)).returncode == 0
     with running_cluster(1, partitions=partitions) as new, new.connect() as client:
         assert command(new, "restore", str(tmp_path)).returncode == 0

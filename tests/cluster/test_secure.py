@@ -1,4 +1,4 @@
-"""A cluster that speaks TLS: who gets in, who does not, and what each is told."""
+"""Tests authentication, permissions and their error messages on a real cluster with TLS."""
 
 import datetime
 import os
@@ -64,7 +64,7 @@ def ca_of(cluster: RunningCluster) -> bytes:
 
 @pytest.fixture
 def shop(secure: RunningCluster) -> Iterator[str]:
-    """The login of a user who may write some tables."""
+    """Provide the connection URL of a user who may write to tables named ``def*``."""
     with secure.connect() as client:
         yield login_of(secure, client.change_user("shop", "add", rights={"def*": "write"}))
         client.change_user("shop", "remove")
@@ -129,7 +129,9 @@ def test_a_client_is_told_why_it_cannot_connect(
 
 
 def test_programs_of_the_manual_run_with_the_login_of_a_writer(secure: RunningCluster) -> None:
-    """Its tables are there, and the programs ask for them at each start."""
+    """The examples call ``create_table``, which needs no admin right if the table
+    already exists.
+    """
     pages = [(ROOT / page).read_text() for page in ("README.md", "docs/data.md")]
     programs = [text for page in pages for text in re.findall(r"```python\n(.*?)```", page, re.S)]
     assert len(programs) > 5
@@ -203,7 +205,9 @@ def greet_as(
     name: str,
     now: datetime.datetime | None = None,
 ) -> Welcome | Reject:
-    """What node a answers to somebody who wants to be member c, with a certificate for ``name``."""
+    """Return node a's response to a handshake as member c, with a certificate
+    issued for ``name``.
+    """
     context = ssl.create_default_context(cadata=pem_of(ca_of(cluster)))
     context.check_hostname = False
     if caller is not None:
@@ -268,7 +272,8 @@ def test_http_is_https_with_a_login_on_both_ports(secure: RunningCluster, shop: 
     assert node.http is not None
     assert node.admin is not None
     for address, path in ((node.http, "tables/default"), (node.admin, "api/key?key=k")):
-        for host in (address.host, "localhost"):  # which are checked, as curl does
+        # The certificate must be valid for both names, because curl verifies them.
+        for host in (address.host, "localhost"):
             url = f"https://{host}:{address.port}/{path}"
             assert [ask(url, basic), ask(url, basic, "HEAD"), ask(url, {})] == [200, 200, 401]
         with pytest.raises(URLError, match="certificate verify failed"):
@@ -310,7 +315,7 @@ def test_who_is_over_a_limit_of_bytes_is_told_when_to_come_back(
 
 
 def secrets_of(cluster: RunningCluster) -> list[bytes]:
-    """All that nobody may read anywhere: what the file has, and the keys of users so far."""
+    """Return all values that must never leak: the cluster file's secrets and the users' keys."""
     file = Path(cluster.secure)
     private = file.read_text().partition("PRIVATE KEY-----\n")[2].partition("\n-----END")[0]
     (users_key,) = read_cluster_file(file).users_keys
@@ -321,7 +326,7 @@ def secrets_of(cluster: RunningCluster) -> list[bytes]:
 
 
 def command_lines(group: int) -> str:
-    """What ``ps`` shows of a process group."""
+    """Return the command lines of a process group, as ``ps`` would show them."""
     found = ""
     for process in psutil.process_iter():
         with suppress(OSError, psutil.Error):
@@ -336,7 +341,7 @@ def test_no_secret_is_in_anything_that_is_written_or_shown(
     monkeypatch: pytest.MonkeyPatch,
     capfdbinary: pytest.CaptureFixture[bytes],
 ) -> None:
-    """It stands last: by now the nodes have met all that the other tests do."""
+    """This test comes last, so that the logs contain the events of all other tests in this file."""
     with secure.connect() as client:
         boss = login_of(secure, client.change_user("boss", "add", rights={"*": "admin"}))
     backup = tmp_path / "backup"
@@ -372,7 +377,8 @@ def test_no_secret_is_in_anything_that_is_written_or_shown(
     written: dict[Path, bytes] = {}
     for file in (*secure.folder.rglob("*"), *backup.rglob("*")):
         if file.is_file():
-            with suppress(FileNotFoundError):  # Logs go when the engine has what they hold.
+            # WAL segments are deleted once their data is in the engine.
+            with suppress(FileNotFoundError):
                 written[file] = file.read_bytes()
     assert any(b"shop" in text for text in written.values()), "users are stored"
     for secret in secrets_of(secure):

@@ -1,4 +1,4 @@
-"""``kvorum serve`` as whoever supervises it meets it: its log, and how it stops."""
+"""Tests the log output and the shutdown behavior of ``kvorum serve``."""
 
 import json
 import signal
@@ -23,7 +23,7 @@ EXIT_BROKEN = 70
 
 
 def logged(node: NodeProcess) -> list[dict[str, Any]]:
-    """Every line that the node has written, each of which must be a document."""
+    """Parse the node's log, in which every line must be a JSON document."""
     return [json.loads(line) for line in node.log.read_text().splitlines()]
 
 
@@ -62,17 +62,19 @@ def last_event(node: NodeProcess) -> dict[str, Any]:
 
 
 def refuses(node: NodeProcess) -> bool:
-    """Whether it takes no new connections: it is stopping, or has ended."""
+    """Return whether the node refuses new connections, because it is stopping or has exited."""
     try:
         socket.create_connection((node.member.host, node.member.port), timeout=5.0).close()
     except (ConnectionRefusedError, ConnectionResetError):
-        return True  # Reset, if it stopped listening just then.
+        return True  # The connection is reset if the node stops listening at this very moment.
     return False
 
 
 @contextmanager
 def stopping_with_a_put_under_way(stop_timeout_ms: int) -> Iterator[NodeProcess]:
-    """A node that was told to stop while a put waits for acks; let it be one that hears none."""
+    """Yield a node that got SIGTERM while a put was waiting. The caller must make
+    it ignore acks.
+    """
     config = {"stop_timeout_ms": stop_timeout_ms, "request_timeout_ms": 60_000}
     with (
         running_cluster(config=config, options=("--log-json",)) as cluster,

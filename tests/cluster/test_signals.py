@@ -1,4 +1,4 @@
-"""A node whose log is rotated, whose terminal is closed, or that is stopped as it starts."""
+"""Tests signals: log rotation, a closed terminal, and termination during startup."""
 
 import json
 import os
@@ -23,7 +23,7 @@ from tests.support.processes.ports import free_port_range
 from tests.support.requirements import requires
 from tests.support.waiting import wait_until
 
-# Runs a command as a terminal's own: standard input is one.
+# Runs a command with the terminal on its standard input as its controlling terminal.
 AT_TERMINAL = (
     "import fcntl, os, sys, termios; fcntl.ioctl(0, termios.TIOCSCTTY, 0); "
     "os.execv(sys.argv[1], sys.argv[1:])"
@@ -32,7 +32,7 @@ KVORUM = (sys.executable, "-m", "kvorum")
 
 
 def serve(folder: Path) -> list[str]:
-    """The command of a node that is alone."""
+    """Create a single-node topology, and return the command that runs the node."""
     topology = str(folder / "topology.json")
     assert typed("init", topology, f"--node=a=127.0.0.1:{free_ports(1)[0]}").code == 0
     command = [*KVORUM, "serve", "--name", "a", "--topology", topology]
@@ -87,7 +87,9 @@ def test_the_members_of_a_machine_are_one_command_that_keeps_them_running(tmp_pa
 def terminal_closed(
     command: list[str], output: Path, ready: str
 ) -> Iterator[subprocess.Popen[bytes]]:
-    """Run a command as a terminal's own, which is closed when ``ready`` stands in its output."""
+    """Run a command in a pseudo-terminal, and close the terminal once ``ready`` is
+    in the output.
+    """
     terminal, theirs = pty.openpty()
     with output.open("wb") as said:
         process = subprocess.Popen(

@@ -1,12 +1,12 @@
-"""A cluster changes over to TLS and logins, renews its CA and its users' keys, and ends all that.
+"""Enables TLS on a running cluster, rotates its CA and user keys, and disables TLS again.
 
-An operator does what ``docs/operate/security.md`` says, at one node after the other, while clients
-of the first release and of today write and read. No request fails but those of clients that were
-forgotten with what has ended, and these are told what to do.
+An operator follows ``docs/operate/security.md`` one node at a time, while current clients and
+clients of the first release read and write. Requests may fail only for clients that were
+deliberately not migrated, and their errors must explain the cause.
 
-Starting nodes takes long. So only one of them is started again for each step here: the others have
-taken the step before it, or take it later. ``KVORUM_CHANGES_OVER`` has all of them take every step,
-so many times, and look at their files as seldom as they always do.
+Starting nodes is slow, so by default only one node is restarted in each step, and the others accept
+both TLS and plain connections throughout. Set ``KVORUM_CHANGES_OVER`` to a number of rounds to
+restart all nodes in every step, with the normal polling interval for certificate files.
 """
 
 import os
@@ -31,7 +31,7 @@ from tests.support.waiting import wait_for
 RELEASE = Path(__file__).parent.parent / "compatibility" / "releases" / "0.1.0.dev0"
 ROUNDS = int(os.environ.get("KVORUM_CHANGES_OVER", "0"))
 RESTARTED = "abc" if ROUNDS else "a"
-BUSY = 2  # requests of each client between two steps
+BUSY = 2  # The number of requests that each client makes between two steps.
 NO_TLS = "this cluster accepts only TLS connections: set KVORUM_SECURE"
 NO_SECURITY = "the node does not use TLS, because it runs without --secure"
 OTHER_CA = "another cluster's CA"
@@ -40,24 +40,26 @@ PLAIN_CONNECTIONS = re.compile(r"^kvorum_plain_connections (\d+)", re.MULTILINE)
 
 
 class Operator:
-    """Who runs the cluster by the command line, while ``clients`` are at work."""
+    """Administers the cluster with the command line, while ``clients`` send requests."""
 
     def __init__(self, cluster: RunningCluster, capsys: pytest.CaptureFixture[str]) -> None:
         self.cluster = cluster
         self.clients: dict[str, Traffic] = {}
-        self._file = cluster.folder / "cluster.pem"  # of which each node has a copy
+        # The cluster file. Each node gets its own copy.
+        self._file = cluster.folder / "cluster.pem"
         self._ca = cluster.folder / "ca.pem"
         self._capsys = capsys
         self._commands = {name: node._command for name, node in cluster.processes.items()}
-        self._is_secure = False  # the nodes that are restarted speak TLS
-        self._turns: list[float] = []  # when that of each node came in the last step
-        self._written: list[str] = []  # by clients that have ended
-        self._numbers = count()  # of clients
+        self._is_secure = False  # Whether the restarted nodes currently use TLS.
+        self._turns: list[float] = []  # The time at which the last step began on each node.
+        # The keys that were written by clients that have since stopped.
+        self._written: list[str] = []
+        self._numbers = count()  # Gives each client a unique key prefix.
         self.addresses = ",".join(cluster.addresses)
         self.restarted = ",".join(cluster.processes[name].address for name in RESTARTED)
 
     def begin(self) -> None:
-        """Make the file, and have the nodes that are never restarted speak TLS, too."""
+        """Create the cluster file, and enable TLS on the nodes that are never restarted."""
         self.kvorum("secure", "init")
         for name in self.cluster.processes.keys() - set(RESTARTED):
             self._set_options(name, secure=True, plain_too=True)
@@ -70,7 +72,7 @@ class Operator:
             client.end()
 
     def kvorum(self, *words: str) -> str:
-        """Run a command; return what it prints."""
+        """Run a command and return its output."""
         self._capsys.readouterr()
         with pytest.MonkeyPatch.context() as shell:
             shell.chdir(self.cluster.folder)
@@ -80,15 +82,15 @@ class Operator:
         return self._capsys.readouterr().out
 
     def login(self, *words: str) -> str:
-        """Run a command that makes a login; return that."""
+        """Run a ``kvorum user`` command that creates a key, and return the connection URL."""
         self._ca.write_text(self.kvorum("secure", "ca"))
         return self.kvorum("user", *words).splitlines()[-1]
 
-    # At the nodes.
+    # Operations on nodes.
 
     def restart(self, *, secure: bool, plain_too: bool = False) -> None:
-        """Start one node after the other, with other options."""
-        # Any node is asked in a way that it takes before its turn and after.
+        """Perform a rolling restart with new TLS options."""
+        # Connect in a way that the nodes accept both before and after their restart.
         self.cluster.secure = str(self._file) if secure and self._is_secure else ""
         self._is_secure = secure
         self._turns = []
@@ -108,7 +110,7 @@ class Operator:
         ]
 
     def copy_file(self) -> None:
-        """Copy the file to one node after the other, which take it over."""
+        """Copy the cluster file to one node at a time, and wait until that node has reloaded it."""
         self._turns = []
         for name, node in self.cluster.processes.items():
             self._turns.append(time.time())
@@ -121,17 +123,17 @@ class Operator:
         return str(shutil.copy(self._file, self.cluster.folder / f"{name}.pem"))
 
     def plain_connections(self, login: str) -> int:
-        """How many the nodes have, by the metric."""
+        """Return the total number of connections without TLS, according to the nodes' metrics."""
         found = 0
         for node in self.cluster.processes.values():
             done = curl(*self._secrets(login), f"https://{node.admin}/metrics")
             found += int(PLAIN_CONNECTIONS.findall(done.stdout)[0])
         return found
 
-    # At the clients.
+    # Operations on clients.
 
     def use(self, name: str, addresses: str, source: Path | None = None) -> None:
-        """Start a client of the native protocol, by the code in ``source`` or today's."""
+        """Start a native client, using the code in ``source`` or else the current code."""
         prefix = f"{name}-{next(self._numbers)}"
         self.clients[name] = Native(self.cluster.folder, prefix, addresses, source)
 
@@ -142,17 +144,17 @@ class Operator:
         self.clients[name] = Curl(f"{name}-{next(self._numbers)}", urls, *self._secrets(login))
 
     def _secrets(self, login: str) -> list[str]:
-        """What curl is to be told for a login."""
+        """Return the curl options that authenticate with the credentials of a connection URL."""
         user = login.removeprefix("kvorum://").partition("@")[0]
         return ["--cacert", str(self._ca), "--user", user] if login else []
 
     def go_on(self) -> None:
-        """Let every client work for a while."""
+        """Wait until every client has made a few more requests."""
         for client in self.clients.values():
             client.wait_for(BUSY)
 
     def end(self, *names: str) -> None:
-        """End clients, of which no request has failed."""
+        """Stop clients, and assert that none of their requests has failed."""
         for name in names:
             client = self.clients.pop(name)
             client.end()
@@ -160,21 +162,22 @@ class Operator:
             self._written += client.written
 
     def end_forgotten(self, *told: str, turn: int = -1) -> None:
-        """End the client that should have been ended before the last step.
+        """Stop the client that was not migrated, and check when and why its requests failed.
 
-        Requests fail from the turn of one node on: of the last one, where any other takes them.
+        Requests may fail only after the last step reached the node with index ``turn``. The default
+        is the last node, because until then another node can serve the client.
         """
         client = self.clients.pop("forgotten")
         wait_for(f"it is told: {told[0]}", lambda: client.look() or told[0] in str(client.failed))
         client.end()
         for request in client.failed:
-            # Of the nodes that it knows none may run for a moment.
+            # All nodes that the client knows may be down for a moment during a restart.
             assert any(text in request.error for text in (*told, "Connection refused"))
             assert request.ended > self._turns[turn]
         self._written += client.written
 
     def check_written(self) -> None:
-        """Everything that was acknowledged is there."""
+        """Assert that every acknowledged write can be read."""
         with self.cluster.connect() as client:
             found = client.table("default").get_many(self._written)
         for key, each in zip(self._written, found, strict=True):
@@ -206,7 +209,7 @@ def test_no_request_fails_that_need_not(
 
 
 def turn_on(operator: Operator, release: Path) -> str:
-    """Have all clients log in; return the login of those that are at work then."""
+    """Enable TLS and migrate all clients. Return the connection URL that they now use."""
     operator.use("old", operator.addresses, release)
     operator.use("new", operator.addresses)
     operator.use_http("http")
@@ -225,7 +228,7 @@ def turn_on(operator: Operator, release: Path) -> str:
 
 
 def change_ca(operator: Operator, login: str, *options: str) -> str:
-    """Change the CA, with ``--keys`` the users' keys as well; return the new login."""
+    """Rotate the CA, and with ``--keys`` also the user keys. Return the new connection URL."""
     operator.kvorum("secure", "rotate", *options)
     operator.copy_file()
     if "--keys" in options:
@@ -249,7 +252,7 @@ def change_ca(operator: Operator, login: str, *options: str) -> str:
 
 
 def turn_off(operator: Operator, login: str, release: Path) -> None:
-    """Have clients work without logins again."""
+    """Migrate all clients back to plain connections, and disable TLS."""
     operator.restart(secure=True, plain_too=True)
     operator.use("old", operator.addresses, release)
     operator.use("new", operator.addresses)

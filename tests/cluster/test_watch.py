@@ -31,5 +31,5 @@ def test_watch_survives_a_restart_and_saves_its_position_on_sigterm():
                 watch.terminate()
             assert watch.wait() == -signal.SIGTERM
         again = subprocess.run([*command, "--timeout", "0.5"], text=True, check=True, **pipes)
-        # The signal may have come before the command knew that the last line was written.
+        # The last change is repeated if the signal arrived before its position was saved.
         assert again.stdout in ("", last)

@@ -63,7 +63,8 @@ def serving(cluster: RunningCluster, folder: Path, server, *options: str, **vari
     shutil.copy(APP, folder)
     environment = os.environ | variables
     environment |= {"KVORUM_NODES": cluster.addresses[0], "KVORUM_SECURE": cluster.secure}
-    environment |= {"HOME": str(folder), "XDG_RUNTIME_DIR": str(folder)}  # for gunicorn's sockets
+    # gunicorn creates its sockets in these directories.
+    environment |= {"HOME": str(folder), "XDG_RUNTIME_DIR": str(folder)}
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
         process = subprocess.Popen(

@@ -1,7 +1,7 @@
-"""Command lines of ``kvorum``, run by processes that need not import it first.
+"""Runs ``kvorum`` commands quickly, by forking a process that has already imported the package.
 
-One process imports everything and forks for each command, which then is what a shell would have
-started, with an environment, standard streams and an exit code of its own.
+Each child behaves as if a shell had started it, with its own environment, standard streams and exit
+code.
 """
 
 import contextlib
@@ -23,7 +23,7 @@ STREAMS = ("stdin", "stdout", "stderr")
 
 
 class Done(NamedTuple):
-    """How a command ended."""
+    """The exit code and output of a command."""
 
     code: int
     stdout: str
@@ -31,10 +31,10 @@ class Done(NamedTuple):
 
 
 class CommandLine:
-    """Runs commands, and remembers what was typed."""
+    """Runs commands, and records their arguments."""
 
     def __init__(self, folder: Path) -> None:
-        self.folder = folder  # in which they run
+        self.folder = folder  # The working directory of the commands.
         self.typed: list[tuple[str, ...]] = []
 
     def __enter__(self) -> Self:
@@ -55,7 +55,9 @@ class CommandLine:
         self._process.communicate()
 
     def run(self, *words: str, given: str = "", settings: dict[str, str] | None = None) -> Done:
-        """Run ``kvorum`` with these words, ``given`` on standard input."""
+        """Run ``kvorum`` with ``given`` on standard input and ``settings`` as environment
+        variables.
+        """
         assert self._process.stdin
         assert self._process.stdout
         self.typed.append(words)
@@ -67,14 +69,16 @@ class CommandLine:
 
 
 def serve(folder: Path) -> None:
-    """Run the command lines that come in, one after the other."""
+    """Read commands from standard input, and run each in a forked child."""
     package = import_module("kvorum.cli")
     for module in pkgutil.walk_packages(package.__path__, "kvorum.cli."):
         import_module(module.name)
     with contextlib.redirect_stdout(io.StringIO()), contextlib.suppress(SystemExit):
-        sys.argv = ["kvorum", "get", "--help"]  # It imports the rest, which is put off until then.
+        # Running one command triggers the remaining lazy imports.
+        sys.argv = ["kvorum", "get", "--help"]
         runpy.run_module("kvorum", run_name="__main__")
-    gc.freeze()  # Else each child copies all that is there when it first collects garbage.
+    # Otherwise the first garbage collection in each child would copy all inherited memory pages.
+    gc.freeze()
     os.chdir(folder)
     for line in sys.stdin:
         child = os.fork()
@@ -86,7 +90,7 @@ def serve(folder: Path) -> None:
 
 
 def run(words: Sequence[str], settings: dict[str, str]) -> int:
-    """Be ``kvorum`` with these words, and return its exit code."""
+    """Run ``kvorum`` in this process, and return its exit code."""
     for number, name in enumerate(STREAMS):
         flags = os.O_RDONLY if number == 0 else os.O_WRONLY | os.O_CREAT | os.O_TRUNC
         opened = os.open(name, flags)

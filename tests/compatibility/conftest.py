@@ -1,4 +1,4 @@
-"""Each test here is run with what every release has left to its users."""
+"""Runs the compatibility tests once for every stored release."""
 
 from pathlib import Path
 
@@ -9,6 +9,6 @@ RELEASES = sorted((Path(__file__).parent / "releases").iterdir())
 
 @pytest.fixture(scope="module", params=RELEASES, ids=lambda release: release.name)
 def release(request: pytest.FixtureRequest) -> Path:
-    """The folder of a release; see ``make.py``."""
+    """Provide the directory of a release, which ``make.py`` describes."""
     found: Path = request.param
     return found

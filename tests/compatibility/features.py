@@ -1,9 +1,9 @@
-"""What a release's atomic tables, merging tables, users and DynamoDB tables leave on disk.
+"""Writes a release's sample data for atomic tables, CRDT tables, users and DynamoDB tables.
 
-``make.py`` lets the release's own nodes write it, ``test_features.py`` reads it with today's. The
-nodes run in the year 2016 by their clocks in both cases, since a log keeps its changes for a day.
-They speak TLS, which users need, and take clients without it, so that DynamoDB's API needs no
-signatures.
+``make.py`` writes the sample with the release's own nodes, and ``test_features.py`` reads it with
+current nodes. In both cases the nodes' clocks are set to 2016, because change feeds keep changes
+for only a day. The nodes use TLS, which users require. They also accept plain connections, so that
+DynamoDB requests need no signatures.
 """
 
 import contextlib
@@ -24,7 +24,7 @@ from kvorum.client.net.credentials import format_connection_url, read_ca
 from tests.support.processes.ports import free_port_range
 
 YEAR = 2016
-# Runs the command line with a clock that is so many nanoseconds behind.
+# Runs the command line with the clock set back by the nanoseconds in the first argument.
 IN_THE_PAST = """
 import runpy, sys, time
 now, behind = time.time_ns, int(sys.argv.pop(1))
@@ -32,8 +32,8 @@ time.time_ns = lambda: now() - behind
 sys.argv[0] = "kvorum"
 runpy.run_module("kvorum", run_name="__main__", alter_sys=True)
 """
-KEYS = 8  # of each kind, so that both nodes own some
-CHANGES = 3  # of each seat before and after the program that follows them has stopped
+KEYS = 8  # The number of keys of each kind, enough for both nodes to own some.
+CHANGES = 3  # The number of changes to each key before the consumer stops, and again afterwards.
 CART = {"book": 2, "pen": 1}
 ANY_LOGIN = {
     "region_name": "eu-west-1",
@@ -43,7 +43,7 @@ ANY_LOGIN = {
 
 
 class PastNodes:
-    """The nodes ``a`` and ``b`` of a folder, some minutes after a moment of 2016."""
+    """Runs the nodes ``a`` and ``b`` with clocks that start ``minutes`` after 1 June 2016."""
 
     def __init__(self, folder: Path, minutes: int) -> None:
         self.folder = folder
@@ -55,7 +55,7 @@ class PastNodes:
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
 
     def found(self) -> None:
-        """Make the files of a new cluster."""
+        """Create the topology and the cluster file of a new cluster."""
         members = (f"--node={name}={at}" for name, at in zip("ab", self.addresses, strict=True))
         topology = str(self.folder / "topology.json")
         for words in (
@@ -65,7 +65,9 @@ class PastNodes:
             subprocess.run([sys.executable, "-m", "kvorum", *words], check=True)
 
     def move(self) -> None:
-        """Let the cluster of an unpacked sample listen on ports that are free here."""
+        """Rewrite the topology of an extracted sample to use ports that are free on
+        this machine.
+        """
         file = self.folder / "topology.json"
         document = json.loads(file.read_text())
         for member, address in zip(document["members"], self.addresses, strict=True):
@@ -95,7 +97,7 @@ class PastNodes:
             )
 
     def stop(self) -> None:
-        """End what still runs."""
+        """Kill all nodes that are still running."""
         for process in self.processes.values():
             process.kill()
             process.wait()
@@ -105,7 +107,7 @@ class PastNodes:
 
     @contextlib.contextmanager
     def connected(self) -> Iterator[kvorum.Client]:
-        """Return a client when both nodes serve all their partitions."""
+        """Yield a client as soon as both nodes serve all their partitions."""
         while True:
             running = all(process.poll() is None for process in self.processes.values())
             assert running, "a node has ended"
@@ -122,7 +124,7 @@ class PastNodes:
                     return
 
     def aws(self, service: str) -> Any:
-        """Return a client of boto3 for ``dynamodb`` or ``dynamodbstreams``."""
+        """Return a boto3 client for ``dynamodb`` or ``dynamodbstreams``."""
         return boto3.client(service, endpoint_url=f"http://{self.dynamodb}", **ANY_LOGIN)
 
 
@@ -131,7 +133,7 @@ def _beginning(minutes: int) -> int:
 
 
 def write_features(folder: Path) -> dict[str, Any]:
-    """Let nodes keep some of each kind in ``folder``; return what a reader needs to know of it."""
+    """Write the sample into ``folder``, and return the values that the tests need to verify it."""
     nodes = PastNodes(folder, 0)
     nodes.found()
     nodes.start()
@@ -152,7 +154,7 @@ def write_features(folder: Path) -> dict[str, Any]:
 
 
 def _write_atomic(client: kvorum.Client) -> dict[str, Any]:
-    """Change seats; a program that follows them is told some, and stops."""
+    """Write to an atomic table, with a consumer that stops halfway through the changes."""
     client.create_table("seats", resolution="atomic")
     seats = client.table("seats", values=kvorum.JSON)
     for number in range(CHANGES):
@@ -161,7 +163,7 @@ def _write_atomic(client: kvorum.Client) -> dict[str, Any]:
     told = [(change.key, change.value) for change in islice(changes, KEYS * CHANGES)]
     assert sorted(told) == [(f"seat {each}", value) for each in range(KEYS) for value in range(3)]
     seats.put("last", 0)
-    next(changes)  # It asks for more, so it notes where it is.
+    next(changes)  # Requesting the next change saves the consumer's position.
     changes.close()
     last = {}
     for number in range(CHANGES, 2 * CHANGES):
@@ -172,7 +174,7 @@ def _write_atomic(client: kvorum.Client) -> dict[str, Any]:
 
 
 def _write_merging(client: kvorum.Client) -> None:
-    """Write maps, sets and counters, each with something that was taken out again."""
+    """Write maps, sets and counters, each with a removal or a decrement."""
     client.create_table("carts", resolution="map")
     client.create_table("tags", resolution="set")
     client.create_table("views", resolution="counter")
@@ -195,13 +197,13 @@ def _add_user(client: kvorum.Client, secure: str) -> dict[str, str]:
 
 
 def login(nodes: PastNodes, user: dict[str, str]) -> str:
-    """Return the address with which the sample's user connects."""
+    """Return the connection URL of the sample's user."""
     ca = b"".join(read_ca(nodes.secure))
     return format_connection_url(",".join(nodes.addresses), ca, user["name"], user["key"])
 
 
 def _write_dynamodb(nodes: PastNodes) -> dict[str, Any]:
-    """Write items, and follow half of their changes."""
+    """Write items, and return a position in the middle of their stream."""
     tables, streams = nodes.aws("dynamodb"), nodes.aws("dynamodbstreams")
     tables.create_table(
         TableName="orders",
@@ -239,7 +241,7 @@ def _write_dynamodb(nodes: PastNodes) -> dict[str, Any]:
 
 
 def read_stream(streams: Any, place: str, count: int) -> list[dict[str, Any]]:
-    """Return that many records from an iterator on."""
+    """Read at least ``count`` stream records, starting at a shard iterator."""
     records: list[dict[str, Any]] = []
     while len(records) < count:
         answer = streams.get_records(ShardIterator=place)

@@ -1,8 +1,9 @@
-"""What a release offers to its users, as a list that a later one is held against.
+"""Lists the public interface of a release, so that later versions can be checked against it.
 
-The list says of each function, command, setting, route and metric what may be relied on, one short
-promise each: ``ttl_seconds=`` may be given, ``ttl_seconds=None`` is its default, ``.context`` can
-be read, ``needs key`` has to be given. ``broken_promises`` tells what a later list lacks.
+Each function, command, setting, route and metric has a list of short "promises" that users may rely
+on. For example, ``ttl_seconds=`` means that this argument is accepted, ``ttl_seconds=None`` states
+its default, ``.context`` is a readable attribute, and ``needs key`` marks a required argument.
+``broken_promises`` compares two such lists.
 """
 
 import ast
@@ -24,12 +25,12 @@ from collections.abc import Iterator
 from typing import Any
 
 NEEDS = "needs "
-Promises = dict[str, list[str]]  # by what makes them
-Interface = dict[str, Promises]  # by kind
+Promises = dict[str, list[str]]  # The promises of each function, command, setting, route or metric.
+Interface = dict[str, Promises]  # Grouped by kind, such as "python" or "commands".
 
 
 def broken_promises(then: Interface, now: Interface) -> list[str]:
-    """Return what ``then`` offered and ``now`` does not, and what ``now`` demands beyond it."""
+    """Describe everything that ``now`` has removed or newly requires, compared with ``then``."""
     broken = []
     for kind, offered in then.items():
         for name, promises in offered.items():
@@ -53,13 +54,13 @@ def broken_promises(then: Interface, now: Interface) -> list[str]:
 
 
 def _is_kept(promise: str, today: list[str]) -> bool:
-    """Return whether a promise is there: an option that takes any text takes each earlier word."""
+    """Return whether a promise still holds. An option that takes any text keeps all old choices."""
     option, _, word = promise.partition(" ")
     takes_any = option in today and not any(each.startswith(f"{option} ") for each in today)
     return promise in today or (option.startswith("--") and bool(word) and takes_any)
 
 
-# Python.
+# The Python API.
 
 
 def python_interface() -> Promises:
@@ -84,7 +85,7 @@ def python_interface() -> Promises:
 
 
 def methods_of(name: str, public: type) -> Promises:
-    """List what a client or table can be asked; of what it answers, the attributes as well."""
+    """List the methods of a client or table class, and the attributes of their results."""
     import kvorum
 
     found: Promises = {
@@ -98,7 +99,7 @@ def methods_of(name: str, public: type) -> Promises:
             continue
         if not isinstance(member, property):
             found[f"{name}.{attribute}()"] = arguments_of(made, bound=True)
-        # What has a name of its own is described there.
+        # Result types that kvorum exports are listed under their own names.
         answer = class_of(hints_of(made).get("return"))
         if is_ours(answer) and not hasattr(kvorum, answer.__name__) and attribute != "table":
             found[f"{name}.{attribute} answers"] = [*paths_of(answer)]
@@ -106,7 +107,7 @@ def methods_of(name: str, public: type) -> Promises:
 
 
 def arguments_of(function: Any, bound: bool = False) -> list[str]:
-    """List how each argument may be given, its default, and whether it must be there."""
+    """List how each argument can be passed, its default, and whether it is required."""
     found = []
     for position, one in enumerate([*inspect.signature(function).parameters.values()][bound:], 1):
         if one.kind is one.VAR_KEYWORD and "Unpack" in str(one.annotation):
@@ -120,13 +121,14 @@ def arguments_of(function: Any, bound: bool = False) -> list[str]:
             found.append(f"{one.name}=")
         default = repr(one.default)
         if " object at 0x" in default:
-            default = type(one.default).__name__  # Where it lies is no promise.
+            # The memory address in the repr is not part of the interface.
+            default = type(one.default).__name__
         found.append(f"{NEEDS}{one.name}" if one.default is one.empty else f"{one.name}={default}")
     return found
 
 
 def attributes_of(public: type) -> list[str]:
-    """List what can be read of an instance, however its class declares it."""
+    """List the public attributes of a class's instances, however they are declared."""
     builtin = {*dir(Exception), *dir(tuple)}
     names = {*dir(public), *hints_of(public)}
     for base in public.__mro__:
@@ -138,7 +140,7 @@ def attributes_of(public: type) -> list[str]:
 
 
 def paths_of(answer: type, before: str = "") -> Iterator[str]:
-    """List the attributes of an answer and of what it consists of, as in ``.peers[].member``."""
+    """List the attributes of a result type recursively, as in ``.peers[].member``."""
     hints = hints_of(answer)
     for attribute in attributes_of(answer):
         yield before + attribute
@@ -150,7 +152,7 @@ def paths_of(answer: type, before: str = "") -> Iterator[str]:
 
 
 def class_of(hint: Any) -> Any:
-    """Return the class of a type hint; of what a list, tuple or dict holds, where it is one."""
+    """Return the class of a type hint or, for a container, the kvorum class of its elements."""
     arguments = [one for one in typing.get_args(hint) if one not in (types.NoneType, ...)]
     if is_ours(typing.get_origin(hint)):
         return typing.get_origin(hint)
@@ -159,11 +161,11 @@ def class_of(hint: Any) -> Any:
 
 
 def hints_of(annotated: Any) -> dict[str, Any]:
-    """Return type hints, of which some may name what is imported for type checkers alone."""
+    """Return type hints, resolving names that are imported only for type checkers."""
     missing: dict[str, Any] = {}
     client = importlib.import_module("kvorum.client")
     for module in pkgutil.walk_packages(client.__path__, "kvorum.client."):
-        importlib.import_module(module.name)  # The package loads some late.
+        importlib.import_module(module.name)  # The package imports some modules lazily.
     while True:
         try:
             return typing.get_type_hints(annotated, localns=missing)
@@ -186,7 +188,7 @@ def is_ours(found: Any) -> bool:
 
 
 def command_interface() -> Promises:
-    """List every command with its options, the words they take, and what must be given."""
+    """List every command with its options, their choices, and its required arguments."""
     from kvorum.cli.framework.parser import REQUIRED, parameters_of
     from kvorum.cli.framework.registry import NAMES, Command
 
@@ -202,7 +204,7 @@ def command_interface() -> Promises:
 
 
 def setting_interface() -> Promises:
-    """List the settings, each with the default of this release."""
+    """List the names of the settings."""
     import msgspec
 
     from kvorum.config import NodeConfig
@@ -210,11 +212,11 @@ def setting_interface() -> Promises:
     return {field.name: [] for field in msgspec.structs.fields(NodeConfig)}
 
 
-# What nodes say of themselves.
+# HTTP routes and metrics.
 
 
 def route_interface(openapi: Any) -> Promises:
-    """List the routes of an OpenAPI document: parameters, bodies, and what the answers have."""
+    """List the routes of an OpenAPI document with their parameters, bodies and responses."""
     found: Promises = {}
     for path, operations in openapi["paths"].items():
         for method, operation in operations.items():
@@ -240,7 +242,7 @@ def route_interface(openapi: Any) -> Promises:
 
 
 def fields_of(content: Any, openapi: Any) -> list[str]:
-    """List the fields of a JSON body, those of what it holds as well."""
+    """List the fields of a JSON body, including nested fields."""
     found: dict[str, None] = {}
 
     def walk(schema: Any, before: str, within: tuple[str, ...]) -> None:
@@ -269,7 +271,9 @@ def metric_interface() -> Promises:
 
 
 def interface(data: str, admin: str) -> Interface:
-    """List everything; ``data`` and ``admin`` are where a node serves HTTP, ``host:port``."""
+    """List the whole interface. ``data`` and ``admin`` are a node's HTTP addresses
+    (``host:port``).
+    """
     return {
         "python": python_interface(),
         "commands": command_interface(),
@@ -286,7 +290,7 @@ def _openapi(address: str) -> Any:
 
 
 def encode(found: Interface) -> str:
-    """Write a list with one line for each name, so that two can be compared."""
+    """Encode an interface as JSON with one line per name, so that diffs are readable."""
     kinds = []
     for kind, offered in found.items():
         rows = [f"  {json.dumps(name)}: {json.dumps(each)}" for name, each in offered.items()]
@@ -295,7 +299,7 @@ def encode(found: Interface) -> str:
 
 
 def offered() -> Interface:
-    """Run a node of the kvorum that is imported, and list what all of it offers."""
+    """Start a node with the imported version of kvorum, and list that version's interface."""
     kvorum = [sys.executable, "-m", "kvorum"]
     with contextlib.ExitStack() as bound:
         trials = [bound.enter_context(socket.socket()) for _ in range(3)]

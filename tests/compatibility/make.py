@@ -1,19 +1,24 @@
-"""Keep what a release leaves to its users, in a folder under ``releases/``, once and for all:
+"""Stores the compatibility samples of a release in a new directory under ``releases/``.
+
+Run it once per release:
 
     PYTHONPATH=CHECKOUT/src python -m tests.compatibility.make tests/compatibility/releases/VERSION
 
-``interface.json`` lists what it offers, ``settings.toml`` every setting with its default, and
-``source.tar.xz`` is its code, to run its clients and nodes beside today's. ``data.tar.xz`` has the
-topology and the data directories of two nodes, ``a`` after a clean stop and ``b`` after a SIGKILL,
-and ``expected.json`` what was written there, with the contexts that were handed out. With one copy
-of everything (n=1), nothing that is lost from either can come back from the other. What was
-written while ``b`` was down waits at ``a`` as hints.
+``interface.json`` lists the public interface, and ``settings.toml`` has every setting with its
+default. ``source.tar.xz`` contains the code, so that old clients and nodes can run beside current
+ones.
 
-``features.tar.xz`` and ``features.json`` are the same for what ``features.py`` writes, and
-``regions.tar.xz`` has the two regions and the pruned backup folder that ``regions.py`` writes.
+``data.tar.xz`` contains the topology and the data directories of two nodes: ``a`` after a clean
+stop, and ``b`` after SIGKILL. ``expected.json`` lists the records and their contexts. The
+replication factor is 1, so repair cannot hide data that one node has lost. Writes made while ``b``
+was down are stored on ``a`` as hints.
 
-The nodes run in the year 2016 by their clocks, so that what was to expire has expired wherever the
-sample is read.
+``features.tar.xz`` and ``features.json`` are the equivalent files for ``features.py``.
+``regions.tar.xz`` contains the two regions and the pruned backup directory that ``regions.py``
+writes.
+
+The nodes' clocks are set to 2016, so that records with a short TTL have expired whenever the sample
+is read.
 """
 
 import contextlib
@@ -40,14 +45,14 @@ from tests.compatibility import interface
 from tests.compatibility.features import IN_THE_PAST, YEAR, write_features
 from tests.compatibility.regions import write_regions
 
-# Records go to the engine early, and what was deleted is not forgotten meanwhile.
+# Flush records to the engine early, and do not remove tombstones while the sample is written.
 SETTINGS = "flush_bytes = 50_000\nreap_interval_ms = 3_600_000\n"
-KEYS = 8  # of each kind, so that both nodes own some
+KEYS = 8  # The number of keys of each kind, enough for both nodes to own some.
 A_DAY, A_CENTURY = 24 * 3600, 100 * 365 * 24 * 3600
 
 
 def write(client: kvorum.Client, phase: str) -> list[dict[str, Any]]:
-    """Write every kind of record there is; return what is there then, and its contexts."""
+    """Write every kind of record, and return the expected values and their contexts."""
     plain, newest = client.table("default"), client.table("newest")
     places = []
     for number in range(KEYS):
@@ -65,7 +70,8 @@ def write(client: kvorum.Client, phase: str) -> list[dict[str, Any]]:
         newest.put(names["newest"], b"pen")
         plain.put(names["brief"], b"book", ttl_seconds=A_DAY)
         plain.put(names["lasting"], b"book", ttl_seconds=A_CENTURY)
-        plain.put(names["large"], names["large"].encode() * 6_000)  # by a connection of its own
+        # Large records are replicated over a separate connection.
+        plain.put(names["large"], names["large"].encode() * 6_000)
         places += [
             ("newest" if kind == "newest" else "default", each.encode(), b"")
             for kind, each in names.items()
@@ -93,7 +99,7 @@ def write(client: kvorum.Client, phase: str) -> list[dict[str, Any]]:
 
 
 def shown(values: Iterable[bytes]) -> list[str]:
-    """Return values in order as text, long ones by their hash."""
+    """Return values as sorted strings, with long values replaced by their hash."""
     return sorted(
         value.decode() if len(value) < 100 else hashlib.sha256(value).hexdigest()
         for value in values
@@ -101,7 +107,7 @@ def shown(values: Iterable[bytes]) -> list[str]:
 
 
 def make_data(folder: Path) -> tuple[list[dict[str, Any]], bytes]:
-    """Run the two nodes; return what was written, and their directories as an archive."""
+    """Run the two nodes, and return the expected records and an archive of their directories."""
     behind = time.time_ns() - int(datetime(YEAR, 6, 1, tzinfo=UTC).timestamp()) * 10**9
     with contextlib.ExitStack() as bound:
         trials = [bound.enter_context(socket.socket()) for _ in range(2)]
@@ -129,7 +135,7 @@ def make_data(folder: Path) -> tuple[list[dict[str, Any]], bytes]:
             for one in expected:
                 if one["key"].startswith("log siblings"):
                     client.table("default").put(one["key"], b"lamp")
-                    one["unseen"] = ["lamp"]  # by the context
+                    one["unseen"] = ["lamp"]  # The stored context does not cover this value.
             expected += write(client, "hint")
             keys = {one["key"] for one in expected}
             lost = [key for key in keys if client.explain("default", key).owners == [2]]
@@ -149,7 +155,7 @@ def make_data(folder: Path) -> tuple[list[dict[str, Any]], bytes]:
 def connected(
     addresses: list[str], nodes: list["subprocess.Popen[bytes]"]
 ) -> Iterator[kvorum.Client]:
-    """Return a client when both nodes serve all their partitions."""
+    """Yield a client as soon as both nodes serve all their partitions."""
     while True:
         assert all(node.poll() is None for node in nodes), "a node has ended"
         time.sleep(0.1)
@@ -166,7 +172,7 @@ def connected(
 
 
 def pack(root: Path, paths: list[Path]) -> bytes:
-    """Pack files and folders; the same ones come to the same bytes."""
+    """Pack files and directories into a reproducible archive."""
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as archive:
         for path in paths:
@@ -176,16 +182,16 @@ def pack(root: Path, paths: list[Path]) -> bytes:
 
 
 def extract(archive: Path, folder: Path) -> None:
-    """Unpack what ``pack`` has packed."""
+    """Extract an archive that ``pack`` has created."""
     with tarfile.open(archive) as opened:
-        # Python 3.11.2, which Debian 12 has, knows no filters yet.
+        # Python 3.11.2, as shipped with Debian 12, has no extraction filters.
         opened.extraction_filter = getattr(tarfile, "data_filter", None)
         opened.extractall(folder)
 
 
 def _without_origin(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
     if member.name.endswith(("__pycache__", "kvorum/simulator", "cities.jsonl.gz")):
-        return None  # Nobody's nodes or clients need these.
+        return None  # Nodes and clients do not need these files.
     member.uid = member.gid = member.mtime = 0
     member.uname = member.gname = ""
     return member

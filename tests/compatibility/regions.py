@@ -18,7 +18,7 @@ from tests.support.waiting import wait_until
 
 REGIONS = {"a": "eu", "b": "us"}
 BACKUP_DAYS = (0, 2, 4)  # The last backup is made with --keep, which removes the first one.
-PAUSE_SECONDS = 10  # between the first two backups, so that --keep can tell them apart
+PAUSE_SECONDS = 10  # The pause between the first two backups, which lets --keep tell them apart.
 MINUTES_PER_DAY = 24 * 60
 END_MINUTES = BACKUP_DAYS[-1] * MINUTES_PER_DAY
 

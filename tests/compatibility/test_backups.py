@@ -1,4 +1,4 @@
-"""Backups of every format come back whole. The folders are stored as their releases wrote them."""
+"""Restores backups of every format, from directories that earlier releases have written."""
 
 from contextlib import closing
 from datetime import timedelta
@@ -19,9 +19,9 @@ FOLDER = Path(__file__).parent / "backups"
 
 @pytest.mark.parametrize(("name", "first"), [("format-1", 0), ("format-2", 1)])
 def test_a_stored_backup_comes_back(name: str, first: int, tmp_path: Path) -> None:
-    """Before each of three backups ``alice`` was changed, and a key was added.
+    """Before each of three backups, ``alice`` was changed and a key was added.
 
-    In the second folder the first backup was removed, and the second thinned.
+    In the ``format-2`` directory, pruning has removed the first backup and thinned the second.
     """
     extract(FOLDER / f"{name}.tar.xz", tmp_path)
     found = backups_in(tmp_path / name)

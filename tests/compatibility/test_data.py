@@ -1,4 +1,4 @@
-"""Data directories of every release are opened by today's nodes, whole: see ``make.py``."""
+"""Opens the data directories of every release with current nodes (see ``make.py``)."""
 
 import json
 from collections.abc import Iterator
@@ -16,7 +16,7 @@ from tests.support.waiting import wait_until
 
 @pytest.fixture(scope="module")
 def upgraded(release: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCluster]:
-    """Today's nodes on the directories of a release."""
+    """Run current nodes on the data directories of a release."""
     folder = tmp_path_factory.mktemp(release.name)
     extract(release / "data.tar.xz", folder)
     file, config = folder / "topology.json", folder / "settings.toml"
@@ -48,7 +48,7 @@ def test_what_was_kept_for_an_absent_node_comes_home(upgraded: RunningCluster) -
 def test_every_record_is_there_and_its_context_is_accepted(
     upgraded: RunningCluster, expected: list[dict[str, Any]]
 ) -> None:
-    """A put with a context of that time replaces what it has seen, and nothing else."""
+    """A put with an old context replaces exactly the values that the context covers."""
     with upgraded.connect() as client:
         wait_until(lambda: not client.status("a").hints, "a still has hints for b")
         for one in expected:

@@ -1,4 +1,4 @@
-"""Today's nodes go on with what the features of every release have left: see ``features.py``."""
+"""Opens the feature samples of every release with current nodes (see ``features.py``)."""
 
 import json
 from collections.abc import Iterator
@@ -23,7 +23,7 @@ LEFT = sorted((Path(__file__).parent / "releases").glob("*/features.tar.xz"))
 
 @pytest.fixture(scope="module", params=LEFT, ids=lambda file: file.parent.name)
 def sample(request: pytest.FixtureRequest) -> Path:
-    """The data that a release has left; older ones had none of these features."""
+    """Provide the archive of a release. Releases without these features have no archive."""
     found: Path = request.param
     return found
 
@@ -36,7 +36,7 @@ def expected(sample: Path) -> dict[str, Any]:
 
 @pytest.fixture(scope="module")
 def nodes(sample: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[PastNodes]:
-    """Today's nodes on the directories of a release, ten minutes later."""
+    """Run current nodes on a release's directories, ten minutes after they were written."""
     folder = tmp_path_factory.mktemp("features")
     extract(sample, folder)
     running = PastNodes(folder, 10)
@@ -67,7 +67,7 @@ def test_a_program_that_follows_is_told_what_it_has_missed(
 
 
 def test_an_atomic_table_goes_on_where_it_was(nodes: PastNodes, expected: dict[str, Any]) -> None:
-    """What was read from a released node still guards a put, and its index still fences."""
+    """Contexts from before the upgrade still work as conditions, and indexes keep increasing."""
     with nodes.connect() as client:
         seats = client.table("seats", values=kvorum.JSON)
         for key, last in expected["seats"].items():

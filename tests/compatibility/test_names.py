@@ -1,10 +1,10 @@
-"""Modules that programs import beside ``kvorum`` itself keep their places and names."""
+"""Checks that the public submodules of ``kvorum`` keep their import paths and names."""
 
 from importlib import import_module
 
 import pytest
 
-# What the manual has shown, and what a storage engine of somebody else is built on.
+# Names that the manual has documented, or that third-party storage engines depend on.
 NAMES = {
     "kvorum.sessions.django": ("SessionStore",),
     "kvorum.sessions.flask": ("Sessions",),

@@ -1,4 +1,4 @@
-"""Today's nodes open the two regions and the pruned backup folder of a release (``regions.py``)."""
+"""Opens a release's regions and pruned backups with current nodes (see ``regions.py``)."""
 
 from collections.abc import Iterator
 from contextlib import closing
@@ -24,7 +24,7 @@ def sample(request: pytest.FixtureRequest) -> Path:
 
 @pytest.fixture(scope="module")
 def nodes(sample: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[PastRegions]:
-    """Today's nodes on the directories of a release, ten minutes later."""
+    """Run current nodes on a release's directories, ten minutes after they were written."""
     folder = tmp_path_factory.mktemp("regions")
     extract(sample, folder)
     running = PastRegions(folder, END_MINUTES + 10)

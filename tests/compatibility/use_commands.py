@@ -1,4 +1,4 @@
-"""Type every command with every option that any release has had, at a running cluster."""
+"""Runs every command and option of every release against a running cluster."""
 
 import json
 from collections.abc import Iterator
@@ -12,7 +12,7 @@ NOT_FOUND, SIBLINGS, IN_USE = 3, 5, 6
 
 
 def use_commands(shell: CommandLine, cluster: RunningCluster, offered: Promises) -> None:
-    """Use what every release has, and what this one has ``offered`` besides."""
+    """Run the commands that all releases have, and the later ones that ``offered`` lists."""
     nodes = ",".join(cluster.addresses)
 
     def ask(*words: str, code: int = 0, given: str = "") -> Any:
@@ -189,7 +189,7 @@ def use_keys(shell: CommandLine, nodes: str, ask: Any) -> None:
 
 
 def use_copies_set_aside(shell: CommandLine, ask: Any) -> None:
-    """No node has any; the commands say so."""
+    """Run the ``aside`` commands, on nodes that have no quarantined records."""
     nobody = ("616c", "--hex-key", "--table", "typed", "--sort-key", "63", "--node", "a")
     ask("aside", "list", "--node", "a", "--limit", "5")
     ask("aside", "export", str(shell.folder / "aside"), "--node", "a")
@@ -289,13 +289,13 @@ def use_certificates(shell: CommandLine) -> None:
 
 
 def ask_for_plans(ask: Any) -> None:
-    """Ask what would become of the cluster, and change nothing."""
+    """Run the commands that show plans and history without changing the cluster."""
     ask("plan", "--join", "d=127.0.0.1:7409", "--zone", "x")
     ask("topology", "--history")
 
 
 def ask_for_help(shell: CommandLine) -> None:
-    """Have the options read of commands that would change the cluster, or take long."""
+    """Use ``--help`` to parse the options of commands that are slow or would change the cluster."""
     rights = ("--read", "a", "--write", "b", "--admin", "c", "--monitor", "--limit", "5/s")
     cluster = ("--nodes", "127.0.0.1:7401", "-N", "127.0.0.1:7401", "--json")
     config = ("--config", "settings.toml", "--json")
@@ -400,7 +400,7 @@ def use_regions_and_retention(shell: CommandLine, ask: Any) -> None:
 
 
 def start_nodes(shell: CommandLine, cluster: RunningCluster) -> None:
-    """Start what runs already, so that it ends at once; and ask for help on what takes long."""
+    """Start nodes on ports that are in use, so that they exit at once. Only parse slow commands."""
     file, node = str(shell.folder / "topology.json"), cluster.processes["a"]
     config = shell.folder / "settings.toml"
     config.write_text("clients_max = 100\n")
@@ -490,7 +490,7 @@ def start_nodes(shell: CommandLine, cluster: RunningCluster) -> None:
 
 
 def unused_options(typed: list[tuple[str, ...]], commands: Promises) -> Iterator[str]:
-    """Name what a list of commands has and nobody has typed; a choice counts at any command."""
+    """Yield the options that no test has used. A choice counts as used with any command."""
     everything = [f"{' '.join(words)} " for words in typed]
     for command, promises in commands.items():
         begin = f"{command} ".removeprefix("kvorum ")

@@ -1,4 +1,4 @@
-"""Send every request that any release has had, with all its parameters, to a node's HTTP ports."""
+"""Sends every HTTP request of every release, with all its parameters, to a node."""
 
 import json
 import time
@@ -24,7 +24,7 @@ TABLE = {
 
 
 class Api:
-    """One port of a node; it remembers what of each route was used."""
+    """A client for one HTTP port, which records the routes and parameters that were used."""
 
     def __init__(self, address: Address | None) -> None:
         self._address = address
@@ -41,7 +41,7 @@ class Api:
         body: Any = None,
         kind: str = "application/json",
     ) -> HttpResponse:
-        """Make a request of this route, as in ``GET /tables/{table}``; it must end so."""
+        """Send a request to a route such as ``GET /tables/{table}``, and assert its status."""
         method, _, path = route.partition(" ")
         query, headers = query or {}, headers or {}
         used = self.used.setdefault(route, set())
@@ -58,7 +58,7 @@ class Api:
         return answer
 
     def unused(self, routes: Promises) -> Iterator[str]:
-        """Name what a list of routes has and nobody has asked for."""
+        """Yield the routes and parameters that no request has used."""
         for route, promises in routes.items():
             if route not in self.used:
                 yield route
@@ -84,7 +84,7 @@ def new_put_id() -> str:
 
 
 def use_data_port(api: Api, offered: Promises) -> None:
-    """Use what every release has, and what this one has ``offered`` besides."""
+    """Send the requests that all releases support, and the later ones that ``offered`` lists."""
     place = {"table": "http"}
     api.ask("GET /")
     api.ask("GET /openapi.json")
@@ -120,7 +120,7 @@ def use_data_port(api: Api, offered: Promises) -> None:
 
 
 def use_key(api: Api, path: str, place: dict[str, str]) -> None:
-    """Write a key, twice under one put id, beside itself and over itself; read and delete it."""
+    """Put a key twice with one put id, add a sibling, overwrite both values, and delete the key."""
     put_id = new_put_id()
     traced = {"X-Kvorum-Trace": "1"}
     for _ in range(2):
@@ -234,7 +234,7 @@ def use_ranges(api: Api, place: dict[str, str]) -> None:
 
 
 def use_elements(api: Api) -> None:
-    """Change maps and sets, and when they expire."""
+    """Update maps and sets, with a TTL."""
     written = {
         "query": {**WRITE, "ttl_seconds": "3600"},
         "headers": {"X-Kvorum-Put-Id": "", "X-Kvorum-Trace": "1"},
@@ -254,7 +254,7 @@ def use_elements(api: Api) -> None:
 
 
 def use_seats(api: Api) -> None:
-    """Write on conditions, and be told the changes."""
+    """Make conditional writes to an atomic table, and request its change feed."""
     place = {"table": "http-atomic", "key": "12A", "sort_key": "x"}
     api.ask("PUT /tables/{table}", 201, place=place, body={"resolution": "atomic"})
     for path in (KEY, SORTED_KEY):
