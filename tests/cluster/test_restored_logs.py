@@ -20,7 +20,9 @@ def command(cluster: RunningCluster, *words: str) -> subprocess.CompletedProcess
 
 
 @pytest.mark.parametrize("partitions", [4, 8])
-def test_a_restored_cluster_tells_programs_to_begin_anew(partitions: int, tmp_path: Path) -> None:
+def test_restore_requires_consumers_to_restart_and_keeps_indexes_increasing(
+    partitions: int, tmp_path: Path
+) -> None:
     with running_cluster(1, partitions=4) as old, old.connect() as client:
         client.create_table("seats", resolution="atomic")
         seats = client.table("seats", values=kvorum.TEXT)
@@ -42,5 +44,5 @@ def test_a_restored_cluster_tells_programs_to_begin_anew(partitions: int, tmp_pa
             if not is_anew:
                 assert command(new, *advice.split()).returncode == 0
             changes = islice(seats.changes("billing", anew=is_anew), 22)
-            told = {change.key: change.value for change in changes}
-            assert told == dict.fromkeys(SEATS, "ann") | {"lock": "ben"}
+            received = {change.key: change.value for change in changes}
+            assert received == dict.fromkeys(SEATS, "ann") | {"lock": "ben"}

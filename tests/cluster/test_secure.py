@@ -66,18 +66,20 @@ def ca_of(cluster: RunningCluster) -> bytes:
 def shop(secure: RunningCluster) -> Iterator[str]:
     """Provide the connection URL of a user who may write to tables named ``def*``."""
     with secure.connect() as client:
-        yield login_of(secure, client.change_user("shop", "add", rights={"def*": "write"}))
+        yield connection_url_of(secure, client.change_user("shop", "add", rights={"def*": "write"}))
         client.change_user("shop", "remove")
 
 
-def login_of(cluster: RunningCluster, changed: UserChanged) -> str:
+def connection_url_of(cluster: RunningCluster, changed: UserChanged) -> str:
     assert changed.user is not None
     name = f"{changed.user.name}.{changed.user.keys[-1]}"
     return format_connection_url(",".join(cluster.addresses), ca_of(cluster), name, changed.key)
 
 
 @pytest.mark.parametrize("kind", CLIENTS)
-def test_a_login_gives_what_its_user_may_do(secure: RunningCluster, shop: str, kind: str) -> None:
+def test_connection_url_grants_the_current_permissions_of_its_user(
+    secure: RunningCluster, shop: str, kind: str
+) -> None:
     with connected(kind, shop) as client:
         value = b"x" * 100_000
         client.table("default").set_many({f"{kind}{number}": value for number in range(20)})
@@ -94,14 +96,16 @@ def test_a_login_gives_what_its_user_may_do(secure: RunningCluster, shop: str, k
 
 
 @pytest.mark.parametrize("node_has_waits", [True, False])
-def test_liveness_probe_needs_no_right(secure: RunningCluster, node_has_waits: bool) -> None:
+def test_liveness_probe_needs_no_permission(secure: RunningCluster, node_has_waits: bool) -> None:
     with secure.connect() as owner:
         owner.create_table("probed")
-        login = login_of(secure, owner.change_user("prober", "add", rights={"probed": "write"}))
+        login = connection_url_of(
+            secure, owner.change_user("prober", "add", rights={"probed": "write"})
+        )
         with kvorum.connect(login) as client:
             client.table("probed").set("alice", b"book")
-            for contact in client._entered().routes.connections:
-                contact.supports_waits = node_has_waits
+            for connection in client._entered().routes.connections:
+                connection.supports_waits = node_has_waits
             time.sleep(
                 IDLE_AFTER_US / 1_000_000
             )  # The next write waits for the response to a probe.
@@ -113,22 +117,22 @@ def test_liveness_probe_needs_no_right(secure: RunningCluster, node_has_waits: b
 
 
 @pytest.mark.parametrize("kind", CLIENTS)
-def test_a_client_is_told_why_it_cannot_connect(
+def test_tls_and_authentication_errors_name_their_cause(
     secure: RunningCluster, other_file: Path, shop: str, kind: str
 ) -> None:
     url = format_connection_url(secure.addresses[0], b"".join(read_ca(str(other_file))))
-    for address, told in [
+    for address, expected in [
         (url, "another cluster's CA"),
         (secure.addresses[0], "accepts only TLS connections: set KVORUM_SECURE"),
         (format_connection_url(secure.addresses[0], ca_of(secure)), "requires credentials"),
         (re.sub(":.{27}@", f":{WRONG_KEY}@", shop), "the key is wrong or was revoked"),
     ]:
-        with pytest.raises(kvorum.NotAllowed, match=told) as refused, connected(kind, address):
+        with pytest.raises(kvorum.NotAllowed, match=expected) as refused, connected(kind, address):
             pass
         assert WRONG_KEY not in str(refused.value)
 
 
-def test_programs_of_the_manual_run_with_the_login_of_a_writer(secure: RunningCluster) -> None:
+def test_examples_in_the_manual_need_only_write_permission(secure: RunningCluster) -> None:
     """The examples call ``create_table``, which needs no admin right if the table
     already exists.
     """
@@ -138,16 +142,18 @@ def test_programs_of_the_manual_run_with_the_login_of_a_writer(secure: RunningCl
     with secure.connect() as owner:
         for created in re.findall(r"client\.(create_table\(.*\))", "\n".join(programs)):
             eval(f"owner.{created}")
-        login = login_of(secure, owner.change_user("writer", "add", rights={"*": "write"}))
+        login = connection_url_of(secure, owner.change_user("writer", "add", rights={"*": "write"}))
         for program in programs:
-            done = subprocess.run(
+            result = subprocess.run(
                 [sys.executable, "-c", program],
                 env=os.environ | {"KVORUM_NODES": login},
                 capture_output=True,
                 text=True,
                 check=False,
             )
-            assert done.stdout.splitlines() == re.findall(r"# prints (.*)", program), done.stderr
+            assert result.stdout.splitlines() == re.findall(r"# prints (.*)", program), (
+                result.stderr
+            )
         owner.create_table("web", resolution="map")
         with kvorum.connect(login) as client:
             sessions = SessionTable(client, "web", 1800)
@@ -158,33 +164,37 @@ def test_programs_of_the_manual_run_with_the_login_of_a_writer(secure: RunningCl
 @pytest.mark.parametrize(
     "words", ["add k book=2", "add k pen=1", "delete k pen", "get k", "table show baskets"]
 )
-def test_a_writer_needs_no_other_right_for_the_commands_of_its_table(
+def test_write_permission_is_sufficient_for_data_commands_on_a_table(
     secure: RunningCluster, monkeypatch: pytest.MonkeyPatch, words: str
 ) -> None:
     with secure.connect() as owner:
         owner.create_table("baskets", resolution="map")
         owner.maps("baskets")["k"].update({"pen": 2})
-        login = login_of(secure, owner.change_user("clerk", "add", rights={"baskets": "write"}))
+        login = connection_url_of(
+            secure, owner.change_user("clerk", "add", rights={"baskets": "write"})
+        )
         monkeypatch.setenv("KVORUM_NODES", login)
         table = [] if "baskets" in words else ["--table", "baskets"]
         assert main.run([*words.split(), *table]) == 0
         owner.change_user("clerk", "remove")
 
 
-def test_who_may_write_consumers_follows_a_table_from_the_first_time_on(
+def test_user_with_write_permission_on_consumers_can_start_a_named_consumer(
     secure: RunningCluster,
 ) -> None:
     rights: dict[str, Right] = {"invoices": "read", "consumers": "write"}
     with secure.connect() as owner:
         owner.create_table("invoices", resolution="atomic")
         owner.table("invoices")["7"] = b"book"
-        billing = login_of(secure, owner.change_user("billing", "add", rights=rights))
+        billing = connection_url_of(secure, owner.change_user("billing", "add", rights=rights))
         with kvorum.connect(billing) as client:
             assert next(client.table("invoices").changes(name="billing")).value == b"book"
         owner.change_user("billing", "remove")
 
 
-def test_keys_change_without_a_pause(secure: RunningCluster, shop: str) -> None:
+def test_user_key_can_be_rotated_and_the_old_key_is_revoked_immediately(
+    secure: RunningCluster, shop: str
+) -> None:
     with secure.connect() as owner, kvorum.connect(shop) as client:
         changed = owner.change_user("shop", "key")
         assert changed.user is not None
@@ -193,12 +203,12 @@ def test_keys_change_without_a_pause(secure: RunningCluster, shop: str) -> None:
         owner.change_user("shop", "end", serial=old)
         with pytest.raises(kvorum.NotAllowed):
             client.table("default").get("k")
-        with kvorum.connect(login_of(secure, changed)) as other:
+        with kvorum.connect(connection_url_of(secure, changed)) as other:
             other.table("default").get("k")
         assert [user.keys for user in owner.users()] == [(new,)]
 
 
-def greet_as(
+def handshake_as(
     cluster: RunningCluster,
     folder: Path,
     caller: ClusterFile | None,
@@ -214,56 +224,58 @@ def greet_as(
         issued = issue(caller, name, [], now)
         (folder / "own.pem").write_bytes(issued.certificate + issued.key)
         context.load_cert_chain(folder / "own.pem")
-    with RawClient(cluster.addresses[0]) as stranger:
-        stranger.socket = context.wrap_socket(stranger.socket)
-        return stranger.greet(member_hello(cluster.topology, 3, 1, ROLE_CONTROL))
+    with RawClient(cluster.addresses[0]) as raw_client:
+        raw_client.socket = context.wrap_socket(raw_client.socket)
+        return raw_client.greet(member_hello(cluster.topology, 3, 1, ROLE_CONTROL))
 
 
 @pytest.mark.parametrize(
     ("name", "expected"), [("b", "certificate of b"), ("", "no member certificate")]
 )
-def test_only_the_member_itself_is_taken_for_it(
+def test_member_handshake_requires_the_certificate_of_that_member(
     secure: RunningCluster, tmp_path: Path, name: str, expected: str
 ) -> None:
     caller = read_cluster_file(Path(secure.secure)) if name else None
-    answer = greet_as(secure, tmp_path, caller, name)
-    assert isinstance(answer, Reject)
-    assert expected in answer.text
+    response = handshake_as(secure, tmp_path, caller, name)
+    assert isinstance(response, Reject)
+    assert expected in response.text
 
 
 def log_has(cluster: RunningCluster, text: str) -> bool:
     return text in cluster.processes["a"].log_tail()
 
 
-def test_certificates_that_do_not_hold_are_refused_and_named_in_the_log(
+def test_invalid_certificates_are_rejected_and_the_reason_is_logged(
     secure: RunningCluster, tmp_path: Path, other_file: Path
 ) -> None:
     now = datetime.datetime.now(datetime.UTC)
     ours, other = read_cluster_file(Path(secure.secure)), read_cluster_file(other_file)
-    for caller, at, alert, told in [
+    for caller, at, alert, expected in [
         (other, now, "unknown ca", "another cluster's CA"),
         (ours, now - YEARS, "certificate expired", "has expired"),
         (ours, now + YEARS, "bad certificate", "is not valid yet"),
     ]:
         with pytest.raises(ssl.SSLError, match=alert):
-            greet_as(secure, tmp_path, caller, "c", at)
-        wait_until(partial(log_has, secure, told), f"not told: {told}")
+            handshake_as(secure, tmp_path, caller, "c", at)
+        wait_until(partial(log_has, secure, expected), f"not told: {expected}")
 
 
-def basic_of(login: str) -> dict[str, str]:
+def basic_auth_header(login: str) -> dict[str, str]:
     name_and_key = login.removeprefix("kvorum://").partition("@")[0].encode()
     return {"Authorization": f"Basic {b2a_base64(name_and_key, newline=False).decode()}"}
 
 
-def test_http_is_https_with_a_login_on_both_ports(secure: RunningCluster, shop: str) -> None:
+def test_data_and_admin_ports_require_https_and_credentials(
+    secure: RunningCluster, shop: str
+) -> None:
     context = ssl.create_default_context(cadata=pem_of(ca_of(secure)))
-    basic = basic_of(shop)
+    basic = basic_auth_header(shop)
 
     def ask(url: str, headers: dict[str, str], method: str = "GET") -> int:
         request = urllib.request.Request(url, headers=headers, method=method)
         try:
-            with urllib.request.urlopen(request, context=context) as answer:
-                return int(answer.status)
+            with urllib.request.urlopen(request, context=context) as response:
+                return int(response.status)
         except HTTPError as error:
             with error:
                 return error.code
@@ -280,8 +292,8 @@ def test_http_is_https_with_a_login_on_both_ports(secure: RunningCluster, shop: 
             urllib.request.urlopen(url, context=ssl.create_default_context())
         with pytest.raises(HTTPError) as refused:
             urllib.request.urlopen(f"http://{address}/{path}")
-        with refused.value as answer:
-            assert b"curl --cacert" in answer.read()
+        with refused.value as response:
+            assert b"curl --cacert" in response.read()
     assert ask(f"https://{node.http}/tables/other/keys/k", basic) == 403
     created = [
         ask(f"https://{node.http}/tables/{name}", basic, "PUT") for name in ("default", "def")
@@ -291,7 +303,7 @@ def test_http_is_https_with_a_login_on_both_ports(secure: RunningCluster, shop: 
     assert ask(f"https://{node.admin}/health/live", {}) == 200
 
 
-def test_who_is_over_a_limit_of_bytes_is_told_when_to_come_back(
+def test_user_over_the_byte_rate_limit_is_throttled_with_a_retry_delay(
     secure: RunningCluster, shop: str
 ) -> None:
     with secure.connect() as owner:
@@ -307,11 +319,13 @@ def test_who_is_over_a_limit_of_bytes_is_told_when_to_come_back(
             table.get("k")
         assert 5000 < refused.value.wait_ms < 9000
     context = ssl.create_default_context(cadata=pem_of(ca_of(secure)))
-    request = urllib.request.Request(f"https://{node.http}/tables/default", headers=basic_of(shop))
-    with pytest.raises(HTTPError) as answer:
+    request = urllib.request.Request(
+        f"https://{node.http}/tables/default", headers=basic_auth_header(shop)
+    )
+    with pytest.raises(HTTPError) as raised:
         urllib.request.urlopen(request, context=context)
-    with answer.value as told:
-        assert (told.code, int(told.headers["Retry-After"]) > 3) == (429, True)
+    with raised.value as response:
+        assert (response.code, int(response.headers["Retry-After"]) > 3) == (429, True)
 
 
 def secrets_of(cluster: RunningCluster) -> list[bytes]:
@@ -321,21 +335,21 @@ def secrets_of(cluster: RunningCluster) -> list[bytes]:
     (users_key,) = read_cluster_file(file).users_keys
     serials = [("boss", 1), (OWNER, 0), *(("shop", serial) for serial in range(1, 300))]
     keys = [key_of(users_key, *login) for login in serials]
-    found = [*private.splitlines(), b2a_base64(users_key, newline=False).decode(), *keys]
-    return [each.encode() for each in found] + [users_key]
+    secrets = [*private.splitlines(), b2a_base64(users_key, newline=False).decode(), *keys]
+    return [secret.encode() for secret in secrets] + [users_key]
 
 
 def command_lines(group: int) -> str:
     """Return the command lines of a process group, as ``ps`` would show them."""
-    found = ""
+    lines = ""
     for process in psutil.process_iter():
         with suppress(OSError, psutil.Error):
             if os.getpgid(process.pid) == group:
-                found += " ".join(process.cmdline()) + "\n"
-    return found
+                lines += " ".join(process.cmdline()) + "\n"
+    return lines
 
 
-def test_no_secret_is_in_anything_that_is_written_or_shown(
+def test_no_secret_appears_in_files_output_errors_or_command_lines(
     secure: RunningCluster,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -343,7 +357,7 @@ def test_no_secret_is_in_anything_that_is_written_or_shown(
 ) -> None:
     """This test comes last, so that the logs contain the events of all other tests in this file."""
     with secure.connect() as client:
-        boss = login_of(secure, client.change_user("boss", "add", rights={"*": "admin"}))
+        boss = connection_url_of(secure, client.change_user("boss", "add", rights={"*": "admin"}))
     backup = tmp_path / "backup"
     monkeypatch.setenv("KVORUM_NODES", boss)
     for line in (["status", "--json"], ["user", "list"], ["backup", str(backup)]):
@@ -360,9 +374,9 @@ def test_no_secret_is_in_anything_that_is_written_or_shown(
     for path in ("", "metrics", "api/status", "health"):
         url = f"https://{secure.processes['a'].admin}/{path}"
         with urllib.request.urlopen(
-            urllib.request.Request(url, headers=basic_of(boss)), context=context
-        ) as answer:
-            shown.append(answer.read())
+            urllib.request.Request(url, headers=basic_auth_header(boss)), context=context
+        ) as response:
+            shown.append(response.read())
     bench = [sys.executable, "-m", "kvorum", "bench", "--keys", "64", "--seconds", "0.1"]
     with subprocess.Popen(
         bench, env=os.environ | {"KVORUM_NODES": boss}, start_new_session=True
@@ -371,7 +385,7 @@ def test_no_secret_is_in_anything_that_is_written_or_shown(
             shown.append(command_lines(running.pid).encode())
             time.sleep(0.05)
     assert running.returncode == 0
-    assert any(b"spawn_main" in each for each in shown), "its processes were seen"
+    assert any(b"spawn_main" in output for output in shown), "its processes were seen"
     shown += capfdbinary.readouterr()
     shown += [command_lines(os.getpgid(node.pid)).encode() for node in secure.processes.values()]
     written: dict[Path, bytes] = {}

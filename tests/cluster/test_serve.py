@@ -22,12 +22,12 @@ from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, wait_until
 EXIT_BROKEN = 70
 
 
-def logged(node: NodeProcess) -> list[dict[str, Any]]:
+def log_events(node: NodeProcess) -> list[dict[str, Any]]:
     """Parse the node's log, in which every line must be a JSON document."""
     return [json.loads(line) for line in node.log.read_text().splitlines()]
 
 
-def test_every_line_of_a_json_log_is_a_document(
+def test_json_log_stays_valid_json_even_for_tracebacks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     break_nodes(monkeypatch, tmp_path, "fail_on_two_keys")
@@ -38,7 +38,7 @@ def test_every_line_of_a_json_log_is_a_document(
                 client.table("default").get(key)
         wait_until(lambda: not node.running, "the node goes on")
         assert node.exit_code == EXIT_BROKEN
-        lines = logged(node)
+        lines = log_events(node)
     assert lines[0]["event"] == "listening"
     assert {line["node"] for line in lines} == {"a"}
     by_name = {line["event"]: line for line in lines}
@@ -51,17 +51,17 @@ def test_serve_and_status_say_once_that_a_node_is_not_compiled(monkeypatch):
     with running_cluster(nodes=2, options=("--log-json",)) as cluster:
         monkeypatch.setenv("KVORUM_NODES", cluster.addresses[0])
         status = kvorum("status").out
-        [event] = [e for e in logged(cluster.processes["a"]) if e["event"] == "not_compiled"]
+        [event] = [e for e in log_events(cluster.processes["a"]) if e["event"] == "not_compiled"]
     assert "run kvorum compile" in event["advice"]
     assert "not compiled: a, b. " in status
     assert status.count("kvorum compile") == 1
 
 
 def last_event(node: NodeProcess) -> dict[str, Any]:
-    return logged(node)[-1]
+    return log_events(node)[-1]
 
 
-def refuses(node: NodeProcess) -> bool:
+def refuses_connections(node: NodeProcess) -> bool:
     """Return whether the node refuses new connections, because it is stopping or has exited."""
     try:
         socket.create_connection((node.member.host, node.member.port), timeout=5.0).close()
@@ -71,7 +71,7 @@ def refuses(node: NodeProcess) -> bool:
 
 
 @contextmanager
-def stopping_with_a_put_under_way(stop_timeout_ms: int) -> Iterator[NodeProcess]:
+def stopping_with_pending_put(stop_timeout_ms: int) -> Iterator[NodeProcess]:
     """Yield a node that got SIGTERM while a put was waiting. The caller must make
     it ignore acks.
     """
@@ -83,22 +83,22 @@ def stopping_with_a_put_under_way(stop_timeout_ms: int) -> Iterator[NodeProcess]
     ):
         node = cluster.processes["a"]
         client.status("a")
-        ended: list[KvorumError] = []
+        errors: list[KvorumError] = []
 
         def put() -> None:
             try:
                 client.table("default").put("k", b"v")
             except KvorumError as error:
-                ended.append(error)
+                errors.append(error)
 
         putting = threading.Thread(target=put)
         putting.start()
         wait_until(lambda: watching.status("a").counters["puts"] > 0, "no put is under way")
         node.signal(signal.SIGTERM)
-        wait_until(lambda: refuses(node), "the node still takes clients")
+        wait_until(lambda: refuses_connections(node), "the node still takes clients")
         yield node
         putting.join(DEFAULT_TIMEOUT_SECONDS)
-        assert [type(error) for error in ended] == [OutcomeUnknown]
+        assert [type(error) for error in errors] == [OutcomeUnknown]
 
 
 def test_ctrl_c_stops_a_node_cleanly_with_connections_open() -> None:
@@ -119,11 +119,11 @@ def test_ctrl_c_stops_a_node_cleanly_with_connections_open() -> None:
     assert (stopped["event"], stopped["clean"], stopped["reason"]) == ("stopped", True, "asked to")
 
 
-def test_a_second_signal_ends_a_node_that_is_stopping_at_once(
+def test_second_signal_aborts_a_graceful_shutdown(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     break_nodes(monkeypatch, tmp_path, "ignore_acks")
-    with stopping_with_a_put_under_way(stop_timeout_ms=60_000) as node:
+    with stopping_with_pending_put(stop_timeout_ms=60_000) as node:
         assert node.running, "it waits for the put"
         node.signal(signal.SIGTERM)
         wait_until(lambda: not node.running, "the node goes on")
@@ -131,11 +131,11 @@ def test_a_second_signal_ends_a_node_that_is_stopping_at_once(
         assert last_event(node)["event"] != "stopped"
 
 
-def test_a_node_that_is_stopping_waits_for_requests_only_so_long(
+def test_graceful_shutdown_waits_for_requests_only_until_the_stop_timeout(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     break_nodes(monkeypatch, tmp_path, "ignore_acks")
-    with stopping_with_a_put_under_way(stop_timeout_ms=500) as node:
+    with stopping_with_pending_put(stop_timeout_ms=500) as node:
         wait_until(lambda: not node.running, "the node goes on")
         assert node.exit_code == 0
         assert last_event(node)["event"] == "stopped"

@@ -31,7 +31,7 @@ AT_TERMINAL = (
 KVORUM = (sys.executable, "-m", "kvorum")
 
 
-def serve(folder: Path) -> list[str]:
+def serve_command(folder: Path) -> list[str]:
     """Create a single-node topology, and return the command that runs the node."""
     topology = str(folder / "topology.json")
     assert typed("init", topology, f"--node=a=127.0.0.1:{free_ports(1)[0]}").code == 0
@@ -39,7 +39,7 @@ def serve(folder: Path) -> list[str]:
     return [*command, "--data", str(folder / "a"), "--log-json"]
 
 
-def test_a_log_that_is_rotated_is_opened_anew_and_the_node_goes_on() -> None:
+def test_sighup_reopens_a_rotated_log_and_the_node_keeps_serving() -> None:
     with running_cluster(nodes=1, options=("--log-json",)) as cluster:
         node = cluster.processes["a"]
         rotated = node.log.rename(node.log.with_suffix(".1"))
@@ -53,7 +53,9 @@ def test_a_log_that_is_rotated_is_opened_anew_and_the_node_goes_on() -> None:
 
 
 @requires("linux")
-def test_the_members_of_a_machine_are_one_command_that_keeps_them_running(tmp_path: Path) -> None:
+def test_serve_with_cores_runs_one_member_per_core_and_restarts_a_killed_one(
+    tmp_path: Path,
+) -> None:
     port = free_port_range(2)
     addresses = [f"127.0.0.1:{port}", f"127.0.0.1:{port + 1}"]
     nodes = [f"--node=m-{core}={address},zone=m" for core, address in enumerate(addresses, 1)]
@@ -64,7 +66,7 @@ def test_the_members_of_a_machine_are_one_command_that_keeps_them_running(tmp_pa
 
     def answer() -> bool:
         with suppress(KvorumError), Client(addresses) as client:
-            return all(isinstance(each, StatusAnswer) for each in client.statuses().values())
+            return all(isinstance(status, StatusAnswer) for status in client.statuses().values())
         return False
 
     try:
@@ -90,16 +92,16 @@ def terminal_closed(
     """Run a command in a pseudo-terminal, and close the terminal once ``ready`` is
     in the output.
     """
-    terminal, theirs = pty.openpty()
-    with output.open("wb") as said:
+    terminal, child_terminal = pty.openpty()
+    with output.open("wb") as output_file:
         process = subprocess.Popen(
             [sys.executable, "-c", AT_TERMINAL, *command],
-            stdin=theirs,
-            stdout=said,
-            stderr=said,
+            stdin=child_terminal,
+            stdout=output_file,
+            stderr=output_file,
             start_new_session=True,
         )
-    os.close(theirs)
+    os.close(child_terminal)
     try:
         try:
             wait_until(lambda: ready in output.read_text(), "it does not start")
@@ -111,15 +113,15 @@ def terminal_closed(
         process.wait()
 
 
-def test_a_closed_terminal_stops_a_node_cleanly(tmp_path: Path) -> None:
+def test_closing_the_terminal_stops_a_node_cleanly(tmp_path: Path) -> None:
     log = tmp_path / "log"
-    with terminal_closed(serve(tmp_path), log, "listening") as node:
+    with terminal_closed(serve_command(tmp_path), log, "listening") as node:
         assert node.wait() == 0
     stopped = json.loads(log.read_text().splitlines()[-1])
     assert (stopped["clean"], stopped["reason"]) == (True, "its terminal was closed")
 
 
-def test_a_closed_terminal_stops_the_nodes_of_an_up_cleanly(tmp_path: Path) -> None:
+def test_closing_the_terminal_stops_the_nodes_of_kvorum_up_cleanly(tmp_path: Path) -> None:
     command = [
         *KVORUM,
         "up",
@@ -136,36 +138,36 @@ def test_a_closed_terminal_stops_the_nodes_of_an_up_cleanly(tmp_path: Path) -> N
     assert "clean=True" in (tmp_path / "a.log").read_text().splitlines()[-1]
 
 
-def test_a_node_under_nohup_outlives_its_terminal(tmp_path: Path) -> None:
+def test_node_under_nohup_survives_closing_the_terminal(tmp_path: Path) -> None:
     log = tmp_path / "log"
-    command = ["/usr/bin/env", "nohup", *serve(tmp_path)]
+    command = ["/usr/bin/env", "nohup", *serve_command(tmp_path)]
     with terminal_closed(command, log, "listening") as node:
         wait_until(lambda: "hangup" in log.read_text(), "it takes no notice")
         assert node.poll() is None
 
 
-def test_a_node_that_is_still_reading_its_data_stops_at_once(
+def test_sigterm_stops_a_node_during_wal_replay(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     break_nodes(monkeypatch, tmp_path, "replay_wal_forever")
-    process = subprocess.Popen(serve(tmp_path), stderr=subprocess.PIPE, text=True)
+    process = subprocess.Popen(serve_command(tmp_path), stderr=subprocess.PIPE, text=True)
     assert process.stderr is not None
     try:
         assert json.loads(process.stderr.readline())["event"] == "reading"
         process.terminate()
-        _, said = process.communicate()
+        _, stderr = process.communicate()
     finally:
         process.kill()
         process.wait()
-    stopped = json.loads(said.splitlines()[-1])
+    stopped = json.loads(stderr.splitlines()[-1])
     assert (process.returncode, stopped["event"], stopped["clean"]) == (0, "stopped", False)
 
 
 @requires("namespaces")
-def test_process_1_ends_at_a_signal_that_comes_while_it_imports_its_command() -> None:
+def test_pid_1_exits_on_sigterm_while_importing_its_command() -> None:
     imports = "main.find_command = lambda words: os.kill(1, signal.SIGTERM)"
     code = f"import os, signal; from kvorum.cli import main; {imports}; main.main()"
-    done = subprocess.run(
+    result = subprocess.run(
         ["unshare", "--pid", "--fork", sys.executable, "-c", code, "status"], check=False
     )
-    assert done.returncode == 128 + signal.SIGTERM
+    assert result.returncode == 128 + signal.SIGTERM

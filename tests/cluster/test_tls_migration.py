@@ -31,7 +31,7 @@ from tests.support.waiting import wait_for
 RELEASE = Path(__file__).parent.parent / "compatibility" / "releases" / "0.1.0.dev0"
 ROUNDS = int(os.environ.get("KVORUM_CHANGES_OVER", "0"))
 RESTARTED = "abc" if ROUNDS else "a"
-BUSY = 2  # The number of requests that each client makes between two steps.
+REQUESTS_PER_STEP = 2  # The number of requests that each client makes between two steps.
 NO_TLS = "this cluster accepts only TLS connections: set KVORUM_SECURE"
 NO_SECURITY = "the node does not use TLS, because it runs without --secure"
 OTHER_CA = "another cluster's CA"
@@ -51,7 +51,7 @@ class Operator:
         self._capsys = capsys
         self._commands = {name: node._command for name, node in cluster.processes.items()}
         self._is_secure = False  # Whether the restarted nodes currently use TLS.
-        self._turns: list[float] = []  # The time at which the last step began on each node.
+        self._step_times: list[float] = []  # The time at which the last step began on each node.
         # The keys that were written by clients that have since stopped.
         self._written: list[str] = []
         self._numbers = count()  # Gives each client a unique key prefix.
@@ -93,14 +93,14 @@ class Operator:
         # Connect in a way that the nodes accept both before and after their restart.
         self.cluster.secure = str(self._file) if secure and self._is_secure else ""
         self._is_secure = secure
-        self._turns = []
-        self.go_on()
+        self._step_times = []
+        self.wait_for_traffic()
         for name in RESTARTED:
-            self._turns.append(time.time())
+            self._step_times.append(time.time())
             assert self.cluster.processes[name].stop() == 0
             self._set_options(name, secure, plain_too)
             self.cluster.start_again(name)
-            self.go_on()
+            self.wait_for_traffic()
 
     def _set_options(self, name: str, secure: bool, plain_too: bool) -> None:
         self.cluster.processes[name]._command = [
@@ -111,47 +111,49 @@ class Operator:
 
     def copy_file(self) -> None:
         """Copy the cluster file to one node at a time, and wait until that node has reloaded it."""
-        self._turns = []
+        self._step_times = []
         for name, node in self.cluster.processes.items():
-            self._turns.append(time.time())
+            self._step_times.append(time.time())
             renewed = node.log.read_text().count("certificate_renewed")
             self._copy_for(name)
             while node.log.read_text().count("certificate_renewed") == renewed:
-                self.go_on()
+                self.wait_for_traffic()
 
     def _copy_for(self, name: str) -> str:
         return str(shutil.copy(self._file, self.cluster.folder / f"{name}.pem"))
 
     def plain_connections(self, login: str) -> int:
         """Return the total number of connections without TLS, according to the nodes' metrics."""
-        found = 0
+        total = 0
         for node in self.cluster.processes.values():
-            done = curl(*self._secrets(login), f"https://{node.admin}/metrics")
-            found += int(PLAIN_CONNECTIONS.findall(done.stdout)[0])
-        return found
+            result = curl(*self._curl_credentials(login), f"https://{node.admin}/metrics")
+            total += int(PLAIN_CONNECTIONS.findall(result.stdout)[0])
+        return total
 
     # Operations on clients.
 
-    def use(self, name: str, addresses: str, source: Path | None = None) -> None:
+    def start_client(self, name: str, addresses: str, source: Path | None = None) -> None:
         """Start a native client, using the code in ``source`` or else the current code."""
         prefix = f"{name}-{next(self._numbers)}"
         self.clients[name] = Native(self.cluster.folder, prefix, addresses, source)
 
-    def use_http(self, name: str, login: str = "") -> None:
+    def start_http_client(self, name: str, login: str = "") -> None:
         """Start a client of the HTTP API."""
         scheme = "https" if login else "http"
         urls = [f"{scheme}://{node.http}" for node in self.cluster.processes.values()]
-        self.clients[name] = Curl(f"{name}-{next(self._numbers)}", urls, *self._secrets(login))
+        self.clients[name] = Curl(
+            f"{name}-{next(self._numbers)}", urls, *self._curl_credentials(login)
+        )
 
-    def _secrets(self, login: str) -> list[str]:
+    def _curl_credentials(self, login: str) -> list[str]:
         """Return the curl options that authenticate with the credentials of a connection URL."""
         user = login.removeprefix("kvorum://").partition("@")[0]
         return ["--cacert", str(self._ca), "--user", user] if login else []
 
-    def go_on(self) -> None:
+    def wait_for_traffic(self) -> None:
         """Wait until every client has made a few more requests."""
         for client in self.clients.values():
-            client.wait_for(BUSY)
+            client.wait_for(REQUESTS_PER_STEP)
 
     def end(self, *names: str) -> None:
         """Stop clients, and assert that none of their requests has failed."""
@@ -161,30 +163,33 @@ class Operator:
             assert client.failed == []
             self._written += client.written
 
-    def end_forgotten(self, *told: str, turn: int = -1) -> None:
+    def end_forgotten(self, *expected_errors: str, turn: int = -1) -> None:
         """Stop the client that was not migrated, and check when and why its requests failed.
 
         Requests may fail only after the last step reached the node with index ``turn``. The default
         is the last node, because until then another node can serve the client.
         """
         client = self.clients.pop("forgotten")
-        wait_for(f"it is told: {told[0]}", lambda: client.look() or told[0] in str(client.failed))
+        wait_for(
+            f"it is told: {expected_errors[0]}",
+            lambda: client.look() or expected_errors[0] in str(client.failed),
+        )
         client.end()
         for request in client.failed:
             # All nodes that the client knows may be down for a moment during a restart.
-            assert any(text in request.error for text in (*told, "Connection refused"))
-            assert request.ended > self._turns[turn]
+            assert any(text in request.error for text in (*expected_errors, "Connection refused"))
+            assert request.ended > self._step_times[turn]
         self._written += client.written
 
     def check_written(self) -> None:
         """Assert that every acknowledged write can be read."""
         with self.cluster.connect() as client:
-            found = client.table("default").get_many(self._written)
-        for key, each in zip(self._written, found, strict=True):
-            assert each.values == (key.encode(),)
+            results = client.table("default").get_many(self._written)
+        for key, result in zip(self._written, results, strict=True):
+            assert result.values == (key.encode(),)
 
 
-def test_no_request_fails_that_need_not(
+def test_enabling_rotating_and_disabling_tls_fails_no_migrated_client(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     if not ROUNDS:
@@ -199,35 +204,35 @@ def test_no_request_fails_that_need_not(
         Operator(cluster, capsys) as operator,
     ):
         for _ in range(ROUNDS or 1):
-            login = turn_on(operator, tmp_path / "release")
+            login = enable_tls(operator, tmp_path / "release")
             for options in ([], ["--keys"]) if ROUNDS else (["--keys"],):
-                login = change_ca(operator, login, *options)
-            turn_off(operator, login, tmp_path / "release")
+                login = rotate_ca(operator, login, *options)
+            disable_tls(operator, login, tmp_path / "release")
         operator.check_written()
         for node in cluster.processes.values():
             assert "unexpected" not in node.log.read_text()
 
 
-def turn_on(operator: Operator, release: Path) -> str:
+def enable_tls(operator: Operator, release: Path) -> str:
     """Enable TLS and migrate all clients. Return the connection URL that they now use."""
-    operator.use("old", operator.addresses, release)
-    operator.use("new", operator.addresses)
-    operator.use_http("http")
+    operator.start_client("old", operator.addresses, release)
+    operator.start_client("new", operator.addresses)
+    operator.start_http_client("http")
     operator.restart(secure=True, plain_too=True)
     login = operator.login("add", "shop", "--write", "def*", "--monitor")
-    operator.use("logged in", login)
-    operator.use_http("https", login)
+    operator.start_client("logged in", login)
+    operator.start_http_client("https", login)
     operator.end("new", "http")
     assert operator.plain_connections(login) > 0
     operator.end("old")
     wait_for("no plain connections", lambda: operator.plain_connections(login) == 0)
-    operator.use("forgotten", operator.restarted, release)
+    operator.start_client("forgotten", operator.restarted, release)
     operator.restart(secure=True)
     operator.end_forgotten(NO_TLS)
     return login
 
 
-def change_ca(operator: Operator, login: str, *options: str) -> str:
+def rotate_ca(operator: Operator, login: str, *options: str) -> str:
     """Rotate the CA, and with ``--keys`` also the user keys. Return the new connection URL."""
     operator.kvorum("secure", "rotate", *options)
     operator.copy_file()
@@ -238,10 +243,10 @@ def change_ca(operator: Operator, login: str, *options: str) -> str:
     assert pem_of(read_connection_config(new).ca) == operator.kvorum("secure", "ca")
     operator.end("https")
     operator.clients["forgotten"] = operator.clients.pop("logged in")
-    operator.use("logged in", new)
-    operator.use_http("https", new)
-    said = operator.kvorum("secure", "rotate", "--finish")
-    assert "URLs and ca.pem files from before the rotation then stop working" in said
+    operator.start_client("logged in", new)
+    operator.start_http_client("https", new)
+    output = operator.kvorum("secure", "rotate", "--finish")
+    assert "URLs and ca.pem files from before the rotation then stop working" in output
     operator.copy_file()
     if "--keys" in options:
         operator.end_forgotten(NO_LOGIN, OTHER_CA, turn=0)
@@ -251,12 +256,12 @@ def change_ca(operator: Operator, login: str, *options: str) -> str:
     return new
 
 
-def turn_off(operator: Operator, login: str, release: Path) -> None:
+def disable_tls(operator: Operator, login: str, release: Path) -> None:
     """Migrate all clients back to plain connections, and disable TLS."""
     operator.restart(secure=True, plain_too=True)
-    operator.use("old", operator.addresses, release)
-    operator.use("new", operator.addresses)
-    operator.use_http("http")
+    operator.start_client("old", operator.addresses, release)
+    operator.start_client("new", operator.addresses)
+    operator.start_http_client("http")
     operator.end("logged in", "https")
     operator.kvorum("user", "remove", "shop")
     operator.restart(secure=False)

@@ -87,22 +87,22 @@ def check_requests(cluster: RunningCluster, port: int, counter: str, at_least: i
     workers: set[str] = set()
 
     def browse(user: str) -> int:
-        made = 0
-        while made < at_least // len(USERS) or len(workers) < 2:
+        request_count = 0
+        while request_count < at_least // len(USERS) or len(workers) < 2:
             with closing(HTTPConnection("127.0.0.1", port, timeout=90)) as connection:
                 connection.request("GET", f"/{counter}/{user}")
                 response = connection.getresponse()
                 worker, _, session = response.read().decode().partition(" ")
             assert (response.status, session) == (200, user)
             workers.add(worker)
-            made += 1
-        return made
+            request_count += 1
+        return request_count
 
     with ThreadPoolExecutor(len(USERS)) as pool:
-        made = sum(pool.map(browse, USERS))
+        request_count = sum(pool.map(browse, USERS))
     with cluster.connect() as client:
         total = client.counters("hits")[counter].read()
-    assert total == made
+    assert total == request_count
 
 
 @requires("uwsgi")

@@ -10,5 +10,5 @@ RELEASES = sorted((Path(__file__).parent / "releases").iterdir())
 @pytest.fixture(scope="module", params=RELEASES, ids=lambda release: release.name)
 def release(request: pytest.FixtureRequest) -> Path:
     """Provide the directory of a release, which ``make.py`` describes."""
-    found: Path = request.param
-    return found
+    directory: Path = request.param
+    return directory

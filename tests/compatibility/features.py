@@ -113,12 +113,12 @@ class PastNodes:
             assert running, "a node has ended"
             time.sleep(0.1)
             with contextlib.suppress(kvorum.NoNodeReachable), self.connect() as client:
-                answers = client.statuses().values()
+                statuses = client.statuses().values()
                 if all(
-                    not isinstance(each, kvorum.KvorumError)
-                    and not each.partitions_not_ready
-                    and each.peers[0].connected
-                    for each in answers
+                    not isinstance(status, kvorum.KvorumError)
+                    and not status.partitions_not_ready
+                    and status.peers[0].connected
+                    for status in statuses
                 ):
                     yield client
                     return
@@ -158,18 +158,20 @@ def _write_atomic(client: kvorum.Client) -> dict[str, Any]:
     client.create_table("seats", resolution="atomic")
     seats = client.table("seats", values=kvorum.JSON)
     for number in range(CHANGES):
-        seats.set_many({f"seat {each}": number for each in range(KEYS)})
+        seats.set_many({f"seat {seat}": number for seat in range(KEYS)})
     changes = seats.changes(name="billing")
-    told = [(change.key, change.value) for change in islice(changes, KEYS * CHANGES)]
-    assert sorted(told) == [(f"seat {each}", value) for each in range(KEYS) for value in range(3)]
+    received = [(change.key, change.value) for change in islice(changes, KEYS * CHANGES)]
+    assert sorted(received) == [
+        (f"seat {seat}", value) for seat in range(KEYS) for value in range(3)
+    ]
     seats.put("last", 0)
     next(changes)  # Requesting the next change saves the consumer's position.
     changes.close()
     last = {}
     for number in range(CHANGES, 2 * CHANGES):
-        for each in range(KEYS):
-            stored = seats.put(f"seat {each}", number)
-            last[f"seat {each}"] = {"context": stored.context.hex(), "index": stored.index}
+        for seat in range(KEYS):
+            stored = seats.put(f"seat {seat}", number)
+            last[f"seat {seat}"] = {"context": stored.context.hex(), "index": stored.index}
     return last
 
 
@@ -178,14 +180,14 @@ def _write_merging(client: kvorum.Client) -> None:
     client.create_table("carts", resolution="map")
     client.create_table("tags", resolution="set")
     client.create_table("views", resolution="counter")
-    for each in range(KEYS):
-        cart = client.maps("carts")[f"cart {each}"]
+    for number in range(KEYS):
+        cart = client.maps("carts")[f"cart {number}"]
         cart.update(CART | {"lamp": 1})
         del cart["lamp"]
-        tags = client.sets("tags")[f"tags {each}"]
+        tags = client.sets("tags")[f"tags {number}"]
         tags.add("new", "vip")
         tags.discard("new")
-        counter = client.counters("views")[f"page {each}"]
+        counter = client.counters("views")[f"page {number}"]
         counter.add(5)
         counter.add(-2)
 
@@ -228,10 +230,10 @@ def _write_dynamodb(nodes: PastNodes) -> dict[str, Any]:
         tables.put_item(TableName="orders", Item=item)
     arn = tables.describe_table(TableName="orders")["Table"]["LatestStreamArn"]
     (shard,) = streams.describe_stream(StreamArn=arn)["StreamDescription"]["Shards"]
-    place = streams.get_shard_iterator(
+    iterator = streams.get_shard_iterator(
         StreamArn=arn, ShardId=shard["ShardId"], ShardIteratorType="TRIM_HORIZON"
     )["ShardIterator"]
-    records = read_stream(streams, place, 2 * KEYS)
+    records = read_stream(streams, iterator, 2 * KEYS)
     return {
         "arn": arn,
         "shard": shard["ShardId"],
@@ -244,7 +246,7 @@ def read_stream(streams: Any, place: str, count: int) -> list[dict[str, Any]]:
     """Read at least ``count`` stream records, starting at a shard iterator."""
     records: list[dict[str, Any]] = []
     while len(records) < count:
-        answer = streams.get_records(ShardIterator=place)
-        records += answer["Records"]
-        place = answer["NextShardIterator"]
+        response = streams.get_records(ShardIterator=place)
+        records += response["Records"]
+        place = response["NextShardIterator"]
     return records

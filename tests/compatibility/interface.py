@@ -56,7 +56,7 @@ def broken_promises(then: Interface, now: Interface) -> list[str]:
 def _is_kept(promise: str, today: list[str]) -> bool:
     """Return whether a promise still holds. An option that takes any text keeps all old choices."""
     option, _, word = promise.partition(" ")
-    takes_any = option in today and not any(each.startswith(f"{option} ") for each in today)
+    takes_any = option in today and not any(current.startswith(f"{option} ") for current in today)
     return promise in today or (option.startswith("--") and bool(word) and takes_any)
 
 
@@ -67,64 +67,78 @@ def python_interface() -> Promises:
     """List the public names of ``kvorum``: arguments, attributes of results and of exceptions."""
     import kvorum
 
-    found: Promises = {}
+    promises: Promises = {}
     for name in kvorum.__all__:
         public = getattr(kvorum, name)
         if not inspect.isclass(public):
-            found[name] = arguments_of(public) if callable(public) else []
+            promises[name] = arguments_of(public) if callable(public) else []
         elif issubclass(public, Exception):
-            above = [base.__name__ for base in public.__mro__[1:] if is_ours(base)]
-            found[name] = [*(f"is {base}" for base in above), *attributes_of(public)]
+            bases = [base.__name__ for base in public.__mro__[1:] if is_ours(base)]
+            promises[name] = [*(f"is {base}" for base in bases), *attributes_of(public)]
         elif callable(getattr(public, "table", None)):
-            found |= methods_of(name, public)
+            promises |= methods_of(name, public)
             table = hints_of(public.table)["return"]
-            found |= methods_of(f"{name}.table()", class_of(table))
+            promises |= methods_of(f"{name}.table()", class_of(table))
         else:
-            found[name] = attributes_of(public)
-    return found
+            promises[name] = attributes_of(public)
+    return promises
 
 
 def methods_of(name: str, public: type) -> Promises:
     """List the methods of a client or table class, and the attributes of their results."""
     import kvorum
 
-    found: Promises = {
-        name: [each for each in attributes_of(public) if not callable(getattr(public, each[1:], 0))]
+    promises: Promises = {
+        name: [
+            dotted_name
+            for dotted_name in attributes_of(public)
+            if not callable(getattr(public, dotted_name[1:], 0))
+        ]
     }
     for attribute, member in inspect.getmembers(public):
         if attribute.startswith("_") and attribute not in ("__enter__", "__aenter__"):
             continue
-        made = member.fget if isinstance(member, property) else member
-        if not callable(made):
+        function = member.fget if isinstance(member, property) else member
+        if not callable(function):
             continue
         if not isinstance(member, property):
-            found[f"{name}.{attribute}()"] = arguments_of(made, bound=True)
+            promises[f"{name}.{attribute}()"] = arguments_of(function, bound=True)
         # Result types that kvorum exports are listed under their own names.
-        answer = class_of(hints_of(made).get("return"))
-        if is_ours(answer) and not hasattr(kvorum, answer.__name__) and attribute != "table":
-            found[f"{name}.{attribute} answers"] = [*paths_of(answer)]
-    return found
+        result_type = class_of(hints_of(function).get("return"))
+        if (
+            is_ours(result_type)
+            and not hasattr(kvorum, result_type.__name__)
+            and attribute != "table"
+        ):
+            promises[f"{name}.{attribute} answers"] = [*paths_of(result_type)]
+    return promises
 
 
 def arguments_of(function: Any, bound: bool = False) -> list[str]:
     """List how each argument can be passed, its default, and whether it is required."""
-    found = []
-    for position, one in enumerate([*inspect.signature(function).parameters.values()][bound:], 1):
-        if one.kind is one.VAR_KEYWORD and "Unpack" in str(one.annotation):
-            (fields,) = typing.get_args(hints_of(function)[one.name])
-            found += [f"{name}={default}" for name in hints_of(fields) for default in ("", None)]
-        if one.kind in (one.VAR_POSITIONAL, one.VAR_KEYWORD):
+    promises = []
+    for position, parameter in enumerate(
+        [*inspect.signature(function).parameters.values()][bound:], 1
+    ):
+        if parameter.kind is parameter.VAR_KEYWORD and "Unpack" in str(parameter.annotation):
+            (fields,) = typing.get_args(hints_of(function)[parameter.name])
+            promises += [f"{name}={default}" for name in hints_of(fields) for default in ("", None)]
+        if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
             continue
-        if one.kind is not one.KEYWORD_ONLY:
-            found.append(f"{position}: {one.name}")
-        if one.kind is not one.POSITIONAL_ONLY:
-            found.append(f"{one.name}=")
-        default = repr(one.default)
+        if parameter.kind is not parameter.KEYWORD_ONLY:
+            promises.append(f"{position}: {parameter.name}")
+        if parameter.kind is not parameter.POSITIONAL_ONLY:
+            promises.append(f"{parameter.name}=")
+        default = repr(parameter.default)
         if " object at 0x" in default:
             # The memory address in the repr is not part of the interface.
-            default = type(one.default).__name__
-        found.append(f"{NEEDS}{one.name}" if one.default is one.empty else f"{one.name}={default}")
-    return found
+            default = type(parameter.default).__name__
+        promises.append(
+            f"{NEEDS}{parameter.name}"
+            if parameter.default is parameter.empty
+            else f"{parameter.name}={default}"
+        )
+    return promises
 
 
 def attributes_of(public: type) -> list[str]:
@@ -153,10 +167,12 @@ def paths_of(answer: type, before: str = "") -> Iterator[str]:
 
 def class_of(hint: Any) -> Any:
     """Return the class of a type hint or, for a container, the kvorum class of its elements."""
-    arguments = [one for one in typing.get_args(hint) if one not in (types.NoneType, ...)]
+    arguments = [
+        argument for argument in typing.get_args(hint) if argument not in (types.NoneType, ...)
+    ]
     if is_ours(typing.get_origin(hint)):
         return typing.get_origin(hint)
-    ours = [class_of(one) for one in arguments]
+    ours = [class_of(argument) for argument in arguments]
     return next(filter(is_ours, ours), None) if arguments else hint
 
 
@@ -192,15 +208,15 @@ def command_interface() -> Promises:
     from kvorum.cli.framework.parser import REQUIRED, parameters_of
     from kvorum.cli.framework.registry import NAMES, Command
 
-    found = {"kvorum": ["--version"]}
+    commands = {"kvorum": ["--version"]}
     for name, command in NAMES.items():
-        promises = found.setdefault(f"kvorum {name}", [])
-        for one in parameters_of(command.load()) if isinstance(command, Command) else ():
-            if not one.hidden:
-                words = [*one.options] or one.placeholder.split("|")
-                promises += words + [f"{words[0]} {each}" for each in one.choices]
-                promises += [f"{NEEDS}{words[0]}"] if one.default is REQUIRED else []
-    return found
+        promises = commands.setdefault(f"kvorum {name}", [])
+        for parameter in parameters_of(command.load()) if isinstance(command, Command) else ():
+            if not parameter.hidden:
+                words = [*parameter.options] or parameter.placeholder.split("|")
+                promises += words + [f"{words[0]} {choice}" for choice in parameter.choices]
+                promises += [f"{NEEDS}{words[0]}"] if parameter.default is REQUIRED else []
+    return commands
 
 
 def setting_interface() -> Promises:
@@ -217,33 +233,37 @@ def setting_interface() -> Promises:
 
 def route_interface(openapi: Any) -> Promises:
     """List the routes of an OpenAPI document with their parameters, bodies and responses."""
-    found: Promises = {}
+    routes: Promises = {}
     for path, operations in openapi["paths"].items():
         for method, operation in operations.items():
             if method == "parameters":
                 continue
             promises = []
-            for one in [*operation.get("parameters", []), *operations.get("parameters", [])]:
-                if one["in"] != "path":
-                    shown = f"?{one['name']}" if one["in"] == "query" else f"{one['name']}:"
-                    promises += [shown, *([NEEDS + shown] if one.get("required") else [])]
+            for parameter in [*operation.get("parameters", []), *operations.get("parameters", [])]:
+                if parameter["in"] != "path":
+                    shown = (
+                        f"?{parameter['name']}"
+                        if parameter["in"] == "query"
+                        else f"{parameter['name']}:"
+                    )
+                    promises += [shown, *([NEEDS + shown] if parameter.get("required") else [])]
             for kind, content in operation.get("requestBody", {}).get("content", {}).items():
                 promises.append(f"takes {kind}")
                 promises += (f"takes {path}" for path in fields_of(content, openapi))
-            for status, answer in operation["responses"].items():
+            for status, response in operation["responses"].items():
                 if status < "400":
                     promises.append(status)
-                    promises += (f"{status} {name}:" for name in answer.get("headers", {}))
-                    for kind, content in answer.get("content", {}).items():
+                    promises += (f"{status} {name}:" for name in response.get("headers", {}))
+                    for kind, content in response.get("content", {}).items():
                         promises.append(f"{status} {kind}")
                         promises += (f"{status} {path}" for path in fields_of(content, openapi))
-            found[f"{method.upper()} {path}"] = promises
-    return found
+            routes[f"{method.upper()} {path}"] = promises
+    return routes
 
 
 def fields_of(content: Any, openapi: Any) -> list[str]:
     """List the fields of a JSON body, including nested fields."""
-    found: dict[str, None] = {}
+    fields: dict[str, None] = {}
 
     def walk(schema: Any, before: str, within: tuple[str, ...]) -> None:
         if not isinstance(schema, dict):
@@ -252,22 +272,26 @@ def fields_of(content: Any, openapi: Any) -> list[str]:
         if name and name not in within:
             walk(openapi["components"]["schemas"][name], before, (*within, name))
         for field, below in schema.get("properties", {}).items():
-            found[f"{before}.{field}"] = None
+            fields[f"{before}.{field}"] = None
             walk(below, f"{before}.{field}", within)
         walk(schema.get("items"), f"{before}[]", within)
         walk(schema.get("additionalProperties"), f"{before}.*", within)
-        for one in [*schema.get("oneOf", []), *schema.get("anyOf", []), *schema.get("allOf", [])]:
-            walk(one, before, within)
+        for variant in [
+            *schema.get("oneOf", []),
+            *schema.get("anyOf", []),
+            *schema.get("allOf", []),
+        ]:
+            walk(variant, before, within)
 
     walk(content.get("schema"), "", ())
-    return [*found]
+    return [*fields]
 
 
 def metric_interface() -> Promises:
     """List the metrics with their kinds and labels."""
     from kvorum.admin import metrics
 
-    return {one.name: [one.kind, *one.labels] for one in metrics.describe()}
+    return {metric.name: [metric.kind, *metric.labels] for metric in metrics.describe()}
 
 
 def interface(data: str, admin: str) -> Interface:
@@ -285,15 +309,17 @@ def interface(data: str, admin: str) -> Interface:
 
 
 def _openapi(address: str) -> Any:
-    with urllib.request.urlopen(f"http://{address}/openapi.json", timeout=20) as answer:
-        return json.load(answer)
+    with urllib.request.urlopen(f"http://{address}/openapi.json", timeout=20) as response:
+        return json.load(response)
 
 
 def encode(found: Interface) -> str:
     """Encode an interface as JSON with one line per name, so that diffs are readable."""
     kinds = []
     for kind, offered in found.items():
-        rows = [f"  {json.dumps(name)}: {json.dumps(each)}" for name, each in offered.items()]
+        rows = [
+            f"  {json.dumps(name)}: {json.dumps(promises)}" for name, promises in offered.items()
+        ]
         kinds.append(f"{json.dumps(kind)}: {{\n" + ",\n".join(rows) + "\n}")
     return "{" + ",\n".join(kinds) + "}\n"
 
@@ -314,13 +340,13 @@ def offered() -> Interface:
             stdout=subprocess.DEVNULL,
         )
         serve = ["serve", "--name", "a", "--topology", topology, "--engine", "memory"]
-        read, told = os.pipe()
+        read, ready_fd = os.pipe()
         node = subprocess.Popen(
-            [*kvorum, *serve, "--http", data, "--admin", admin, "--ready-fd", str(told)],
-            pass_fds=(told,),
+            [*kvorum, *serve, "--http", data, "--admin", admin, "--ready-fd", str(ready_fd)],
+            pass_fds=(ready_fd,),
             stdout=sys.stderr,
         )
-        os.close(told)
+        os.close(ready_fd)
         try:
             with open(read, "rb") as ready:
                 assert ready.read(), "the node does not start"

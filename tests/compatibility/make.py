@@ -54,7 +54,7 @@ A_DAY, A_CENTURY = 24 * 3600, 100 * 365 * 24 * 3600
 def write(client: kvorum.Client, phase: str) -> list[dict[str, Any]]:
     """Write every kind of record, and return the expected values and their contexts."""
     plain, newest = client.table("default"), client.table("newest")
-    places = []
+    locations = []
     for number in range(KEYS):
         names = {
             kind: f"{phase} {kind} {number}"
@@ -72,30 +72,30 @@ def write(client: kvorum.Client, phase: str) -> list[dict[str, Any]]:
         plain.put(names["lasting"], b"book", ttl_seconds=A_CENTURY)
         # Large records are replicated over a separate connection.
         plain.put(names["large"], names["large"].encode() * 6_000)
-        places += [
-            ("newest" if kind == "newest" else "default", each.encode(), b"")
-            for kind, each in names.items()
+        locations += [
+            ("newest" if kind == "newest" else "default", key_name.encode(), b"")
+            for kind, key_name in names.items()
         ]
         for sort_key in (b"\x00\xff", b"long " * 100):
-            places.append(("default", f"{phase} sorted {number}".encode(), sort_key))
-            plain.put(places[-1][1], b"book", sort_key=sort_key)
-    found = []
-    for table, key, sort_key in places:
-        answer = client.table(table).get(key, sort_key=sort_key)
+            locations.append(("default", f"{phase} sorted {number}".encode(), sort_key))
+            plain.put(locations[-1][1], b"book", sort_key=sort_key)
+    expected = []
+    for table, key, sort_key in locations:
+        result = client.table(table).get(key, sort_key=sort_key)
         expired = b" brief " in key
-        found.append(
+        expected.append(
             {
                 "table": table,
                 "key": key.decode(),
                 "sort_key": sort_key.hex(),
-                "values": [] if expired else shown(answer.values),
+                "values": [] if expired else shown(result.values),
                 "unseen": [],
-                "context": answer.context.hex(),
+                "context": result.context.hex(),
             }
         )
-        assert len(answer.values) == (2 if b" siblings " in key else b" deleted " not in key)
-        assert datetime.fromtimestamp(answer.siblings[0].clock / 1e6, UTC).year == YEAR
-    return found
+        assert len(result.values) == (2 if b" siblings " in key else b" deleted " not in key)
+        assert datetime.fromtimestamp(result.siblings[0].clock / 1e6, UTC).year == YEAR
+    return expected
 
 
 def shown(values: Iterable[bytes]) -> list[str]:
@@ -132,12 +132,12 @@ def make_data(folder: Path) -> tuple[list[dict[str, Any]], bytes]:
             expected = write(client, "engine") + write(client, "log")
             nodes[1].kill()
             nodes[1].wait()
-            for one in expected:
-                if one["key"].startswith("log siblings"):
-                    client.table("default").put(one["key"], b"lamp")
-                    one["unseen"] = ["lamp"]  # The stored context does not cover this value.
+            for record in expected:
+                if record["key"].startswith("log siblings"):
+                    client.table("default").put(record["key"], b"lamp")
+                    record["unseen"] = ["lamp"]  # The stored context does not cover this value.
             expected += write(client, "hint")
-            keys = {one["key"] for one in expected}
+            keys = {record["key"] for record in expected}
             lost = [key for key in keys if client.explain("default", key).owners == [2]]
             kinds = [{key.rpartition(" ")[0] for key in some} for some in (lost, keys)]
             assert kinds[0] == kinds[1], "the killed node does not own every kind: make it again"
@@ -160,12 +160,12 @@ def connected(
         assert all(node.poll() is None for node in nodes), "a node has ended"
         time.sleep(0.1)
         with contextlib.suppress(kvorum.NoNodeReachable), kvorum.connect(addresses) as client:
-            answers = client.statuses().values()
+            statuses = client.statuses().values()
             if all(
-                not isinstance(each, kvorum.KvorumError)
-                and not each.partitions_not_ready
-                and each.peers[0].connected
-                for each in answers
+                not isinstance(status, kvorum.KvorumError)
+                and not status.partitions_not_ready
+                and status.peers[0].connected
+                for status in statuses
             ):
                 yield client
                 return
@@ -208,23 +208,23 @@ def main(target: Path) -> int:
         expected, data = make_data(Path(folder))
     with TemporaryDirectory() as folder:
         features = write_features(Path(folder))
-        kept = pack(Path(folder), sorted(Path(folder).iterdir()))
+        features_archive = pack(Path(folder), sorted(Path(folder).iterdir()))
     with TemporaryDirectory() as folder:
         write_regions(Path(folder))
         regions = pack(Path(folder), sorted(Path(folder).iterdir()))
     rows = ",\n".join(json.dumps(one) for one in expected)
-    made = {
+    files = {
         "interface.json": interface.encode(interface.offered()).encode(),
         "settings.toml": "".join(settings).encode(),
         "source.tar.xz": pack(source.parent, [source]),
         "data.tar.xz": data,
         "expected.json": f"[{rows}]\n".encode(),
-        "features.tar.xz": kept,
+        "features.tar.xz": features_archive,
         "features.json": json.dumps(features, indent=1).encode() + b"\n",
         "regions.tar.xz": regions,
     }
     target.mkdir(parents=True)
-    for name, content in made.items():
+    for name, content in files.items():
         (target / name).write_bytes(content)
         sys.stdout.write(f"{name}: {len(content)} bytes\n")
     return 0

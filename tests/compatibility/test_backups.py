@@ -18,26 +18,26 @@ FOLDER = Path(__file__).parent / "backups"
 
 
 @pytest.mark.parametrize(("name", "first"), [("format-1", 0), ("format-2", 1)])
-def test_a_stored_backup_comes_back(name: str, first: int, tmp_path: Path) -> None:
+def test_stored_backup_restores_all_records(name: str, first: int, tmp_path: Path) -> None:
     """Before each of three backups, ``alice`` was changed and a key was added.
 
     In the ``format-2`` directory, pruning has removed the first backup and thinned the second.
     """
     extract(FOLDER / f"{name}.tar.xz", tmp_path)
-    found = backups_in(tmp_path / name)
-    assert len(found) == 3 - first
+    backups = backups_in(tmp_path / name)
+    assert len(backups) == 3 - first
     with Cluster() as cluster:
         client = cluster.client()
-        for number, path in enumerate(found, first):
+        for number, path in enumerate(backups, first):
             with closing(Backup(path)) as backup:
-                done = Restore(client, backup).run_table("default", f"then-{number}")
-            assert (done.records, done.damaged) == (3 + number, [])
+                result = Restore(client, backup).run_table("default", f"then-{number}")
+            assert (result.records, result.damaged) == (3 + number, [])
             table = client.table(f"then-{number}")
             assert table.get("alice").value == b"%d" % number
             assert sorted(table.get("siblings").values) == [b"one", b"two"]
             assert not table.get("gone")
-            assert [bool(table.get(f"new-{each}")) for each in range(3)] == [
-                each <= number for each in range(3)
+            assert [bool(table.get(f"new-{added_in}")) for added_in in range(3)] == [
+                added_in <= number for added_in in range(3)
             ]
 
 

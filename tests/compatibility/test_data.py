@@ -35,30 +35,34 @@ def upgraded(release: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterato
 
 @pytest.fixture(scope="module")
 def expected(release: Path) -> list[dict[str, Any]]:
-    found: list[dict[str, Any]] = json.loads((release / "expected.json").read_text())
-    return found
+    records: list[dict[str, Any]] = json.loads((release / "expected.json").read_text())
+    return records
 
 
-def test_what_was_kept_for_an_absent_node_comes_home(upgraded: RunningCluster) -> None:
+def test_hints_stored_by_a_release_are_delivered_after_the_upgrade(
+    upgraded: RunningCluster,
+) -> None:
     with upgraded.connect() as client:
         wait_until(lambda: not client.status("a").hints, "a still has hints for b")
         assert client.status("a").counters["hints_handed"]
 
 
-def test_every_record_is_there_and_its_context_is_accepted(
+def test_records_and_contexts_of_a_release_remain_valid_after_the_upgrade(
     upgraded: RunningCluster, expected: list[dict[str, Any]]
 ) -> None:
     """A put with an old context replaces exactly the values that the context covers."""
     with upgraded.connect() as client:
         wait_until(lambda: not client.status("a").hints, "a still has hints for b")
-        for one in expected:
-            place = {"key": one["key"], "sort_key": bytes.fromhex(one["sort_key"])}
-            table = client.table(one["table"])
-            found = table.get(**place)
-            assert shown(found.values) == sorted(one["values"] + one["unseen"]), place
-            assert found.known, place
-            table.put(**place, value=b"cup", context=bytes.fromhex(one["context"]))
-            assert shown(table.get(**place).values) == sorted(["cup", *one["unseen"]]), place
+        for record in expected:
+            location = {"key": record["key"], "sort_key": bytes.fromhex(record["sort_key"])}
+            table = client.table(record["table"])
+            result = table.get(**location)
+            assert shown(result.values) == sorted(record["values"] + record["unseen"]), location
+            assert result.known, location
+            table.put(**location, value=b"cup", context=bytes.fromhex(record["context"]))
+            assert shown(table.get(**location).values) == sorted(["cup", *record["unseen"]]), (
+                location
+            )
         assert {table.name: table.resolution for table in client.tables()} == {
             "default": "siblings",
             "newest": "lww",

@@ -24,14 +24,14 @@ LEFT = sorted((Path(__file__).parent / "releases").glob("*/features.tar.xz"))
 @pytest.fixture(scope="module", params=LEFT, ids=lambda file: file.parent.name)
 def sample(request: pytest.FixtureRequest) -> Path:
     """Provide the archive of a release. Releases without these features have no archive."""
-    found: Path = request.param
-    return found
+    archive: Path = request.param
+    return archive
 
 
 @pytest.fixture(scope="module")
 def expected(sample: Path) -> dict[str, Any]:
-    found: dict[str, Any] = json.loads(sample.with_suffix("").with_suffix(".json").read_text())
-    return found
+    document: dict[str, Any] = json.loads(sample.with_suffix("").with_suffix(".json").read_text())
+    return document
 
 
 @pytest.fixture(scope="module")
@@ -50,23 +50,25 @@ def nodes(sample: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pa
         running.stop()
 
 
-def test_a_program_that_follows_is_told_what_it_has_missed(
+def test_consumer_resumes_from_its_saved_position_after_the_upgrade(
     nodes: PastNodes, expected: dict[str, Any]
 ) -> None:
     with nodes.connect() as client:
         seats = client.table("seats", values=kvorum.JSON)
         missed = {(key, value) for key in expected["seats"] for value in range(3, 2 * CHANGES)}
-        told = []
+        received = []
         for change in seats.changes(name="billing"):
-            told.append((change.key, change.value))
-            missed.discard(told[-1])
+            received.append((change.key, change.value))
+            missed.discard(received[-1])
             if not missed:
                 break
-        assert told.index(("seat 0", 3)) < told.index(("seat 0", 5))
-        assert ("seat 0", 0) not in told
+        assert received.index(("seat 0", 3)) < received.index(("seat 0", 5))
+        assert ("seat 0", 0) not in received
 
 
-def test_an_atomic_table_goes_on_where_it_was(nodes: PastNodes, expected: dict[str, Any]) -> None:
+def test_atomic_table_keeps_values_contexts_and_indexes_after_the_upgrade(
+    nodes: PastNodes, expected: dict[str, Any]
+) -> None:
     """Contexts from before the upgrade still work as conditions, and indexes keep increasing."""
     with nodes.connect() as client:
         seats = client.table("seats", values=kvorum.JSON)
@@ -78,23 +80,25 @@ def test_an_atomic_table_goes_on_where_it_was(nodes: PastNodes, expected: dict[s
                 seats.put(key, 8, context=bytes.fromhex(last["context"]))
 
 
-def test_maps_sets_and_counters_have_what_was_added(nodes: PastNodes) -> None:
+def test_maps_sets_and_counters_keep_their_state_after_the_upgrade(nodes: PastNodes) -> None:
     with nodes.connect() as client:
-        for each in range(KEYS):
-            cart = client.maps("carts")[f"cart {each}"]
+        for number in range(KEYS):
+            cart = client.maps("carts")[f"cart {number}"]
             assert dict(cart) == CART
             cart["lamp"] = 1
             assert dict(cart) == CART | {"lamp": 1}
-            tags = client.sets("tags")[f"tags {each}"]
+            tags = client.sets("tags")[f"tags {number}"]
             assert set(tags) == {"vip"}
             tags.discard("vip")
             assert not tags
-            counter = client.counters("views")[f"page {each}"]
+            counter = client.counters("views")[f"page {number}"]
             counter.add(4)
             assert counter.read() == 7
 
 
-def test_users_keep_their_logins_and_rights(nodes: PastNodes, expected: dict[str, Any]) -> None:
+def test_users_keep_their_credentials_and_permissions_after_the_upgrade(
+    nodes: PastNodes, expected: dict[str, Any]
+) -> None:
     with kvorum.connect(login(nodes, expected["login"])) as shop:
         assert shop.maps("carts")["cart 0"].read()["book"] == CART["book"]
         with pytest.raises(kvorum.NotAllowed):
@@ -120,13 +124,13 @@ def test_dynamodb_tables_keep_items_indexes_and_streams(
     }
     assert tables.describe_table(TableName="orders")["Table"]["LatestStreamArn"] == stream["arn"]
     tables.delete_item(TableName="orders", Key={"id": {"S": "order 0"}})
-    place = streams.get_shard_iterator(
+    iterator = streams.get_shard_iterator(
         StreamArn=stream["arn"],
         ShardId=stream["shard"],
         ShardIteratorType="AFTER_SEQUENCE_NUMBER",
         SequenceNumber=stream["after"],
     )["ShardIterator"]
-    records = read_stream(streams, place, KEYS + 1)
+    records = read_stream(streams, iterator, KEYS + 1)
     numbers = [record["dynamodb"]["SequenceNumber"] for record in records]
     assert numbers[:-1] == stream["numbers"]
     assert records[-1]["eventName"] == "REMOVE"

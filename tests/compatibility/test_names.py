@@ -21,6 +21,6 @@ NAMES = {
 
 
 @pytest.mark.parametrize("module", NAMES)
-def test_a_module_that_people_import_stays_where_it_is(module: str) -> None:
-    found = import_module(module)
-    assert not [name for name in NAMES[module] if not hasattr(found, name)]
+def test_public_module_keeps_its_import_path_and_names(module: str) -> None:
+    imported = import_module(module)
+    assert not [name for name in NAMES[module] if not hasattr(imported, name)]

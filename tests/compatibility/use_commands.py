@@ -17,9 +17,9 @@ def use_commands(shell: CommandLine, cluster: RunningCluster, offered: Promises)
 
     def ask(*words: str, code: int = 0, given: str = "") -> Any:
         """Run a command that talks to the cluster, and return its JSON document."""
-        done = shell.run(*words, "--nodes", nodes, "--json", given=given)
-        assert done.code == code, (words, done)
-        return json.loads(done.stdout) if done.stdout else None
+        result = shell.run(*words, "--nodes", nodes, "--json", given=given)
+        assert result.code == code, (words, result)
+        return json.loads(result.stdout) if result.stdout else None
 
     assert shell.run("--version").stdout.startswith("kvorum ")
     use_tables(shell, nodes, ask)
@@ -108,8 +108,8 @@ def use_tables(shell: CommandLine, nodes: str, ask: Any) -> None:
     assert {"typed", "last"} < {table["name"] for table in ask("table", "list")}
     short = ("-N", nodes)
     for words in (("create", "other"), ("list",), ("show", "last"), ("set", "last", "--w=2")):
-        done = shell.run("table", *words, *short)
-        assert done.code == 0, done
+        result = shell.run("table", *words, *short)
+        assert result.code == 0, result
     table_id = ask("table", "show", "last")["id"]
     ask("table", "drop", "last", "--id", table_id, "--yes")
 
@@ -138,10 +138,10 @@ def use_keys(shell: CommandLine, nodes: str, ask: Any) -> None:
         "60",
     )
     ask("put", "alice", "-", *typed, "--blind", given="pen")
-    found = ask("get", "alice", *typed, "--r", "2", "--sloppy", "--via", "--timeout", "60")
-    assert sorted(value["text"] for value in found["values"]) == ["book", "pen"]
+    document = ask("get", "alice", *typed, "--r", "2", "--sloppy", "--via", "--timeout", "60")
+    assert sorted(value["text"] for value in document["values"]) == ["book", "pen"]
     ask("get", "alice", *typed, "--one", "--strict", code=SIBLINGS)
-    ask("put", "alice", "--file", str(file), *typed, "--context", found["context"], "--strict")
+    ask("put", "alice", "--file", str(file), *typed, "--context", document["context"], "--strict")
     short = ("-t", "typed", "-N", nodes)
     hexadecimal = ("616c696365", "--sort-key", "63617274", "--hex-key", *short)
     assert shell.run("get", *hexadecimal, "--raw").stdout == "lamp"
@@ -211,8 +211,8 @@ def use_elements_and_seats(ask: Any) -> None:
     seats = ("--table", "typed-atomic")
     ask("put", "12A", "ann", *seats, "--if-absent")
     ask("add", "stock", "5", *seats, "--at-least", "0", "--at-most", "9")
-    found = ask("get", "12A", *seats)
-    ask("get", "12A", *seats, "--context", found["context"], "--wait", "0.1")
+    document = ask("get", "12A", *seats)
+    ask("get", "12A", *seats, "--context", document["context"], "--wait", "0.1")
     ask("get", "12A", *seats, "--wait", "0.1")
     ask(
         "touch",
@@ -282,8 +282,8 @@ def use_certificates(shell: CommandLine) -> None:
         ("rotate", file, "--keys"),
         ("rotate", file, "--finish"),
     ):
-        done = shell.run("secure", *words, "--json")
-        assert done.code == 0, (words, done)
+        result = shell.run("secure", *words, "--json")
+        assert result.code == 0, (words, result)
     other = str(shell.folder / "other.pem")
     assert shell.run("secure", "init", other, "--ca", file, "--help").code == 0
 
@@ -370,8 +370,8 @@ def ask_for_help(shell: CommandLine) -> None:
         ),
         *((command, *cluster) for command in ("backup", "topology")),
     ):
-        done = shell.run(*words, "--help")
-        assert done.code == 0, (words, done)
+        result = shell.run(*words, "--help")
+        assert result.code == 0, (words, result)
 
 
 def use_regions_and_retention(shell: CommandLine, ask: Any) -> None:
@@ -395,8 +395,8 @@ def use_regions_and_retention(shell: CommandLine, ask: Any) -> None:
         ("backup", folder, "--every", "1h", "--keep", "30d"),
         ("restore", folder, "--at", "2030-01-01 10:00"),
     ):
-        done = shell.run(*words, "--help")
-        assert done.code == 0, (words, done)
+        result = shell.run(*words, "--help")
+        assert result.code == 0, (words, result)
 
 
 def start_nodes(shell: CommandLine, cluster: RunningCluster) -> None:
@@ -404,7 +404,7 @@ def start_nodes(shell: CommandLine, cluster: RunningCluster) -> None:
     file, node = str(shell.folder / "topology.json"), cluster.processes["a"]
     config = shell.folder / "settings.toml"
     config.write_text("clients_max = 100\n")
-    done = shell.run(
+    result = shell.run(
         "init",
         file,
         "--node",
@@ -422,11 +422,11 @@ def start_nodes(shell: CommandLine, cluster: RunningCluster) -> None:
         "--force",
         "--json",
     )
-    assert done.code == 0, done
+    assert result.code == 0, result
     port = node.address.rpartition(":")[2]
     common = ("--config", str(config), "--data", f"{shell.folder}/data")
     for engine, log in (("lmdb", "--log-json"), ("memory", "--json")):
-        done = shell.run(
+        result = shell.run(
             "serve",
             "--name",
             "a",
@@ -442,8 +442,8 @@ def start_nodes(shell: CommandLine, cluster: RunningCluster) -> None:
             str(node.admin),
             "--allow-insecure-network",
         )
-        assert done.code == IN_USE, done
-    done = shell.run(
+        assert result.code == IN_USE, result
+    result = shell.run(
         "up",
         "--nodes",
         "1",
@@ -460,9 +460,9 @@ def start_nodes(shell: CommandLine, cluster: RunningCluster) -> None:
         "8",
         "--json",
     )
-    assert done.code == IN_USE, done
+    assert result.code == IN_USE, result
     assert shell.run("demo", "--keep", "--json", "--help").code == 0
-    done = shell.run(
+    result = shell.run(
         "simulate",
         "--seeds",
         "1",
@@ -485,7 +485,7 @@ def start_nodes(shell: CommandLine, cluster: RunningCluster) -> None:
         "--json",
         "--help",
     )
-    assert done.code == 0, done
+    assert result.code == 0, result
     assert shell.run("simulate", "--no-such-option", "--help").code == 2
 
 

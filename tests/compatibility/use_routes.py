@@ -53,9 +53,9 @@ class Api:
         for name, value in (place or {}).items():
             path = path.replace(f"{{{name}}}", quote(value, safe=""))
         target = f"{path}?{urlencode(query)}" if query else path
-        answer = ask(self._address, target, method=method, body=body, headers=headers)
-        assert answer.status == status, (method, target, answer)
-        return answer
+        response = ask(self._address, target, method=method, body=body, headers=headers)
+        assert response.status == status, (method, target, response)
+        return response
 
     def unused(self, routes: Promises) -> Iterator[str]:
         """Yield the routes and parameters that no request has used."""
@@ -135,16 +135,16 @@ def use_key(api: Api, path: str, place: dict[str, str]) -> None:
         )
     assert stored.headers["x-kvorum-put-id"] == put_id
     assert {"x-kvorum-acks", "x-kvorum-w", "x-kvorum-trace"} <= stored.headers.keys()
-    found = api.ask(f"GET {path}", place=place, query=READ, headers=traced)
-    assert (found.body, found.headers["content-type"]) == (b"book", "text/plain")
-    unchanged = {**traced, "If-None-Match": found.headers["etag"]}
+    result = api.ask(f"GET {path}", place=place, query=READ, headers=traced)
+    assert (result.body, result.headers["content-type"]) == (b"book", "text/plain")
+    unchanged = {**traced, "If-None-Match": result.headers["etag"]}
     api.ask(f"GET {path}", 304, place=place, headers=unchanged)
     api.ask(f"HEAD {path}", 304, place=place, query=READ, headers=unchanged)
 
     api.ask(f"PUT {path}", 204, place=place, body=b"pen", kind="application/octet-stream")
     several = api.ask(f"GET {path}", 300, place=place, headers={"Accept": "application/json"})
     siblings = several.json()["siblings"]
-    assert sorted(each["value"]["text"] for each in siblings) == ["book", "pen"]
+    assert sorted(sibling["value"]["text"] for sibling in siblings) == ["book", "pen"]
     context = {"X-Kvorum-Context": several.headers["x-kvorum-context"]}
     stored = api.ask(
         f"PUT {path}", 204, place=place, body=b"lamp", headers=context, kind="text/plain"
@@ -187,14 +187,14 @@ def use_batch(api: Api, place: dict[str, str]) -> None:
     written = api.ask(
         route, place=place, query={"timeout_ms": "60000"}, body={"requests": [put, encoded]}
     ).json()["results"]
-    assert [each["status"] for each in written] == [204, 204]
+    assert [outcome["status"] for outcome in written] == [204, 204]
     context = written[0]["context"]
     delete = {"op": "delete", "key": "batched", "sort_key": "x", "context": context}
-    (found,) = api.ask(route, place=place, body={"requests": [get]}).json()["results"]
-    assert found["value"] == {"text": "book"}
+    (result,) = api.ask(route, place=place, body={"requests": [get]}).json()["results"]
+    assert result["value"] == {"text": "book"}
     assert api.ask(route, place=place, body={"requests": [delete]}).json()["results"]
-    (found,) = api.ask(route, place=place, body={"requests": [get]}).json()["results"]
-    assert found["status"] == 404
+    (result,) = api.ask(route, place=place, body={"requests": [get]}).json()["results"]
+    assert result["status"] == 404
 
 
 def use_ranges(api: Api, place: dict[str, str]) -> None:
@@ -208,10 +208,10 @@ def use_ranges(api: Api, place: dict[str, str]) -> None:
             kind="text/plain",
         )
     part = {"key": "pump", "start": "1", "end": "3", "reverse": "true", "values": "true"}
-    found = api.ask(
+    result = api.ask(
         "GET /tables/{table}/keys", place=place, query={**part, "r": "2", "sloppy": "true"}
     )
-    assert len(found.json()["keys"]) == 2
+    assert len(result.json()["keys"]) == 2
     api.ask(
         f"PUT {KEY}",
         204,
@@ -278,11 +278,11 @@ def use_known_writes(api: Api) -> None:
     place = {"table": "http-atomic", "key": "lease", "sort_key": "x"}
     for path in (KEY, SORTED_KEY):
         api.ask(f"PUT {path}", 204, place=place, body=b"ann", kind="text/plain")
-        found = api.ask(f"GET {path}", place=place)
+        result = api.ask(f"GET {path}", place=place)
         for method in ("GET", "HEAD"):
-            after = {"X-Kvorum-After": found.headers["x-kvorum-context"]}
+            after = {"X-Kvorum-After": result.headers["x-kvorum-context"]}
             api.ask(f"{method} {path}", place=place, headers=after)
-        unchanged = {"If-Match": found.headers["etag"]}
+        unchanged = {"If-Match": result.headers["etag"]}
         api.ask(f"PATCH {path}", 204, place=place, query={"ttl_seconds": "60"}, headers=unchanged)
 
 
@@ -329,9 +329,9 @@ def use_administration_port(api: Api, offered: Promises) -> None:
     }
     api.ask("POST /api/key", body=put)
     place = {"table": "default", "key": "cart", "sort_key": "x", "encoding": "text"}
-    found = api.ask("GET /api/key", query=place).json()
-    assert found["values"] == [{"text": "book"}]
-    stored = api.ask("POST /api/key", body={**put, "value": "pen", "context": found["context"]})
+    result = api.ask("GET /api/key", query=place).json()
+    assert result["values"] == [{"text": "book"}]
+    stored = api.ask("POST /api/key", body={**put, "value": "pen", "context": result["context"]})
     assert stored.json()["outcome"] == "ok"
     assert api.ask("GET /api/explain", query=place).json()["owners"]
     listed = {"table": "default", "encoding": "text", "prefix": "ca", "after": ""}
@@ -340,7 +340,7 @@ def use_administration_port(api: Api, offered: Promises) -> None:
     some = {"table": "default", "key": "cart", "encoding": "text", **part}
     assert api.ask("GET /api/records", query=some).json()
     api.ask("POST /api/key", body={**put, "ttl_seconds": 3600, "value": "lamp"})
-    found = api.ask("GET /api/key", query=place).json()
+    result = api.ask("GET /api/key", query=place).json()
     api.ask(
         "POST /api/delete",
         body={
@@ -348,6 +348,6 @@ def use_administration_port(api: Api, offered: Promises) -> None:
             "key": "cart",
             "sort_key": "x",
             "encoding": "text",
-            "context": found["context"],
+            "context": result["context"],
         },
     )
