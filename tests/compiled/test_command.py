@@ -56,7 +56,7 @@ def install_into(environment: Environment, wheel: Path, installer: str) -> None:
 
 
 def is_compiled(environment: Environment) -> bool:
-    """Return whether the libraries are in use, and check that ``--version`` tells the truth."""
+    """Return whether compiled libraries are in use, and check that ``--version`` agrees."""
     uses_library = environment.run(environment.python, "-c", SHOW_FILE).endswith(".so\n")
     assert ("(compiled)" if uses_library else "(pure Python)") in environment.version()
     return uses_library
@@ -182,7 +182,7 @@ def test_libraries_that_fail_the_check_are_not_installed(wheel, tmp_path, monkey
 
 @contextmanager
 def stalled_compilation(environment, folder, monkeypatch):
-    """Yield a running ``kvorum compile``, and the process of its compiler, which never ends."""
+    """Yield a running ``kvorum compile`` and its compiler process, which never finishes."""
     pid_file = folder / "compiler.pid"
     fake_compiler(folder, f"echo $$ > {pid_file}; exec sleep 600", monkeypatch)
     (folder / "temporary").mkdir()

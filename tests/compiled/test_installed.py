@@ -1,4 +1,4 @@
-"""A user's path: install from the git URL, run the demo, and run ``kvorum compile``.
+"""Installs kvorum from a git URL as a user does, and runs the demo and ``kvorum compile``.
 
 This is the only full compilation of a test run. Later tests reuse its libraries.
 """
@@ -18,7 +18,7 @@ THEIR_TEST = """
 def test_a_cluster(kvorum_cluster):
     kvorum_cluster.kill("b")
 """
-# pytest then puts its import hook in front of anything that kvorum has installed.
+# In this order, pytest's import hook takes precedence over any hook that kvorum has installed.
 IMPORT_BEFORE_PYTEST = "import kvorum, pytest; raise SystemExit(pytest.main(['test_theirs.py']))"
 
 

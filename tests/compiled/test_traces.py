@@ -1,4 +1,4 @@
-"""The compiled build does what pure Python does: a seed leaves the same trace in both."""
+"""Checks that the compiled build and pure Python produce identical simulation traces."""
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""The compiled build can do all that pure Python can, also where the two meet."""
+"""Tests the compiled build, especially where compiled and interpreted code interact."""
 
 import os
 import subprocess
@@ -16,7 +16,8 @@ from tests.support.requirements import requires
 
 pytestmark = [requires("compiler"), pytest.mark.timeout(1800)]
 
-# A compiled class refuses heirs in Python unless it is told otherwise, and only when one is made.
+# mypyc rejects interpreted subclasses of a compiled class unless the class allows them. The error
+# occurs only on instantiation, so this program instantiates every class.
 MAKE_ALL = """
 import importlib, inspect, pkgutil, kvorum
 for found in pkgutil.walk_packages(kvorum.__path__, "kvorum."):
@@ -41,12 +42,12 @@ def test_classes_in_python_may_inherit_from_compiled_ones(monkeypatch: pytest.Mo
     assert made.stdout == ""
 
 
-# These put something into a module that its compiled functions do not look up there.
+# These tests monkeypatch module attributes, which has no effect on compiled functions.
 PATCHED = ("cut_short_is_asked_again", "are_only_looked_at_when_they_are_due")
 
 
 def test_the_client_does_the_same_compiled(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A compiled function refuses whatever mypyc has wrongly inferred that it cannot be."""
+    """Compiled code checks types at run time, so a wrongly inferred type causes a TypeError."""
     monkeypatch.setenv("PYTHONPATH", f"{compiled.folder()}{os.pathsep}{compiled.ROOT}")
     chosen = " and ".join([f"not {each}" for each in PATCHED])
     command = [sys.executable, "-m", "pytest", "-q", "-n0", "tests/unit/client", "-k", chosen]
@@ -54,7 +55,7 @@ def test_the_client_does_the_same_compiled(monkeypatch: pytest.MonkeyPatch) -> N
     assert done.returncode == 0, done.stdout
 
 
-# A thread looks through an item, and this one counts how often it runs meanwhile.
+# One thread validates a large item, while the main thread counts how often it gets to run.
 LOOK_THROUGH = """
 import sys, threading, time
 from kvorum.dynamodb.schema.attribute_values import checked_item, size_of
@@ -84,7 +85,7 @@ def kvorum(*arguments: str) -> str:
     return subprocess.run(command, check=True, capture_output=True, text=True).stdout
 
 
-# An engine that is compiled, and one that is not.
+# The LMDB engine is compiled, and the SQLite engine is not.
 @pytest.mark.parametrize(("engine", "secure"), [("lmdb", ""), ("sqlite", "cluster.pem")])
 def test_nodes_and_commands_run(
     engine: str, secure: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -111,7 +112,8 @@ ITEM = KEY | {
     "m": {"M": {"a": {"L": [{"BOOL": True}, {"NS": ["1", "2e1"]}]}}},
     "b": {"B": "AAE="},
 }
-# In their order. Requests with a null are read in a way of their own; the last three are refused.
+# The requests run in this order. A request with a null takes a separate parsing path, and the last
+# three requests are rejected.
 CALLS = (
     ("CreateTable", table("tab", "p", "n:N", GlobalSecondaryIndexes=[index("by-n", "n")])),
     ("PutItem", {"TableName": "tab", "Item": ITEM}),
@@ -137,7 +139,8 @@ def test_dynamodb_answers_as_in_pure_python(monkeypatch: pytest.MonkeyPatch) -> 
         with running_cluster(1, dynamodb=True) as cluster:
             url = f"http://{cluster.processes['a'].dynamodb}"
             answers.append([ask(url, name, request) for name, request in CALLS])
-    assert answers[0][1:] == answers[1][1:]  # The first has an id and a time.
+    # The first response contains an id and a timestamp, which differ between runs.
+    assert answers[0][1:] == answers[1][1:]
     assert [status for status, _ in answers[0]] == [200] * 8 + [400] * 3
 
 

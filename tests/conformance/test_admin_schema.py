@@ -1,8 +1,8 @@
-"""The administration port does what its OpenAPI document says.
+"""Checks that the admin port conforms to its OpenAPI document.
 
-Tried by schemathesis, as the data port is in ``test_http_schema.py``: every answer must stand in
-the document with its status, type and schema, what breaks its rules must be refused, and nothing
-may be answered 500. And by hand where only some history brings a document to have all its parts.
+Schemathesis generates the requests, as in ``test_http_schema.py``. Every response must match a
+documented status, content type and schema, invalid requests must be rejected, and status 500 must
+never occur. A separate test covers the fields that appear only after certain events.
 """
 
 from pathlib import Path
@@ -30,7 +30,9 @@ def test_the_port_does_what_its_document_says(tmp_path: Path) -> None:
 
 
 def test_what_a_history_brings_into_the_documents_stands_in_the_document() -> None:
-    """Siblings, a delete, bytes that are no text, a node that is dead, and hints kept for it."""
+    """The cluster has siblings, a tombstone, binary values, a dead node, and hints
+    for that node.
+    """
     with running_cluster(nodes=4, admin=True) as cluster:
         admin = cluster.processes["a"].admin
         document = _json(admin, "/openapi.json")
@@ -61,12 +63,13 @@ def test_what_a_history_brings_into_the_documents_stands_in_the_document() -> No
             {"text": '{"book":1,"pen":2}'},
         )
         assert checked("/api/keys", "?prefix=key")["keys"]
-        # Which of the four own a key hangs on the cluster's identifier: d may be one of them.
+        # The owners of a key depend on the random cluster id, so the dead node d may be one of
+        # them.
         replicas = checked("/api/explain", "?key=alice")["replicas"]
         assert {len(replica["values"]) for replica in replicas if not replica["text"]} == {2}
         assert any(checked("/api/explain", f"?key=key%20{number}")["hints"] for number in range(40))
         assert not checked("/api/status")["nodes"]["d"]["answers"]
-        # What a node said is shown for a moment more, and may be older than the last puts.
+        # A node's status is cached briefly, so it may not include the latest puts yet.
         wait_until(lambda: checked("/api/status")["nodes"]["a"]["operations"], "a counted nothing")
         assert not checked("/api/overview")["nodes"]["d"]["answers"]
         assert checked("/api/events")
@@ -95,7 +98,7 @@ def _answers(admin: Address | None, name: str) -> bool:
 
 @pytest.mark.parametrize("schema", openapi("kvorum 1")["components"]["schemas"])
 def test_a_field_more_or_less_would_be_noticed(schema: str) -> None:
-    """Every object of the document is closed, or says of what kind its unnamed fields are."""
+    """Every object schema must either forbid additional properties or specify their type."""
     found = openapi("kvorum 1")["components"]["schemas"][schema]
     pending = [found]
     objects = 0

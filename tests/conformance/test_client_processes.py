@@ -58,7 +58,7 @@ def run(node: FakeNode, program: str) -> None:
 
 
 def writers(node: FakeNode) -> list[bytes]:
-    """The client id in the put id of each write."""
+    """Return the client id from the put id of each write that the node has received."""
     return [asked.client for asked in node.asked if asked.kind == PUT]
 
 
@@ -210,17 +210,18 @@ def test_greenlets_share_a_client_that_was_used_before_gevent_patched(node, patc
     assert len(writers(node)) == 81
 
 
-# Nested calls. They are made directly where a signal handler or finalizer could run.
+# Nested calls, injected at the points where a signal handler or finalizer could run.
 
 INTERRUPTED = pytest.mark.parametrize(
     ("place", "name", "is_direct"),
     [
-        (ClientSession, "submit", True),  # with the lock
+        (ClientSession, "submit", True),  # The thread holds the lock here.
         (Sockets, "exchange", True),
         (ClientSession, "on_received", True),
         (ClientSession, "submit", False),
         (ClientSession, "on_received", False),
-        (Sockets, "watch", False),  # as the leader, without the lock
+        # The thread is polling the sockets for all threads here, without the lock.
+        (Sockets, "watch", False),
     ],
 )
 
@@ -240,7 +241,7 @@ def interrupt_once(monkeypatch, place, name, handler):
 def connect(node, is_direct):
     client = kvorum.connect(node.address, timeout_seconds=60)
     client._driver.sockets.is_direct = is_direct
-    client._driver.session.is_idle = lambda: True  # so that the first request takes the shortcut
+    client._driver.session.is_idle = lambda: True  # Make the first request take the fast path.
     return client
 
 
@@ -337,7 +338,7 @@ def test_timeout_holds_under_frequent_signals(node):
 
 
 def test_blocking_receive_lasts_one_timer_tick_so_that_signals_cannot_prolong_it(node):
-    """On a busy machine the test above can pass by luck, so this one checks the cause."""
+    """On a busy machine the previous test can pass by luck, so this test checks the mechanism."""
     option = (socket.SOL_SOCKET, socket.SO_RCVTIMEO)
     with kvorum.connect(node.address) as client, socket.socket() as shortest:
         (connection,) = client._driver.sockets._connections.values()

@@ -1,4 +1,4 @@
-"""Sockets, threads and tasks of both clients against a node that misbehaves as told."""
+"""Tests the I/O layer of the blocking and asyncio clients against a scriptable fake node."""
 
 import asyncio
 import contextlib
@@ -59,7 +59,7 @@ def test_the_zone_is_the_given_one_or_else_that_of_the_environment(
 def test_the_neighbours_of_the_first_usual_node_are_for_when_it_is_gone(
     kind: str, node: FakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With node a of kvorum up killed, programs go to the two that are well."""
+    """If node a of ``kvorum up`` is killed, applications connect to the other nodes."""
     monkeypatch.delenv("KVORUM_NODES", raising=False)
     with FakeNode() as neighbour:
         usual = f"{node.address},{neighbour.address}"
@@ -91,7 +91,8 @@ def test_a_program_without_a_free_descriptor_reaches_no_node(
         raise OSError(errno.EMFILE, "Too many open files")
 
     async def connect() -> None:
-        monkeypatch.setattr(socket, "socketpair", refuse)  # The event loop has one, too.
+        # Patch only now, because creating the event loop also needs a socket pair.
+        monkeypatch.setattr(socket, "socketpair", refuse)
         if kind == "asyncio":
             await kvorum.aconnect(node.address).connect()
         else:
@@ -117,7 +118,9 @@ def test_a_name_is_resolved_and_every_address_of_it_tried(node: FakeNode, kind: 
 
 
 def resolve_to(monkeypatch: pytest.MonkeyPatch, *ports: int) -> str:
-    """Let a name stand for several addresses; return it with a port, which says nothing."""
+    """Make a host name resolve to several local ports, and return it with a port
+    that is ignored.
+    """
     real = socket.getaddrinfo
 
     def look_up(host: str, port: int, *given: Any, **named: Any) -> list[Any]:
@@ -133,7 +136,7 @@ def resolve_to(monkeypatch: pytest.MonkeyPatch, *ports: int) -> str:
 
 @contextlib.contextmanager
 def unanswered_port() -> Iterator[int]:
-    """A port where the kernel drops whoever knocks."""
+    """Yield a port whose backlog is full, so that the kernel drops connection attempts."""
     with contextlib.ExitStack() as stack:
         full = stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=0))
         port = full.getsockname()[1]
@@ -214,7 +217,7 @@ def test_a_put_is_told_at_once_that_its_node_is_gone_from_all_its_addresses(
 def test_a_connection_that_leads_nowhere_is_replaced_within_one_request(
     node: FakeNode, kind: str
 ) -> None:
-    """The old one stays open, and nobody reads it."""
+    """The old connection stays open, but the node no longer reads from it."""
     with connected(kind, node.address, timeout_seconds=5.0) as client:
         table = client.table("default")
         table.put("alice", b"1")
@@ -264,7 +267,9 @@ def test_no_plain_put_is_lost_with_a_node_that_was_killed_before(
         table = client.table("default")
         for number in range(1000):
             table.put("alice", b"1")
-            node.nonce = b"%d" % number  # What is in doubt stays so.
+            # A new nonce looks like a restart, so the client cannot safely resend a put that is in
+            # doubt.
+            node.nonce = b"%d" % number
             if reset:
                 node.reset_connections()
             else:
@@ -276,7 +281,7 @@ def test_no_plain_put_is_lost_with_a_node_that_was_killed_before(
 def test_an_answer_counts_though_a_write_fails_before_it_is_read(
     node: FakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A node that stops answers what it has, and closes; others may be about to ask more."""
+    """A stopping node sends its responses and closes, while the client may still be sending."""
     with kvorum.connect(node.address) as client:
         monkeypatch.setattr(client._driver, "_look_up", lambda: None)
         call = BlockingCall()
@@ -295,7 +300,7 @@ def test_an_answer_counts_though_a_write_fails_before_it_is_read(
 
 
 def test_an_answer_counts_though_a_task_writes_before_it_is_read(node: FakeNode) -> None:
-    """A busy loop writes what its tasks have asked before it reads what has come meanwhile."""
+    """A busy event loop sends the requests of its tasks before it reads pending responses."""
 
     async def put_two() -> None:
         async with kvorum.aconnect(node.address) as client:
@@ -307,7 +312,7 @@ def test_an_answer_counts_though_a_task_writes_before_it_is_read(node: FakeNode)
             second = asyncio.create_task(table.put("bob", b"x"))
             await asyncio.sleep(0)
             node.nonce = b"other"
-            time.sleep(0.05)  # The first is answered.
+            time.sleep(0.05)  # The node responds to the first put during this pause.
             node.reset_connections()
             time.sleep(0.05)
             assert (await first).context == b"context"

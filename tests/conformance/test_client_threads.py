@@ -96,7 +96,7 @@ def test_a_silent_request_of_one_thread_does_not_hold_up_others(node: FakeNode) 
 def test_ctrl_c_in_the_thread_that_leads_stops_no_other(
     node: FakeNode, monkeypatch: pytest.MonkeyPatch, place: type, name: str, answered: bool
 ) -> None:
-    """Nothing was due any more, or an answer was not counted: the others waited for ever."""
+    """The other threads would wait forever if the interrupt lost a timer or a response."""
     interrupted = threading.Event()
     values: list[bytes | None] = []
     honest = getattr(place, name)
@@ -132,11 +132,13 @@ def test_ctrl_c_in_the_thread_that_leads_stops_no_other(
         assert values == [b"book"]
 
 
-# A socket that was just made is left to the garbage collector.
+# An interrupt right after a socket is created leaves that socket to the garbage collector.
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.parametrize("threads", [0, 3])
 def test_no_call_gets_the_answer_to_an_interrupted_one(node: FakeNode, threads: int) -> None:
-    """Exceptions come at any moment, as from a handler of signals that limits time."""
+    """Exceptions are raised at random moments, as by a signal handler that enforces
+    a time limit.
+    """
     keys = [b"%d" % number for number in range(200)]
     node.values |= zip(keys, keys, strict=True)
     random = Random(7)
@@ -198,12 +200,12 @@ def test_closing_a_client_ends_the_requests_of_other_threads(node: FakeNode) -> 
 
 
 def test_a_client_goes_on_in_a_process_that_was_forked(node: FakeNode) -> None:
-    """Web servers load a program once and fork: no two may share put ids, numbers and sockets."""
+    """Pre-forking web servers need this: processes must not share put ids, counters or sockets."""
     with kvorum.connect(node.address) as client:
         table = client.table("default")
         table.put("alice", b"book")
         child = os.fork()
-        if not child:  # Nothing of the test's may run on in here.
+        if not child:  # The child must never return into pytest.
             end_if_it_hangs()
             code = 1
             try:
@@ -223,7 +225,7 @@ def test_a_client_goes_on_in_a_process_that_was_forked(node: FakeNode) -> None:
 
 def test_an_update_in_a_forked_process_waits_for_nobody_in_the_parent(node: FakeNode) -> None:
     with kvorum.connect(node.address) as client:
-        with client._driver._mutex:  # As another thread does many times a second.
+        with client._driver._mutex:  # Hold the lock during the fork, as another thread might.
             child = os.fork()
             if not child:
                 end_if_it_hangs()
@@ -239,15 +241,17 @@ def test_an_update_in_a_forked_process_waits_for_nobody_in_the_parent(node: Fake
 def test_a_process_forked_while_its_thread_waits_can_end(
     node: FakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A signal's handler forks, and its child is to end: nobody there lets go of the lock."""
+    """A signal handler forks. The child must be able to exit, although its lock is
+    never released.
+    """
     children: list[int] = []
     watch = Sockets.watch
 
     def fork(watched: Sockets, seconds: float | None) -> list[Event]:
-        if seconds == 0:  # It only looks up, and has the lock.
+        if seconds == 0:  # This is only a non-blocking poll, made while the lock is held.
             return watch(watched, seconds)
         monkeypatch.undo()
-        client._driver._mutex.acquire()  # As another thread does many times a second.
+        client._driver._mutex.acquire()  # Hold the lock during the fork, as another thread might.
         children.append(os.fork())
         if not children[0]:
             end_if_it_hangs()
@@ -256,7 +260,7 @@ def test_a_process_forked_while_its_thread_waits_can_end(
         return []
 
     with kvorum.connect(node.address) as client:
-        client._driver.sockets.is_direct = False  # as with other threads at work
+        client._driver.sockets.is_direct = False  # Use the code path for several threads.
         monkeypatch.setattr(Sockets, "watch", fork)
         try:
             client.table("default").put("alice", b"book")
@@ -302,7 +306,7 @@ def test_a_process_forked_while_its_only_thread_waits_can_end(node: FakeNode) ->
 def test_a_thread_that_is_alone_watches_no_other_connection(
     node: FakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each request then takes two system calls. Now and then it has to look all the same."""
+    """A request then needs only two system calls, apart from an occasional poll of all sockets."""
     looks: list[float | None] = []
     watch = Sockets.watch
 

@@ -1,4 +1,4 @@
-"""No crash and no damaged file makes an engine lose a commit silently, or give a wrong value."""
+"""Checks that crashes and damaged files never cause silent data loss or wrong values in engines."""
 
 import json
 import os
@@ -36,7 +36,7 @@ def start(*arguments: str) -> "subprocess.Popen[str]":
 
 
 def write_until_killed(name: str, place: str) -> int:
-    """Return the last batch that was committed by a process that was then killed."""
+    """Kill a process that is writing batches, and return the number of its last committed batch."""
     with start("write", name, place, "0") as child:
         last = -1
         for line in child.stdout:
@@ -48,7 +48,7 @@ def write_until_killed(name: str, place: str) -> int:
 
 
 def check_batches(name: str, place: str, last: int) -> None:
-    """Everything that was committed is there, and the batch under way wholly or not at all."""
+    """Assert that all committed batches are present, and that the interrupted batch is atomic."""
     engine = open_engine(name, place, place)
     try:
         for number in range(last + 1):
@@ -69,7 +69,7 @@ def test_every_commit_survives_kill_9(name: str, tmp_path: Path) -> None:
 
 
 @requires("mariadb")
-# PyMySQL leaves the socket of an attempt that failed to the garbage collector.
+# PyMySQL leaves the socket of a failed connection attempt to the garbage collector.
 @pytest.mark.filterwarnings(
     "ignore:Exception ignored in. <socket.socket:pytest.PytestUnraisableExceptionWarning"
 )
@@ -118,7 +118,8 @@ def test_a_server_that_must_take_nothing_for_a_while_is_tried_again(
     engine.commit([], [], [ROW])
     mariadb.tell(f"SET GLOBAL {setting} = {wrong}")
     try:
-        if not setting.startswith("innodb"):  # The others are for new connections.
+        # The other two settings apply only to new connections.
+        if not setting.startswith("innodb"):
             mariadb.end_connections()
         with pytest.raises(EngineFull):
             engine.commit([], [], [LATER])
@@ -181,7 +182,8 @@ def test_the_largest_record_of_the_settings_has_to_fit(
         with pytest.raises(EngineFailed, match=r"needs 33554432: set max_allowed_packet"):
             engine.check_record(32 << 20)
         engine.check_record(16 << 20)
-        large = (b"\x01large", Random(1).randbytes(15 << 20))  # twice as long in a statement
+        # The value becomes twice as long in an SQL statement.
+        large = (b"\x01large", Random(1).randbytes(15 << 20))
         engine.commit([], [], [ROW, large])
         assert engine.get(large[0]) == large[1]
         engine.close()
@@ -346,7 +348,8 @@ def test_a_failing_disk_gives_no_wrong_value_and_acknowledges_nothing(
     ):
         assert child.stdout.readline() == "ready\n"
         for failing, request, answer in (
-            (READS, "read", "right" if name == "lmdb" else "EngineFailed"),  # It maps its file.
+            # LMDB maps its file into memory, so failing read calls do not affect it.
+            (READS, "read", "right" if name == "lmdb" else "EngineFailed"),
             (0, "read", "right"),
             (WRITES, "commit", "EngineFailed right"),
             (SYNCS, "commit", "EngineFailed right"),

@@ -1,4 +1,4 @@
-"""Every engine keeps the promises of `kvorum.storage.engine`, or it is no engine of ours."""
+"""Checks every storage engine against the contract of ``kvorum.storage.engine``."""
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -45,7 +45,7 @@ def open_bdb(folder: Path) -> Engine:
 
 
 def open_mysql(folder: Path) -> Engine:
-    """The folder stands for a database of its own."""
+    """Open a separate database for each folder."""
     require("mariadb")
     if folder not in databases:
         databases[folder] = servers[0].new_database()
@@ -76,7 +76,7 @@ OPENERS: dict[str, Open] = {
     "rocksdb": lambda folder: RocksdbEngine(str(folder)),
     "sqlite": lambda folder: SqliteEngine(str(folder)),
 }
-BASE = b"\x01" + b"p" * 509  # 510 bytes: the longest key that LMDB keeps as itself
+BASE = b"\x01" + b"p" * 509  # 510 bytes is the longest key that the LMDB engine stores unchanged.
 
 
 @pytest.fixture(params=sorted(OPENERS))
@@ -158,7 +158,7 @@ def test_ranges_of_long_keys_are_dropped_exactly(engine: Engine) -> None:
 
 
 def test_the_number_of_records_is_about_right_whatever_their_size(engine: Engine) -> None:
-    """Most of the keys are in one part of the key space, and half of what was written is gone."""
+    """The keys are unevenly distributed, and almost half of the written records are deleted."""
     random = Random(1)
     few = [(b"\0%03d" % n, b"x") for n in range(300)]
     many = [(b"\1" + random.randbytes(16), bytes(100)) for _ in range(4000)]
@@ -178,7 +178,7 @@ values = st.one_of(st.binary(max_size=20), st.just(bytes(5_000)))
 
 
 class EngineAgainstDict(RuleBasedStateMachine):
-    """Whatever is committed, an engine answers as a dict would, also after it was reopened."""
+    """Compares an engine with a dict under random commits, reads and reopenings."""
 
     def __init__(self, name: str) -> None:
         super().__init__()

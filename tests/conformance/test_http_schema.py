@@ -1,7 +1,7 @@
-"""The REST API does what its OpenAPI document says, tried with what schemathesis makes of it.
+"""Checks with Schemathesis that the REST API conforms to its OpenAPI document.
 
-Every answer must stand in the document with its status, type, headers and schema; what breaks the
-rules of the document must be refused; and nothing may be answered 500, which stands nowhere in it.
+Every response must match a documented status, content type, headers and schema. Invalid requests
+must be rejected, and status 500 must never occur.
 """
 
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""What every client of a cluster must do: one suite for both clients, real and simulated nodes."""
+"""One conformance suite for the blocking and asyncio clients, on real and simulated clusters."""
 
 import asyncio
 import pickle
@@ -21,7 +21,7 @@ _keys = count(1)
 
 @pytest.fixture(scope="module", params=["processes", "simulated"])
 def cluster(request: pytest.FixtureRequest) -> Iterator[Any]:
-    """One for all tests, each of which leaves it whole."""
+    """Provide a cluster that all tests share. A test that kills a node must restart it."""
     is_real = request.param == "processes"
     with shared_cluster() if is_real else SimulatedCluster(engine="memory") as cluster:
         yield cluster
@@ -40,13 +40,13 @@ def table(client: Any) -> Any:
 
 @pytest.fixture
 def key() -> str:
-    """A key that no other test has touched."""
+    """Provide a key that no other test uses."""
     return f"key-{next(_keys)}"
 
 
 @pytest.fixture
 def name() -> str:
-    """A name for a table of one's own."""
+    """Provide a table name that no other test uses."""
     return f"table-{next(_keys)}"
 
 
@@ -351,7 +351,7 @@ def test_a_last_write_wins_table_keeps_one(client: Any, name: str) -> None:
     assert table.get("alice").value == b"two"
 
 
-# Refusals.
+# Rejected requests.
 
 
 @pytest.mark.parametrize(
@@ -408,7 +408,7 @@ def test_a_table_that_does_not_exist(client: Any, name: str) -> None:
         client.table(name).get("alice")
 
 
-# Asking nodes.
+# Requests to individual nodes.
 
 
 def test_the_topology_status_and_explain(client: Any, key: str) -> None:
@@ -469,7 +469,7 @@ def test_one_node_is_enough_to_begin_with(cluster: RunningCluster, key: str) -> 
 
 
 def test_many_large_values_come_back_as_they_went() -> None:
-    # Far less than what is read back may wait for one client.
+    # The node's output limit per client is far smaller than the total size of the responses.
     config = {"client_output_bytes_max": 4 << 20}
     with running_cluster(nodes=3, engine="memory", config=config) as cluster:
         for kind in CLIENTS:
@@ -503,7 +503,7 @@ def test_a_wait_ends_when_somebody_writes(cluster: RunningCluster, table: Any, k
     with kvorum.connect(cluster.addresses) as other, ThreadPoolExecutor() as threads:
         nothing = table.wait(key, timeout_seconds=0.1)
         assert not nothing
-        wait = getattr(cluster, "sleep", sleep)  # A simulated cluster has a time of its own.
+        wait = getattr(cluster, "sleep", sleep)  # A simulated cluster must sleep in virtual time.
         for value in (b"10 %", b"20 %"):
             writing = threads.submit(_write_later, other.table("default"), key, value, wait)
             found = table.wait(key, nothing, 60)

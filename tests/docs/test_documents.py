@@ -1,13 +1,14 @@
-"""README and tutorial are run as they stand, and so are the examples.
+"""Runs the code blocks of the README and the manual, and the programs in ``examples/``.
 
-In a ``console`` block, lines that begin with ``$`` are typed into one shell after the other, and
-what follows must be their output, as doctest would have it: runs of spaces are alike, ``...``
-stands for anything, and so does what comes after ``ok:``, since any two of the owners may be
-first. ``kvorum up`` runs on in the background with ports of its own until the document
-ends, and so does what ends with ``&``; what is typed may name the usual ports, 7401, 7481 and 7491
-and so on, and means those of the cluster then. A ``python``
-block is a program; the lines of a comment that begins with ``# prints`` are what it prints. One
-that begins with the name of a file, as ``# shop.py``, is that file.
+In a ``console`` block, each line that begins with ``$`` is a shell command, and the following lines
+are its expected output. Runs of spaces are treated as equal, and ``...`` matches anything. So does
+the text after ``ok:``, because any two replicas may acknowledge first.
+
+``kvorum up`` and commands that end with ``&`` run in the background until the end of the document.
+The default ports (7401, 7481, 7491 and the following ones) are replaced by free ports.
+
+A ``python`` block is run as a program, and its ``# prints`` comments give the expected output. A
+block that begins with a file name, such as ``# shop.py``, is saved to that file instead.
 """
 
 import os
@@ -55,20 +56,21 @@ deleted: 404
 FENCE = re.compile(r"^```(console|python)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 FILE = re.compile(r"# (\w+\.py)\n")
 USUAL_PORTS = re.compile(r"\b(740|748|749)([1-9])\b")
-CHANGE = re.compile(r" --(cut|heal|scale)\b")  # of a cluster that runs
-PATIENCE_SECONDS = 45.0  # a little more than a cluster may take to start
+# Options with which ``kvorum up`` changes a running cluster instead of starting one.
+CHANGE = re.compile(r" --(cut|heal|scale)\b")
+PATIENCE_SECONDS = 45.0  # Slightly longer than a cluster may take to start.
 
 
 @dataclass(frozen=True, slots=True)
 class Command:
-    """One thing that is typed, and what is to come of it."""
+    """A shell command and its expected output."""
 
     text: str
     expected: str
 
 
 def blocks(document: str) -> Iterator[tuple[str, str]]:
-    """(language, text) of every block that is to be run."""
+    """Yield the language and the text of every runnable code block."""
     for match in FENCE.finditer(document):
         yield match[1], match[2]
 
@@ -83,7 +85,7 @@ def commands(block: str) -> Iterator[Command]:
 
 
 def matches(expected: str, said: str) -> bool:
-    """Whether a command said what the document says it does."""
+    """Return whether a command's output matches the output shown in the document."""
     pattern = re.escape(_normal(expected)).replace(re.escape("..."), ".*")
     return re.fullmatch(pattern, _normal(said), re.DOTALL) is not None
 
@@ -94,9 +96,9 @@ def _normal(text: str) -> str:
 
 
 class Shell:
-    """Runs what a document says, in a folder, against a cluster that it starts itself.
+    """Runs the code blocks of a document in a directory, including the cluster that they start.
 
-    Its ports are in one row: those of the nodes, then those for administration and for HTTP.
+    The cluster uses consecutive ports: first the native ports, then the admin and HTTP ports.
     """
 
     def __init__(self, folder: Path, port: int, nodes: int = 3) -> None:
@@ -110,7 +112,7 @@ class Shell:
         self.environment = os.environ | {"PATH": path, "KVORUM_NODES": f"127.0.0.1:{port}"}
 
     def run(self, document: str) -> int:
-        """Run every block; how many commands and programs there were."""
+        """Run every block, and return the number of commands, programs and files."""
         count = 0
         for language, block in blocks(document):
             if name := FILE.match(block):
@@ -140,7 +142,7 @@ class Shell:
             self.compare(command)
 
     def start(self, text: str, sign: str, own_log: str = "") -> None:
-        """Start something that runs on, and wait until it says that it is there."""
+        """Start a background command, and wait until ``sign`` appears in its output."""
         log = self.folder / (own_log or f"background{len(self.running)}.log")
         with log.open("wb") as file:
             self.running.append(
@@ -161,7 +163,7 @@ class Shell:
         wait_until(has_said, f"{text}: says {sign!r}", PATIENCE_SECONDS)
 
     def compare(self, command: Command) -> None:
-        # A cluster takes a moment to notice what happened to it; a person would look again.
+        # The cluster needs a moment to notice a change, so retry status commands as a user would.
         watch = Stopwatch()
         patient = command.text.startswith(("kvorum status", "kvorum explain"))
         while True:
@@ -259,7 +261,7 @@ def test_the_shopping_cart_needs_no_more_than_bash_and_curl() -> None:
 
 
 def test_the_first_page_leads_to_every_other_one() -> None:
-    """To the tour, that is, whose own first page leads to the rest of it (``test_tour.py``)."""
+    """The chapters of the tour are linked from the tour's own index (see ``test_tour.py``)."""
     docs = ROOT / "docs"
     linked = {docs / link for link in LINK.findall((docs / "README.md").read_text())}
     tour = docs / "internals" / "tour"
@@ -268,7 +270,7 @@ def test_the_first_page_leads_to_every_other_one() -> None:
 
 
 def test_every_link_leads_to_a_page_and_a_heading() -> None:
-    """``make docs`` checks those within ``docs/`` too, and takes minutes to install."""
+    """``make docs`` also checks the links within ``docs/``, but it takes minutes to install."""
     docs = ROOT / "docs"
     pages = [*ROOT.glob("*.md"), ROOT / "benchmarks" / "README.md", ROOT / "deploy" / "README.md"]
     for page in [*pages, *docs.rglob("*.md")]:
@@ -282,7 +284,7 @@ def test_every_link_leads_to_a_page_and_a_heading() -> None:
 
 
 def anchors(page: Path) -> set[str]:
-    """The headings of a page, as GitHub and mkdocs name them in links."""
+    """Return the anchors that GitHub and MkDocs generate for the headings of a page."""
     headings = re.findall(r"^#+ (.*)$", page.read_text(encoding="utf-8"), re.M)
     return {re.sub(r"[^\w -]", "", each).lower().replace(" ", "-") for each in headings}
 

@@ -1,4 +1,4 @@
-"""The page on what lies in a data directory has all spaces, and one module the names of keys."""
+"""Checks that the storage reference lists all key spaces, and that one module names all keys."""
 
 import ast
 import re
@@ -11,7 +11,7 @@ STORAGE = (ROOT / "docs" / "reference" / "storage.md").read_text()
 
 
 def named_keys() -> dict[str, str]:
-    """Every key with a name that the source has, and the module that has it."""
+    """Map every named storage key in the source to the module that defines it."""
     found: dict[str, str] = {}
     for path in sorted((ROOT / "src").rglob("*.py")):
         for node in ast.walk(ast.parse(path.read_text())):

@@ -1,4 +1,4 @@
-"""The web services among the examples, run as their first lines say and asked by HTTP."""
+"""Starts the example web applications as their docstrings describe, and sends them requests."""
 
 import os
 import subprocess
@@ -45,7 +45,7 @@ def serving(folder: Path, module: str, *options: str) -> Iterator[str]:
 
 
 def ask(method: str, url: str, body: bytes | None = None, cookie: str = "") -> tuple[int, str, str]:
-    """Return status, text and cookie of an answer."""
+    """Send a request, and return the response's status, body and cookie."""
     request = Request(url, body, {"Cookie": cookie}, method=method)
     try:
         with urlopen(request) as answer:
