@@ -97,7 +97,9 @@ def newer_wheel(source, tmp_path_factory):
 def test_pure_and_compiled_wheels_have_the_same_version(wheel, compiled_wheel, newer_wheel):
     assert wheel.name.endswith("-py3-none-any.whl")
     assert not compiled_wheel.name.endswith("-any.whl")
-    pure, compiled, newer = (one.name.split("-")[1] for one in (wheel, compiled_wheel, newer_wheel))
+    pure, compiled, newer = (
+        file.name.split("-")[1] for file in (wheel, compiled_wheel, newer_wheel)
+    )
     assert pure == compiled != newer
 
 
@@ -123,11 +125,11 @@ def test_upgrade_and_uninstall_remove_the_libraries(installer, wheel, newer_whee
     ) as running:
         running.stdout.readline()
         command = [environment.kvorum, "compile"]
-        done = subprocess.run(command, capture_output=True, text=True, umask=0o077, check=False)
+        result = subprocess.run(command, capture_output=True, text=True, umask=0o077, check=False)
         assert running.communicate(b"\n")[0].endswith(b"counters.py\n")
-    assert done.returncode == 0, done.stderr
-    assert "Translating 2 modules" in done.stderr
-    assert "Compiled 1 of " in done.stderr
+    assert result.returncode == 0, result.stderr
+    assert "Translating 2 modules" in result.stderr
+    assert "Compiled 1 of " in result.stderr
     assert is_compiled(environment)
     libraries = environment.package / "_compiled"
     mode = stat.S_IMODE((environment.package / "__init__.py").stat().st_mode)

@@ -14,7 +14,7 @@ from tests.support.requirements import requires
 pytestmark = [requires("compiler"), pytest.mark.timeout(1800)]
 
 OLD_PYTEST = ("pytest==7.2.2", "pluggy==1.0.0")
-THEIR_TEST = """
+APPLICATION_TEST = """
 def test_a_cluster(kvorum_cluster):
     kvorum_cluster.kill("b")
 """
@@ -42,7 +42,7 @@ def test_installation_from_git_url_works_before_and_after_compiling(tmp_path):
     compiled.keep(environment.site_packages)
     check_demo(environment)
 
-    (tmp_path / "test_theirs.py").write_text(THEIR_TEST)
+    (tmp_path / "test_theirs.py").write_text(APPLICATION_TEST)
     environment.pip("install", *OLD_PYTEST)
     assert "1 passed" in environment.run(environment.python, "-m", "pytest", "test_theirs.py")
     assert "1 passed" in environment.run(environment.python, "-c", IMPORT_BEFORE_PYTEST)

@@ -15,11 +15,11 @@ pytestmark = requires("compiler")
 
 
 @pytest.mark.timeout(1800)
-def test_a_seed_gives_the_same_trace_compiled_and_pure() -> None:
+def test_compiled_and_pure_builds_give_the_same_trace_for_a_seed() -> None:
     folder = compiled.folder()
     assert list(folder.glob("kvorum/_compiled/kvorum__mypyc.*.so"))
     version = [sys.executable, "-m", "kvorum", "--version"]
     assert "(compiled)" in subprocess.check_output(version, cwd=folder, text=True)
-    told = traces(COUNT, PYTHONPATH=str(folder))
-    assert len(told) == COUNT
-    assert told == traces(COUNT, PYTHONPATH=str(compiled.SOURCE))
+    compiled_traces = traces(COUNT, PYTHONPATH=str(folder))
+    assert len(compiled_traces) == COUNT
+    assert compiled_traces == traces(COUNT, PYTHONPATH=str(compiled.SOURCE))

@@ -18,7 +18,7 @@ pytestmark = [requires("compiler"), pytest.mark.timeout(1800)]
 
 # mypyc rejects interpreted subclasses of a compiled class unless the class allows them. The error
 # occurs only on instantiation, so this program instantiates every class.
-MAKE_ALL = """
+INSTANTIATE_ALL_CLASSES = """
 import importlib, inspect, pkgutil, kvorum
 for found in pkgutil.walk_packages(kvorum.__path__, "kvorum."):
     if found.name.endswith("__main__"):
@@ -35,28 +35,30 @@ for found in pkgutil.walk_packages(kvorum.__path__, "kvorum."):
 """
 
 
-def test_classes_in_python_may_inherit_from_compiled_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interpreted_subclasses_of_compiled_classes_can_be_instantiated(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setenv("PYTHONPATH", str(compiled.folder()))
-    command = [sys.executable, "-c", MAKE_ALL]
-    made = subprocess.run(command, check=True, capture_output=True, text=True)
-    assert made.stdout == ""
+    command = [sys.executable, "-c", INSTANTIATE_ALL_CLASSES]
+    result = subprocess.run(command, check=True, capture_output=True, text=True)
+    assert result.stdout == ""
 
 
 # These tests monkeypatch module attributes, which has no effect on compiled functions.
 PATCHED = ("cut_short_is_asked_again", "are_only_looked_at_when_they_are_due")
 
 
-def test_the_client_does_the_same_compiled(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_unit_tests_pass_on_the_compiled_build(monkeypatch: pytest.MonkeyPatch) -> None:
     """Compiled code checks types at run time, so a wrongly inferred type causes a TypeError."""
     monkeypatch.setenv("PYTHONPATH", f"{compiled.folder()}{os.pathsep}{compiled.ROOT}")
-    chosen = " and ".join([f"not {each}" for each in PATCHED])
+    chosen = " and ".join([f"not {name}" for name in PATCHED])
     command = [sys.executable, "-m", "pytest", "-q", "-n0", "tests/unit/client", "-k", chosen]
-    done = subprocess.run(command, cwd=compiled.ROOT, check=False, capture_output=True, text=True)
-    assert done.returncode == 0, done.stdout
+    result = subprocess.run(command, cwd=compiled.ROOT, check=False, capture_output=True, text=True)
+    assert result.returncode == 0, result.stdout
 
 
 # One thread validates a large item, while the main thread counts how often it gets to run.
-LOOK_THROUGH = """
+VALIDATE_IN_THREAD = """
 import sys, threading, time
 from kvorum.dynamodb.schema.attribute_values import checked_item, size_of
 sys.setswitchinterval(0.0005)
@@ -71,13 +73,13 @@ print(turns)
 """
 
 
-def test_a_node_works_on_while_a_thread_looks_through_a_large_item(
+def test_validating_a_large_item_does_not_hold_the_gil_throughout(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("PYTHONPATH", str(compiled.folder()))
-    command = [sys.executable, "-c", LOOK_THROUGH]
-    made = subprocess.run(command, check=True, capture_output=True, text=True)
-    assert int(made.stdout) > 20, "compiled code has kept Python's lock"
+    command = [sys.executable, "-c", VALIDATE_IN_THREAD]
+    result = subprocess.run(command, check=True, capture_output=True, text=True)
+    assert int(result.stdout) > 20, "compiled code has kept Python's lock"
 
 
 def kvorum(*arguments: str) -> str:
@@ -87,7 +89,7 @@ def kvorum(*arguments: str) -> str:
 
 # The LMDB engine is compiled, and the SQLite engine is not.
 @pytest.mark.parametrize(("engine", "secure"), [("lmdb", ""), ("sqlite", "cluster.pem")])
-def test_nodes_and_commands_run(
+def test_nodes_and_commands_work_on_the_compiled_build(
     engine: str, secure: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PYTHONPATH", str(compiled.folder()))
@@ -132,20 +134,22 @@ CALLS = (
 )  # fmt: skip
 
 
-def test_dynamodb_answers_as_in_pure_python(monkeypatch: pytest.MonkeyPatch) -> None:
-    answers = []
+def test_dynamodb_responses_are_identical_in_compiled_and_pure_builds(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    responses = []
     for source in (compiled.folder(), compiled.SOURCE):
         monkeypatch.setenv("PYTHONPATH", str(source))
         with running_cluster(1, dynamodb=True) as cluster:
             url = f"http://{cluster.processes['a'].dynamodb}"
-            answers.append([ask(url, name, request) for name, request in CALLS])
+            responses.append([post_operation(url, name, request) for name, request in CALLS])
     # The first response contains an id and a timestamp, which differ between runs.
-    assert answers[0][1:] == answers[1][1:]
-    assert [status for status, _ in answers[0]] == [200] * 8 + [400] * 3
+    assert responses[0][1:] == responses[1][1:]
+    assert [status for status, _ in responses[0]] == [200] * 8 + [400] * 3
 
 
-def ask(url: str, operation: str, request: dict[str, Any]) -> tuple[int, bytes]:
+def post_operation(url: str, operation: str, request: dict[str, Any]) -> tuple[int, bytes]:
     headers = {"X-Amz-Target": f"DynamoDB_20120810.{operation}"}
     with urllib3.PoolManager() as pool:
-        answer = pool.request("POST", url, json=request, headers=headers)
-        return answer.status, answer.data
+        response = pool.request("POST", url, json=request, headers=headers)
+        return response.status, response.data

@@ -20,7 +20,7 @@ from tests.support.waiting import wait_until
 OPERATIONS = 25
 
 
-def test_the_port_does_what_its_document_says(tmp_path: Path) -> None:
+def test_admin_port_conforms_to_its_openapi_document(tmp_path: Path) -> None:
     with running_cluster(nodes=1, admin=True) as cluster:
         node = cluster.processes["a"]
         run_schemathesis(f"http://{node.admin}/openapi.json", OPERATIONS, tmp_path)
@@ -29,7 +29,7 @@ def test_the_port_does_what_its_document_says(tmp_path: Path) -> None:
         assert "Traceback" not in node.log.read_text()
 
 
-def test_what_a_history_brings_into_the_documents_stands_in_the_document() -> None:
+def test_responses_with_siblings_hints_and_a_dead_node_match_the_schema() -> None:
     """The cluster has siblings, a tombstone, binary values, a dead node, and hints
     for that node.
     """
@@ -51,7 +51,7 @@ def test_what_a_history_brings_into_the_documents_stands_in_the_document() -> No
             client.create_table("carts", resolution="map")
             client.maps("carts")["alice"].update({"book": 1, "pen": 2})
         cluster.processes["d"].kill()
-        wait_until(lambda: not _answers(admin, "d"), "d is dead, and shown as alive")
+        wait_until(lambda: not _is_responding(admin, "d"), "d is dead, and shown as alive")
         with cluster.connect("a") as client:
             client.table("default").put_many([(f"key {number}", b"book") for number in range(40)])
         assert len(checked("/api/key", "?key=alice")["values"]) == 2
@@ -87,26 +87,26 @@ def test_what_a_history_brings_into_the_documents_stands_in_the_document() -> No
 
 
 def _json(admin: Address | None, path: str) -> Any:
-    answer = ask(admin, path)
-    assert answer.status == 200, answer
-    return answer.json()
+    response = ask(admin, path)
+    assert response.status == 200, response
+    return response.json()
 
 
-def _answers(admin: Address | None, name: str) -> bool:
+def _is_responding(admin: Address | None, name: str) -> bool:
     return bool(_json(admin, "/api/overview")["nodes"][name]["answers"])
 
 
 @pytest.mark.parametrize("schema", openapi("kvorum 1")["components"]["schemas"])
-def test_a_field_more_or_less_would_be_noticed(schema: str) -> None:
+def test_every_object_schema_restricts_additional_properties(schema: str) -> None:
     """Every object schema must either forbid additional properties or specify their type."""
-    found = openapi("kvorum 1")["components"]["schemas"][schema]
-    pending = [found]
+    root = openapi("kvorum 1")["components"]["schemas"][schema]
+    pending = [root]
     objects = 0
     while pending:
-        part = pending.pop()
-        if part.get("type") == "object":
+        subschema = pending.pop()
+        if subschema.get("type") == "object":
             objects += 1
-            assert part["additionalProperties"] is False or part["additionalProperties"]
-            pending += part.get("properties", {}).values()
-        pending += [part["items"]] if part.get("items") else part.get("oneOf", [])
+            assert subschema["additionalProperties"] is False or subschema["additionalProperties"]
+            pending += subschema.get("properties", {}).values()
+        pending += [subschema["items"]] if subschema.get("items") else subschema.get("oneOf", [])
     assert objects

@@ -53,13 +53,13 @@ def node() -> Iterator[FakeNode]:
 
 def run(node: FakeNode, program: str) -> None:
     command = [sys.executable, "-c", PRELUDE + textwrap.dedent(program), node.address]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=90, check=False)
-    assert (done.returncode, done.stderr) == (0, "")
+    result = subprocess.run(command, capture_output=True, text=True, timeout=90, check=False)
+    assert (result.returncode, result.stderr) == (0, "")
 
 
-def writers(node: FakeNode) -> list[bytes]:
+def client_ids_of_writes(node: FakeNode) -> list[bytes]:
     """Return the client id from the put id of each write that the node has received."""
-    return [asked.client for asked in node.asked if asked.kind == PUT]
+    return [request.client for request in node.asked if request.kind == PUT]
 
 
 # Forks.
@@ -79,7 +79,7 @@ def test_each_child_has_its_own_put_ids_and_leaves_the_parent_connected(node, fo
         table.put("parent", b"2")
         """,
     )
-    before, first, second, after = writers(node)
+    before, first, second, after = client_ids_of_writes(node)
     assert before == after
     assert len({before, first, second}) == 3
     assert node.connections == 3
@@ -104,13 +104,13 @@ def test_asyncio_client_moves_to_the_event_loop_of_a_child(node, fork):
         loop.run_until_complete(table.put("parent", b"2"))
         """,
     )
-    before, child, after = writers(node)
+    before, child, after = client_ids_of_writes(node)
     assert before == after != child
     assert node.connections == 2
 
 
 @each_fork
-def test_daemon_keeps_the_files_that_reuse_the_numbers_of_inherited_descriptors(node, fork):
+def test_client_in_a_daemon_does_not_touch_reused_file_descriptors(node, fork):
     run(
         node,
         f"""
@@ -154,12 +154,12 @@ def test_closed_client_stays_closed_in_a_child(node):
 def test_child_of_a_signal_handler_does_not_take_the_parents_response(node):
     forked = threading.Event()
 
-    def answer_after_the_fork(asked):
-        if asked.key == b"slow":
-            os.kill(int(asked.value), signal.SIGUSR1)
+    def answer_after_the_fork(request):
+        if request.key == b"slow":
+            os.kill(int(request.value), signal.SIGUSR1)
             forked.wait(60)
         forked.set()
-        return node.honest(asked)
+        return node.honest(request)
 
     node.answer = answer_after_the_fork
     run(
@@ -207,7 +207,7 @@ def test_greenlets_share_a_client_that_was_used_before_gevent_patched(node, patc
         gevent.joinall([gevent.spawn(work, b"%d" % each) for each in range(8)], raise_error=True)
         """,
     )
-    assert len(writers(node)) == 81
+    assert len(client_ids_of_writes(node)) == 81
 
 
 # Nested calls, injected at the points where a signal handler or finalizer could run.
@@ -229,11 +229,11 @@ INTERRUPTED = pytest.mark.parametrize(
 def interrupt_once(monkeypatch, place, name, handler):
     original = getattr(place, name)
 
-    def interrupted(*given):
-        if name != "watch" or given[1] != 0:
+    def interrupted(*arguments):
+        if name != "watch" or arguments[1] != 0:
             monkeypatch.setattr(place, name, original)
             handler()
-        return original(*given)
+        return original(*arguments)
 
     monkeypatch.setattr(place, name, interrupted)
 
@@ -262,7 +262,7 @@ def test_nested_call_works_and_the_interrupted_one_completes(
 @INTERRUPTED
 def test_close_in_a_handler_ends_the_interrupted_call(node, monkeypatch, place, name, is_direct):
     client = connect(node, is_direct)
-    node.answer = node.honest if name == "on_received" else lambda asked: None
+    node.answer = node.honest if name == "on_received" else lambda request: None
     interrupt_once(monkeypatch, place, name, client.close)
     if name == "on_received":
         client.table("default").put("alice", b"book")
@@ -318,7 +318,7 @@ def test_real_signal_handlers_and_threads_all_get_their_own_responses(node):
 
 
 def test_timeout_holds_under_frequent_signals(node):
-    node.answer = lambda asked: None
+    node.answer = lambda request: None
     run(
         node,
         """
@@ -337,7 +337,7 @@ def test_timeout_holds_under_frequent_signals(node):
     )
 
 
-def test_blocking_receive_lasts_one_timer_tick_so_that_signals_cannot_prolong_it(node):
+def test_blocking_receive_uses_the_shortest_possible_socket_timeout(node):
     """On a busy machine the previous test can pass by luck, so this test checks the mechanism."""
     option = (socket.SOL_SOCKET, socket.SO_RCVTIMEO)
     with kvorum.connect(node.address) as client, socket.socket() as shortest:

@@ -31,7 +31,9 @@ def node() -> Iterator[FakeNode]:
 each_client = pytest.mark.parametrize("kind", CLIENTS)
 
 
-def test_the_environment_names_the_nodes(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_addresses_default_to_the_environment_variable(
+    node: FakeNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("KVORUM_NODES", node.address)
     with kvorum.connect() as client:
         assert client.topology == node.topology
@@ -40,23 +42,23 @@ def test_the_environment_names_the_nodes(node: FakeNode, monkeypatch: pytest.Mon
 
 
 @each_client
-def test_the_zone_is_the_given_one_or_else_that_of_the_environment(
+def test_zone_comes_from_the_argument_or_else_the_environment(
     kind: str, node: FakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("KVORUM_ZONE", "'north' ")
-    for given, zone in ({}, "north"), ({"zone": "south"}, "south"):
+    for options, zone in ({}, "north"), ({"zone": "south"}, "south"):
         with (
-            pytest.warns(UserWarning, match=f"zone '{zone}': no node has a zone") as told,
-            connected(kind, node.address, **given),
+            pytest.warns(UserWarning, match=f"zone '{zone}': no node has a zone") as caught,
+            connected(kind, node.address, **options),
         ):
             pass
-        assert kind == "asyncio" or told[0].filename.endswith("clients.py"), "where it connects"
+        assert kind == "asyncio" or caught[0].filename.endswith("clients.py"), "where it connects"
     with pytest.raises(kvorum.BadRequest, match="not 5"), connected(kind, node.address, zone=5):
         pass
 
 
 @each_client
-def test_the_neighbours_of_the_first_usual_node_are_for_when_it_is_gone(
+def test_other_default_addresses_are_used_only_if_the_first_is_down(
     kind: str, node: FakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If node a of ``kvorum up`` is killed, applications connect to the other nodes."""
@@ -75,7 +77,7 @@ def test_the_neighbours_of_the_first_usual_node_are_for_when_it_is_gone(
 
 @each_client
 @pytest.mark.parametrize(("address", "seconds"), [("host:99999", 10.0), ("127.0.0.1:1", -1.0)])
-def test_a_client_that_is_refused_leaves_no_socket(kind: str, address: str, seconds: float) -> None:
+def test_invalid_connect_arguments_leak_no_socket(kind: str, address: str, seconds: float) -> None:
     with (
         pytest.raises(kvorum.BadRequest, match=r"port|timeout_seconds"),
         connected(kind, address, timeout_seconds=seconds),
@@ -84,7 +86,7 @@ def test_a_client_that_is_refused_leaves_no_socket(kind: str, address: str, seco
 
 
 @each_client
-def test_a_program_without_a_free_descriptor_reaches_no_node(
+def test_running_out_of_file_descriptors_raises_no_node_reachable(
     node: FakeNode, kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse() -> None:
@@ -108,11 +110,13 @@ def test_large_values_go_through_small_socket_buffers(node: FakeNode, kind: str)
     with connected(kind, node.address) as client:
         table = client.table("default")
         table.put_many([(f"key-{number}", value) for number in range(4)])
-        assert [one.value for one in table.get_many([f"key-{n}" for n in range(4)])] == [value] * 4
+        assert [result.value for result in table.get_many([f"key-{n}" for n in range(4)])] == [
+            value
+        ] * 4
 
 
 @each_client
-def test_a_name_is_resolved_and_every_address_of_it_tried(node: FakeNode, kind: str) -> None:
+def test_client_connects_by_host_name(node: FakeNode, kind: str) -> None:
     with connected(kind, [f"localhost:{node.port}"]) as client:
         assert client.table("default").get("alice").values == ()
 
@@ -123,10 +127,10 @@ def resolve_to(monkeypatch: pytest.MonkeyPatch, *ports: int) -> str:
     """
     real = socket.getaddrinfo
 
-    def look_up(host: str, port: int, *given: Any, **named: Any) -> list[Any]:
+    def look_up(host: str, port: int, *arguments: Any, **keywords: Any) -> list[Any]:
         if host != "nodes.test":
-            return real(host, port, *given, **named)
-        if named.get("flags"):
+            return real(host, port, *arguments, **keywords)
+        if keywords.get("flags"):
             raise socket.gaierror(socket.EAI_NONAME, "not numeric")
         return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", ("127.0.0.1", port)) for port in ports]
 
@@ -147,7 +151,7 @@ def unanswered_port() -> Iterator[int]:
         yield port
 
 
-def test_an_attempt_that_a_cut_has_swallowed_is_made_again() -> None:
+def test_unanswered_connection_attempt_is_repeated() -> None:
     with unanswered_port() as port:
         sockets = Sockets()
         sockets.open(1, Address("127.0.0.1", port), 0)
@@ -160,7 +164,7 @@ def test_an_attempt_that_a_cut_has_swallowed_is_made_again() -> None:
         sockets.shut()
 
 
-def test_what_a_full_connection_holds_up_is_not_copied_for_each_later_frame(node: FakeNode) -> None:
+def test_queued_output_is_not_copied_when_more_frames_are_sent(node: FakeNode) -> None:
     with kvorum.connect(node.address) as client:
         sockets = client._driver.sockets
         (channel, connection), *_ = sockets._connections.items()
@@ -186,7 +190,7 @@ def test_what_a_full_connection_holds_up_is_not_copied_for_each_later_frame(node
 
 
 @each_client
-def test_an_address_that_leads_nowhere_does_not_keep_from_the_next(
+def test_unresponsive_address_does_not_block_the_next_address_of_a_host(
     node: FakeNode, kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with unanswered_port() as port:
@@ -196,10 +200,10 @@ def test_an_address_that_leads_nowhere_does_not_keep_from_the_next(
 
 
 @each_client
-def test_a_put_is_told_at_once_that_its_node_is_gone_from_all_its_addresses(
+def test_put_fails_fast_when_all_addresses_of_its_node_refuse_connections(
     node: FakeNode, kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def die(asked: DecodedRequest) -> bytes:
+    def die(request: DecodedRequest) -> bytes:
         node.stop_listening()
         raise ConnectionAbortedError
 
@@ -214,9 +218,7 @@ def test_a_put_is_told_at_once_that_its_node_is_gone_from_all_its_addresses(
 
 
 @each_client
-def test_a_connection_that_leads_nowhere_is_replaced_within_one_request(
-    node: FakeNode, kind: str
-) -> None:
+def test_unresponsive_connection_is_replaced_within_one_request(node: FakeNode, kind: str) -> None:
     """The old connection stays open, but the node no longer reads from it."""
     with connected(kind, node.address, timeout_seconds=5.0) as client:
         table = client.table("default")
@@ -228,7 +230,7 @@ def test_a_connection_that_leads_nowhere_is_replaced_within_one_request(
 
 
 @each_client
-def test_a_name_that_does_not_exist_is_named(kind: str) -> None:
+def test_error_names_the_host_that_cannot_be_resolved(kind: str) -> None:
     with (
         pytest.raises(kvorum.NoNodeReachable, match=r"no-such-host\.invalid:7401: "),
         connected(kind, "no-such-host.invalid"),
@@ -237,7 +239,7 @@ def test_a_name_that_does_not_exist_is_named(kind: str) -> None:
 
 
 @each_client
-def test_a_closed_port_is_named(node: FakeNode, kind: str) -> None:
+def test_error_names_the_address_that_refused_the_connection(node: FakeNode, kind: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as unused:
         address = f"127.0.0.1:{unused.getsockname()[1]}"
     with (
@@ -248,7 +250,7 @@ def test_a_closed_port_is_named(node: FakeNode, kind: str) -> None:
 
 
 @each_client
-def test_a_connection_that_died_while_nobody_looked_is_noticed(node: FakeNode, kind: str) -> None:
+def test_client_reconnects_after_an_idle_connection_was_closed(node: FakeNode, kind: str) -> None:
     with connected(kind, node.address) as client:
         table = client.table("default")
         table.put("alice", b"1")
@@ -260,7 +262,7 @@ def test_a_connection_that_died_while_nobody_looked_is_noticed(node: FakeNode, k
 
 @each_client
 @pytest.mark.parametrize("reset", [False, True])
-def test_no_plain_put_is_lost_with_a_node_that_was_killed_before(
+def test_put_without_retry_succeeds_if_the_node_restarted_before_it(
     node: FakeNode, kind: str, reset: bool
 ) -> None:
     with connected(kind, node.address) as client:
@@ -278,7 +280,7 @@ def test_no_plain_put_is_lost_with_a_node_that_was_killed_before(
             assert node.values[b"alice"] == b"%d" % number
 
 
-def test_an_answer_counts_though_a_write_fails_before_it_is_read(
+def test_blocking_client_reads_pending_responses_after_a_send_fails(
     node: FakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A stopping node sends its responses and closes, while the client may still be sending."""
@@ -299,7 +301,7 @@ def test_an_answer_counts_though_a_write_fails_before_it_is_read(
         assert puts[2].error is None, "its write failed, so it could go to the next start"
 
 
-def test_an_answer_counts_though_a_task_writes_before_it_is_read(node: FakeNode) -> None:
+def test_asyncio_client_reads_pending_responses_after_a_send_fails(node: FakeNode) -> None:
     """A busy event loop sends the requests of its tasks before it reads pending responses."""
 
     async def put_two() -> None:
@@ -321,9 +323,9 @@ def test_an_answer_counts_though_a_task_writes_before_it_is_read(node: FakeNode)
     asyncio.run(put_two())
 
 
-def test_tasks_share_a_client_and_a_cancelled_one_leaves_nothing(node: FakeNode) -> None:
-    def silent_for_alice(asked: DecodedRequest) -> bytes | None:
-        return None if asked.key == b"alice" else node.honest(asked)
+def test_tasks_share_a_client_and_cancellation_leaves_no_open_request(node: FakeNode) -> None:
+    def silent_for_alice(request: DecodedRequest) -> bytes | None:
+        return None if request.key == b"alice" else node.honest(request)
 
     node.answer = silent_for_alice
 
@@ -344,7 +346,7 @@ def test_tasks_share_a_client_and_a_cancelled_one_leaves_nothing(node: FakeNode)
     asyncio.run(story())
 
 
-def test_an_asyncio_client_must_be_entered(node: FakeNode) -> None:
+def test_asyncio_client_refuses_requests_before_it_is_connected(node: FakeNode) -> None:
     async def story() -> None:
         with pytest.raises(kvorum.Refused, match="async with"):
             await kvorum.aconnect(node.address).table("default").get("alice")
@@ -384,7 +386,7 @@ def test_region_comes_from_the_argument_or_else_the_environment(
             assert not client.table("default").get("alice")
 
 
-def test_an_asyncio_client_is_no_use_in_another_event_loop(node: FakeNode) -> None:
+def test_asyncio_client_refuses_calls_from_another_event_loop(node: FakeNode) -> None:
     async def elsewhere(client: kvorum.AsyncClient) -> None:
         with pytest.raises(kvorum.Refused, match="connect a separate client in this loop"):
             await client.table("default").put("alice", b"pen")
@@ -402,7 +404,7 @@ def test_an_asyncio_client_is_no_use_in_another_event_loop(node: FakeNode) -> No
 
 @each_client
 @pytest.mark.parametrize("host", ["cache..internal", "x" * 70 + ".internal"])
-def test_a_name_that_can_be_no_hosts_is_told_as_such(kind: str, host: str) -> None:
+def test_invalid_host_name_is_reported_as_invalid(kind: str, host: str) -> None:
     refused = pytest.raises(kvorum.NoNodeReachable, match="is not a valid host name")
     with refused, connected(kind, f"{host}:7401"):
         pass

@@ -27,7 +27,7 @@ def node() -> Iterator[FakeNode]:
         yield node
 
 
-def test_threads_share_a_client_and_each_gets_its_own_answers(node: FakeNode) -> None:
+def test_threads_that_share_a_client_get_their_own_responses(node: FakeNode) -> None:
     with kvorum.connect(node.address) as client:
         table = client.table("default")
 
@@ -43,11 +43,11 @@ def test_threads_share_a_client_and_each_gets_its_own_answers(node: FakeNode) ->
             assert all(pool.map(work, range(12)))
 
 
-def test_threads_live_through_connections_that_break_under_them(node: FakeNode) -> None:
-    def break_often(asked: DecodedRequest) -> bytes:
+def test_threads_survive_connections_that_break_during_requests(node: FakeNode) -> None:
+    def break_often(request: DecodedRequest) -> bytes:
         if len(node.asked) % 40 == 0:
             node.break_connections()
-        return node.honest(asked)
+        return node.honest(request)
 
     node.answer = break_often
     with kvorum.connect(node.address) as client:
@@ -65,11 +65,11 @@ def test_threads_live_through_connections_that_break_under_them(node: FakeNode) 
         assert table.get("alice").value == b"book"
 
 
-def test_a_silent_request_of_one_thread_does_not_hold_up_others(node: FakeNode) -> None:
+def test_unanswered_request_of_one_thread_does_not_block_other_threads(node: FakeNode) -> None:
     answered = threading.Event()
 
-    def silent_for_alice(asked: DecodedRequest) -> bytes | None:
-        return None if asked.key == b"alice" else node.honest(asked)
+    def silent_for_alice(request: DecodedRequest) -> bytes | None:
+        return None if request.key == b"alice" else node.honest(request)
 
     node.answer = silent_for_alice
     with kvorum.connect(node.address, timeout_seconds=2.0) as client:
@@ -93,25 +93,25 @@ def test_a_silent_request_of_one_thread_does_not_hold_up_others(node: FakeNode) 
     ("place", "name", "answered"),
     [(ClientSession, "_check_request", False), (BlockingCall, "settled", True)],
 )
-def test_ctrl_c_in_the_thread_that_leads_stops_no_other(
+def test_keyboard_interrupt_in_the_polling_thread_does_not_stall_other_threads(
     node: FakeNode, monkeypatch: pytest.MonkeyPatch, place: type, name: str, answered: bool
 ) -> None:
     """The other threads would wait forever if the interrupt lost a timer or a response."""
     interrupted = threading.Event()
     values: list[bytes | None] = []
-    honest = getattr(place, name)
+    original = getattr(place, name)
 
-    def cut_short(*given: object) -> None:
+    def cut_short(*arguments: object) -> None:
         is_main = threading.current_thread() is threading.main_thread()
-        if is_main and any(asked.key == b"bob" for asked in node.asked):
-            monkeypatch.setattr(place, name, honest)
+        if is_main and any(request.key == b"bob" for request in node.asked):
+            monkeypatch.setattr(place, name, original)
             interrupted.set()
             raise KeyboardInterrupt
-        honest(*given)
+        original(*arguments)
 
-    def silent_for_alice(asked: DecodedRequest) -> bytes | None:
-        is_silent = asked.key == b"alice" or not (answered or interrupted.is_set())
-        return None if is_silent else node.honest(asked)
+    def silent_for_alice(request: DecodedRequest) -> bytes | None:
+        is_silent = request.key == b"alice" or not (answered or interrupted.is_set())
+        return None if is_silent else node.honest(request)
 
     node.values[b"bob"] = b"book"
     with kvorum.connect(node.address, timeout_seconds=5.0) as client:
@@ -135,7 +135,7 @@ def test_ctrl_c_in_the_thread_that_leads_stops_no_other(
 # An interrupt right after a socket is created leaves that socket to the garbage collector.
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.parametrize("threads", [0, 3])
-def test_no_call_gets_the_answer_to_an_interrupted_one(node: FakeNode, threads: int) -> None:
+def test_no_call_receives_the_response_to_an_interrupted_call(node: FakeNode, threads: int) -> None:
     """Exceptions are raised at random moments, as by a signal handler that enforces
     a time limit.
     """
@@ -144,7 +144,7 @@ def test_no_call_gets_the_answer_to_an_interrupted_one(node: FakeNode, threads: 
     random = Random(7)
     stop = threading.Event()
 
-    def interrupt(*given: object) -> None:
+    def interrupt(*arguments: object) -> None:
         raise KeyboardInterrupt
 
     def work(worker: int) -> int:
@@ -164,9 +164,9 @@ def test_no_call_gets_the_answer_to_an_interrupted_one(node: FakeNode, threads: 
                 key = keys[number % len(keys)]
                 with contextlib.suppress(KeyboardInterrupt):
                     signal.setitimer(signal.ITIMER_REAL, random.uniform(0.00001, 0.003))
-                    found = table.get(key).value
+                    value = table.get(key).value
                     signal.setitimer(signal.ITIMER_REAL, 0)
-                    assert found == key
+                    assert value == key
         finally:
             signal.setitimer(signal.ITIMER_REAL, 0)
             signal.signal(signal.SIGALRM, before)
@@ -175,8 +175,8 @@ def test_no_call_gets_the_answer_to_an_interrupted_one(node: FakeNode, threads: 
         assert table.get(keys[0]).value == keys[0]
 
 
-def test_closing_a_client_ends_the_requests_of_other_threads(node: FakeNode) -> None:
-    node.answer = lambda asked: None
+def test_closing_a_client_fails_the_pending_requests_of_other_threads(node: FakeNode) -> None:
+    node.answer = lambda request: None
     client = kvorum.connect(node.address)
     errors: list[kvorum.KvorumError] = []
 
@@ -199,36 +199,36 @@ def test_closing_a_client_ends_the_requests_of_other_threads(node: FakeNode) -> 
         client.table("default").get("alice")
 
 
-def test_a_client_goes_on_in_a_process_that_was_forked(node: FakeNode) -> None:
+def test_client_works_in_both_parent_and_child_after_a_fork(node: FakeNode) -> None:
     """Pre-forking web servers need this: processes must not share put ids, counters or sockets."""
     with kvorum.connect(node.address) as client:
         table = client.table("default")
         table.put("alice", b"book")
         child = os.fork()
         if not child:  # The child must never return into pytest.
-            end_if_it_hangs()
+            exit_if_hung()
             code = 1
             try:
                 known = client.topology == node.topology
-                found = table.get("alice").value
+                value = table.get("alice").value
                 table.put("bob", b"pen")
                 client.close()
-                code = 7 if known and found == b"book" else 2
+                code = 7 if known and value == b"book" else 2
             finally:
                 os._exit(code)
         assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
         assert table.get("bob").value == b"pen"
         table.put("alice", b"pen")
-        ours, theirs, again = (asked.client for asked in node.asked if asked.kind == PUT)
+        ours, theirs, again = (request.client for request in node.asked if request.kind == PUT)
         assert ours == again != theirs
 
 
-def test_an_update_in_a_forked_process_waits_for_nobody_in_the_parent(node: FakeNode) -> None:
+def test_forked_child_does_not_deadlock_on_a_lock_held_in_the_parent(node: FakeNode) -> None:
     with kvorum.connect(node.address) as client:
         with client._driver._mutex:  # Hold the lock during the fork, as another thread might.
             child = os.fork()
             if not child:
-                end_if_it_hangs()
+                exit_if_hung()
                 code = 1
                 try:
                     client.table("default").update("alice", lambda values: b"book")
@@ -238,7 +238,7 @@ def test_an_update_in_a_forked_process_waits_for_nobody_in_the_parent(node: Fake
         assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
 
 
-def test_a_process_forked_while_its_thread_waits_can_end(
+def test_child_forked_during_a_poll_can_exit_while_the_lock_is_held(
     node: FakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A signal handler forks. The child must be able to exit, although its lock is
@@ -254,7 +254,7 @@ def test_a_process_forked_while_its_thread_waits_can_end(
         client._driver._mutex.acquire()  # Hold the lock during the fork, as another thread might.
         children.append(os.fork())
         if not children[0]:
-            end_if_it_hangs()
+            exit_if_hung()
             raise SystemExit
         client._driver._mutex.release()
         return []
@@ -271,21 +271,21 @@ def test_a_process_forked_while_its_thread_waits_can_end(
         assert client.table("default").get("alice").value == b"book"
 
 
-def test_a_process_forked_while_its_only_thread_waits_can_end(node: FakeNode) -> None:
+def test_child_forked_during_a_blocking_receive_can_exit(node: FakeNode) -> None:
     children: list[int] = []
     forked = threading.Event()
 
-    def fork(*given: object) -> None:
+    def fork(*arguments: object) -> None:
         children.append(os.fork())
         if not children[0]:
-            end_if_it_hangs()
+            exit_if_hung()
             raise SystemExit
         forked.set()
 
-    def call_to_fork(asked: DecodedRequest) -> bytes:
+    def call_to_fork(request: DecodedRequest) -> bytes:
         signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR1)
         forked.wait()
-        return node.honest(asked)
+        return node.honest(request)
 
     before = signal.signal(signal.SIGUSR1, fork)
     try:
@@ -303,15 +303,15 @@ def test_a_process_forked_while_its_only_thread_waits_can_end(node: FakeNode) ->
         signal.signal(signal.SIGUSR1, before)
 
 
-def test_a_thread_that_is_alone_watches_no_other_connection(
+def test_single_thread_makes_requests_without_polling_all_sockets(
     node: FakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A request then needs only two system calls, apart from an occasional poll of all sockets."""
-    looks: list[float | None] = []
+    polls: list[float | None] = []
     watch = Sockets.watch
 
     def count(watched: Sockets, seconds: float | None) -> list[Event]:
-        looks.append(seconds)
+        polls.append(seconds)
         return watch(watched, seconds)
 
     monkeypatch.setattr(sockets, "EXCHANGE_MICROSECONDS", 10_000_000)
@@ -320,12 +320,12 @@ def test_a_thread_that_is_alone_watches_no_other_connection(
         monkeypatch.setattr(Sockets, "watch", count)
         alone = 0
         while alone < 100:
-            looks.clear()
+            polls.clear()
             table.put("alice", b"book")
             assert table.get("alice").value == b"book"
-            alone += not looks
+            alone += not polls
 
 
-def end_if_it_hangs() -> None:
+def exit_if_hung() -> None:
     signal.signal(signal.SIGALRM, signal.SIG_DFL)
     signal.alarm(10)

@@ -25,7 +25,7 @@ class Winsock(socket.socket):
         return errno.EWOULDBLOCK if code == errno.EINPROGRESS else code
 
 
-def no_add_reader(*given):
+def no_add_reader(*arguments):
     raise NotImplementedError
 
 
@@ -33,7 +33,7 @@ def no_add_reader(*given):
 def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeNode]:
     initialize = Sockets.__init__  # Only Linux has the direct mode.
     monkeypatch.setattr(selectors, "DefaultSelector", selectors.SelectSelector)
-    monkeypatch.setattr(Sockets, "__init__", lambda made, is_direct=False: initialize(made))
+    monkeypatch.setattr(Sockets, "__init__", lambda instance, is_direct=False: initialize(instance))
     monkeypatch.setattr(socket, "socket", Winsock)
     monkeypatch.setattr(asyncio.SelectorEventLoop, "add_reader", no_add_reader)
     with FakeNode() as node:
@@ -54,10 +54,10 @@ def test_large_values_reconnects_and_refused_connections_work(node, kind):
 
 
 def test_threads_survive_connections_that_close_during_select(node):
-    def break_often(asked):
+    def break_often(request):
         if len(node.asked) % 25 == 0:
             node.break_connections()
-        return node.honest(asked)
+        return node.honest(request)
 
     keys = [b"%d" % number for number in range(300)]
     node.values |= zip(keys, keys, strict=True)

@@ -21,7 +21,7 @@ from tests.support.processes.shim import READS, SYNCS, WRITES, Shim
 from tests.support.requirements import require, requires
 from tests.support.waiting import wait_until
 
-ON_FILES = ("lmdb", "rocksdb", "sqlite", pytest.param("bdb", marks=requires("bdb")))
+FILE_ENGINES = ("lmdb", "rocksdb", "sqlite", pytest.param("bdb", marks=requires("bdb")))
 COMMITS = 60
 FLIPS = 12
 
@@ -35,9 +35,9 @@ def start(*arguments: str) -> "subprocess.Popen[str]":
     )
 
 
-def write_until_killed(name: str, place: str) -> int:
+def write_until_killed(name: str, location: str) -> int:
     """Kill a process that is writing batches, and return the number of its last committed batch."""
-    with start("write", name, place, "0") as child:
+    with start("write", name, location, "0") as child:
         last = -1
         for line in child.stdout:
             last = int(line)
@@ -47,9 +47,9 @@ def write_until_killed(name: str, place: str) -> int:
     return last
 
 
-def check_batches(name: str, place: str, last: int) -> None:
+def check_batches(name: str, location: str, last: int) -> None:
     """Assert that all committed batches are present, and that the interrupted batch is atomic."""
-    engine = open_engine(name, place, place)
+    engine = open_engine(name, location, location)
     try:
         for number in range(last + 1):
             for key, value in [*batch(number).items()][:4]:
@@ -62,10 +62,10 @@ def check_batches(name: str, place: str, last: int) -> None:
         engine.close()
 
 
-@pytest.mark.parametrize("name", ON_FILES)
+@pytest.mark.parametrize("name", FILE_ENGINES)
 def test_every_commit_survives_kill_9(name: str, tmp_path: Path) -> None:
-    place = str(tmp_path / "engine")
-    check_batches(name, place, write_until_killed(name, place))
+    location = str(tmp_path / "engine")
+    check_batches(name, location, write_until_killed(name, location))
 
 
 @requires("mariadb")
@@ -73,7 +73,7 @@ def test_every_commit_survives_kill_9(name: str, tmp_path: Path) -> None:
 @pytest.mark.filterwarnings(
     "ignore:Exception ignored in. <socket.socket:pytest.PytestUnraisableExceptionWarning"
 )
-def test_every_commit_survives_the_death_of_the_server() -> None:
+def test_mysql_commits_survive_a_crash_of_the_server() -> None:
     with running_mariadb() as server:
         url = server.new_database()
         last = write_until_killed("mysql", url)
@@ -111,7 +111,7 @@ def mariadb() -> Iterator[MariaDb]:
         ("innodb_flush_log_at_trx_commit", 2, 1),
     ],
 )
-def test_a_server_that_must_take_nothing_for_a_while_is_tried_again(
+def test_mysql_engine_refuses_commits_only_while_server_settings_are_unsuitable(
     mariadb: MariaDb, setting: str, wrong: int, right: int
 ) -> None:
     engine = open_engine("mysql", "", mariadb.new_database())
@@ -131,7 +131,7 @@ def test_a_server_that_must_take_nothing_for_a_while_is_tried_again(
     engine.close()
 
 
-def test_a_row_that_somebody_else_has_locked_is_waited_for(mariadb: MariaDb) -> None:
+def test_mysql_lock_wait_timeout_is_a_transient_error(mariadb: MariaDb) -> None:
     url = mariadb.new_database()
     engine = open_engine("mysql", "", url)
     engine.commit([], [], [ROW])
@@ -143,7 +143,7 @@ def test_a_row_that_somebody_else_has_locked_is_waited_for(mariadb: MariaDb) -> 
     engine.close()
 
 
-def test_a_connection_that_the_server_has_closed_is_replaced_unnoticed(mariadb: MariaDb) -> None:
+def test_mysql_engine_reconnects_transparently(mariadb: MariaDb) -> None:
     engine = open_engine("mysql", "", mariadb.new_database())
     engine.commit([], [], [ROW])
     for _ in range(2):
@@ -157,7 +157,7 @@ def test_a_connection_that_the_server_has_closed_is_replaced_unnoticed(mariadb: 
     engine.close()
 
 
-def test_a_server_is_not_asked_for_values_that_nobody_wants(mariadb: MariaDb) -> None:
+def test_mysql_stats_and_bounded_scans_do_not_fetch_all_values(mariadb: MariaDb) -> None:
     engine = open_engine("mysql", "", mariadb.new_database())
     rows = [(b"\x01%02d" % number, bytes([number]) * 2_000_000) for number in range(15)]
     for row in rows:
@@ -172,7 +172,7 @@ def test_a_server_is_not_asked_for_values_that_nobody_wants(mariadb: MariaDb) ->
     engine.close()
 
 
-def test_the_largest_record_of_the_settings_has_to_fit(
+def test_mysql_engine_checks_record_size_against_max_allowed_packet(
     mariadb: MariaDb, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kvorum.storage.engines.mysql.RECORD_BYTES", 16 << 20)
@@ -191,7 +191,7 @@ def test_the_largest_record_of_the_settings_has_to_fit(
         mariadb.tell(f"SET GLOBAL max_allowed_packet = {128 << 20}")
 
 
-def test_a_table_that_is_gone_is_no_passing_trouble(mariadb: MariaDb) -> None:
+def test_missing_mysql_table_is_a_permanent_error(mariadb: MariaDb) -> None:
     url = mariadb.new_database()
     engine = open_engine("mysql", "", url)
     mariadb.tell(f"DROP TABLE {database_of(url)}.kvorum_records")
@@ -201,7 +201,7 @@ def test_a_table_that_is_gone_is_no_passing_trouble(mariadb: MariaDb) -> None:
     engine.close()
 
 
-def test_another_program_that_locks_the_file_is_waited_for(tmp_path: Path) -> None:
+def test_sqlite_file_locked_by_another_program_is_a_transient_error(tmp_path: Path) -> None:
     engine = open_engine("sqlite", str(tmp_path), "")
     engine.commit([], [], [ROW])
     with closing(sqlite3.connect(tmp_path / "records.sqlite", isolation_level=None)) as other:
@@ -232,20 +232,20 @@ open_engine(sys.argv[1], sys.argv[2], "").close()
 """
 
 
-@pytest.mark.parametrize("name", ON_FILES)
-def test_an_engine_that_can_open_no_more_files_may_succeed_later(name: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", FILE_ENGINES)
+def test_running_out_of_file_descriptors_is_a_transient_error(name: str, tmp_path: Path) -> None:
     command = [sys.executable, "-c", NO_FILES, name, str(tmp_path / "engine")]
-    done = subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True)
-    assert "cannot be opened" in done.stdout
+    result = subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True)
+    assert "cannot be opened" in result.stdout
 
 
-@pytest.fixture(params=ON_FILES)
+@pytest.fixture(params=FILE_ENGINES)
 def filled(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[str, Path]]:
     fill(request.param, str(tmp_path / "engine"))
     return request.param, tmp_path
 
 
-def test_a_flipped_bit_never_gives_a_wrong_value(filled: tuple[str, Path]) -> None:
+def test_flipped_bit_never_yields_a_wrong_value(filled: tuple[str, Path]) -> None:
     name, folder = filled
     with start("damage", name, str(folder), "1", str(FLIPS)) as child:
         lines = child.stdout.read().splitlines()
@@ -254,17 +254,17 @@ def test_a_flipped_bit_never_gives_a_wrong_value(filled: tuple[str, Path]) -> No
     assert [line for line in lines if "noticed" in line or "refused" in line]
 
 
-def test_a_file_that_is_cut_short_never_gives_a_wrong_value(filled: tuple[str, Path]) -> None:
+def test_truncated_file_never_yields_a_wrong_value(filled: tuple[str, Path]) -> None:
     name, folder = filled
     for part in (3, 7):
         copy = folder / f"cut{part}"
         shutil.copytree(folder / "engine", copy)
-        largest = max(copy.iterdir(), key=lambda one: len(one.read_bytes().rstrip(b"\0")))
+        largest = max(copy.iterdir(), key=lambda file: len(file.read_bytes().rstrip(b"\0")))
         os.truncate(largest, len(largest.read_bytes().rstrip(b"\0")) * part // 8)
-        found = classify_records(name, str(copy))
-        assert not found["wrong"]
-        assert not found["missing"]
-        assert found["refused"] or found["noticed"]
+        outcomes = classify_records(name, str(copy))
+        assert not outcomes["wrong"]
+        assert not outcomes["missing"]
+        assert outcomes["refused"] or outcomes["noticed"]
 
 
 SMALL_DISK = """
@@ -330,24 +330,24 @@ print("closed", flush=True)
 
 
 @requires("compiler")
-@pytest.mark.parametrize("name", ON_FILES)
+@pytest.mark.parametrize("name", FILE_ENGINES)
 @requires("linux")
-def test_a_failing_disk_gives_no_wrong_value_and_acknowledges_nothing(
+def test_io_errors_yield_no_wrong_value_and_no_acknowledged_commit(
     name: str, tmp_path: Path
 ) -> None:
-    place = tmp_path / "engine"
+    location = tmp_path / "engine"
     shim = Shim(tmp_path)
     with (
-        shim.loaded(place),
+        shim.loaded(location),
         subprocess.Popen(
-            [sys.executable, "-c", FAILING_DISK, name, str(place)],
+            [sys.executable, "-c", FAILING_DISK, name, str(location)],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
         ) as child,
     ):
         assert child.stdout.readline() == "ready\n"
-        for failing, request, answer in (
+        for failing, request, expected in (
             # LMDB maps its file into memory, so failing read calls do not affect it.
             (READS, "read", "right" if name == "lmdb" else "EngineFailed"),
             (0, "read", "right"),
@@ -357,17 +357,17 @@ def test_a_failing_disk_gives_no_wrong_value_and_acknowledges_nothing(
             shim.fail(failing)
             child.stdin.write(f"{request}\n")
             child.stdin.flush()
-            assert child.stdout.readline() == f"{answer}\n"
+            assert child.stdout.readline() == f"{expected}\n"
         child.stdin.close()
         assert child.stdout.readline() == "closed\n"
-    engine = open_engine(name, str(place), "")
+    engine = open_engine(name, str(location), "")
     assert len(engine.scan(b"\x01", b"\x03", 99)) == 9
     engine.close()
 
 
 @requires("tmpfs-mounts")
-@pytest.mark.parametrize("name", ON_FILES)
-def test_a_full_disk_loses_nothing_and_is_got_over(name: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", FILE_ENGINES)
+def test_engine_recovers_from_a_full_disk_without_data_loss(name: str, tmp_path: Path) -> None:
     mounted = ["mount", "-t", "tmpfs", "-o", "size=20m", "none", str(tmp_path)]
     subprocess.run(mounted, check=True)
     try:
@@ -377,9 +377,9 @@ def test_a_full_disk_loses_nothing_and_is_got_over(name: str, tmp_path: Path) ->
             stdout=subprocess.PIPE,
             text=True,
         ) as child:
-            written, kept = json.loads(child.stdout.readline())
+            written, is_intact = json.loads(child.stdout.readline())
             assert 0 < written < 100
-            assert kept
+            assert is_intact
             subprocess.run([*mounted[:4], "remount,size=200m", str(tmp_path)], check=True)
             child.stdin.write("\n")
             child.stdin.flush()

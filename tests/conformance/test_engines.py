@@ -90,27 +90,27 @@ def put(engine: Engine, *rows: tuple[bytes, bytes]) -> None:
     engine.commit([], [], sorted(rows))
 
 
-def everything(engine: Engine, limit: int = 1000) -> list[tuple[bytes, bytes]]:
-    found: list[tuple[bytes, bytes]] = []
+def scan_all(engine: Engine, limit: int = 1000) -> list[tuple[bytes, bytes]]:
+    all_rows: list[tuple[bytes, bytes]] = []
     lo = b""
     while rows := engine.scan(lo, b"\xff" * 4, limit):
         assert len(rows) <= limit
-        found += rows
+        all_rows += rows
         lo = rows[-1][0] + b"\0"
-    return found
+    return all_rows
 
 
-def test_drops_come_before_deletes_and_deletes_before_puts(engine: Engine) -> None:
+def test_commit_applies_range_drops_then_deletes_then_puts(engine: Engine) -> None:
     put(engine, (b"a", b"1"), (b"b", b"2"), (b"c", b"3"), (b"d", b"4"))
     engine.commit([(b"a", b"c")], [b"c", b"d", b"nothing"], [(b"b", b"new"), (b"d", b"new")])
-    assert everything(engine) == [(b"b", b"new"), (b"d", b"new")]
+    assert scan_all(engine) == [(b"b", b"new"), (b"d", b"new")]
 
 
-def test_a_scan_is_bounded_in_rows_and_in_bytes(engine: Engine) -> None:
+def test_scan_respects_its_row_and_byte_limits(engine: Engine) -> None:
     put(engine, *[(bytes([n]), bytes(SCAN_BYTES // 3)) for n in range(10)])
     assert len(engine.scan(b"", b"\xff", 2)) == 2
     assert 1 <= len(engine.scan(b"", b"\xff", 100)) <= 5
-    assert len(everything(engine)) == 10
+    assert len(scan_all(engine)) == 10
     assert 1 <= len(engine.scan(b"", b"\xff", 100, reverse=True)) <= 5
     assert len(engine.scan(b"", b"\xff", 100, most_bytes=SCAN_BYTES // 2)) == 2
     assert len(engine.scan(b"", b"\xff", 100, True, 1)) == 1
@@ -130,11 +130,11 @@ LONG_KEYS = [
 ]
 
 
-def test_long_keys_stand_in_exact_order_among_short_ones(engine: Engine) -> None:
+def test_long_and_short_keys_are_scanned_in_byte_order(engine: Engine) -> None:
     put(engine, *[(key, b"value of %d" % len(key)) for key in LONG_KEYS])
     expected = sorted(LONG_KEYS)
     for limit in (1, 2, 3, 100):
-        assert [key for key, _ in everything(engine, limit)] == expected
+        assert [key for key, _ in scan_all(engine, limit)] == expected
     for key in LONG_KEYS:
         assert engine.get(key) == b"value of %d" % len(key)
         assert engine.get(key + b"\0\0\0") is None
@@ -152,20 +152,20 @@ def test_ranges_of_long_keys_are_dropped_exactly(engine: Engine) -> None:
     for cut in range(len(expected)):
         put(engine, *[(key, b"x") for key in expected])
         engine.commit([(expected[cut], expected[-1])], [], [])
-        assert [key for key, _ in everything(engine)] == expected[:cut] + expected[-1:]
+        assert [key for key, _ in scan_all(engine)] == expected[:cut] + expected[-1:]
         engine.commit([], expected[:cut], [])
-        assert [key for key, _ in everything(engine)] == expected[-1:]
+        assert [key for key, _ in scan_all(engine)] == expected[-1:]
 
 
-def test_the_number_of_records_is_about_right_whatever_their_size(engine: Engine) -> None:
+def test_record_count_estimate_is_close_for_mixed_record_sizes(engine: Engine) -> None:
     """The keys are unevenly distributed, and almost half of the written records are deleted."""
     random = Random(1)
     few = [(b"\0%03d" % n, b"x") for n in range(300)]
     many = [(b"\1" + random.randbytes(16), bytes(100)) for _ in range(4000)]
     large = [(b"\1" + random.randbytes(16), bytes(200_000)) for _ in range(30)]
     put(engine, *few, *many, *large)
-    gone = [key for key, _ in many[:2000]]
-    engine.commit([], sorted(gone), [])
+    deleted = [key for key, _ in many[:2000]]
+    engine.commit([], sorted(deleted), [])
     assert 0.6 < engine.stats().records / 2330 < 1.6
 
 
@@ -218,9 +218,9 @@ class EngineAgainstDict(RuleBasedStateMachine):
 
     @rule(many=st.integers(min_value=65, max_value=200))
     def delete_many(self, many: int) -> None:
-        gone = sorted(self.model)[:many]
-        self.engine.commit([], gone, [])
-        for key in gone:
+        deleted = sorted(self.model)[:many]
+        self.engine.commit([], deleted, [])
+        for key in deleted:
             del self.model[key]
 
     @rule(lo=keys, hi=keys, limit=st.integers(min_value=1, max_value=5))
@@ -252,7 +252,7 @@ class EngineAgainstDict(RuleBasedStateMachine):
 
     def teardown(self) -> None:
         if hasattr(self, "engine"):
-            assert everything(self.engine, 50) == sorted(self.model.items())
+            assert scan_all(self.engine, 50) == sorted(self.model.items())
             self.engine.close()
             rmtree(self.folder, ignore_errors=True)
             self.patch.undo()
@@ -262,7 +262,7 @@ class EngineAgainstDict(RuleBasedStateMachine):
     ("name", "examples"),
     {"memory": 30, "lmdb": 25, "bdb": 4, "mysql": 2, "rocksdb": 4, "sqlite": 4}.items(),
 )
-def test_an_engine_answers_as_a_dict_would(name: str, examples: int) -> None:
+def test_engine_behaves_like_a_dict(name: str, examples: int) -> None:
     steps = 30 if examples > 20 else 20
     run_state_machine_as_test(
         lambda: EngineAgainstDict(name),

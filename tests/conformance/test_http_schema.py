@@ -13,7 +13,7 @@ LIMITS = {"value_bytes_max": 65_536}
 OPERATIONS = 21
 
 
-def test_the_api_does_what_its_document_says(tmp_path: Path) -> None:
+def test_rest_api_conforms_to_its_openapi_document(tmp_path: Path) -> None:
     with running_cluster(nodes=1, http=True, config=LIMITS) as cluster:
         run_schemathesis(f"{cluster.http_url('a')}/openapi.json", OPERATIONS, tmp_path)
         node = cluster.processes["a"]

@@ -26,7 +26,7 @@ def start_stopwatch(cluster):
 
 
 @pytest.mark.parametrize("poll", ["changes", "wait"])
-def test_waiting_task_does_not_race_the_clock(cluster, poll):
+def test_waiting_task_does_not_fast_forward_virtual_time(cluster, poll):
     async def main():
         async with kvorum.aconnect() as client:
             jobs = client.table("jobs")
@@ -42,7 +42,7 @@ def test_waiting_task_does_not_race_the_clock(cluster, poll):
     asyncio.run(main())
 
 
-def test_waiting_thread_does_not_race_the_clock(cluster):
+def test_waiting_thread_does_not_fast_forward_virtual_time(cluster):
     jobs = kvorum.connect().table("jobs")
     feed, seen = jobs.changes(), []
     lead = start_stopwatch(cluster)

@@ -50,12 +50,12 @@ def name() -> str:
     return f"table-{next(_keys)}"
 
 
-def test_a_key_never_written_has_no_value_and_was_not_deleted(table: Any, key: str) -> None:
+def test_unwritten_key_has_no_value_and_is_not_marked_deleted(table: Any, key: str) -> None:
     found = table.get(key)
     assert (found.values, found.value, found.deleted, found.siblings) == ((), None, False, ())
 
 
-def test_put_and_get(table: Any, key: str) -> None:
+def test_get_returns_the_value_and_metadata_of_a_put(table: Any, key: str) -> None:
     stored = table.put(key, b"book", content_type="text/plain")
     assert len(stored.acks) >= 2
     assert len(set(stored.replicas)) == len(stored.acks)
@@ -66,19 +66,19 @@ def test_put_and_get(table: Any, key: str) -> None:
     assert len(found.replicas) >= 2
 
 
-def test_bytes_and_text_name_the_same_key(table: Any, key: str) -> None:
+def test_str_key_equals_its_utf8_bytes(table: Any, key: str) -> None:
     table.put(f"ü{key}", b"book")
     assert table.get(f"ü{key}".encode()).value == b"book"
 
 
-def test_the_context_of_a_put_goes_on_from_it(table: Any, key: str) -> None:
+def test_put_with_the_context_of_the_previous_put_replaces_its_value(table: Any, key: str) -> None:
     context = None
     for number in range(5):
         context = table.put(key, b"%d" % number, context=context).context
     assert table.get(key).values == (b"4",)
 
 
-def test_blind_writes_are_siblings(table: Any, key: str) -> None:
+def test_puts_without_context_create_siblings(table: Any, key: str) -> None:
     table.put(key, b"one")
     table.put(key, b"two")
     found = table.get(key)
@@ -90,7 +90,7 @@ def test_blind_writes_are_siblings(table: Any, key: str) -> None:
     assert table.get(key).value == b"both"
 
 
-def test_set_replaces_what_a_read_would_see(table: Any, key: str) -> None:
+def test_set_replaces_all_siblings(table: Any, key: str) -> None:
     table.put(key, b"one")
     table.put(key, b"two")
     stored = table.set(key, b"three", ttl_seconds=timedelta(hours=1))
@@ -100,7 +100,7 @@ def test_set_replaces_what_a_read_would_see(table: Any, key: str) -> None:
     assert found == table.get(key)
 
 
-def test_a_value_that_is_touched_lives_on(client: Any, name: str, key: str) -> None:
+def test_touch_changes_the_expiry_and_keeps_the_value(client: Any, name: str, key: str) -> None:
     client.create_table(name, resolution="lww", ttl_seconds=3600)
     for table in (client.table("default"), client.table(name, values=kvorum.TEXT)):
         assert table.touch(key, 60) is None
@@ -122,15 +122,15 @@ def test_a_value_that_is_touched_lives_on(client: Any, name: str, key: str) -> N
 
 
 def test_tables_are_listed_with_their_sizes(client: Any, name: str) -> None:
-    made = client.create_table(name, durability="none")
+    created = client.create_table(name, durability="none")
     client.table(name).set_many({f"key-{number}": b"book" for number in range(300)}, w=3)
     (listed,) = [table for table in client.tables() if table.name == name]
-    assert (listed, made.records) == (made, 0)
+    assert (listed, created.records) == (created, 0)
     assert listed.records == 300
     assert 300 * len(b"book") < listed.record_bytes < 100_000
 
 
-def test_many_keys_are_deleted_at_once(table: Any, key: str) -> None:
+def test_delete_many_deletes_all_keys_and_reports_invalid_ones(table: Any, key: str) -> None:
     keys = [f"{key}-{number}" for number in range(300)]
     table.set_many(dict.fromkeys(keys, b"book"))
     table.put(keys[0], b"pen")
@@ -142,15 +142,17 @@ def test_many_keys_are_deleted_at_once(table: Any, key: str) -> None:
         table.delete_many(key)
 
 
-def test_what_is_imported_twice_is_there_once(table: Any, key: str) -> None:
+def test_repeated_set_many_creates_no_siblings(table: Any, key: str) -> None:
     items = {f"{key}-{number}": b"%d" % number for number in range(300)}
     for _ in range(2):
         table.set_many([*items.items(), (key, b"first"), (key, b"last")])
-    assert [found.values for found in table.get_many(items)] == [(one,) for one in items.values()]
+    assert [found.values for found in table.get_many(items)] == [
+        (value,) for value in items.values()
+    ]
     assert table.get(key).values == (b"last",)
 
 
-def test_values_that_are_json(client: Any, key: str) -> None:
+def test_json_values_are_encoded_and_decoded(client: Any, key: str) -> None:
     prefs = client.table("default", values=kvorum.JSON)
     prefs.put(key, ["book"])
     prefs.put(key, ["pen"])
@@ -160,7 +162,7 @@ def test_values_that_are_json(client: Any, key: str) -> None:
     assert (found.value, found.siblings[0].content_type) == (b'["book","pen"]', "application/json")
 
 
-def test_keys_and_items_page_by_themselves(
+def test_keys_items_and_records_paginate_automatically(
     client: Any, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(listing, "PAGE_KEYS", 100)
@@ -184,7 +186,7 @@ def test_keys_and_items_page_by_themselves(
         next(client.table(f"no {name}").keys())
 
 
-def test_the_records_of_a_key_come_in_the_order_of_their_sort_keys(
+def test_range_returns_records_in_sort_key_order(
     client: Any, key: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(listing, "PAGE_ROWS", 7)
@@ -194,7 +196,7 @@ def test_the_records_of_a_key_come_in_the_order_of_their_sort_keys(
         table.put(key, f"at {day}", sort_key=day)
     assert [record.sort_key for record in table.range(key)] == days
     last = table.range(key, start="2026-11", end="2026-12", reverse=True, limit=10)
-    assert [(each.key, each.sort_key, each.value) for each in last] == [
+    assert [(row.key, row.sort_key, row.value) for row in last] == [
         (key, day, f"at {day}") for day in days[11:1:-1]
     ]
     assert list(table.range(key, start="2027")) == list(table.range(key, limit=0)) == []
@@ -202,7 +204,9 @@ def test_the_records_of_a_key_come_in_the_order_of_their_sort_keys(
         list(table.range(key, limit=-1))
 
 
-def test_a_table_is_a_dict_as_far_as_python_can_wait(cluster: RunningCluster, key: str) -> None:
+def test_table_supports_dict_syntax_and_explains_unsupported_uses(
+    cluster: RunningCluster, key: str
+) -> None:
     with cluster.connect("a") as client:
         table = client.table("default")
         assert key not in table
@@ -245,23 +249,23 @@ def test_a_table_is_a_dict_as_far_as_python_can_wait(cluster: RunningCluster, ke
     asyncio.run(story())
 
 
-def test_writes_from_one_context_are_both_kept(table: Any, key: str) -> None:
+def test_two_puts_with_the_same_context_become_siblings(table: Any, key: str) -> None:
     context = table.put(key, b"old").context
     table.put(key, b"one", context=context)
     table.put(key, b"two", context=context)
     assert sorted(table.get(key).values) == [b"one", b"two"]
 
 
-def test_delete_with_a_context_removes_what_was_seen(table: Any, key: str) -> None:
+def test_delete_with_context_removes_only_the_values_it_covers(table: Any, key: str) -> None:
     context = table.put(key, b"one").context
     table.put(key, b"two")
     table.delete(key, context=context)
     found = table.get(key)
     assert found.values == (b"two",)
-    assert sorted(one.value is None for one in found.siblings) == [False, True]
+    assert sorted(sibling.value is None for sibling in found.siblings) == [False, True]
 
 
-def test_delete_without_a_context_reads_first(table: Any, key: str) -> None:
+def test_delete_without_context_removes_all_siblings(table: Any, key: str) -> None:
     table.put(key, b"one")
     table.put(key, b"two")
     table.delete(key)
@@ -271,7 +275,7 @@ def test_delete_without_a_context_reads_first(table: Any, key: str) -> None:
     assert table.get(key).value == b"three"
 
 
-def test_update_merges_and_deletes(table: Any, key: str) -> None:
+def test_update_merges_siblings_and_deletes_on_none(table: Any, key: str) -> None:
     table.put(key, b"pen")
     table.put(key, b"book")
     table.update(key, lambda values: b"+".join(sorted(values)))
@@ -280,7 +284,7 @@ def test_update_merges_and_deletes(table: Any, key: str) -> None:
     assert table.get(key).deleted
 
 
-def test_a_merge_that_fails_writes_nothing(table: Any, key: str) -> None:
+def test_update_writes_nothing_if_the_merge_function_fails(table: Any, key: str) -> None:
     def merge(values: tuple[bytes, ...]) -> bytes:
         raise RuntimeError("cannot merge")
 
@@ -292,7 +296,7 @@ def test_a_merge_that_fails_writes_nothing(table: Any, key: str) -> None:
     assert table.get(key).value == b"old"
 
 
-def test_sort_keys_are_keys_of_their_own(table: Any, key: str) -> None:
+def test_each_sort_key_identifies_a_separate_record(table: Any, key: str) -> None:
     table.put(key, b"one", sort_key="1")
     table.put(key, b"two", sort_key=b"2")
     assert table.get(key, sort_key="1").value == b"one"
@@ -300,15 +304,17 @@ def test_sort_keys_are_keys_of_their_own(table: Any, key: str) -> None:
     assert table.get(key).values == ()
 
 
-def test_many(table: Any, key: str) -> None:
+def test_put_many_with_contexts_replaces_all_values(table: Any, key: str) -> None:
     keys = [f"{key}-{number}" for number in range(700)]
-    stored = table.put_many((one, one.encode()) for one in keys)
-    again = [(one, b"new", done.context) for one, done in zip(keys, stored, strict=True)]
-    table.put_many(again)
+    stored = table.put_many((item_key, item_key.encode()) for item_key in keys)
+    overwrites = [
+        (item_key, b"new", result.context) for item_key, result in zip(keys, stored, strict=True)
+    ]
+    table.put_many(overwrites)
     assert {found.values for found in table.get_many(keys)} == {(b"new",)}
 
 
-def test_large_values_and_empty_ones(table: Any, key: str) -> None:
+def test_large_and_empty_values_round_trip(table: Any, key: str) -> None:
     value = bytes(range(256)) * 4096
     context = table.put(key, value).context
     assert table.get(key).value == value
@@ -320,30 +326,32 @@ def test_large_values_and_empty_ones(table: Any, key: str) -> None:
 
 
 def test_tables_are_created_changed_and_dropped(client: Any, name: str) -> None:
-    made = client.create_table(name, r=2, w=2, resolution="siblings", durability="none")
-    assert client.create_table(name, r=2, w=2, resolution="siblings", durability="none") == made
+    created = client.create_table(name, r=2, w=2, resolution="siblings", durability="none")
+    assert client.create_table(name, r=2, w=2, resolution="siblings", durability="none") == created
     with pytest.raises(kvorum.BadRequest, match="w is 2"):
         client.create_table(name, r=2, w=3, resolution="siblings", durability="none")
     changed = client.set_table(name, w=3, ttl_seconds=60)
     assert (changed.w, changed.ttl_seconds, changed.r) == (3, 60, 2)
-    assert [one.w for one in client.tables() if one.name == name] == [3]
+    assert [listed.w for listed in client.tables() if listed.name == name] == [3]
     table = client.table(name)
     table.put("alice", b"book")
     client.drop_table(name)
     with pytest.raises(kvorum.UnknownTable):
         table.get("alice")
-    assert name not in [one.name for one in client.tables()]
+    assert name not in [listed.name for listed in client.tables()]
     client.create_table(name, durability="none")
     assert table.get("alice").values == ()
 
 
-def test_a_table_is_there_at_every_node_at_once(cluster: RunningCluster, name: str) -> None:
-    with cluster.connect("a") as one, cluster.connect("c") as other:
-        one.create_table(name, durability="none")
+def test_new_table_is_immediately_usable_through_other_nodes(
+    cluster: RunningCluster, name: str
+) -> None:
+    with cluster.connect("a") as creator, cluster.connect("c") as other:
+        creator.create_table(name, durability="none")
         assert other.table(name).get("alice").values == ()
 
 
-def test_a_last_write_wins_table_keeps_one(client: Any, name: str) -> None:
+def test_last_write_wins_table_keeps_only_the_latest_value(client: Any, name: str) -> None:
     client.create_table(name, resolution="lww", durability="none")
     table = client.table(name)
     table.put("alice", b"one")
@@ -366,19 +374,19 @@ def test_a_last_write_wins_table_keeps_one(client: Any, name: str) -> None:
         ("alice", {"context": 5}, "a context must be the .context"),
     ],
 )
-def test_bad_requests_say_what_is_wrong(
+def test_invalid_put_arguments_raise_bad_request_with_the_reason(
     table: Any, key: Any, options: dict[str, Any], text: str
 ) -> None:
     with pytest.raises(kvorum.BadRequest, match=text):
         table.put(key, b"book", **options)
 
 
-def test_r_out_of_range(table: Any) -> None:
+def test_get_rejects_r_greater_than_the_replication_factor(table: Any) -> None:
     with pytest.raises(kvorum.BadRequest, match="r=4"):
         table.get("alice", r=4)
 
 
-def test_values_and_keys_beyond_the_limits(table: Any, key: str) -> None:
+def test_oversized_keys_and_values_raise_too_large(table: Any, key: str) -> None:
     with pytest.raises(kvorum.TooLarge, match="partition key"):
         table.put("k" * 2049, b"")
     with pytest.raises(kvorum.TooLarge, match="sort key"):
@@ -388,7 +396,7 @@ def test_values_and_keys_beyond_the_limits(table: Any, key: str) -> None:
     assert table.get(key).values == ()
 
 
-def test_contexts_that_are_garbage_or_of_another_key(table: Any, key: str) -> None:
+def test_put_rejects_malformed_context_and_context_of_another_key(table: Any, key: str) -> None:
     other = table.put(f"{key}-other", b"x").context
     with pytest.raises(kvorum.BadContext, match="another key"):
         table.put(key, b"book", context=other)
@@ -397,13 +405,13 @@ def test_contexts_that_are_garbage_or_of_another_key(table: Any, key: str) -> No
     assert table.get(key).values == ()
 
 
-def test_durability_that_no_memory_node_can_promise(table: Any, key: str) -> None:
+def test_put_that_requires_disk_durability_fails_on_in_memory_nodes(table: Any, key: str) -> None:
     with pytest.raises(kvorum.QuorumNotMet):
         table.put(key, b"book", durability="one")
     assert table.get(key).values == ()
 
 
-def test_a_table_that_does_not_exist(client: Any, name: str) -> None:
+def test_missing_table_raises_unknown_table(client: Any, name: str) -> None:
     with pytest.raises(kvorum.UnknownTable, match=name):
         client.table(name).get("alice")
 
@@ -411,7 +419,7 @@ def test_a_table_that_does_not_exist(client: Any, name: str) -> None:
 # Requests to individual nodes.
 
 
-def test_the_topology_status_and_explain(client: Any, key: str) -> None:
+def test_topology_status_and_explain_describe_the_cluster(client: Any, key: str) -> None:
     assert [member.name for member in client.topology.members] == ["a", "b", "c"]
     status = client.status("b")
     assert (status.name, status.member, status.n) == ("b", 2, 3)
@@ -429,7 +437,7 @@ def test_the_topology_status_and_explain(client: Any, key: str) -> None:
     assert len({replica.record for replica in explained.replicas}) == 1
 
 
-def test_what_a_node_has_set_aside_can_be_asked_for(client: Any) -> None:
+def test_list_aside_and_discard_aside_validate_their_arguments(client: Any) -> None:
     assert client.list_aside("a", limit=1) == []
     nothing = kvorum.AsideCopy(bytes(8), b"k", b"", (), (), b"\1" + bytes(40), bytes(32))
     assert client.discard_aside("a", [nothing]) == 0
@@ -441,7 +449,7 @@ def test_what_a_node_has_set_aside_can_be_asked_for(client: Any) -> None:
         client.list_aside("z")
 
 
-def test_a_local_read_shows_one_nodes_own_copies_and_repairs_nothing(client: Any, key: str) -> None:
+def test_local_get_many_returns_the_records_of_a_single_node(client: Any, key: str) -> None:
     table = client.table("default")
     table.put(key, b"book", w=3)
     table.delete(f"{key}-gone")
@@ -460,7 +468,7 @@ def test_a_local_read_shows_one_nodes_own_copies_and_repairs_nothing(client: Any
         client.local_get_many("no such table", [key], node="a")
 
 
-def test_one_node_is_enough_to_begin_with(cluster: RunningCluster, key: str) -> None:
+def test_client_discovers_all_nodes_from_one_address(cluster: RunningCluster, key: str) -> None:
     with cluster.connect("b") as client:
         table = client.table("default")
         table.put_many((f"{key}-{number}", b"x") for number in range(100))
@@ -468,7 +476,7 @@ def test_one_node_is_enough_to_begin_with(cluster: RunningCluster, key: str) -> 
         assert coordinators == {1, 2, 3}
 
 
-def test_many_large_values_come_back_as_they_went() -> None:
+def test_get_many_of_large_values_stays_within_the_output_limit() -> None:
     # The node's output limit per client is far smaller than the total size of the responses.
     config = {"client_output_bytes_max": 4 << 20}
     with running_cluster(nodes=3, engine="memory", config=config) as cluster:
@@ -483,14 +491,14 @@ def test_many_large_values_come_back_as_they_went() -> None:
             assert "bad_frames" not in node.log_tail()
 
 
-def test_reads_and_retried_writes_go_on_when_a_node_is_killed(
+def test_reads_and_retried_writes_succeed_after_a_node_is_killed(
     cluster: RunningCluster, client: Any, key: str
 ) -> None:
     keys = [f"{key}-{number}" for number in range(300)]
     table = client.table("default")
-    table.put_many([(one, b"old") for one in keys])
+    table.put_many([(item_key, b"old") for item_key in keys])
     cluster.kill("b")
-    stored = table.put_many([(one, b"new") for one in keys], retry=True)
+    stored = table.put_many([(item_key, b"new") for item_key in keys], retry=True)
     assert len(stored) == len(keys)
     for found in table.get_many(keys):
         assert b"new" in found.values
@@ -499,7 +507,9 @@ def test_reads_and_retried_writes_go_on_when_a_node_is_killed(
     assert client.status("b").name == "b"
 
 
-def test_a_wait_ends_when_somebody_writes(cluster: RunningCluster, table: Any, key: str) -> None:
+def test_wait_returns_when_another_client_writes(
+    cluster: RunningCluster, table: Any, key: str
+) -> None:
     with kvorum.connect(cluster.addresses) as other, ThreadPoolExecutor() as threads:
         nothing = table.wait(key, timeout_seconds=0.1)
         assert not nothing

@@ -110,8 +110,8 @@ def test_availability_in_one_region(row: int) -> None:
             client.table(name).put(key, b"book")
         others = "".join(node for node in "abcdef"[:nodes] if node not in owners)
         client = cluster.client(scenario(cluster, owners, others))
-        found = [is_available(client, name, key) for name, key in keys.items()]
-    assert found == documented("One region")[row]
+        actual = [is_available(client, name, key) for name, key in keys.items()]
+    assert actual == documented("One region")[row]
 
 
 @pytest.mark.parametrize("row", range(len(TWO_REGIONS)))
@@ -122,6 +122,6 @@ def test_availability_in_two_regions(row: int) -> None:
         cluster.sleep(1)  # The other region learns of the tables asynchronously.
         fail(cluster)
         client = cluster.client(node)
-        found = [is_available(client, name, KEY) for name in TABLES]
-        found.append(succeeds(lambda: client.create_table("new")))
-    assert found == documented("Several regions")[row]
+        actual = [is_available(client, name, KEY) for name in TABLES]
+        actual.append(succeeds(lambda: client.create_table("new")))
+    assert actual == documented("Several regions")[row]

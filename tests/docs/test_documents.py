@@ -58,7 +58,7 @@ FILE = re.compile(r"# (\w+\.py)\n")
 USUAL_PORTS = re.compile(r"\b(740|748|749)([1-9])\b")
 # Options with which ``kvorum up`` changes a running cluster instead of starting one.
 CHANGE = re.compile(r" --(cut|heal|scale)\b")
-PATIENCE_SECONDS = 45.0  # Slightly longer than a cluster may take to start.
+TIMEOUT_SECONDS = 45.0  # Slightly longer than a cluster may take to start.
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,10 +84,10 @@ def commands(block: str) -> Iterator[Command]:
         yield Command(text, expected)
 
 
-def matches(expected: str, said: str) -> bool:
+def matches(expected: str, actual: str) -> bool:
     """Return whether a command's output matches the output shown in the document."""
     pattern = re.escape(_normal(expected)).replace(re.escape("..."), ".*")
-    return re.fullmatch(pattern, _normal(said), re.DOTALL) is not None
+    return re.fullmatch(pattern, _normal(actual), re.DOTALL) is not None
 
 
 def _normal(text: str) -> str:
@@ -160,19 +160,19 @@ class Shell:
             assert self.running[-1].poll() is None, log.read_text()
             return sign in log.read_text()
 
-        wait_until(has_said, f"{text}: says {sign!r}", PATIENCE_SECONDS)
+        wait_until(has_said, f"{text}: says {sign!r}", TIMEOUT_SECONDS)
 
     def compare(self, command: Command) -> None:
         # The cluster needs a moment to notice a change, so retry status commands as a user would.
         watch = Stopwatch()
-        patient = command.text.startswith(("kvorum status", "kvorum explain"))
+        may_retry = command.text.startswith(("kvorum status", "kvorum explain"))
         while True:
-            said = self.output(["bash", "-c", self._with_ports(command.text)])
-            if matches(self._with_ports(command.expected), said):
+            actual = self.output(["bash", "-c", self._with_ports(command.text)])
+            if matches(self._with_ports(command.expected), actual):
                 return
-            if not patient or watch.is_past(PATIENCE_SECONDS):
-                told = f"--- the document says\n{command.expected}--- it said\n{said}"
-                raise AssertionError(f"$ {command.text}\n{told}")
+            if not may_retry or watch.is_past(TIMEOUT_SECONDS):
+                difference = f"--- the document says\n{command.expected}--- it said\n{actual}"
+                raise AssertionError(f"$ {command.text}\n{difference}")
             time.sleep(0.2)
 
     def _with_ports(self, text: str) -> str:
@@ -180,12 +180,12 @@ class Shell:
         return USUAL_PORTS.sub(lambda usual: str(firsts[usual[1]] + int(usual[2]) - 1), text)
 
     def program(self, text: str) -> None:
-        said = self.output([sys.executable, "-c", self._with_ports(text)])
+        actual = self.output([sys.executable, "-c", self._with_ports(text)])
         expected = "\n".join(re.findall(r"# prints (.*)", text))
-        assert matches(expected, said), f"{text}\n--- it said\n{said}"
+        assert matches(expected, actual), f"{text}\n--- it said\n{actual}"
 
     def output(self, command: list[str]) -> str:
-        done = subprocess.run(
+        result = subprocess.run(
             command,
             cwd=self.folder,
             env=self.environment,
@@ -194,7 +194,7 @@ class Shell:
             stderr=subprocess.STDOUT,
             check=False,
         )
-        return done.stdout.decode()
+        return result.stdout.decode()
 
     def __enter__(self) -> Self:
         return self
@@ -224,7 +224,7 @@ class Shell:
         ("docs/reference/http.md", 16),
     ],
 )
-def test_what_the_document_shows_is_what_happens(
+def test_code_blocks_produce_the_documented_output(
     tmp_path: Path, document: str, at_least: int
 ) -> None:
     text = (ROOT / document).read_text(encoding="utf-8")
@@ -238,29 +238,29 @@ def test_every_example_runs() -> None:
     assert set(EXAMPLES) == {name for name in scripts if not name.startswith("web_")}
     with running_cluster() as cluster:
         for name, expected in EXAMPLES.items():
-            done = subprocess.run(
+            result = subprocess.run(
                 [sys.executable, str(ROOT / "examples" / name)],
                 env=os.environ | {"KVORUM_NODES": ",".join(cluster.addresses)},
                 capture_output=True,
                 text=True,
                 check=False,
             )
-            assert (done.stdout, done.stderr) == (expected, "")
+            assert (result.stdout, result.stderr) == (expected, "")
 
 
-def test_the_shopping_cart_needs_no_more_than_bash_and_curl() -> None:
+def test_shopping_cart_script_works_with_bash_and_curl() -> None:
     with running_cluster(http=True) as cluster:
-        done = subprocess.run(
+        result = subprocess.run(
             ["bash", str(ROOT / "examples" / "shopping_cart.sh")],
             env=os.environ | {"KVORUM_HTTP": cluster.http_url("a")},
             capture_output=True,
             text=True,
             check=False,
         )
-        assert (done.stdout, done.stderr, done.returncode) == (CART, "", 0)
+        assert (result.stdout, result.stderr, result.returncode) == (CART, "", 0)
 
 
-def test_the_first_page_leads_to_every_other_one() -> None:
+def test_index_links_to_every_page_of_the_manual() -> None:
     """The chapters of the tour are linked from the tour's own index (see ``test_tour.py``)."""
     docs = ROOT / "docs"
     linked = {docs / link for link in LINK.findall((docs / "README.md").read_text())}
@@ -269,7 +269,7 @@ def test_the_first_page_leads_to_every_other_one() -> None:
     assert linked == set(docs.rglob("*.md")) - {docs / "README.md"} - within
 
 
-def test_every_link_leads_to_a_page_and_a_heading() -> None:
+def test_every_link_points_to_an_existing_page_and_heading() -> None:
     """``make docs`` also checks the links within ``docs/``, but it takes minutes to install."""
     docs = ROOT / "docs"
     pages = [*ROOT.glob("*.md"), ROOT / "benchmarks" / "README.md", ROOT / "deploy" / "README.md"]
@@ -286,10 +286,10 @@ def test_every_link_leads_to_a_page_and_a_heading() -> None:
 def anchors(page: Path) -> set[str]:
     """Return the anchors that GitHub and MkDocs generate for the headings of a page."""
     headings = re.findall(r"^#+ (.*)$", page.read_text(encoding="utf-8"), re.M)
-    return {re.sub(r"[^\w -]", "", each).lower().replace(" ", "-") for each in headings}
+    return {re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings}
 
 
-def test_each_event_of_the_log_has_its_row() -> None:
+def test_every_log_event_is_documented() -> None:
     page = (ROOT / "docs" / "reference" / "events.md").read_text()
     calls = r"\.(?:report|info|warning|error|critical)\(\s*\"([a-z]+(?:_[a-z]+)*)\""
     sources = [path.read_text() for path in (ROOT / "src").rglob("*.py") if "cli" not in path.parts]
@@ -298,7 +298,7 @@ def test_each_event_of_the_log_has_its_row() -> None:
     assert sorted(event for event in events if f"`{event}`" not in page) == []
 
 
-def test_a_document_that_is_wrong_is_noticed() -> None:
+def test_output_comparison_accepts_wildcards_and_rejects_differences() -> None:
     assert matches("ok: a (os)\nx  y\n...\n", "ok: b\nx\ty\nanything\nat all\n")
     assert not matches("x y z", "x y")
     assert not matches("a.c", "abc")

@@ -12,28 +12,28 @@ STORAGE = (ROOT / "docs" / "reference" / "storage.md").read_text()
 
 def named_keys() -> dict[str, str]:
     """Map every named storage key in the source to the module that defines it."""
-    found: dict[str, str] = {}
+    modules: dict[str, str] = {}
     for path in sorted((ROOT / "src").rglob("*.py")):
         for node in ast.walk(ast.parse(path.read_text())):
             if isinstance(node, ast.Constant) and isinstance(node.value, bytes):
                 name = node.value.lstrip(b"\0")
                 zeros = len(node.value) - len(name)
                 if zeros and name.isalpha():
-                    found[node.value.decode()] = path.name
-    return found
+                    modules[node.value.decode()] = path.name
+    return modules
 
 
-def test_all_names_of_stored_keys_stand_in_one_module() -> None:
+def test_all_named_storage_keys_are_defined_in_one_module() -> None:
     keys = named_keys()
     assert len(keys) >= 10
     assert set(keys.values()) == {"keyspace.py"}
 
 
-def test_each_space_has_its_row() -> None:
+def test_every_key_space_is_documented() -> None:
     spaces = [
         value[0]
         for name, value in vars(stored_keys).items()
         if name.startswith("SPACE_") and len(value) == 1
     ]
     table = STORAGE[STORAGE.index("| Space |") : STORAGE.index("## Engine")]
-    assert re.findall(r"^\| (\d) \|", table, re.M) == [str(each) for each in sorted({*spaces})]
+    assert re.findall(r"^\| (\d) \|", table, re.M) == [str(space) for space in sorted({*spaces})]

@@ -31,7 +31,7 @@ def serving(folder: Path, module: str, *options: str) -> Iterator[str]:
         def answers() -> bool:
             assert server.poll() is None, (folder / "server.log").read_text()
             try:
-                ask("GET", f"http://127.0.0.1:{port}/none")
+                send_request("GET", f"http://127.0.0.1:{port}/none")
             except URLError:
                 return False
             return True
@@ -44,31 +44,33 @@ def serving(folder: Path, module: str, *options: str) -> Iterator[str]:
             server.wait()
 
 
-def ask(method: str, url: str, body: bytes | None = None, cookie: str = "") -> tuple[int, str, str]:
+def send_request(
+    method: str, url: str, body: bytes | None = None, cookie: str = ""
+) -> tuple[int, str, str]:
     """Send a request, and return the response's status, body and cookie."""
     request = Request(url, body, {"Cookie": cookie}, method=method)
     try:
-        with urlopen(request) as answer:
-            given = answer.headers.get("Set-Cookie", "").partition(";")[0]
-            return answer.status, answer.read().decode(), given
-    except HTTPError as refusal:
-        with refusal:
-            return refusal.code, refusal.read().decode(), ""
+        with urlopen(request) as response:
+            new_cookie = response.headers.get("Set-Cookie", "").partition(";")[0]
+            return response.status, response.read().decode(), new_cookie
+    except HTTPError as error:
+        with error:
+            return error.code, error.read().decode(), ""
 
 
 def test_fastapi_serves_carts(tmp_path: Path) -> None:
     with serving(tmp_path, "uvicorn", f"--app-dir={EXAMPLES}", "web_fastapi:app") as url:
-        assert ask("PUT", f"{url}/carts/alice/book?quantity=2")[0] == 204
-        assert ask("PUT", f"{url}/carts/alice/pen?quantity=1")[0] == 204
-        assert ask("DELETE", f"{url}/carts/alice/pen")[0] == 204
-        assert ask("GET", f"{url}/carts/alice")[:2] == (200, '{"book":2}')
-        assert ask("GET", f"{url}/carts/bob")[:2] == (200, "{}")
+        assert send_request("PUT", f"{url}/carts/alice/book?quantity=2")[0] == 204
+        assert send_request("PUT", f"{url}/carts/alice/pen?quantity=1")[0] == 204
+        assert send_request("DELETE", f"{url}/carts/alice/pen")[0] == 204
+        assert send_request("GET", f"{url}/carts/alice")[:2] == (200, '{"book":2}')
+        assert send_request("GET", f"{url}/carts/bob")[:2] == (200, "{}")
 
 
-def test_flask_remembers_who_has_logged_in(tmp_path: Path) -> None:
+def test_flask_example_keeps_the_session_after_login(tmp_path: Path) -> None:
     with serving(tmp_path, "flask", f"--app={EXAMPLES / 'web_flask'}", "run") as url:
-        status, _, cookie = ask("POST", f"{url}/login", b"name=alice")
+        status, _, cookie = send_request("POST", f"{url}/login", b"name=alice")
         assert status == 200
-        assert ask("GET", url, cookie=cookie)[:2] == (200, "Hello alice, visit 1.\n")
-        assert ask("GET", url, cookie=cookie)[:2] == (200, "Hello alice, visit 2.\n")
-        assert ask("GET", url)[0] == 401
+        assert send_request("GET", url, cookie=cookie)[:2] == (200, "Hello alice, visit 1.\n")
+        assert send_request("GET", url, cookie=cookie)[:2] == (200, "Hello alice, visit 2.\n")
+        assert send_request("GET", url)[0] == 401

@@ -58,7 +58,7 @@ def test_client_commands_can_be_loaded():
             assert callable(command.load())
 
 
-def test_files_of_a_new_cluster_are_written(tmp_path):
+def test_init_and_secure_commands_write_their_files(tmp_path):
     assert run("init", "topology.json", "--node", "a=127.0.0.1:7401", cwd=tmp_path).returncode == 0
     assert run("secure", "init", "cluster.pem", cwd=tmp_path).returncode == 0
     before = (tmp_path / "cluster.pem").read_bytes()
@@ -66,7 +66,7 @@ def test_files_of_a_new_cluster_are_written(tmp_path):
     assert (tmp_path / "cluster.pem").read_bytes() != before
 
 
-def test_node_commands_send_only_windows_users_to_wsl():
-    done = run("up", "--help")
+def test_up_recommends_wsl_only_on_windows():
+    result = run("up", "--help")
     expected = (0, False) if hasattr(os, "fork") else (2, True)
-    assert (done.returncode, "WSL" in done.stderr) == expected
+    assert (result.returncode, "WSL" in result.stderr) == expected
