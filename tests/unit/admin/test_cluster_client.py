@@ -75,13 +75,13 @@ def test_clients_with_outdated_certificates_are_closed(
 
     async def ask() -> list[int]:
         security: Any = SimpleNamespace(file="cluster.pem", plain_too=False, new_files=0)
-        asking = cluster.Cluster("a:1", "", security)
+        cluster_client = cluster.Cluster("a:1", "", security)
         counts = []
         for number in range(5):
             security.new_files = number
-            await asking.client()
+            await cluster_client.client()
             counts.append(len(open_now))
-        await asking.close()
+        await cluster_client.close()
         return counts
 
     assert asyncio.run(ask()) == [1, 2, 2, 2, 2]

@@ -30,7 +30,7 @@ def test_local_read_reports_whether_the_node_is_volatile(durable: bool) -> None:
 
 
 @pytest.mark.parametrize(
-    ("record", "resolution", "what"),
+    ("record", "resolution", "expected"),
     [
         ("first", Resolution.SIBLINGS, "1 value"),
         ("siblings", Resolution.SIBLINGS, "2 siblings"),
@@ -40,7 +40,7 @@ def test_local_read_reports_whether_the_node_is_volatile(durable: bool) -> None:
     ],
 )
 def test_verdict_describes_values_according_to_the_resolution_mode(
-    record: str, resolution: Resolution, what: str
+    record: str, resolution: Resolution, expected: str
 ) -> None:
     summary = verdict([], RECORDS[record], resolution)
-    assert summary == f"merged from all replicas: {what}; all owners are up to date"
+    assert summary == f"merged from all replicas: {expected}; all owners are up to date"

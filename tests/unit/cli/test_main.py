@@ -281,7 +281,7 @@ def test_up_refuses_to_create_cluster_over_existing_data(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize(
-    ("node", "options", "told"),
+    ("node", "options", "expected"),
     [
         ("a=127.0.0.1:7401", ["--r", "2"], "--r 2: must be between 1 and n=1"),
         ("a=127.0.0.1:7401", ["--w", "3"], "--w 3: must be between 1 and n=1"),
@@ -292,11 +292,11 @@ def test_up_refuses_to_create_cluster_over_existing_data(tmp_path: Path) -> None
     ],
 )  # fmt: skip
 def test_init_writes_no_file_for_invalid_arguments(
-    node: str, options: list[str], told: str, tmp_path: Path
+    node: str, options: list[str], expected: str, tmp_path: Path
 ) -> None:
     file = tmp_path / "topology.json"
     code, _, output = kvorum("init", str(file), "--node", node, *options)
-    assert (code, told in output, file.exists()) == (2, True, False)
+    assert (code, expected in output, file.exists()) == (2, True, False)
 
 
 def test_init_overwrites_only_with_force(tmp_path: Path) -> None:

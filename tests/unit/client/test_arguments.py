@@ -152,7 +152,7 @@ def test_keys_are_encoded_and_table_and_resolution_names_are_validated() -> None
 
 
 @pytest.mark.parametrize(
-    ("name", "wrong", "told"),
+    ("name", "wrong", "expected"),
     [
         ("max_siblings", 0, "max_siblings=0"),
         ("sloppy", "no", "sloppy='no'"),
@@ -161,10 +161,10 @@ def test_keys_are_encoded_and_table_and_resolution_names_are_validated() -> None
         )),
     ],
 )  # fmt: skip
-def test_invalid_table_setting_value_is_rejected(name: str, wrong: Any, told: str) -> None:
+def test_invalid_table_setting_value_is_rejected(name: str, wrong: Any, expected: str) -> None:
     options: Any = {name: wrong}
     for make_request in (make_create_table, make_set_table):
-        with pytest.raises(BadRequest, match=told):
+        with pytest.raises(BadRequest, match=expected):
             make_request("t", options)
 
 

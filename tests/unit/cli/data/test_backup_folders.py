@@ -227,7 +227,7 @@ def test_root_gives_new_files_to_the_owner_of_the_folder(terminal, back_up, tmp_
 
 
 @pytest.mark.parametrize("form", ["stem", "name"])
-def test_restore_at_a_name_takes_that_backup(terminal, back_up, cluster, tmp_path, form):
+def test_restore_at_accepts_a_backup_name(terminal, back_up, cluster, tmp_path, form):
     _, second, _ = back_up(-3), back_up(-2), back_up(-1)
     command = ("restore", str(tmp_path), "--table", "default", "--as", f"by-{form}", "--at")
     assert terminal.run(*command, "20200101T000000.000Z") == 2

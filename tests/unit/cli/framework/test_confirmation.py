@@ -32,7 +32,7 @@ def run_with_answer(arguments: list[str], answer: bytes) -> tuple[int, bytes]:
 
 
 @pytest.mark.parametrize(
-    ("command", "answer", "told"),
+    ("command", "answer", "expected"),
     [
         (DROP, b"n\n", b"nothing was d"),
         ([*DROP, "--json"], b"\x04", b"nothing was d"),
@@ -42,13 +42,13 @@ def run_with_answer(arguments: list[str], answer: bytes) -> tuple[int, bytes]:
     ],
 )
 def test_prompt_appears_when_stdout_is_piped(
-    command: list[str], answer: bytes, told: bytes
+    command: list[str], answer: bytes, expected: bytes
 ) -> None:
     code, seen = run_with_answer(command, answer)
     assert code == 1
     assert (b"Drop the table carts" if "drop" in command else b"delete all stale copies") in seen
     assert b" [y/N]: " in seen
-    assert told in seen
+    assert expected in seen
 
 
 @pytest.mark.parametrize(

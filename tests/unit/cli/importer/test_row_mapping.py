@@ -39,10 +39,10 @@ def read(
     columns: Columns = DEFAULT_COLUMNS,
     encoding: str = "",
     kind: FormatName | None = None,
-    doubts: DataWarnings | None = None,
+    warnings: DataWarnings | None = None,
 ) -> list[Any]:
     return list(
-        read_rows(lines_of(io.BytesIO(data), encoding), kind, columns, doubts or DataWarnings())
+        read_rows(lines_of(io.BytesIO(data), encoding), kind, columns, warnings or DataWarnings())
     )
 
 
@@ -298,7 +298,7 @@ pen,"Pen, red",,'+1,7
 
 def test_csv_columns_become_a_json_document_of_strings() -> None:
     warnings = DataWarnings()
-    rows = read(STOCK.encode(), select_columns("sku"), doubts=warnings)
+    rows = read(STOCK.encode(), select_columns("sku"), warnings=warnings)
     assert [(row.key, row.values) for row in rows] == [
         (
             b"book",
@@ -335,7 +335,7 @@ def test_value_option_selects_one_column_and_omitted_columns_are_counted() -> No
     warnings = DataWarnings()
     table = b",when,SKU ,price,until\n0,1,book,10,1893456000\n1,2,book,11,\n"
     columns = select_columns("sku", "price", sort_key="when", expires_at="until")
-    assert read(table, columns, doubts=warnings) == [
+    assert read(table, columns, warnings=warnings) == [
         Row(2, b"book", b"1", [RowValue(b"10", "", 1893456000_000_000)]),
         Row(3, b"book", b"2", [RowValue(b"11", "", 0)]),
     ]
@@ -343,7 +343,7 @@ def test_value_option_selects_one_column_and_omitted_columns_are_counted() -> No
     warnings = DataWarnings()
     documents = b'{"sku": 7, "price": {"eur": 1.10}, "x": 1}\n{"sku": "b", "price": "1", "y": 1}'
     assert [
-        row.values[0] for row in read(documents, select_columns("sku", "price"), doubts=warnings)
+        row.values[0] for row in read(documents, select_columns("sku", "price"), warnings=warnings)
     ] == [
         RowValue(b'{"eur":1.10}', "application/json", 0),
         RowValue(b"1", "", 0),
@@ -419,7 +419,7 @@ def test_etcd_export_is_decoded_and_consul_export_gets_a_base64_hint() -> None:
     [bad] = read(consul)
     assert "{key, value: {base64: .value}}" in bad.cause
     warnings = DataWarnings()
-    [row] = read(consul, select_columns(value="value"), doubts=warnings)
+    [row] = read(consul, select_columns(value="value"), warnings=warnings)
     assert row.values[0].data == b"NQ=="
     assert "base64" in warnings.all()[0].text
 

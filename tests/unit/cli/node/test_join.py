@@ -19,7 +19,7 @@ from tests.support.members import some_topology
 
 
 @pytest.mark.parametrize(
-    ("join", "listen", "told"),
+    ("join", "listen", "expected"),
     [
         ("10.0.0.1:7401", "0.0.0.0:7401", "--listen: .* at which other nodes and clients reach"),
         ("10.0.0.1:7401", "[::]:7401", "--listen: .* at which other nodes and clients reach"),
@@ -29,8 +29,8 @@ from tests.support.members import some_topology
         ("10.0.0.4", "10.0.0.4:7401", "this node's own address"),
     ],
 )
-def test_join_rejects_unusable_address_immediately(join: str, listen: str, told: str) -> None:
-    with pytest.raises(SettingsInvalid, match=told):
+def test_join_rejects_unusable_address_immediately(join: str, listen: str, expected: str) -> None:
+    with pytest.raises(SettingsInvalid, match=expected):
         joined_topology("d", join, listen, JoinOptions(), None, None)
 
 

@@ -22,7 +22,7 @@ def test_environment_overrides_settings_file(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("content", "variables", "told"),
+    ("content", "variables", "expected"),
     [
         (
             b"request_timeout_ms = 'soon'",
@@ -46,13 +46,13 @@ def test_environment_overrides_settings_file(tmp_path: Path) -> None:
     ],
 )
 def test_invalid_setting_error_names_source_and_fix(
-    tmp_path: Path, content: bytes, variables: dict[str, str], told: str
+    tmp_path: Path, content: bytes, variables: dict[str, str], expected: str
 ) -> None:
     file = tmp_path / "node.toml"
     file.write_bytes(content)
     with pytest.raises(SettingsInvalid) as caught:
         read_config(file, variables)
-    assert told in str(caught.value)
+    assert expected in str(caught.value)
 
 
 @pytest.mark.parametrize("given", ["2000\r", '"2000"', " 2000 "])

@@ -131,9 +131,9 @@ def test_client_connects_to_the_new_address_of_a_moved_member() -> None:
     assert world.is_open(9)
 
 
-@pytest.mark.parametrize("is_there", [True, False])
+@pytest.mark.parametrize("is_reachable", [True, False])
 def test_request_for_a_member_waits_for_a_seed_address_outside_the_topology(
-    is_there: bool,
+    is_reachable: bool,
 ) -> None:
     """The member has just moved or its port is mapped, and another node completes its handshake
     first.
@@ -148,7 +148,7 @@ def test_request_for_a_member_waits_for_a_seed_address_outside_the_topology(
     status_request = world.submitted(make_status_request(3))
     world.refuse(9)
     assert not status_request.done
-    if is_there:
+    if is_reachable:
         world.welcome(3)
         assert [type(query) for query in world.questions(3)] == [StatusQuery]
     else:

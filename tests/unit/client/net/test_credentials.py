@@ -49,7 +49,7 @@ def test_ca_file_enables_tls_for_plain_addresses(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("given", "told"),
+    ("given", "expected"),
     [
         (["a:1", "kvorum://b:1"], "cannot be combined"),
         ("a:1,kvorum://b:1", "without kvorum://"),
@@ -65,8 +65,10 @@ def test_ca_file_enables_tls_for_plain_addresses(tmp_path: Path) -> None:
         ("b:1,http://name:secret@a:1", "without http://"),
     ],
 )
-def test_invalid_url_error_does_not_reveal_the_secret(given: str | list[str], told: str) -> None:
-    with pytest.raises(BadRequest, match=told) as refused:
+def test_invalid_url_error_does_not_reveal_the_secret(
+    given: str | list[str], expected: str
+) -> None:
+    with pytest.raises(BadRequest, match=expected) as refused:
         read_connection_config(given)
     assert "secret" not in str(refused.value)
 
