@@ -1,4 +1,4 @@
-"""Requests on keys over HTTP: what each answers, and what of it reaches the node."""
+"""Tests for reading, writing and deleting keys through the REST API."""
 
 import gzip
 import json
@@ -23,7 +23,7 @@ METHODS = "GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS"
 
 
 def add_tables(one: OneNode) -> None:
-    """Make a table of sets, one of maps and one of counters."""
+    """Create a set table, a map table and a counter table."""
     for name, resolution in (
         ("tags", Resolution.SET),
         ("carts", Resolution.MAP),
@@ -169,7 +169,7 @@ def test_a_patch_gives_a_value_another_time_to_live(client: Client) -> None:
 
 
 def test_a_write_that_is_repeated_leaves_one_value(client: Client) -> None:
-    """As urllib3 and nginx repeat it by themselves when the answer does not come."""
+    """urllib3 and nginx retry a write automatically when its response does not arrive."""
     for value in (b"book", b"pen"):
         put(client, value)
         again = put(client, value)
@@ -348,7 +348,8 @@ def test_every_put_is_told_its_id_and_settled(client: Client) -> None:
     ids = {put(client, b"v").headers["x-kvorum-put-id"] for _ in range(5)}
     assert len(ids) == 5
     client.ask("DELETE", KEY + NONE)
-    assert http.one.node.requests.put_ids.count == 1  # Only the last is not yet said to be over.
+    # Only the last put id has not yet been reported as settled.
+    assert http.one.node.requests.put_ids.count == 1
 
 
 def test_an_unknown_outcome_names_the_id_to_ask_under(one: OneNode) -> None:
@@ -362,7 +363,7 @@ def test_an_unknown_outcome_names_the_id_to_ask_under(one: OneNode) -> None:
     document = problem(reply)
     assert document["code"] == "outcome_unknown"
     assert document["put_id"] == reply.headers["x-kvorum-put-id"]
-    # Asked again it is the same write, and another one goes under another client id.
+    # A retry with that id is the same write. A new write uses a different client id.
     client.send(_puts(1, document["put_id"])[0])
     one.accepts(2)
     (reply,) = client.take_now()
@@ -391,7 +392,8 @@ def test_a_caller_may_set_a_limit_of_its_own(one: OneNode) -> None:
     assert (late_get.status, problem(late_get)["code"]) == (504, "timed_out")
     assert (late_put.status, problem(late_put)["code"]) == (504, "outcome_unknown")
     one.accepts(2)
-    assert client.take_now() == []  # What comes now nobody waits for.
+    # Late results are dropped, because both requests have already timed out.
+    assert client.take_now() == []
     client.send(f"GET {KEY}?timeout_ms=50 HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
     one.accepts(2)
     assert client.take_now()[0].status == 200
@@ -520,7 +522,8 @@ def test_options_of_the_request_reach_the_node(one: OneNode) -> None:
     client.send(f"GET {KEY}?r=1 HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
     assert client.take_now()[0].status == 404
     reply = client.ask("PUT", f"{KEY}?w=3&durability=all", b"v")
-    assert problem(reply)["code"] == "quorum_not_met"  # Nobody here has a disk.
+    # No node in this cluster has durable storage.
+    assert problem(reply)["code"] == "quorum_not_met"
     client.ask("PUT", f"{KEY}?w=1&durability=none&ttl_seconds=1", b"v")
     assert one.node.store.get(one.key()) is not None
     one.accepts(2)
@@ -537,7 +540,8 @@ def test_what_is_worth_it_is_packed_for_whom_takes_it(client: Client) -> None:
         assert body == b"x" * size
         plain = client.ask("GET", KEY)
         assert plain.body == b"x" * size
-        for each in (plain, reply):  # A cache must know of the other form, whichever it keeps.
+        # Both encodings need a Vary header, because a cache may store either of them.
+        for each in (plain, reply):
             assert each.headers.get("vary") == ("Accept-Encoding" if packed else None)
     context = client.ask("GET", KEY).headers["x-kvorum-context"]
     put(client, b"x" * 5000, Content_Type="image/png", X_Kvorum_Context=context)

@@ -1,4 +1,4 @@
-"""GETs that wait until there is something new."""
+"""Tests for long polling: GET requests that wait until a key changes."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Ids of puts over HTTP, and which of them may be forgotten."""
+"""Tests for allocating put ids to HTTP writes, and for tracking which ids are settled."""
 
 from itertools import count
 
@@ -34,5 +34,6 @@ def test_an_id_in_doubt_is_never_settled_and_holds_up_nobody() -> None:
     later = put_ids.send(None, 20)
     assert later.put_id.client != doubtful.put_id.client
     assert later.lowest_open == later.put_id.counter
-    another.end(False)  # of the old client id
+    # This put belongs to the old client id, so it must not cause another change of client id.
+    another.end(False)
     assert put_ids.send(None, 20).put_id.client == later.put_id.client

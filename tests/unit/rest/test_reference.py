@@ -1,4 +1,4 @@
-"""The reference page of HTTP has every code, route, parameter and header."""
+"""Tests that the HTTP reference documents every error code, route, parameter and header."""
 
 import re
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Tables over HTTP: listed, shown, created, changed and dropped."""
+"""Tests for listing, creating, updating and dropping tables through the REST API."""
 
 import json
 from typing import Any
@@ -45,7 +45,8 @@ def test_who_is_over_the_limit_of_a_table_is_told_when_to_come_back(client: Clie
     for path, trace in (("keys/k", "0"), ("keys/k", "1"), ("keys", "0")):
         reply = client.ask("GET", f"/tables/carts/{path}", X_Kvorum_Trace=trace)
         assert (reply.status, code_of(reply)) == (429, "throttled")
-        assert reply.headers["retry-after"] == "2"  # whole seconds, and never too early
+        # The delay is rounded up to whole seconds, so that the client never retries too early.
+        assert reply.headers["retry-after"] == "2"
     batch = {"requests": [{"op": "get", "key": "k"}]}
     [result] = ask(client, "POST", "/tables/carts/batch", batch).json()["results"]
     assert (result["status"], result["problem"]["code"]) == (429, "throttled")

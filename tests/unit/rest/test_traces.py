@@ -1,4 +1,4 @@
-"""Requests over HTTP whose answers tell the steps that they have gone."""
+"""Tests for request tracing with the ``X-Kvorum-Trace`` header."""
 
 import pytest
 
@@ -60,7 +60,7 @@ def test_more_traces_than_there_may_be_are_refused_and_none_outlives_its_connect
 
 
 def test_a_put_that_cannot_be_traced_keeps_no_other_from_being_forgotten() -> None:
-    """Its id stayed open, and with it those of all that came later, as long as they may."""
+    """If the rejected put's id stayed open, the node could not forget any later put id either."""
     one = OneNode().connect()
     http = HttpNode(one)
     for _ in range(TRACES_MAX):

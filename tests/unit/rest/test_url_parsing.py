@@ -1,4 +1,4 @@
-"""Which route, key and parameters a request target names, and what names none."""
+"""Tests for parsing a request target into a route, a key and query parameters."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""The file that says who was refused, and who has asked for which change."""
+"""Tests for the audit log, which records refused logins and requested changes."""
 
 import json
 from pathlib import Path

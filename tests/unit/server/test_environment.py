@@ -1,4 +1,4 @@
-"""The server's environment does long computations beside the turns."""
+"""Tests that the server environment runs long computations outside the event loop."""
 
 import threading
 from queue import SimpleQueue

@@ -1,4 +1,7 @@
-"""What a node's process writes to standard error, in a process of its own: the log is one's."""
+"""Tests for the log that a node writes to standard error.
+
+Each test uses a child process, because logging is configured once per process.
+"""
 
 import json
 import subprocess
@@ -15,7 +18,7 @@ def fail(*_):
     secret = "what a client stored"
     raise ValueError("two\\nlines")
 """
-# From here on standard error is a pipe that nobody reads; whoever waits for that is ended.
+# Redirects standard error to a pipe that is not read. The alarm kills the process if it blocks.
 UNREAD = """
 import signal
 signal.alarm(10)
@@ -99,7 +102,7 @@ def test_people_get_a_plain_traceback_without_what_clients_stored() -> None:
 
 @requires("linux")
 def test_what_cannot_be_written_stops_nobody() -> None:
-    """As when the log's disk is full, or its reader has gone."""
+    """Writes fail when the log's disk is full, or when its reader has exited."""
     (event,) = documents(
         """
 log = structlog.get_logger()
@@ -115,7 +118,7 @@ log.warning("found")
 
 
 def test_nobody_waits_for_whoever_does_not_read_the_log() -> None:
-    """As under a supervisor that is stuck, once the pipe is full."""
+    """The pipe fills up if, for example, the supervisor that reads it is stuck."""
     events = documents(
         UNREAD
         + """
@@ -132,7 +135,7 @@ log.warning("more")
 
 
 def test_nobody_waits_for_room_for_a_long_event() -> None:
-    """A pipe may have room for a short one alone."""
+    """A pipe may have room for a short event but not for a long one."""
     events = documents(
         UNREAD
         + """

@@ -1,4 +1,4 @@
-"""A node's signals, taken in this process."""
+"""Tests for a node's signal handling, with signals sent to the test process itself."""
 
 import asyncio
 import os
@@ -15,7 +15,8 @@ def test_a_stop_that_python_drops_while_the_node_starts_is_not_forgotten() -> No
         signals.watch(asyncio.get_running_loop(), reasons.append)
 
     with Signals() as signals:
-        with suppress(StoppedEarly):  # As Python does in a destructor.
+        # Python swallows the exception like this if it is raised inside a destructor.
+        with suppress(StoppedEarly):
             os.kill(os.getpid(), signal.SIGTERM)
         asyncio.run(run(signals))
     assert reasons == ["asked to"]

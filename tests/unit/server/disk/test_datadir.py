@@ -1,4 +1,4 @@
-"""What keeps a node from opening its data: for good, or only for now."""
+"""Tests for opening a node's data directory, including permanent and transient failures."""
 
 import errno
 import os
@@ -54,7 +54,10 @@ def test_what_may_pass_is_no_wrong_setting(
 
 
 def open_node(path: Path, entries: int = 0) -> bytes | None:
-    """Write so many entries in one run of a node that ends cleanly; what it had for the first."""
+    """Open the data directory, write ``KEY`` ``entries`` times, and close it cleanly.
+
+    Return the value that ``KEY`` had when the directory was opened.
+    """
     opened = open_data(TOPOLOGY, TOPOLOGY.members[0], path, "lmdb", CONFIG)
     found = opened.store.get(KEY)
     for _ in range(entries):
@@ -68,7 +71,7 @@ def test_a_node_whose_engine_is_gone_does_not_start_with_nothing(
     tmp_path: Path, emptied: bool
 ) -> None:
     open_node(tmp_path, entries=3)
-    open_node(tmp_path)  # moves them from the log into the engine
+    open_node(tmp_path)  # Reopening flushes the entries from the write-ahead log into the engine.
     engine, elsewhere = tmp_path / "engine", tmp_path / "elsewhere"
     engine.rename(elsewhere)
     if emptied:
@@ -84,9 +87,9 @@ def test_a_node_whose_engine_is_gone_does_not_start_with_nothing(
 
 
 def test_a_node_that_died_of_its_engine_says_so_instead_of_dying_again(tmp_path: Path) -> None:
-    """A wrong place in a page would have LMDB read behind its file."""
+    """A corrupt size in a page would make LMDB read past the end of its file and crash again."""
     open_node(tmp_path, entries=3)
-    open_node(tmp_path)  # moves them from the log into the engine
+    open_node(tmp_path)  # Reopening flushes the entries from the write-ahead log into the engine.
     dying = (
         "import os, signal, sys; from kvorum.server.crash_marker import CrashMarker; "
         "CrashMarker(sys.argv[1]).begin(); os.kill(os.getpid(), signal.SIGBUS)"
@@ -96,7 +99,7 @@ def test_a_node_that_died_of_its_engine_says_so_instead_of_dying_again(tmp_path:
     assert "Bus error" in (tmp_path / "store" / CRASH_FILE).read_text()
     data = tmp_path / "engine" / "data.mdb"
     content = data.read_bytes()
-    # Before a key stands the size of its value. The page may be in the file several times.
+    # Corrupt the value size that precedes the key, in every copy of the page in the file.
     data.write_bytes(re.sub(b"..(?=.{6}" + re.escape(KEY) + b")", b"\xff\xff", content, flags=re.S))
     for _ in range(2):
         with pytest.raises(SettingsInvalid, match=r"page .* is damaged: .*the other replicas"):
@@ -107,7 +110,7 @@ def test_a_node_that_died_of_its_engine_says_so_instead_of_dying_again(tmp_path:
 
 
 def test_an_engine_that_the_log_can_fill_again_is_made_anew(tmp_path: Path) -> None:
-    """As after a power loss in the first run, which the engine's folder does not outlive."""
+    """A power loss during the node's first run can lose the engine's directory."""
     open_node(tmp_path, entries=3)
     shutil.rmtree(tmp_path / "engine")
     assert open_node(tmp_path) == b"value"

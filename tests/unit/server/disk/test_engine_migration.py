@@ -1,4 +1,4 @@
-"""The data of a stopped node moves between engines, and can be looked at without being changed."""
+"""Tests for migrating a stopped node's data between engines, and for read-only inspection."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -30,7 +30,9 @@ def opened(path: Path, engine: str = "") -> OpenedData:
 
 
 def fill(path: Path, engine: str) -> bytes:
-    """Stop a node that has half of its records in the engine, and half in the log; its store id."""
+    """Write half of the records to the engine and half to the write-ahead log;
+    return the store id.
+    """
     node = opened(path, engine)
     for number, (key, entry) in enumerate(RECORDS.items()):
         node.store.put(key, entry)
@@ -73,7 +75,8 @@ def test_an_interrupted_move_goes_on_unless_the_node_has_run(
 ) -> None:
     monkeypatch.setattr(engine_migration, "ROWS_MAX", 20)
     store_id = fill(tmp_path, "lmdb")
-    check(tmp_path, "lmdb", store_id)  # which moves the log into the engine
+    # Opening the node flushes the write-ahead log into the engine.
+    check(tmp_path, "lmdb", store_id)
 
     def interrupt(after: int) -> Callable[[int, int], None]:
         def on_progress(copied: int, total: int) -> None:

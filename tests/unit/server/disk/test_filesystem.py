@@ -1,4 +1,4 @@
-"""Real files behave as `kvorum.storage.filesystem` promises."""
+"""Tests that ``DiskFolder`` fulfills the contract of ``kvorum.storage.filesystem``."""
 
 import os
 import shutil
@@ -36,7 +36,9 @@ def test_a_file_grows_at_its_end_and_is_cut_there(folder: DiskFolder) -> None:
 
 
 def test_a_file_that_is_synced_again_and_again_grows_in_steps(folder: DiskFolder) -> None:
-    """Each sync of a file that has grown costs the disk a second write."""
+    """Space is preallocated, because syncing a file whose size changed costs a
+    second disk write.
+    """
     file = folder.create("a")
     sizes = set()
     for _ in range(100):
@@ -69,7 +71,7 @@ def test_names_are_taken_once_renamed_and_removed(folder: DiskFolder) -> None:
 
 
 def test_replace_leaves_the_new_content_and_no_draft(folder: DiskFolder) -> None:
-    folder.create("identity.new").close()  # left by a crash
+    folder.create("identity.new").close()  # A temporary file left behind by a crash.
     folder.replace("identity", b"one")
     folder.replace("identity", b"two")
     assert folder.names() == ["identity"]

@@ -1,4 +1,4 @@
-"""The committer's threads: group commit, moves into the engine, and what they do when it fails."""
+"""Tests for ``FlushThreads``: group commit, memtable flushes and engine failures."""
 
 from collections.abc import Callable, Iterator
 from queue import SimpleQueue
@@ -20,7 +20,7 @@ SLOW = Capabilities("slow", durable=True, trusted=False, instant=False)
 
 
 class SlowEngine(DurableMemoryEngine):
-    """Commits off the loop, when the gate is open, and fails as it is told."""
+    """An engine whose commits wait for ``gate`` and raise the errors queued in ``failures``."""
 
     capabilities = SLOW
 
@@ -59,7 +59,7 @@ class GatedFiles(Disk):
 
 
 class Loop:
-    """A loop that runs what the threads bring, one job at a time, and counts."""
+    """A fake event loop that runs the flush threads' callbacks and counts state changes."""
 
     def __init__(self, engine: MemoryEngine, volatile: bool = False, freeze_bytes: int = 1000):
         self.jobs: SimpleQueue[Callable[[], None]] = SimpleQueue()
@@ -94,7 +94,7 @@ Begin = Callable[..., Loop]
 
 @pytest.fixture
 def begin() -> Iterator[Begin]:
-    """Begins a loop, which ends with the test."""
+    """Return a factory for fake event loops, which are stopped when the test ends."""
     made: list[Loop] = []
 
     def begin(engine: MemoryEngine, **options: Any) -> Loop:
@@ -114,7 +114,7 @@ def begin() -> Iterator[Begin]:
 def test_writes_that_arrive_during_a_sync_share_the_next(begin: Begin) -> None:
     loop = begin(SlowEngine(), freeze_bytes=1 << 20)
     loop.turn()
-    loop.run_until(lambda: loop.changes == 1)  # the new segment itself
+    loop.run_until(lambda: loop.changes == 1)  # Wait for the sync of the new log segment.
     before = loop.files.syncs
     loop.files.gate.clear()
     loop.turn(b"first")
@@ -149,7 +149,7 @@ def test_overlays_reach_the_engine_with_checksums_and_free_the_log(begin: Begin)
     loop = begin(SlowEngine())
     count = 0
     while count < 40 or len(loop.engine.records) < 20:
-        # On a busy machine many turns share one overlay, so it may take more of them.
+        # On a busy machine many iterations share one memtable, so more writes may be needed.
         loop.turn(b"%d" % count)
         loop.settle()
         count += 1
@@ -172,7 +172,7 @@ def test_a_full_engine_is_tried_again_until_there_is_space(begin: Begin) -> None
 
 
 def test_a_range_is_dropped_though_the_engine_was_away(begin: Begin) -> None:
-    """What is dropped is read first, and a read fails as a commit does."""
+    """Dropping a range scans it first, and that scan can fail just as a commit can."""
     engine = SlowEngine()
     engine.commit([], [], [(b"a", b"1"), (b"b", b"2")])
     scan, absences = engine.scan, [EngineFull("away"), EngineFull("away")]

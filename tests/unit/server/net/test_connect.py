@@ -1,4 +1,4 @@
-"""Connecting to a node's address."""
+"""Tests for opening a TCP connection to a node."""
 
 import asyncio
 import errno
@@ -16,7 +16,10 @@ Answers = Callable[[int], socket.socket | OSError | None]
 
 
 def answer(monkeypatch: pytest.MonkeyPatch, answers: Answers) -> list[int]:
-    """Have attempts end as ``answers`` says of their number; None: what was sent is lost."""
+    """Fake connection attempts, with ``outcomes`` mapping each attempt's number to its result.
+
+    A result of None makes the attempt hang, as if its packets were lost.
+    """
     attempts: list[int] = []
 
     async def attempt(loop: object, endpoint: object) -> socket.socket:
@@ -41,7 +44,7 @@ def test_what_a_cut_has_swallowed_is_sent_again(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_a_refusal_ends_the_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Though one that began before it still waits."""
+    """The error is raised even though an earlier attempt is still pending."""
     refusal = OSError(errno.ECONNREFUSED, "Connection refused")
     attempts = answer(monkeypatch, lambda number: refusal if number == 2 else None)
     with pytest.raises(Unreachable, match="Connection refused") as raised:
@@ -51,7 +54,7 @@ def test_a_refusal_ends_the_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_small_frames_leave_at_once() -> None:
-    """Else the second of two requests waits until the node has confirmed the first."""
+    """With Nagle's algorithm, a second request would wait until the first is acknowledged."""
 
     async def connect() -> int:
         with socket.create_server(("127.0.0.1", 0)) as listening:

@@ -1,4 +1,4 @@
-"""What an accepted connection takes in while its answers wait to be read, and how it ends."""
+"""Tests for backpressure, error handling and shutdown on native protocol connections."""
 
 import asyncio
 from time import monotonic
@@ -36,7 +36,7 @@ VALUE = b"v" * 300_000
 
 
 class Caller:
-    """A client's connection to one node; what the other members do is the test's affair."""
+    """A fake client connection to one node. The test itself plays the other nodes."""
 
     def __init__(
         self,
@@ -60,7 +60,7 @@ class Caller:
         self.turns.end()
 
     def take(self) -> list[bytes]:
-        """What has been written since the last look."""
+        """Return the frames that the node has written since the last call."""
         written, self.transport.written = self.transport.written, b""
         return self.reader.feed(written)
 
@@ -94,7 +94,7 @@ class Caller:
 
 @pytest.fixture
 def caller() -> Caller:
-    """A client of a node that holds a long value."""
+    """A client of a node that stores one large value."""
     caller = Caller()
     caller.one.put(value=VALUE, w=1, durability=0)
     return caller
@@ -153,7 +153,9 @@ def test_a_broken_invariant_is_the_whole_nodes_affair(monkeypatch: pytest.Monkey
 
 
 class ClosedUnsaid(FakeTransport):
-    """The transport of an attempt to connect that was given up as it succeeded."""
+    """A transport that was closed without notice: its connection attempt was canceled as it
+    succeeded.
+    """
 
     def write(self, data: bytes) -> None:
         raise RuntimeError("the handler is closed")
@@ -161,7 +163,7 @@ class ClosedUnsaid(FakeTransport):
 
 @pytest.mark.parametrize("is_aborted", [True, False])
 def test_a_connection_that_was_given_up_and_is_written_to_ends_alone(is_aborted: bool) -> None:
-    """On a busy machine a turn may end between the two."""
+    """On a busy machine, output may be flushed before the connection learns that it is closed."""
     caller = Caller()
     caller.connection.transport = cast(Any, ClosedUnsaid())
     caller.connection.send(b"late")
@@ -266,7 +268,7 @@ def test_a_client_is_told_why_its_connection_ends() -> None:
 
 
 def test_a_node_that_stops_begins_nothing_more_and_says_so() -> None:
-    """Clients called puts unknown that it had never looked at."""
+    """Without the notice, clients would report an unknown outcome for puts that never started."""
     one = OneNode(durable=False).connect()
     caller = Caller(one)
     caller.send(caller.put(1))
@@ -288,7 +290,7 @@ def test_a_node_that_stops_begins_nothing_more_and_says_so() -> None:
 
 
 def test_a_node_that_stops_sends_what_others_forward_to_other_owners() -> None:
-    """It went on with these until its end, and cut some off: unknown, to clients of the others."""
+    """Otherwise shutdown could interrupt forwarded requests and leave their outcome unknown."""
     one = OneNode(durable=False).connect()
     other = OneNode(2, topology=one.topology)
     caller = Caller(one, other.node.handshakes.hello(one.me, ROLE_FORWARD))
@@ -326,7 +328,7 @@ def test_the_client_that_has_been_idle_longest_makes_room_and_no_member_does() -
 
 
 def test_a_client_is_let_go_when_all_its_answers_are_on_their_way(caller: Caller) -> None:
-    """The rest of a long one was lost with the process, and what was answered behind it."""
+    """Closing earlier would lose the rest of a large response, and all responses after it."""
     caller.send(caller.gets(1))
     caller.transport.unread = 100
     caller.listener.closing = True
@@ -340,7 +342,7 @@ def test_a_client_is_let_go_when_all_its_answers_are_on_their_way(caller: Caller
 
 
 def finishing(caller: Caller, *services: HttpServer) -> asyncio.Task[None]:
-    """The end of the process that has this client, and these services."""
+    """Start the shutdown drain of a process that has this client and these HTTP servers."""
     turns = cast(Any, caller.turns)
     turns.loop = asyncio.get_running_loop()
     turns.env.stop_reason = ""
@@ -351,7 +353,7 @@ def finishing(caller: Caller, *services: HttpServer) -> asyncio.Task[None]:
 
 
 def test_a_node_stops_only_when_what_it_has_answered_over_http_is_out() -> None:
-    """Long answers are packed in a thread, and the process did not wait for that."""
+    """Large responses are compressed in a thread, and shutdown must wait for that thread."""
 
     async def stop() -> None:
         http = HttpNode()
@@ -368,14 +370,15 @@ def test_a_node_stops_only_when_what_it_has_answered_over_http_is_out() -> None:
             call()
         (reply,) = client.take_now()
         assert reply.status == 200
-        http.one.advance(IDLE_AFTER_US + 1)  # until when the client may ask once more
+        # Wait out the grace period in which the client may send another request.
+        http.one.advance(IDLE_AFTER_US + 1)
         await end
 
     asyncio.run(stop())
 
 
 def test_a_node_stops_only_when_who_has_changed_a_table_is_answered() -> None:
-    """It waited for puts and gets alone, and the change was unknown to who had asked for it."""
+    """If shutdown waited only for puts and gets, the outcome of the change would be unknown."""
 
     async def stop() -> None:
         one = OneNode(durable=False).connect()
@@ -392,7 +395,7 @@ def test_a_node_stops_only_when_who_has_changed_a_table_is_answered() -> None:
 
 
 def test_a_node_reads_its_members_answers_while_they_do_not_read_what_it_asks() -> None:
-    """Else two that have much to say to each other would both wait for ever."""
+    """Otherwise two nodes that send each other many requests would deadlock."""
     transport = FakeTransport()
     outgoing = OutboundConnection.__new__(OutboundConnection)
     Connection.__init__(outgoing, cast(NodeDriver, None), BOUND)

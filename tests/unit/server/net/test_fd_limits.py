@@ -1,4 +1,4 @@
-"""Connections of clients share what the node itself does not need of the files it may open."""
+"""Tests for sharing the open file limit between the node itself and its client connections."""
 
 import resource
 
@@ -32,7 +32,8 @@ def test_the_port_with_most_connections_makes_room() -> None:
 def test_a_limit_too_low_for_the_cluster_is_refused_with_the_way_out() -> None:
     with pytest.raises(SettingsInvalid, match=r"may open only 1024 files.* 99 peers.*LimitNOFILE="):
         OpenFiles(1024, members=99)
-    OpenFiles(4096, members=999, on_call=880)  # Most of them are seldom connected.
+    # This limit is sufficient, because most peers are connected only on demand.
+    OpenFiles(4096, members=999, on_call=880)
 
 
 def test_the_limit_is_raised_as_far_as_it_goes(monkeypatch: pytest.MonkeyPatch) -> None:

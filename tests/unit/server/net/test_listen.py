@@ -1,4 +1,4 @@
-"""The addresses of a node that is starting are its own, before its data is open."""
+"""Tests for binding a node's listening sockets, which happens before its data is opened."""
 
 import asyncio
 import contextlib
@@ -17,7 +17,7 @@ from kvorum.model.cluster.topology import Member
 from kvorum.server.net.listen import check_reachable, listen, stop_listening
 from tests.support.requirements import requires
 
-ELSEWHERE = "192.0.2.1"  # of a network that exists in documents alone
+ELSEWHERE = "192.0.2.1"  # An address reserved for documentation, so no interface has it.
 
 
 @contextlib.contextmanager
@@ -28,12 +28,12 @@ def listening(wanted: Address, node: str = "a") -> Iterator[list[socket.socket]]
 
 @pytest.fixture
 def wanted() -> Address:
-    """An address that nobody has."""
+    """A loopback address with a free port."""
     return Address("127.0.0.1", free_ports(1)[0])
 
 
 def name_hosts(monkeypatch: pytest.MonkeyPatch, *addresses: str) -> None:
-    """Have every name mean ``addresses``."""
+    """Make every host name resolve to ``addresses``."""
 
     def look_up(host: str, port: int, **how: object) -> list[tuple[object, ...]]:
         families = [socket.AF_INET6 if ":" in one else socket.AF_INET for one in addresses]
@@ -54,9 +54,10 @@ def test_only_one_of_two_nodes_that_start_together_gets_a_port(wanted: Address) 
 
 def test_who_has_come_by_the_end_is_not_cut_off(wanted: Address) -> None:
     with listening(wanted) as [one], contextlib.ExitStack() as opened:
-        one.setblocking(False)  # as servers have it
+        one.setblocking(False)  # Servers use non-blocking sockets.
         callers = [opened.enter_context(socket.create_connection(wanted)) for _ in range(3)]
-        server = cast(asyncio.Server, one)  # All that is asked of it is to close.
+        # The socket can stand in for a server, because only ``close`` is called on it.
+        server = cast(asyncio.Server, one)
         waiting = [opened.enter_context(each) for each in stop_listening(server, one)]
         assert [each.getpeername() for each in waiting] == [each.getsockname() for each in callers]
         with pytest.raises(ConnectionRefusedError):
@@ -146,7 +147,7 @@ def test_who_connects_while_a_node_starts_waits_for_it(wanted: Address) -> None:
 
 
 def test_who_vanishes_without_a_word_is_found_out(wanted: Address) -> None:
-    """A client's machine that lost its power would keep its place among all clients for ever."""
+    """Without keepalive, a client that lost power would occupy a connection slot forever."""
     with listening(wanted) as (one,), socket.create_connection(wanted, timeout=5):
         accepted, _ = one.accept()
         with accepted:

@@ -1,4 +1,4 @@
-"""The connections that a node opens to others, and how they end."""
+"""Tests for closing the connections that a node opens to its peers."""
 
 import socket
 from typing import Any, cast
@@ -14,7 +14,7 @@ from tests.support.fakes.recording import OneNode
 
 
 class SocketTransport(FakeTransport):
-    """One that has a real socket, from which nobody has read yet."""
+    """A fake transport backed by a real socket, so that it can hold unread input."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -26,7 +26,7 @@ class SocketTransport(FakeTransport):
 
 
 def forwarding_to(one: OneNode, member: int) -> tuple[OutboundConnection, SocketTransport]:
-    """A connection that stands, for what ``one`` forwards to a member."""
+    """Return an established connection over which ``one`` forwards requests to ``member``."""
     turns = cast(Any, FakeTurns(one))
     peers = FakePeers(one, lambda connector: OutboundConnection(turns, connector))
     peers.keep(one.topology.members[member - 1 :])
@@ -44,7 +44,10 @@ def forwarding_to(one: OneNode, member: int) -> tuple[OutboundConnection, Socket
 
 
 def test_what_an_owner_has_said_counts_though_a_write_fails_before_it_is_read() -> None:
-    """A busy node writes before it reads: what an owner had answered at its end was unknown."""
+    """A busy node writes before it reads, so a write can fail while a response is still unread.
+
+    Discarding that response would turn a successful put into one with an unknown outcome.
+    """
     one = OneNode(count=4).connect()
     key = one.owned_key(owned=False)
     for _ in range(2):

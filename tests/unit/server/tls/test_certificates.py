@@ -1,4 +1,4 @@
-"""Certificates of nodes, before, while and after the cluster's CA is changed."""
+"""Tests for node certificates before, during and after a rotation of the cluster's CA."""
 
 import ssl
 import time
@@ -28,7 +28,7 @@ from kvorum.server.tls.node_identity import Security
 
 
 def security_of(folder: Path, name: str, cluster: ClusterFile) -> Security:
-    """What node ``name`` shows and accepts with a file."""
+    """Write a cluster file, and return the TLS configuration that node ``name`` builds from it."""
     file = folder / f"{name}.pem"
     file.touch(0o600)
     file.write_bytes(cluster.encode())
@@ -37,7 +37,7 @@ def security_of(folder: Path, name: str, cluster: ClusterFile) -> Security:
 
 
 def meet(caller: Security, accepted: Security) -> tuple[str, str]:
-    """Whom each side of a connection between two nodes sees in the other's certificate."""
+    """Run a TLS handshake between two nodes, and return the peer name that each side sees."""
     one = TlsStream(caller.outbound_context)
     other = TlsStream(accepted.native_context, accepted=True)
     to_other = one.start()
@@ -72,10 +72,10 @@ def test_old_logins_hold_until_the_end(tmp_path: Path) -> None:
     ]
     assert logins[0].key == logins[1].key
     assert logins[1].ca.endswith(logins[0].ca)
-    # But a login that is made now holds also when the old CA is a thief's.
+    # New connection URLs trust only the new CA, so they are safe even if the old CA was stolen.
     for text in (both.encode(), node_file(both, "b", [], 30)):
         assert b"".join(lasting_ca(text.decode())) + logins[0].ca == logins[1].ca
-    # A client that trusts the old one alone is shown the way to it.
+    # A client that trusts only the old CA still connects, through the cross-signed certificate.
     trust = logins[0].trust()
     assert trust is not None
     node = TlsStream(security_of(tmp_path, "b", both).http_context, accepted=True)
@@ -112,7 +112,7 @@ def test_proxies_may_speak_tls_1_2_with_its_good_ciphers(tmp_path: Path) -> None
     ):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-        with warnings.catch_warnings(action="ignore"):  # The last one is obsolete.
+        with warnings.catch_warnings(action="ignore"):  # Python warns that TLS 1.1 is deprecated.
             context.minimum_version = context.maximum_version = version
         context.set_ciphers(ciphers)
         client, node = TlsStream(context), TlsStream(security.http_context, accepted=True)
@@ -126,7 +126,9 @@ def test_proxies_may_speak_tls_1_2_with_its_good_ciphers(tmp_path: Path) -> None
 
 
 def test_a_login_without_its_end_leads_to_a_question(tmp_path: Path) -> None:
-    """It trusts the CAs of the system then, which know no cluster."""
+    """Without ``?ca=``, the client trusts only the system's CAs, which do not include the
+    cluster's.
+    """
     trust = read_connection_config("kvorum://localhost:1").trust()
     assert trust is not None
     client = trust.connect(Address("localhost", 1))
@@ -178,7 +180,7 @@ def test_a_node_can_do_without_the_cas_key_also_while_the_ca_is_changed(tmp_path
 
 
 def test_certificates_come_from_another_ca(tmp_path: Path) -> None:
-    """Files as cert-manager writes them; the CA may have signed those of strangers, too."""
+    """The files are as cert-manager writes them. Such a CA may also sign unrelated certificates."""
     company = new_cluster()
     file = tmp_path / "cluster.pem"
     file.write_bytes(foreign_file(blocks_in(company.encode().decode())))
@@ -208,7 +210,7 @@ def test_certificates_come_from_another_ca(tmp_path: Path) -> None:
 def test_a_file_that_comes_while_a_certificate_is_renewed_counts_at_the_next_look(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Users would else go on with the old file's key until there is another one."""
+    """Otherwise the old file's user keys would stay in effect until the file changed again."""
     security = security_of(tmp_path, "a", new_cluster())
     new = new_cluster()
     told: list[tuple[bytes, ...]] = []

@@ -1,7 +1,7 @@
-"""What comes on a port with TLS before it is known who is there.
+"""Tests for how a TLS port handles input before the peer is authenticated.
 
-Of a damaged handshake one part is random, cut short or altered. Every run makes the same;
-``KVORUM_FUZZ_SEED`` makes other, ``KVORUM_FUZZ_ROUNDS`` more.
+The fuzz test randomizes, truncates or alters one message of each handshake. Its seed is fixed. Set
+``KVORUM_FUZZ_SEED`` to use another seed, and ``KVORUM_FUZZ_ROUNDS`` to run more handshakes.
 """
 
 import asyncio
@@ -26,13 +26,13 @@ from tests.support.fakes.http_node import FakeTransport
 
 SEED = int(os.environ.get("KVORUM_FUZZ_SEED", "1"))
 ROUNDS = int(os.environ.get("KVORUM_FUZZ_ROUNDS", "300"))
-HEAD_BYTES = 3  # by which a node knows TLS
+HEAD_BYTES = 3  # The number of leading bytes by which a node recognizes TLS.
 LOOP_KEPT_NS = 10_000_000
 TRIES = 4
 
 
 def damaged(data: bytes, random: Random) -> bytes:
-    """What is left of something that was sent."""
+    """Return a randomly corrupted copy of ``data`` that still starts like TLS."""
     changed = bytearray(data)
     kind = random.randrange(5)
     if kind == 0:
@@ -48,20 +48,21 @@ def damaged(data: bytes, random: Random) -> bytes:
 
 
 class DamagedHandshake:
-    """The side that connects. It has a certificate, and damages one of the two things it sends."""
+    """A TLS client with a valid certificate that corrupts one of its two handshake messages."""
 
     def __init__(self, context: ssl.SSLContext, random: Random) -> None:
         self._stream = TlsStream(context)
         self._random = random
         self._begins_well = random.random() < 0.5
-        self.waits = self._begins_well  # for the rest of the node's answer
+        # Whether the client is waiting for the rest of the node's response.
+        self.waits = self._begins_well
 
     def begin(self) -> bytes:
         hello = self._stream.start()
         return hello if self._begins_well else damaged(hello, self._random)
 
     def go_on(self, answer: bytes) -> bytes:
-        """What it says to the node's answer, of which this is a part; empty if nothing yet."""
+        """Consume part of the node's response, and return the bytes to send next, if any."""
         if not self.waits:
             return b""
         try:
@@ -75,7 +76,7 @@ class DamagedHandshake:
 
 
 class Inside(asyncio.Protocol):
-    """The connection behind the TLS."""
+    """The application protocol that receives the decrypted data."""
 
     def __init__(self) -> None:
         self.received = b""
@@ -85,7 +86,7 @@ class Inside(asyncio.Protocol):
 
 
 class BrokenStream:
-    """Fails as nobody has thought of."""
+    """A TLS stream that raises an unexpected exception."""
 
     is_open = False
 
@@ -98,13 +99,14 @@ def security_of(folder: Path, *, plain_too: bool) -> Security:
     file.touch(0o600)
     file.write_bytes(new_cluster().encode())
     security = Security(SecureOptions(file), "a", [], plain_too)
-    cast(Any, security).on_refused = lambda peer, reason: None  # There is no node to report it.
+    # There is no node that could report the refusal.
+    cast(Any, security).on_refused = lambda peer, reason: None
     return security
 
 
 @pytest.fixture
 def security(tmp_path: Path) -> Security:
-    """What a node shows and accepts that takes TLS alone."""
+    """The TLS configuration of a node that rejects plaintext connections."""
     return security_of(tmp_path, plain_too=False)
 
 
@@ -181,7 +183,7 @@ def test_damaged_handshakes_end_their_connection_and_keep_nobody_waiting(
     security: Security, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     random = Random(SEED)
-    spent: list[int] = []  # by each call, in nanoseconds of CPU time
+    spent: list[int] = []  # CPU time of each call, in nanoseconds.
     honest = InboundTls.shake_hands
 
     def shake_hands(connection: InboundTls) -> None:
@@ -205,11 +207,12 @@ def test_damaged_handshakes_end_their_connection_and_keep_nobody_waiting(
                 said = caller.go_on(answer) if answer and not transport.closed else b""
             assert inside.received == b""
 
-    for _ in range(TRIES):  # CPU time is not free of what else the machine does.
+    for _ in range(TRIES):  # Retry, because other load on the machine also affects CPU time.
         spent.clear()
         asyncio.run(run())
         assert len(spent) > ROUNDS
-        usual = sorted(spent)[len(spent) * 9 // 10]  # of those in which keys are made
+        # The 90th percentile is typical of the calls that generate keys.
+        usual = sorted(spent)[len(spent) * 9 // 10]
         if max(spent) < max(LOOP_KEPT_NS, 4 * usual):
             return
     pytest.fail(f"a call has kept the loop for {max(spent) / 1e6:.1f} ms")
