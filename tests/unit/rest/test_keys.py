@@ -39,7 +39,7 @@ def put(client: Client, value: bytes, **headers: str) -> HttpResponse:
     return reply
 
 
-def test_a_value_comes_back_with_its_type_and_what_is_known_of_it(client: Client) -> None:
+def test_get_returns_value_with_content_type_and_metadata_headers(client: Client) -> None:
     stored = put(client, b"\x00book\xff", Content_Type="text/plain; charset=utf-8")
     assert stored.headers["x-kvorum-acks"] == "a;level=memory"
     assert stored.headers["x-kvorum-w"] == "1"
@@ -58,13 +58,13 @@ def test_a_value_comes_back_with_its_type_and_what_is_known_of_it(client: Client
     assert (problem(never)["code"], "x-kvorum-context" in never.headers) == ("not_found", False)
 
 
-def test_a_value_without_a_type_is_just_bytes(client: Client) -> None:
+def test_value_without_content_type_is_served_as_octet_stream(client: Client) -> None:
     put(client, b"")
     reply = client.ask("GET", KEY)
     assert (reply.body, reply.headers["content-type"]) == (b"", "application/octet-stream")
 
 
-def test_a_type_that_would_break_the_header_is_not_shown() -> None:
+def test_stored_content_type_cannot_inject_response_headers() -> None:
     http = HttpNode()
     http.one.put(durability=0, content_type=b"text/html\r\nSet-Cookie: a=b")
     reply = http.client().ask("GET", KEY)
@@ -72,7 +72,9 @@ def test_a_type_that_would_break_the_header_is_not_shown() -> None:
     assert "set-cookie" not in reply.headers
 
 
-def test_a_write_with_the_context_replaces_and_one_without_stands_beside(client: Client) -> None:
+def test_put_with_current_context_replaces_value_and_otherwise_creates_sibling(
+    client: Client,
+) -> None:
     put(client, b"book")
     context = client.ask("GET", KEY).headers["x-kvorum-context"]
     put(client, b"book, pen", X_Kvorum_Context=context)
@@ -86,7 +88,7 @@ def test_a_write_with_the_context_replaces_and_one_without_stands_beside(client:
     assert client.ask("GET", KEY).status == 300
 
 
-def test_a_read_after_a_write_takes_the_context_that_the_write_gave(client: Client) -> None:
+def test_after_header_accepts_only_valid_context_of_same_key(client: Client) -> None:
     context = put(client, b"book").headers["x-kvorum-context"]
     reply = client.ask("GET", KEY, X_Kvorum_After=context)
     assert (reply.status, reply.body) == (200, b"book")
@@ -104,7 +106,7 @@ def test_a_read_after_a_write_takes_the_context_that_the_write_gave(client: Clie
     assert (traced.status, problem(traced)["code"]) == (400, "bad_header")
 
 
-def test_a_put_that_replaces_leaves_one_value_however_often_it_is_made(client: Client) -> None:
+def test_repeated_put_with_replace_creates_no_siblings(client: Client) -> None:
     for number in range(3):
         reply = client.ask("PUT", f"{KEY}{NONE}&replace=true", b"%d" % number)
         assert reply.status == 204
@@ -112,7 +114,7 @@ def test_a_put_that_replaces_leaves_one_value_however_often_it_is_made(client: C
     assert client.ask("GET", KEY).body == b"2"
 
 
-def test_a_put_beside_others_counts_them_until_the_key_is_full_and_can_be_replaced(
+def test_put_reports_sibling_count_and_needs_replace_at_sibling_limit(
     client: Client,
 ) -> None:
     settings = b'{"max_siblings": 3}'
@@ -123,16 +125,16 @@ def test_a_put_beside_others_counts_them_until_the_key_is_full_and_can_be_replac
     full = client.ask("PUT", KEY + NONE, b"4")
     assert full.status == 409
     assert "?replace=true" in problem(full)["action"]
-    found = client.ask("GET", KEY)
-    assert found.status == 300
-    assert b"?replace=true" in found.body.partition(b"\r\n--")[0]
+    fetched = client.ask("GET", KEY)
+    assert fetched.status == 300
+    assert b"?replace=true" in fetched.body.partition(b"\r\n--")[0]
     document = client.ask("GET", KEY, Accept="application/json").json()
     assert "?replace=true" in document["action"]
     assert client.ask("PUT", f"{KEY}{NONE}&replace=1", b"all").status == 204
     assert client.ask("GET", KEY).body == b"all"
 
 
-def test_what_is_gone_is_no_sibling_of_a_put(client: Client) -> None:
+def test_sibling_count_excludes_deleted_and_expired_values(client: Client) -> None:
     http = client.http
     context = put(client, b"book").headers["x-kvorum-context"]
     assert client.ask("PUT", f"{KEY}{NONE}&ttl_seconds=5", b"short").status == 204
@@ -142,7 +144,7 @@ def test_what_is_gone_is_no_sibling_of_a_put(client: Client) -> None:
     assert "x-kvorum-sibling-count" not in put(client, b"pen").headers
 
 
-def test_a_put_replaces_what_is_there_or_what_was_read_and_not_both(client: Client) -> None:
+def test_replace_cannot_be_combined_with_context(client: Client) -> None:
     context = put(client, b"book").headers["x-kvorum-context"]
     reply = client.ask("PUT", f"{KEY}?replace=true", b"pen", X_Kvorum_Context=context)
     assert problem(reply)["code"] == "bad_request"
@@ -151,7 +153,7 @@ def test_a_put_replaces_what_is_there_or_what_was_read_and_not_both(client: Clie
     assert client.ask("GET", f"{KEY}?replace=true").status == 400
 
 
-def test_a_patch_gives_a_value_another_time_to_live(client: Client) -> None:
+def test_patch_changes_ttl_of_existing_value(client: Client) -> None:
     assert problem(client.ask("PATCH", f"{KEY}{NONE}&ttl_seconds=60"))["code"] == "not_found"
     put(client, b"book", Content_Type="text/plain")
     assert "x-kvorum-expires" not in client.ask("GET", KEY).headers
@@ -168,25 +170,25 @@ def test_a_patch_gives_a_value_another_time_to_live(client: Client) -> None:
     assert b"X-Kvorum-Expires: 2023-11-14T22:14:20" in client.ask("GET", KEY).body
 
 
-def test_a_write_that_is_repeated_leaves_one_value(client: Client) -> None:
+def test_identical_retried_write_creates_no_extra_sibling(client: Client) -> None:
     """urllib3 and nginx retry a write automatically when its response does not arrive."""
     for value in (b"book", b"pen"):
         put(client, value)
-        again = put(client, value)
+        retry = put(client, value)
     assert client.ask("GET", KEY).status == 300
     context = client.ask("GET", KEY).headers["x-kvorum-context"]
     for _ in range(2):
-        again = put(client, b"ink", X_Kvorum_Context=context)
+        retry = put(client, b"ink", X_Kvorum_Context=context)
     reply = client.ask("GET", KEY)
     assert (reply.status, reply.body) == (200, b"ink")
     for _ in range(2):
-        context = again.headers["x-kvorum-context"]
+        context = retry.headers["x-kvorum-context"]
         deleted = client.ask("DELETE", KEY + NONE, X_Kvorum_Context=context)
         assert deleted.status == 204
     assert client.ask("GET", KEY).status == 404
 
 
-def test_siblings_are_parts_that_any_mail_parser_reads(client: Client) -> None:
+def test_siblings_are_returned_as_standard_mime_multipart(client: Client) -> None:
     put(client, b"book\r\n--x", Content_Type="text/plain")
     put(client, b"\xffpen", Content_Type="image/x")
     reply = client.ask("GET", KEY)
@@ -203,7 +205,7 @@ def test_siblings_are_parts_that_any_mail_parser_reads(client: Client) -> None:
     assert client.ask("HEAD", KEY).headers == reply.headers
 
 
-def test_siblings_are_json_for_whom_wants_it(client: Client) -> None:
+def test_siblings_are_returned_as_json_if_client_accepts_it(client: Client) -> None:
     put(client, b"book", Content_Type="text/plain")
     put(client, b"\xffpen")
     reply = client.ask("GET", KEY, Accept="application/json")
@@ -219,7 +221,7 @@ def test_siblings_are_json_for_whom_wants_it(client: Client) -> None:
     assert reply.headers["vary"] == "Accept"
 
 
-def test_a_delete_takes_what_it_has_read(client: Client) -> None:
+def test_delete_without_context_removes_all_siblings(client: Client) -> None:
     assert client.ask("DELETE", KEY + NONE).status == 204
     put(client, b"book")
     put(client, b"pen")
@@ -231,7 +233,7 @@ def test_a_delete_takes_what_it_has_read(client: Client) -> None:
     assert client.ask("GET", KEY).body == b"again"
 
 
-def test_a_delete_with_a_context_spares_what_it_has_not_seen(client: Client) -> None:
+def test_delete_with_context_keeps_concurrent_values(client: Client) -> None:
     context = put(client, b"book").headers["x-kvorum-context"]
     put(client, b"pen")
     reply = client.ask("DELETE", KEY + NONE, X_Kvorum_Context=context)
@@ -246,7 +248,7 @@ def test_a_delete_with_a_context_spares_what_it_has_not_seen(client: Client) -> 
 
 
 @pytest.mark.parametrize(("puts", "status"), [(0, 404), (1, 200), (2, 300)])
-def test_an_answer_that_a_fallback_had_a_part_in_says_so(puts: int, status: int) -> None:
+def test_read_that_uses_fallback_node_sets_fallback_read_header(puts: int, status: int) -> None:
     one = OneNode(count=5, durable=False)
     key = one.owned_key()
     fallback = one.fallbacks_of(key)[0]
@@ -264,7 +266,7 @@ def test_an_answer_that_a_fallback_had_a_part_in_says_so(puts: int, status: int)
         assert "too few of the key's owners were reachable" in problem(reply)["detail"]
 
 
-def test_an_answer_that_counts_an_owner_that_catches_up_says_so_without_a_value_too(
+def test_404_from_catching_up_owner_sets_may_miss_acknowledged_header(
     one: OneNode,
 ) -> None:
     one.node.catch_up.await_all()
@@ -277,7 +279,7 @@ def test_an_answer_that_counts_an_owner_that_catches_up_says_so_without_a_value_
     assert reply.headers["x-kvorum-may-miss-acknowledged"] == "true"
 
 
-def test_an_etag_tells_whether_the_record_is_the_same(client: Client) -> None:
+def test_if_none_match_returns_304_while_record_is_unchanged(client: Client) -> None:
     put(client, b"book")
     etag = client.ask("GET", KEY).headers["etag"]
     for condition in (etag, etag.removeprefix("W/"), "*", f'"x", {etag}'):
@@ -291,7 +293,7 @@ def test_an_etag_tells_whether_the_record_is_the_same(client: Client) -> None:
         assert reply.status == 300, "conditions count only where the answer were a success"
 
 
-def test_the_etag_is_the_same_for_every_form_and_node(client: Client) -> None:
+def test_etag_does_not_depend_on_encoding_or_read_quorum(client: Client) -> None:
     put(client, b"x" * 5000, Content_Type="text/plain")
     plain = client.ask("GET", KEY)
     packed = client.ask("GET", KEY, Accept_Encoding="gzip")
@@ -299,28 +301,30 @@ def test_the_etag_is_the_same_for_every_form_and_node(client: Client) -> None:
     assert client.ask("GET", f"{KEY}?r=1").headers["etag"] == plain.headers["etag"]
 
 
-def test_what_is_unchanged_is_told_with_the_headers_that_caches_heed(client: Client) -> None:
+def test_304_response_has_same_cache_headers_as_200(client: Client) -> None:
     put(client, b"x" * 5000, Content_Type="text/plain")
-    whole = client.ask("GET", KEY)
-    unchanged = client.ask("GET", KEY, If_None_Match=whole.headers["etag"])
+    full_response = client.ask("GET", KEY)
+    unchanged = client.ask("GET", KEY, If_None_Match=full_response.headers["etag"])
     assert unchanged.status == 304
     for name in ("cache-control", "etag", "vary"):
-        assert unchanged.headers[name] == whole.headers[name]
+        assert unchanged.headers[name] == full_response.headers[name]
 
 
-def test_conditions_that_are_for_reads_alone_do_not_stop_a_write(client: Client) -> None:
+def test_put_ignores_if_modified_since_and_if_range(client: Client) -> None:
     since = "Tue, 14 Nov 2023 22:13:20 GMT"
     put(client, b"book", If_Modified_Since=since, If_Range=since)
     assert client.ask("GET", KEY).body == b"book"
 
 
-def test_a_part_of_a_value_is_not_taken_for_the_whole(client: Client) -> None:
+def test_put_with_content_range_is_rejected(client: Client) -> None:
     reply = client.ask("PUT", KEY + NONE, b"ok", Content_Range="bytes 2-3/4")
     assert (reply.status, problem(reply)["code"]) == (400, "bad_header")
 
 
 @pytest.mark.parametrize("name", ["If_Match", "If_None_Match", "If_Unmodified_Since"])
-def test_conditional_writes_are_refused_with_an_explanation(client: Client, name: str) -> None:
+def test_conditional_write_to_non_atomic_table_is_rejected_with_advice(
+    client: Client, name: str
+) -> None:
     for reply in (
         client.ask("PUT", KEY + NONE, b"v", **{name: "*"}),
         client.ask("DELETE", KEY + NONE, **{name: "*"}),
@@ -332,18 +336,18 @@ def test_conditional_writes_are_refused_with_an_explanation(client: Client, name
     assert client.ask("GET", KEY).status == 404
 
 
-def test_a_put_id_makes_a_put_once(client: Client) -> None:
+def test_put_with_same_put_id_is_applied_once(client: Client) -> None:
     http = client.http
     put_id = str(PutId(b"client 1", 7, http.one.node.handshakes.steady // 1000 * 1000))
     first = put(client, b"v", X_Kvorum_Put_Id=put_id)
     assert first.headers["x-kvorum-put-id"] == put_id
-    again = put(http.client(), b"v", X_Kvorum_Put_Id=put_id.upper().replace("CLIENT", "client"))
-    assert again.headers["x-kvorum-context"] == first.headers["x-kvorum-context"]
+    retry = put(http.client(), b"v", X_Kvorum_Put_Id=put_id.upper().replace("CLIENT", "client"))
+    assert retry.headers["x-kvorum-context"] == first.headers["x-kvorum-context"]
     assert client.ask("GET", KEY).status == 200
     assert http.one.env.counters.retries_known == 1
 
 
-def test_every_put_is_told_its_id_and_settled(client: Client) -> None:
+def test_each_put_gets_unique_put_id_that_is_settled_afterwards(client: Client) -> None:
     http = client.http
     ids = {put(client, b"v").headers["x-kvorum-put-id"] for _ in range(5)}
     assert len(ids) == 5
@@ -352,7 +356,7 @@ def test_every_put_is_told_its_id_and_settled(client: Client) -> None:
     assert http.one.node.requests.put_ids.count == 1
 
 
-def test_an_unknown_outcome_names_the_id_to_ask_under(one: OneNode) -> None:
+def test_unknown_outcome_returns_put_id_for_safe_retry(one: OneNode) -> None:
     http = HttpNode(one)
     client = http.client()
     client.send(b"".join(_puts(1)))
@@ -381,7 +385,7 @@ def _puts(count: int, put_id: str = "") -> list[bytes]:
     return [text.encode()] * count
 
 
-def test_a_caller_may_set_a_limit_of_its_own(one: OneNode) -> None:
+def test_timeout_ms_parameter_limits_request_duration(one: OneNode) -> None:
     http = HttpNode(one)
     client = http.client()
     client.send(f"GET {KEY}?timeout_ms=50 HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
@@ -401,7 +405,7 @@ def test_a_caller_may_set_a_limit_of_its_own(one: OneNode) -> None:
     assert client.take_now() == []
 
 
-def test_too_few_replicas_are_told_with_when_to_come_again() -> None:
+def test_missing_quorum_returns_503_with_retry_after() -> None:
     one = OneNode(durable=False)
     client = HttpNode(one).client()
     client.send(request("PUT", KEY + NONE, b"v"))
@@ -415,7 +419,7 @@ def test_too_few_replicas_are_told_with_when_to_come_again() -> None:
     assert (reply.status, problem(reply)["code"]) == (503, "quorum_not_met")
 
 
-def test_possible_retry_is_not_refused_while_there_is_no_quorum() -> None:
+def test_possible_retry_without_quorum_reports_unknown_outcome() -> None:
     """An earlier attempt with the same id may have been applied by another node."""
     one = OneNode(durable=False)
     client = HttpNode(one).client()
@@ -427,7 +431,7 @@ def test_possible_retry_is_not_refused_while_there_is_no_quorum() -> None:
     assert b"nothing was written" not in reply.body.lower()
 
 
-def test_an_overloaded_node_says_so() -> None:
+def test_overloaded_node_returns_503_with_retry_after() -> None:
     http = HttpNode(config=NodeConfig(remembered_puts_max=1))
     client = http.client()
     put_id = str(PutId(b"client 1", 7, http.one.node.handshakes.steady))
@@ -470,7 +474,7 @@ def test_an_overloaded_node_says_so() -> None:
         ("GET", "/tables/default/keys/x/" + "x" * 1025, None, {}, 413, "too_large"),
     ],
 )
-def test_what_is_wrong_is_said(
+def test_invalid_key_request_returns_matching_status_and_error_code(
     method: str, path: str, body: bytes | None, headers: dict[str, str], status: int, code: str
 ) -> None:
     http = HttpNode()
@@ -483,11 +487,11 @@ def test_what_is_wrong_is_said(
         assert "GET" in reply.headers["allow"]
 
 
-def test_a_post_changes_elements_and_a_get_shows_them_all() -> None:
+def test_post_updates_set_counter_or_map_and_get_returns_merged_value() -> None:
     http = HttpNode()
     add_tables(http.one)
     client = http.client()
-    for path, change, shown in (
+    for path, change, expected in (
         (SET, b'{"add": ["vip", 5, [1, {"a": null}]]}', ["vip", 5, [1, {"a": None}]]),
         (SET, b'{"add": ["new"], "remove": [5, 5.0]}', ["vip", [1, {"a": None}], "new"]),
         (COUNTER, b'{"add": 5}', 5),
@@ -499,7 +503,7 @@ def test_a_post_changes_elements_and_a_get_shows_them_all() -> None:
         assert reply.status == 204, reply
         reply = client.ask("GET", path, X_Kvorum_After=reply.headers["x-kvorum-context"])
         assert (reply.status, reply.headers["content-type"]) == (200, "application/json")
-        assert reply.json() == shown
+        assert reply.json() == expected
     assert client.ask("GET", path, If_None_Match=reply.headers["etag"]).status == 304
     gets = json.dumps({"requests": [{"op": "get", "key": "alice"}]}).encode()
     results = client.ask("POST", "/tables/carts/batch", gets, **JSON).json()["results"]
@@ -508,7 +512,7 @@ def test_a_post_changes_elements_and_a_get_shows_them_all() -> None:
     assert problem(client.ask("GET", MAP))["code"] == "deleted"
 
 
-def test_options_names_the_methods() -> None:
+def test_options_request_lists_allowed_methods() -> None:
     reply = HttpNode().client().ask("OPTIONS", KEY)
     assert (reply.status, reply.headers["allow"]) == (204, METHODS)
     reply = HttpNode().client().ask("OPTIONS", "*")
@@ -516,7 +520,7 @@ def test_options_names_the_methods() -> None:
     assert problem(HttpNode().client().ask("GET", "*"))["code"] == "bad_path"
 
 
-def test_options_of_the_request_reach_the_node(one: OneNode) -> None:
+def test_quorum_and_durability_parameters_are_passed_to_node(one: OneNode) -> None:
     http = HttpNode(one)
     client = http.client()
     client.send(f"GET {KEY}?r=1 HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
@@ -529,11 +533,11 @@ def test_options_of_the_request_reach_the_node(one: OneNode) -> None:
     one.accepts(2)
 
 
-def test_what_is_worth_it_is_packed_for_whom_takes_it(client: Client) -> None:
+def test_only_large_compressible_values_are_gzipped(client: Client) -> None:
     for size, packed in ((1023, False), (1024, True), (30_000, True)):
         context = client.ask("GET", KEY).headers.get("x-kvorum-context")
-        given = {"X_Kvorum_Context": context} if context else {}
-        put(client, b"x" * size, Content_Type="text/plain", **given)
+        headers = {"X_Kvorum_Context": context} if context else {}
+        put(client, b"x" * size, Content_Type="text/plain", **headers)
         reply = client.ask("GET", KEY, Accept_Encoding="gzip")
         assert (reply.headers.get("content-encoding") == "gzip") == packed
         body = gzip.decompress(reply.body) if packed else reply.body
@@ -541,8 +545,8 @@ def test_what_is_worth_it_is_packed_for_whom_takes_it(client: Client) -> None:
         plain = client.ask("GET", KEY)
         assert plain.body == b"x" * size
         # Both encodings need a Vary header, because a cache may store either of them.
-        for each in (plain, reply):
-            assert each.headers.get("vary") == ("Accept-Encoding" if packed else None)
+        for response in (plain, reply):
+            assert response.headers.get("vary") == ("Accept-Encoding" if packed else None)
     context = client.ask("GET", KEY).headers["x-kvorum-context"]
     put(client, b"x" * 5000, Content_Type="image/png", X_Kvorum_Context=context)
     image = client.ask("GET", KEY, Accept_Encoding="gzip").headers
@@ -550,7 +554,7 @@ def test_what_is_worth_it_is_packed_for_whom_takes_it(client: Client) -> None:
     assert "vary" not in image
 
 
-def test_large_values_are_packed_off_the_loop(client: Client) -> None:
+def test_large_value_is_compressed_in_worker_thread(client: Client) -> None:
     http = client.http
     put(client, b"x" * 100_000, Content_Type="text/plain")
     client.send(f"GET {KEY} HTTP/1.1\r\nHost: localhost\r\nAccept-Encoding: gzip\r\n\r\n".encode())
@@ -563,7 +567,7 @@ def test_large_values_are_packed_off_the_loop(client: Client) -> None:
     assert gzip.decompress(reply.body) == b"x" * 100_000
 
 
-def test_a_value_that_cannot_be_packed_ends_one_connection(
+def test_compression_failure_closes_only_its_connection(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     http = client.http
@@ -579,7 +583,9 @@ def test_a_value_that_cannot_be_packed_ends_one_connection(
 
 
 @pytest.mark.parametrize("body", [b"book", b'{"add": ["book"]}'])
-def test_a_post_to_a_table_of_plain_values_is_told_to_put(client: Client, body: bytes) -> None:
+def test_post_to_table_of_plain_values_is_rejected_with_advice_to_put(
+    client: Client, body: bytes
+) -> None:
     reply = client.ask("POST", "/tables/default/keys/k", body, Content_Type="application/json")
     assert reply.status == 400
     assert b"has plain values, not elements: put a value" in reply.body

@@ -15,43 +15,43 @@ TEXT = (ROOT / "docs" / "reference" / "http.md").read_text()
 SOURCES = "".join(path.read_text() for path in (ROOT / "src/kvorum/rest").glob("*.py"))
 
 
-def test_each_code_stands_beside_its_status() -> None:
-    found = {
+def test_reference_lists_every_error_code_with_its_status() -> None:
+    documented = {
         code: int(status)
         for status, codes in re.findall(r"^\| (\d{3}) \| (`.*`) \|$", TEXT, re.M)
         for code in re.findall(r"\w+", codes)
     }
-    assert found == {code: kind.status for code, kind in KINDS.items()}
+    assert documented == {code: kind.status for code, kind in KINDS.items()}
 
 
-def test_no_problem_is_raised_under_another_code() -> None:
+def test_source_raises_only_registered_error_codes() -> None:
     raised = set(re.findall(r'(?:HttpProblem|[a-z]_problem|problem_document)\(\s*"(\w+)"', SOURCES))
     assert len(raised) > 10
     assert raised <= set(KINDS)
 
 
 @pytest.mark.parametrize("name", sorted({*READ_OPTIONS, *PUT_OPTIONS, *DELETE_OPTIONS}))
-def test_each_parameter_has_its_row(name: str) -> None:
+def test_reference_documents_every_query_parameter(name: str) -> None:
     assert re.search(rf"^\| `{name}` \|", TEXT, re.M)
 
 
-def test_each_header_of_ours_has_its_row() -> None:
+def test_reference_documents_every_kvorum_header() -> None:
     used = set(re.findall(r"x-kvorum-[a-z]+(?:-[a-z]+)*", SOURCES.lower()))
     documented = set(re.findall(r"`(x-kvorum-[a-z-]+)`", TEXT.lower()))
     assert used == documented
 
 
-def test_each_path_of_the_document_is_covered() -> None:
+def test_reference_documents_every_openapi_path() -> None:
     for path, operations in openapi(NodeConfig())["paths"].items():
-        shown = path.replace("/{sort_key}", "[/{sort_key}]")
+        documented_path = path.replace("/{sort_key}", "[/{sort_key}]")
         if path.endswith("{key}"):
-            shown += "[/{sort_key}]"
-        assert f"{shown}`" in TEXT, path
+            documented_path += "[/{sort_key}]"
+        assert f"{documented_path}`" in TEXT, path
         for method in operations:
             assert method == "parameters" or f"`{method.upper()}" in TEXT
 
 
-def test_every_problem_says_what_to_do() -> None:
+def test_error_actions_end_with_period_and_titles_do_not() -> None:
     for kind in KINDS.values():
         assert kind.action.endswith(".")
         assert not kind.title.endswith(".")

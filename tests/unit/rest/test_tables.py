@@ -11,36 +11,38 @@ from tests.support.fakes.recording import OneNode
 from tests.support.processes.http import HttpResponse
 
 
-def ask(client: Client, method: str, path: str, document: Any = None) -> HttpResponse:
+def send_json(client: Client, method: str, path: str, document: Any = None) -> HttpResponse:
     if document is None:
         return client.ask(method, path)
     return client.ask(method, path, json.dumps(document).encode(), Content_Type="application/json")
 
 
-def test_a_table_lives_from_put_to_delete(client: Client) -> None:
-    wish = {"resolution": "lww", "durability": "none", "ttl_seconds": 60, "sloppy": False}
-    created = ask(client, "PUT", "/tables/carts", wish)
+def test_table_can_be_created_listed_updated_and_dropped(client: Client) -> None:
+    settings = {"resolution": "lww", "durability": "none", "ttl_seconds": 60, "sloppy": False}
+    created = send_json(client, "PUT", "/tables/carts", settings)
     assert created.status == 201
     table = created.json()
     assert table["name"] == "carts"
-    assert {name: table[name] for name in wish} == wish
+    assert {name: table[name] for name in settings} == settings
     assert (table["r"], table["w"], table["conflict"], table["unreached"]) == (1, 1, False, [])
-    assert ask(client, "PUT", "/tables/carts", wish).status == 200
-    assert ask(client, "GET", "/tables/carts").json() == table
-    listed = ask(client, "GET", "/tables").json()["tables"]
-    assert [each["name"] for each in listed] == ["carts", "default"]
-    changed = ask(client, "PATCH", "/tables/carts", {"max_siblings": 7, "ttl_seconds": 0})
+    assert send_json(client, "PUT", "/tables/carts", settings).status == 200
+    assert send_json(client, "GET", "/tables/carts").json() == table
+    listed = send_json(client, "GET", "/tables").json()["tables"]
+    assert [entry["name"] for entry in listed] == ["carts", "default"]
+    changed = send_json(client, "PATCH", "/tables/carts", {"max_siblings": 7, "ttl_seconds": 0})
     assert changed.status == 200
     assert changed.json() == table | {"max_siblings": 7, "ttl_seconds": 0}
     assert client.ask("PUT", "/tables/carts/keys/k", b"v").status == 204
-    assert ask(client, "DELETE", "/tables/carts").status == 204
-    assert code_of(ask(client, "GET", "/tables/carts")) == "unknown_table"
+    assert send_json(client, "DELETE", "/tables/carts").status == 204
+    assert code_of(send_json(client, "GET", "/tables/carts")) == "unknown_table"
     assert code_of(client.ask("GET", "/tables/carts/keys/k")) == "unknown_table"
 
 
-def test_who_is_over_the_limit_of_a_table_is_told_when_to_come_back(client: Client) -> None:
-    wish = {"durability": "none", "limits": {"requests": 1, "bytes": 10**6}}
-    assert ask(client, "PUT", "/tables/carts", wish).json()["limits"] == wish["limits"]
+def test_rate_limited_request_returns_429_with_retry_after(client: Client) -> None:
+    settings = {"durability": "none", "limits": {"requests": 1, "bytes": 10**6}}
+    assert (
+        send_json(client, "PUT", "/tables/carts", settings).json()["limits"] == settings["limits"]
+    )
     assert client.ask("PUT", "/tables/carts/keys/k", b"v").status == 204
     for path, trace in (("keys/k", "0"), ("keys/k", "1"), ("keys", "0")):
         reply = client.ask("GET", f"/tables/carts/{path}", X_Kvorum_Trace=trace)
@@ -48,29 +50,29 @@ def test_who_is_over_the_limit_of_a_table_is_told_when_to_come_back(client: Clie
         # The delay is rounded up to whole seconds, so that the client never retries too early.
         assert reply.headers["retry-after"] == "2"
     batch = {"requests": [{"op": "get", "key": "k"}]}
-    [result] = ask(client, "POST", "/tables/carts/batch", batch).json()["results"]
+    [result] = send_json(client, "POST", "/tables/carts/batch", batch).json()["results"]
     assert (result["status"], result["problem"]["code"]) == (429, "throttled")
-    changed = ask(client, "PATCH", "/tables/carts", {"limits": {"requests": 0}})
+    changed = send_json(client, "PATCH", "/tables/carts", {"limits": {"requests": 0}})
     assert changed.json()["limits"] == {"bytes": 10**6}
     assert client.ask("GET", "/tables/carts/keys/k").body == b"v"
 
 
 @pytest.mark.parametrize("name", [".", "..", "%2E%2e"])
-def test_no_table_is_called_as_a_step_in_a_path(client: Client, name: str) -> None:
+def test_dot_and_dot_dot_are_rejected_as_table_names(client: Client, name: str) -> None:
     reply = client.ask("PUT", f"/tables/{name}")
     assert (reply.status, code_of(reply)) == (400, "bad_request")
     assert "special meaning in URL paths" in reply.json()["detail"]
     assert client.ask("PUT", "/tables/...").status == 201
 
 
-def test_a_table_without_wishes_is_as_the_default_one(client: Client) -> None:
+def test_table_created_without_settings_matches_default_table(client: Client) -> None:
     reply = client.ask("PUT", "/tables/plain")
     assert reply.status == 201
     default = client.ask("GET", "/tables/default").json()
     assert reply.json() | {"name": "", "id": ""} == default | {"name": "", "id": ""}
 
 
-def test_which_of_two_tables_is_dropped_is_said_by_its_id(client: Client) -> None:
+def test_drop_with_id_parameter_requires_matching_table_id(client: Client) -> None:
     table = client.ask("PUT", "/tables/t").json()
     assert code_of(client.ask("DELETE", "/tables/t?id=0000000000000000")) == "unknown_table"
     assert client.ask("DELETE", f"/tables/t?id={table['id']}").status == 204
@@ -103,25 +105,25 @@ def test_which_of_two_tables_is_dropped_is_said_by_its_id(client: Client) -> Non
         ("GET", "/tables?limit=1", None, 400, "bad_query"),
     ],
 )
-def test_what_is_wrong_is_said(
+def test_invalid_table_request_returns_matching_status_and_error_code(
     method: str, path: str, document: Any, status: int, code: str
 ) -> None:
-    reply = ask(HttpNode().client(), method, path, document)
+    reply = send_json(HttpNode().client(), method, path, document)
     assert (reply.status, code_of(reply)) == (status, code)
 
 
-def test_json_is_taken_as_people_save_it_and_clients_send_it(client: Client) -> None:
-    wish = '{"max_siblings": 7}'
+def test_json_body_may_have_bom_or_be_utf16_but_must_be_well_formed(client: Client) -> None:
+    settings = '{"max_siblings": 7}'
     for encoding in ("utf-8-sig", "utf-16"):
-        reply = client.ask("PUT", "/tables/t", wish.encode(encoding))
+        reply = client.ask("PUT", "/tables/t", settings.encode(encoding))
         assert reply.json()["max_siblings"] == 7
-    assert code_of(client.ask("PUT", "/tables/t", wish.encode("utf-16")[:-1])) == "bad_body"
+    assert code_of(client.ask("PUT", "/tables/t", settings.encode("utf-16")[:-1])) == "bad_body"
     deep = b"[" * 100_000
     reply = client.ask("PUT", "/tables/t", deep[:60_000], Content_Type="application/json")
     assert code_of(reply) == "bad_body"
 
 
-def test_a_change_names_who_has_not_confirmed_it() -> None:
+def test_table_change_response_lists_unreached_nodes() -> None:
     one = OneNode(durable=False)
     http = HttpNode(one)
     client = http.client()
@@ -131,7 +133,7 @@ def test_a_change_names_who_has_not_confirmed_it() -> None:
     assert reply.json()["unreached"] == ["b", "c"]
 
 
-def test_index_and_document_are_served(client: Client) -> None:
+def test_index_and_openapi_document_are_served(client: Client) -> None:
     http = client.http
     index = client.ask("GET", "/").json()
     assert (index["node"], index["api"]) == ("a", "/openapi.json")

@@ -11,7 +11,7 @@ NONE = "?durability=none"
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "DELETE"])
-def test_a_traced_request_is_answered_as_ever_and_tells_its_steps(
+def test_traced_request_returns_normal_response_with_trace_header(
     client: Client, method: str
 ) -> None:
     assert client.ask("PUT", KEY + NONE, b"book").status == 204
@@ -33,7 +33,7 @@ def test_a_traced_request_is_answered_as_ever_and_tells_its_steps(
     assert "x-kvorum-trace" not in untraced.headers
 
 
-def test_a_traced_request_that_is_refused_tells_its_steps_too(client: Client) -> None:
+def test_error_response_also_includes_trace_header(client: Client) -> None:
     client.send(request("GET", KEY, X_Kvorum_Trace="1"))
     (reply,) = client.take()
     assert reply.headers["x-kvorum-trace"].count("a;at_us=0") == 3
@@ -42,7 +42,7 @@ def test_a_traced_request_that_is_refused_tells_its_steps_too(client: Client) ->
     assert problem(reply)["code"] == "bad_header"
 
 
-def test_more_traces_than_there_may_be_are_refused_and_none_outlives_its_connection() -> None:
+def test_concurrent_traces_are_limited_and_released_after_disconnect() -> None:
     one = OneNode().connect()
     http = HttpNode(one)
     clients = [http.client() for _ in range(TRACES_MAX)]
@@ -59,7 +59,7 @@ def test_more_traces_than_there_may_be_are_refused_and_none_outlives_its_connect
     assert one.node.feature(Tracer).open == {}
 
 
-def test_a_put_that_cannot_be_traced_keeps_no_other_from_being_forgotten() -> None:
+def test_put_rejected_at_trace_limit_settles_its_put_id() -> None:
     """If the rejected put's id stayed open, the node could not forget any later put id either."""
     one = OneNode().connect()
     http = HttpNode(one)
@@ -73,7 +73,7 @@ def test_a_put_that_cannot_be_traced_keeps_no_other_from_being_forgotten() -> No
     assert one.node.requests.put_ids.count == 1
 
 
-def test_a_caller_who_waits_no_longer_is_told_so_though_its_request_is_traced() -> None:
+def test_traced_request_honors_timeout_ms() -> None:
     one = OneNode().connect()
     client = HttpNode(one).client()
     client.send(request("GET", KEY + "?timeout_ms=50", X_Kvorum_Trace="1"))

@@ -44,11 +44,11 @@ from kvorum.wire.client_frames import DEFAULT
         (b"/tables/t/keys/a+b;c=d,e&f", KEY, b"t", b"a+b;c=d,e&f", b"", b""),
     ],
 )
-def test_a_target_leads_to_its_route(
+def test_target_is_parsed_into_route_table_key_and_query(
     target: bytes, route: int, table: bytes, key: bytes, sort_key: bytes, query: bytes
 ) -> None:
-    found = parse_target(target)
-    assert (found.route, found.table, found.key, found.sort_key, found.query) == (
+    parsed = parse_target(target)
+    assert (parsed.route, parsed.table, parsed.key, parsed.sort_key, parsed.query) == (
         route,
         table,
         key,
@@ -87,23 +87,23 @@ def test_a_target_leads_to_its_route(
         (b"ftp://node/", "bad_path"),
     ],
 )
-def test_what_leads_nowhere_is_refused(target: bytes, code: str) -> None:
+def test_unknown_route_or_malformed_path_is_rejected(target: bytes, code: str) -> None:
     with pytest.raises(HttpProblem) as raised:
         parse_target(target)
     assert raised.value.code == code
 
 
 @given(st.binary(min_size=1, max_size=40), st.binary(max_size=40))
-def test_every_key_has_a_path_of_its_own(key: bytes, sort_key: bytes) -> None:
+def test_any_key_round_trips_through_percent_encoded_path(key: bytes, sort_key: bytes) -> None:
     path = b"/tables/t/keys/" + b"".join(b"%%%02x" % byte for byte in key)
     if sort_key:
         path += b"/" + b"".join(b"%%%02X" % byte for byte in sort_key)
-    found = parse_target(path)
-    assert (found.key, found.sort_key) == (key, sort_key)
+    parsed = parse_target(path)
+    assert (parsed.key, parsed.sort_key) == (key, sort_key)
 
 
 @given(st.binary(max_size=60))
-def test_any_bytes_are_decoded_or_refused(text: bytes) -> None:
+def test_percent_decoding_either_succeeds_or_raises_http_problem(text: bytes) -> None:
     try:
         decoded = percent_decoded(text)
     except HttpProblem:
@@ -112,7 +112,7 @@ def test_any_bytes_are_decoded_or_refused(text: bytes) -> None:
         assert len(decoded) == len(text) - 2 * text.count(b"%")
 
 
-def test_parameters_are_decoded_and_stand_once() -> None:
+def test_query_parameters_are_decoded_and_must_be_known_and_unique() -> None:
     assert parse_query(b"a=1&b=%20x+y&&c&d=%2B=", ("a", "b", "c", "d")) == {
         "a": b"1",
         "b": b" x y",
@@ -124,7 +124,7 @@ def test_parameters_are_decoded_and_stand_once() -> None:
             parse_query(query, ("a",))
 
 
-def test_options_are_those_of_a_native_request() -> None:
+def test_query_parameters_map_to_native_request_options() -> None:
     assert parse_options(b"", READ_OPTIONS) is NO_OPTIONS
     options = parse_options(b"w=2&durability=all&sloppy=false&ttl_seconds=3", PUT_OPTIONS)
     assert (options.r, options.w, options.durability, options.sloppy) == (0, 2, 3, 0)
@@ -142,7 +142,7 @@ def test_options_are_those_of_a_native_request() -> None:
         b"sloppy=", b"timeout_ms=0", b"timeout_ms=86400001", b"r=1&r=1", b"ttl_seconds=5",
     ],
 )  # fmt: skip
-def test_parameters_that_mean_nothing_are_refused(query: bytes) -> None:
+def test_invalid_query_parameters_are_rejected(query: bytes) -> None:
     with pytest.raises(HttpProblem) as raised:
         parse_options(query, READ_OPTIONS)
     assert raised.value.code == "bad_query"

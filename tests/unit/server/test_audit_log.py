@@ -13,7 +13,7 @@ from kvorum.server.environment import REPORTS_PER_SECOND, ServerEnvironment
 from tests.support.members import some_topology
 
 
-def test_each_change_is_written_and_of_refusals_as_many_as_the_log_shows(tmp_path: Path) -> None:
+def test_audit_log_records_every_change_and_rate_limits_refused_logins(tmp_path: Path) -> None:
     env = ServerEnvironment(Ring(some_topology(1, 1)), NodeConfig(), 1)
     file = tmp_path / "audit.json"
     env.audit = AuditFile(file, "a")
@@ -34,7 +34,7 @@ def test_each_change_is_written_and_of_refusals_as_many_as_the_log_shows(tmp_pat
     assert file.stat().st_mode & 0o077 == 0
 
 
-def test_a_node_does_not_start_without_its_audit_file_and_goes_on_without(tmp_path: Path) -> None:
+def test_unwritable_audit_file_fails_at_startup_but_not_later(tmp_path: Path) -> None:
     with pytest.raises(SettingsInvalid, match=r"--audit .*No such file"):
         AuditFile(tmp_path / "missing" / "audit.json", "a")
     folder = tmp_path / "gone"

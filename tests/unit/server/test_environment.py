@@ -11,20 +11,20 @@ from kvorum.server.environment import ServerEnvironment
 from tests.support.members import some_topology
 
 
-def test_a_long_computation_runs_in_another_thread_and_ends_in_a_turn() -> None:
+def test_run_in_thread_delivers_result_or_exception_on_event_loop() -> None:
     env = ServerEnvironment(Ring(some_topology()), NodeConfig(), 1)
-    turns: SimpleQueue[object] = SimpleQueue()
-    env.call_turn = turns.put
-    found: list[int] = []
-    env.run_in_thread(threading.get_ident, found.append)
-    end = turns.get()
-    assert found == []
+    callbacks: SimpleQueue[object] = SimpleQueue()
+    env.call_turn = callbacks.put
+    results: list[int] = []
+    env.run_in_thread(threading.get_ident, results.append)
+    end = callbacks.get()
+    assert results == []
     assert callable(end)
     end()
-    assert found != [threading.get_ident()]
+    assert results != [threading.get_ident()]
 
-    env.run_in_thread(lambda: 1 // 0, found.append)
-    fail = turns.get()
+    env.run_in_thread(lambda: 1 // 0, results.append)
+    fail = callbacks.get()
     assert callable(fail)
     with pytest.raises(ZeroDivisionError):
         fail()

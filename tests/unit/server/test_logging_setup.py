@@ -29,7 +29,7 @@ os.dup2(pipe, 2)
 """
 
 
-def written(code: str, *, as_json: bool = True) -> str:
+def stderr_of(code: str, *, as_json: bool = True) -> str:
     program = BEGIN.format(as_json=as_json) + code
     done = subprocess.run(
         [sys.executable, "-W", "always", "-c", program],
@@ -41,19 +41,19 @@ def written(code: str, *, as_json: bool = True) -> str:
     return done.stderr
 
 
-def documents(code: str) -> list[dict[str, Any]]:
-    return [json.loads(line) for line in written(code).splitlines()]
+def logged_events(code: str) -> list[dict[str, Any]]:
+    return [json.loads(line) for line in stderr_of(code).splitlines()]
 
 
-def test_an_event_is_one_document_with_the_nodes_name() -> None:
-    (event,) = documents('structlog.get_logger().warning("peer_mute", peer="b", raw=b"x")')
+def test_event_is_logged_as_one_json_line_with_node_name() -> None:
+    (event,) = logged_events('structlog.get_logger().warning("peer_mute", peer="b", raw=b"x")')
     assert (event["event"], event["level"], event["node"]) == ("peer_mute", "warning", "a")
     assert (event["peer"], event["raw"]) == ("b", "b'x'")
     assert event["timestamp"].endswith("Z")
 
 
-def test_each_exception_is_one_document_with_its_traceback() -> None:
-    events = documents(
+def test_exception_is_logged_as_one_json_line_with_traceback() -> None:
+    events = logged_events(
         """
 try:
     fail()
@@ -84,26 +84,26 @@ fail()
             assert event["error"] == repr(ValueError("two\nlines"))
 
 
-def test_lines_of_libraries_are_documents() -> None:
-    told, warned = documents(
+def test_library_logs_and_warnings_are_logged_as_json() -> None:
+    logged, warned = logged_events(
         "logging.getLogger('asyncio').warning('slow %s', 1)\nwarnings.warn('old', stacklevel=1)"
     )
-    assert (told["logger"], told["text"], told["level"]) == ("asyncio", "slow 1", "warning")
-    assert told.get("exception") is None
+    assert (logged["logger"], logged["text"], logged["level"]) == ("asyncio", "slow 1", "warning")
+    assert logged.get("exception") is None
     assert "UserWarning: old" in warned["text"]
 
 
-def test_people_get_a_plain_traceback_without_what_clients_stored() -> None:
-    text = written("fail()", as_json=False)
+def test_text_log_traceback_omits_local_variables() -> None:
+    text = stderr_of("fail()", as_json=False)
     assert "uncaught" in text
     assert "ValueError: two\nlines" in text
     assert "client stored" not in text
 
 
 @requires("linux")
-def test_what_cannot_be_written_stops_nobody() -> None:
+def test_failed_log_writes_are_dropped_and_counted() -> None:
     """Writes fail when the log's disk is full, or when its reader has exited."""
-    (event,) = documents(
+    (event,) = logged_events(
         """
 log = structlog.get_logger()
 before = os.dup(2)
@@ -117,9 +117,9 @@ log.warning("found")
     assert (event["event"], event["events_lost"]) == ("found", 1000)
 
 
-def test_nobody_waits_for_whoever_does_not_read_the_log() -> None:
+def test_logging_does_not_block_on_full_pipe() -> None:
     """The pipe fills up if, for example, the supervisor that reads it is stuck."""
-    events = documents(
+    events = logged_events(
         UNREAD
         + """
 for _ in range(2000):
@@ -134,9 +134,9 @@ log.warning("more")
     assert "events_lost" not in events[1]
 
 
-def test_nobody_waits_for_room_for_a_long_event() -> None:
+def test_long_event_does_not_block_on_nearly_full_pipe() -> None:
     """A pipe may have room for a short event but not for a long one."""
-    events = documents(
+    events = logged_events(
         UNREAD
         + """
 for _ in range(30):

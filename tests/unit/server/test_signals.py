@@ -8,7 +8,7 @@ from contextlib import suppress
 from kvorum.server.signals import Signals, StoppedEarly
 
 
-def test_a_stop_that_python_drops_while_the_node_starts_is_not_forgotten() -> None:
+def test_sigterm_during_startup_stops_node_even_if_exception_is_swallowed() -> None:
     reasons: list[str] = []
 
     async def run(signals: Signals) -> None:

@@ -42,7 +42,7 @@ FULL = os.strerror(errno.ENOSPC)
         (EngineFailed("LMDB cannot be opened: it is damaged"), SettingsInvalid),
     ],
 )
-def test_what_may_pass_is_no_wrong_setting(
+def test_transient_open_errors_are_distinguished_from_invalid_settings(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, error: Exception, told: type[KvorumError]
 ) -> None:
     def open_engine(name: str, folder: str, url: str) -> None:
@@ -59,17 +59,15 @@ def open_node(path: Path, entries: int = 0) -> bytes | None:
     Return the value that ``KEY`` had when the directory was opened.
     """
     opened = open_data(TOPOLOGY, TOPOLOGY.members[0], path, "lmdb", CONFIG)
-    found = opened.store.get(KEY)
+    previous_value = opened.store.get(KEY)
     for _ in range(entries):
         opened.store.put(KEY, b"value")
     assert opened.close(0)
-    return found
+    return previous_value
 
 
 @pytest.mark.parametrize("emptied", [False, True])
-def test_a_node_whose_engine_is_gone_does_not_start_with_nothing(
-    tmp_path: Path, emptied: bool
-) -> None:
+def test_node_refuses_to_start_if_engine_files_are_missing(tmp_path: Path, emptied: bool) -> None:
     open_node(tmp_path, entries=3)
     open_node(tmp_path)  # Reopening flushes the entries from the write-ahead log into the engine.
     engine, elsewhere = tmp_path / "engine", tmp_path / "elsewhere"
@@ -86,7 +84,7 @@ def test_a_node_whose_engine_is_gone_does_not_start_with_nothing(
     assert open_node(tmp_path) == b"value"
 
 
-def test_a_node_that_died_of_its_engine_says_so_instead_of_dying_again(tmp_path: Path) -> None:
+def test_restart_after_engine_crash_reports_corruption_instead_of_crashing(tmp_path: Path) -> None:
     """A corrupt size in a page would make LMDB read past the end of its file and crash again."""
     open_node(tmp_path, entries=3)
     open_node(tmp_path)  # Reopening flushes the entries from the write-ahead log into the engine.
@@ -109,7 +107,7 @@ def test_a_node_that_died_of_its_engine_says_so_instead_of_dying_again(tmp_path:
     assert (tmp_path / "store" / CRASH_FILE).read_text() == ""
 
 
-def test_an_engine_that_the_log_can_fill_again_is_made_anew(tmp_path: Path) -> None:
+def test_missing_engine_is_rebuilt_from_complete_write_ahead_log(tmp_path: Path) -> None:
     """A power loss during the node's first run can lose the engine's directory."""
     open_node(tmp_path, entries=3)
     shutil.rmtree(tmp_path / "engine")
@@ -117,7 +115,7 @@ def test_an_engine_that_the_log_can_fill_again_is_made_anew(tmp_path: Path) -> N
 
 
 @requires("linux")
-def test_new_folders_are_synced_with_those_that_hold_them(
+def test_new_directories_and_their_parents_are_fsynced(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     synced = []
@@ -130,14 +128,16 @@ def test_new_folders_are_synced_with_those_that_hold_them(
     monkeypatch.setattr(os, "fsync", note)
     open_node(tmp_path / "new" / "a")
     new = tmp_path / "new"
-    assert {str(one) for one in (tmp_path, new, new / "a", new / "a" / "engine")} <= set(synced)
+    assert {
+        str(directory) for directory in (tmp_path, new, new / "a", new / "a" / "engine")
+    } <= set(synced)
     synced.clear()
     open_node(tmp_path / "new" / "a")
     assert set(synced) == {str(new / "a" / "store")}
 
 
 @requires("linux")
-def test_a_folder_may_have_a_name_that_is_not_utf_8(tmp_path: Path) -> None:
+def test_non_utf8_directory_name_works_except_with_rocksdb(tmp_path: Path) -> None:
     folder = tmp_path / os.fsdecode(b"caf\xe9")
     for engine in ("lmdb", "sqlite"):
         assert open_data(TOPOLOGY, TOPOLOGY.members[0], folder / engine, engine, CONFIG).close(0)
@@ -145,13 +145,13 @@ def test_a_folder_may_have_a_name_that_is_not_utf_8(tmp_path: Path) -> None:
         open_data(TOPOLOGY, TOPOLOGY.members[0], folder / "rocksdb", "rocksdb", CONFIG)
 
 
-def test_a_directory_that_was_closed_is_not_looked_after(tmp_path: Path) -> None:
+def test_closed_data_directory_is_not_reported_as_lost(tmp_path: Path) -> None:
     opened = open_data(TOPOLOGY, TOPOLOGY.members[0], tmp_path, "lmdb", CONFIG)
     assert opened.close(0)
     assert not opened.detect_loss()
 
 
-def test_a_directory_that_cannot_be_looked_at_for_a_while_is_looked_after_on(
+def test_data_directory_loss_is_still_detected_after_transient_stat_error(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     opened = open_data(TOPOLOGY, TOPOLOGY.members[0], tmp_path / "a", "lmdb", CONFIG)
@@ -164,7 +164,7 @@ def test_a_directory_that_cannot_be_looked_at_for_a_while_is_looked_after_on(
     opened.close(0)
 
 
-def test_a_number_that_another_process_has_by_now_is_nobody(tmp_path: Path) -> None:
+def test_stale_pid_in_lock_file_is_not_reported_as_lock_holder(tmp_path: Path) -> None:
     opened = open_data(TOPOLOGY, TOPOLOGY.members[0], tmp_path, "lmdb", CONFIG)
     assert holder_of(tmp_path) == os.getpid()
     assert opened.close(0)
@@ -172,33 +172,33 @@ def test_a_number_that_another_process_has_by_now_is_nobody(tmp_path: Path) -> N
     assert holder_of(tmp_path) == 0
 
 
-def test_a_directory_keeps_what_it_was_started_with_last(tmp_path: Path) -> None:
+def test_data_directory_stores_topology_of_last_successful_start(tmp_path: Path) -> None:
     member, edited = TOPOLOGY.members[0], some_topology(4)
-    for given in (TOPOLOGY, edited, TOPOLOGY):
-        assert open_data(given, member, tmp_path, "lmdb", CONFIG).close(0)
-        assert (tmp_path / TOPOLOGY_FILE).read_bytes() == encode_topology(given)
+    for topology in (TOPOLOGY, edited, TOPOLOGY):
+        assert open_data(topology, member, tmp_path, "lmdb", CONFIG).close(0)
+        assert (tmp_path / TOPOLOGY_FILE).read_bytes() == encode_topology(topology)
     foreign = msgspec.structs.replace(TOPOLOGY, cluster_id=b"another1")
     with pytest.raises(SettingsInvalid, match="belongs to cluster"):
         open_data(foreign, member, tmp_path, "lmdb", CONFIG)
     assert (tmp_path / TOPOLOGY_FILE).read_bytes() == encode_topology(TOPOLOGY)
 
 
-def test_a_node_starts_where_only_its_folders_can_be_written(
+def test_node_starts_even_if_topology_file_cannot_be_written(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    honest = datadir.DiskFolder.replace
+    original_replace = datadir.DiskFolder.replace
 
     def replace(folder: datadir.DiskFolder, name: str, data: bytes) -> None:
         if name == TOPOLOGY_FILE:
             raise OSError(errno.EROFS, os.strerror(errno.EROFS))
-        honest(folder, name, data)
+        original_replace(folder, name, data)
 
     monkeypatch.setattr(datadir.DiskFolder, "replace", replace)
     assert open_data(TOPOLOGY, TOPOLOGY.members[0], tmp_path, "lmdb", CONFIG).close(0)
     assert not (tmp_path / TOPOLOGY_FILE).exists()
 
 
-def test_a_directory_keeps_the_engine_that_it_began_with(tmp_path: Path) -> None:
+def test_data_directory_keeps_its_original_engine(tmp_path: Path) -> None:
     member = TOPOLOGY.members[0]
     opened = open_data(TOPOLOGY, member, tmp_path, "sqlite", CONFIG)
     opened.store.put(KEY, b"value")
@@ -214,7 +214,7 @@ def test_a_directory_keeps_the_engine_that_it_began_with(tmp_path: Path) -> None
     assert not (tmp_path / "engine").exists()
 
 
-def test_other_packages_can_publish_engines(
+def test_third_party_engines_are_found_through_entry_points(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     known = {

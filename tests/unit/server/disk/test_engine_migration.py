@@ -43,11 +43,11 @@ def fill(path: Path, engine: str) -> bytes:
     return store_id
 
 
-def note_nothing(copied: int, total: int) -> None:
+def ignore_progress(copied: int, total: int) -> None:
     pass
 
 
-def check(path: Path, engine: str, store_id: bytes) -> None:
+def assert_data_intact(path: Path, engine: str, store_id: bytes) -> None:
     node = opened(path)
     assert node.engine.capabilities.name == engine
     assert {key: node.store.get(key) for key in RECORDS} == RECORDS
@@ -55,14 +55,14 @@ def check(path: Path, engine: str, store_id: bytes) -> None:
     assert node.close(1)
 
 
-def test_data_moves_from_each_engine_to_the_next(tmp_path: Path) -> None:
+def test_data_survives_migration_through_every_engine(tmp_path: Path) -> None:
     store_id = fill(tmp_path, "lmdb")
     for before, after in zip(ENGINES, [*ENGINES[1:], ENGINES[0]], strict=True):
-        moved = migrate(tmp_path, after, CONFIG, note_nothing)
+        moved = migrate(tmp_path, after, CONFIG, ignore_progress)
         assert moved.engine == before
-        assert len([one for one in tmp_path.iterdir() if one.name.startswith("engine")]) == 1
-        check(tmp_path, after, store_id)
-    assert migrate(tmp_path, "lmdb", CONFIG, note_nothing).records == 0
+        assert len([path for path in tmp_path.iterdir() if path.name.startswith("engine")]) == 1
+        assert_data_intact(tmp_path, after, store_id)
+    assert migrate(tmp_path, "lmdb", CONFIG, ignore_progress).records == 0
 
 
 class Interrupted(Exception):
@@ -70,13 +70,13 @@ class Interrupted(Exception):
 
 
 @pytest.mark.parametrize("runs_between", [False, True])
-def test_an_interrupted_move_goes_on_unless_the_node_has_run(
+def test_interrupted_migration_resumes_unless_node_ran_in_between(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, runs_between: bool
 ) -> None:
     monkeypatch.setattr(engine_migration, "ROWS_MAX", 20)
     store_id = fill(tmp_path, "lmdb")
     # Opening the node flushes the write-ahead log into the engine.
-    check(tmp_path, "lmdb", store_id)
+    assert_data_intact(tmp_path, "lmdb", store_id)
 
     def interrupt(after: int) -> Callable[[int, int], None]:
         def on_progress(copied: int, total: int) -> None:
@@ -88,19 +88,19 @@ def test_an_interrupted_move_goes_on_unless_the_node_has_run(
     with pytest.raises(Interrupted):
         migrate(tmp_path, "sqlite", CONFIG, interrupt(100))
     if runs_between:
-        check(tmp_path, "lmdb", store_id)
-    moved = migrate(tmp_path, "sqlite", CONFIG, note_nothing)
+        assert_data_intact(tmp_path, "lmdb", store_id)
+    moved = migrate(tmp_path, "sqlite", CONFIG, ignore_progress)
     assert moved.resumed != runs_between
     assert (moved.records > len(RECORDS)) == runs_between
-    check(tmp_path, "sqlite", store_id)
+    assert_data_intact(tmp_path, "sqlite", store_id)
 
 
-def test_only_the_data_of_a_stopped_node_is_touched(tmp_path: Path) -> None:
+def test_migration_and_inspection_require_data_directory_of_stopped_node(tmp_path: Path) -> None:
     with pytest.raises(SettingsInvalid, match="not a node's data directory"):
-        migrate(tmp_path, "sqlite", CONFIG, note_nothing)
+        migrate(tmp_path, "sqlite", CONFIG, ignore_progress)
     node = opened(tmp_path)
     uses: list[Callable[[], object]] = [
-        lambda: migrate(tmp_path, "sqlite", CONFIG, note_nothing),
+        lambda: migrate(tmp_path, "sqlite", CONFIG, ignore_progress),
         lambda: inspect_data_dir(tmp_path, CONFIG),
     ]
     for use in uses:
@@ -110,17 +110,19 @@ def test_only_the_data_of_a_stopped_node_is_touched(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_looking_changes_no_byte(tmp_path: Path, engine: str) -> None:
+def test_inspection_does_not_modify_any_file(tmp_path: Path, engine: str) -> None:
     def files() -> dict[Path, tuple[int, bytes]]:
-        found = [one for one in tmp_path.rglob("*") if one.is_file()]
-        return {one: (one.stat().st_mtime_ns, one.read_bytes()) for one in found}
+        inspected = [path for path in tmp_path.rglob("*") if path.is_file()]
+        return {path: (path.stat().st_mtime_ns, path.read_bytes()) for path in inspected}
 
     fill(tmp_path, engine)
     before = files()
-    found = inspect_data_dir(tmp_path, CONFIG)
+    inspected = inspect_data_dir(tmp_path, CONFIG)
     assert files() == before
-    assert found.clean_stop
-    assert [(table.name, table.records) for table in found.tables] == [("default", len(RECORDS))]
-    assert found.last_position == len(RECORDS)
-    assert found.moved_position == len(RECORDS) // 2 + 1
-    assert not found.damaged
+    assert inspected.clean_stop
+    assert [(table.name, table.records) for table in inspected.tables] == [
+        ("default", len(RECORDS))
+    ]
+    assert inspected.last_position == len(RECORDS)
+    assert inspected.moved_position == len(RECORDS) // 2 + 1
+    assert not inspected.damaged

@@ -18,7 +18,7 @@ def folder(tmp_path: Path) -> Iterator[DiskFolder]:
     opened.close()
 
 
-def test_a_file_grows_at_its_end_and_is_cut_there(folder: DiskFolder) -> None:
+def test_file_supports_append_truncate_and_reopen(folder: DiskFolder) -> None:
     file = folder.create("a")
     file.append(b"hello ")
     file.append(b"world")
@@ -29,13 +29,13 @@ def test_a_file_grows_at_its_end_and_is_cut_there(folder: DiskFolder) -> None:
     file.close()
     file.close()
     assert folder.read("a") == b"hello!"
-    again = folder.open("a")
-    again.append(b"?")
-    again.close()
+    reopened = folder.open("a")
+    reopened.append(b"?")
+    reopened.close()
     assert folder.read("a") == b"hello!?"
 
 
-def test_a_file_that_is_synced_again_and_again_grows_in_steps(folder: DiskFolder) -> None:
+def test_frequently_synced_file_is_preallocated(folder: DiskFolder) -> None:
     """Space is preallocated, because syncing a file whose size changed costs a
     second disk write.
     """
@@ -53,7 +53,7 @@ def test_a_file_that_is_synced_again_and_again_grows_in_steps(folder: DiskFolder
     file.close()
 
 
-def test_names_are_taken_once_renamed_and_removed(folder: DiskFolder) -> None:
+def test_files_can_be_created_exclusively_renamed_and_removed(folder: DiskFolder) -> None:
     folder.create("b").close()
     folder.create("a").close()
     with pytest.raises(FileExistsError):
@@ -70,7 +70,7 @@ def test_names_are_taken_once_renamed_and_removed(folder: DiskFolder) -> None:
         folder.read("b")
 
 
-def test_replace_leaves_the_new_content_and_no_draft(folder: DiskFolder) -> None:
+def test_replace_writes_new_content_and_leaves_no_temporary_file(folder: DiskFolder) -> None:
     folder.create("identity.new").close()  # A temporary file left behind by a crash.
     folder.replace("identity", b"one")
     folder.replace("identity", b"two")
@@ -78,20 +78,22 @@ def test_replace_leaves_the_new_content_and_no_draft(folder: DiskFolder) -> None
     assert folder.read("identity") == b"two"
 
 
-def test_copies_and_files_put_back_have_other_numbers(folder: DiskFolder, tmp_path: Path) -> None:
+def test_inode_identity_changes_when_file_is_copied_or_overwritten(
+    folder: DiskFolder, tmp_path: Path
+) -> None:
     folder.replace("identity", b"one")
-    number, whole = folder.inode("identity"), folder.inode("")
-    assert (folder.inode("identity"), folder.inode("")) == (number, whole)
+    file_inode, folder_inode = folder.inode("identity"), folder.inode("")
+    assert (folder.inode("identity"), folder.inode("")) == (file_inode, folder_inode)
     shutil.copytree(folder.path, tmp_path / "copy")
     copy = DiskFolder(str(tmp_path / "copy"))
-    assert copy.inode("") != whole
-    assert copy.inode("identity") != number
+    assert copy.inode("") != folder_inode
+    assert copy.inode("identity") != file_inode
     copy.close()
     Path(folder.path, "identity").write_bytes(b"one")
-    assert folder.inode("identity") != number, "the same file, written over in place"
+    assert folder.inode("identity") != file_inode, "the same file, written over in place"
 
 
-def test_a_locked_folder_lets_nobody_else_in(folder: DiskFolder) -> None:
+def test_folder_lock_is_exclusive_until_closed(folder: DiskFolder) -> None:
     folder.lock()
     second = DiskFolder(folder.path)
     with pytest.raises(InUse, match=rf"in use by another process \(pid {os.getpid()}\)"):
@@ -101,9 +103,11 @@ def test_a_locked_folder_lets_nobody_else_in(folder: DiskFolder) -> None:
     second.close()
 
 
-def test_a_short_write_is_carried_on(folder: DiskFolder, monkeypatch: pytest.MonkeyPatch) -> None:
-    whole = os.pwrite
-    monkeypatch.setattr(os, "pwrite", lambda fd, data, at: whole(fd, bytes(data)[:3], at))
+def test_append_continues_after_short_write(
+    folder: DiskFolder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    real_pwrite = os.pwrite
+    monkeypatch.setattr(os, "pwrite", lambda fd, data, at: real_pwrite(fd, bytes(data)[:3], at))
     file = folder.create("a")
     file.append(b"hello world")
     assert file.size() == 11

@@ -67,19 +67,19 @@ class Loop:
         self.engine = engine
         self.buffer = WriteBuffer(engine, freeze_bytes, 10_000)
         if not volatile:
-            found = replay(self.files, b"datadata", self.buffer.apply_replayed)
-            self.buffer.attach(WriteAheadLog(self.files, b"datadata", bytes, found))
+            replayed = replay(self.files, b"datadata", self.buffer.apply_replayed)
+            self.buffer.attach(WriteAheadLog(self.files, b"datadata", bytes, replayed))
         self.changes = 0
-        self.committer = FlushThreads(self.buffer, self.jobs.put, self.changed)
+        self.flush_threads = FlushThreads(self.buffer, self.jobs.put, self.changed)
 
     def changed(self) -> None:
         self.changes += 1
 
-    def turn(self, *keys: bytes) -> None:
+    def run_iteration(self, *keys: bytes) -> None:
         for key in keys:
             self.buffer.put(key, bytes(300))
         self.buffer.end_turn()
-        self.committer.wake()
+        self.flush_threads.wake()
 
     def run_until(self, happened: Callable[[], bool]) -> None:
         while not happened():
@@ -95,31 +95,31 @@ Begin = Callable[..., Loop]
 @pytest.fixture
 def begin() -> Iterator[Begin]:
     """Return a factory for fake event loops, which are stopped when the test ends."""
-    made: list[Loop] = []
+    loops: list[Loop] = []
 
     def begin(engine: MemoryEngine, **options: Any) -> Loop:
-        made.append(Loop(engine, **options))
-        return made[-1]
+        loops.append(Loop(engine, **options))
+        return loops[-1]
 
     yield begin
-    for loop in made:
+    for loop in loops:
         loop.files.gate.set()
         if isinstance(loop.engine, SlowEngine):
             loop.engine.gate.set()
-        loop.committer.stop()
+        loop.flush_threads.stop()
         if loop.buffer.log is not None:
             loop.buffer.log.close()
 
 
-def test_writes_that_arrive_during_a_sync_share_the_next(begin: Begin) -> None:
+def test_writes_arriving_during_sync_are_group_committed_by_next_sync(begin: Begin) -> None:
     loop = begin(SlowEngine(), freeze_bytes=1 << 20)
-    loop.turn()
+    loop.run_iteration()
     loop.run_until(lambda: loop.changes == 1)  # Wait for the sync of the new log segment.
     before = loop.files.syncs
     loop.files.gate.clear()
-    loop.turn(b"first")
+    loop.run_iteration(b"first")
     for number in range(20):
-        loop.turn(b"%d" % number)
+        loop.run_iteration(b"%d" % number)
     assert loop.buffer.durable_position == 0
     loop.files.gate.set()
     loop.settle()
@@ -127,16 +127,16 @@ def test_writes_that_arrive_during_a_sync_share_the_next(begin: Begin) -> None:
     assert loop.buffer.durable_position == 21
 
 
-def test_a_slow_disk_stalls_neither_turns_nor_reads(begin: Begin) -> None:
+def test_slow_disk_blocks_neither_event_loop_nor_reads(begin: Begin) -> None:
     engine = SlowEngine()
     loop = begin(engine)
     engine.gate.clear()
-    loop.turn(b"a", b"b", b"c")
+    loop.run_iteration(b"a", b"b", b"c")
     loop.settle()
-    loop.run_until(lambda: loop.committer._flushing)
+    loop.run_until(lambda: loop.flush_threads._flushing)
     loop.files.gate.clear()
     for number in range(10):
-        loop.turn(b"%d" % number)
+        loop.run_iteration(b"%d" % number)
         assert loop.buffer.get(b"%d" % number) == bytes(300)
     assert loop.buffer.get(b"a") == bytes(300)
     assert engine.records == {}
@@ -145,12 +145,12 @@ def test_a_slow_disk_stalls_neither_turns_nor_reads(begin: Begin) -> None:
     loop.run_until(lambda: b"9" in engine.records or b"0" in engine.records)
 
 
-def test_overlays_reach_the_engine_with_checksums_and_free_the_log(begin: Begin) -> None:
+def test_memtables_are_flushed_to_engine_and_old_log_segments_removed(begin: Begin) -> None:
     loop = begin(SlowEngine())
     count = 0
     while count < 40 or len(loop.engine.records) < 20:
         # On a busy machine many iterations share one memtable, so more writes may be needed.
-        loop.turn(b"%d" % count)
+        loop.run_iteration(b"%d" % count)
         loop.settle()
         count += 1
     loop.run_until(lambda: loop.buffer.frozen is None)
@@ -159,11 +159,11 @@ def test_overlays_reach_the_engine_with_checksums_and_free_the_log(begin: Begin)
         assert loop.buffer.get(b"%d" % number) == bytes(300)
 
 
-def test_a_full_engine_is_tried_again_until_there_is_space(begin: Begin) -> None:
+def test_flush_to_full_engine_is_retried_until_it_succeeds(begin: Begin) -> None:
     engine = SlowEngine()
     engine.failures = [EngineFull("no space"), EngineFull("no space")]
     loop = begin(engine)
-    loop.turn(b"a", b"b", b"c")
+    loop.run_iteration(b"a", b"b", b"c")
     loop.run_until(lambda: loop.buffer.flush_error != "")
     assert loop.buffer.flush_error == "no space"
     loop.run_until(lambda: loop.buffer.empty)
@@ -171,28 +171,28 @@ def test_a_full_engine_is_tried_again_until_there_is_space(begin: Begin) -> None
     assert loop.buffer.refusal == ""
 
 
-def test_a_range_is_dropped_though_the_engine_was_away(begin: Begin) -> None:
+def test_range_drop_is_retried_while_engine_is_unavailable(begin: Begin) -> None:
     """Dropping a range scans it first, and that scan can fail just as a commit can."""
     engine = SlowEngine()
     engine.commit([], [], [(b"a", b"1"), (b"b", b"2")])
-    scan, absences = engine.scan, [EngineFull("away"), EngineFull("away")]
+    scan, outages = engine.scan, [EngineFull("away"), EngineFull("away")]
 
     def scan_later(lo: bytes, hi: bytes, limit: int) -> Rows:
-        if absences:
-            raise absences.pop()
+        if outages:
+            raise outages.pop()
         return scan(lo, hi, limit)
 
     loop = begin(engine, freeze_bytes=1)
     engine.scan = scan_later
     loop.buffer.drop_range(b"a", b"c")
-    loop.turn()
+    loop.run_iteration()
     loop.run_until(lambda: loop.buffer.flush_error == "away")
     loop.run_until(lambda: loop.buffer.empty)
     assert engine.records == {}
     assert loop.buffer.refusal == ""
 
 
-def test_what_keeps_an_engine_from_its_care_passes_or_is_told(begin: Begin) -> None:
+def test_engine_trim_retries_transient_error_and_reports_permanent_failure(begin: Begin) -> None:
     engine = SlowEngine()
     failures: list[Exception] = [EngineFailed("broken"), EngineFull("cannot be opened again yet")]
 
@@ -205,31 +205,31 @@ def test_what_keeps_an_engine_from_its_care_passes_or_is_told(begin: Begin) -> N
     assert loop.buffer.refusal == "the engine has failed: broken"
 
 
-def test_a_broken_engine_ends_acknowledging_with_its_reason(begin: Begin) -> None:
+def test_engine_failure_refuses_further_writes_with_its_reason(begin: Begin) -> None:
     engine = SlowEngine()
     engine.failures = [EngineFailed("broken page")]
     loop = begin(engine)
-    loop.turn(b"a", b"b", b"c")
+    loop.run_iteration(b"a", b"b", b"c")
     loop.run_until(lambda: loop.buffer.failed != "")
     assert loop.buffer.refusal == "the engine has failed: broken page"
     assert loop.buffer.get(b"a") == bytes(300)
-    loop.committer.wake()
-    assert not loop.committer._flushing
+    loop.flush_threads.wake()
+    assert not loop.flush_threads._flushing
 
 
-def test_a_volatile_node_moves_on_the_loop(begin: Begin) -> None:
+def test_in_memory_node_flushes_on_event_loop(begin: Begin) -> None:
     loop = begin(MemoryEngine(), volatile=True)
-    loop.turn(b"a", b"b", b"c")
+    loop.run_iteration(b"a", b"b", b"c")
     assert loop.engine.records == {}
     loop.run_until(lambda: loop.buffer.empty)
     assert loop.engine.records == dict.fromkeys((b"a", b"b", b"c"), bytes(300))
     assert loop.buffer.durable_position == 0
 
 
-def test_a_stop_takes_in_what_was_under_way(begin: Begin) -> None:
+def test_stop_leaves_no_sync_or_flush_in_progress(begin: Begin) -> None:
     loop = begin(SlowEngine(), freeze_bytes=1 << 20)
-    loop.turn(b"a")
-    loop.committer.stop()
+    loop.run_iteration(b"a")
+    loop.flush_threads.stop()
     assert loop.buffer.begin_sync() is not None or loop.buffer.durable_position == 1
-    loop.committer.wake()
-    assert not loop.committer._flushing
+    loop.flush_threads.wake()
+    assert not loop.flush_threads._flushing

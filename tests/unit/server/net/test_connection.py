@@ -31,7 +31,7 @@ from tests.support.fakes.http_node import FakeTransport, FakeTurns, HttpNode, re
 from tests.support.fakes.recording import OneNode, a_record
 from tests.support.processes.raw_client import client_hello
 
-BOUND = 1 << 20
+OUTPUT_BYTES_MAX = 1 << 20
 VALUE = b"v" * 300_000
 
 
@@ -44,7 +44,7 @@ class Caller:
         hello: Hello | None = None,
         listener: Listener | None = None,
     ) -> None:
-        config = NodeConfig(client_output_bytes_max=BOUND)
+        config = NodeConfig(client_output_bytes_max=OUTPUT_BYTES_MAX)
         self.one = one or OneNode(count=1, n=1, durable=False, config=config)
         self.listener = listener or Listener(cast(NodeDriver, FakeTurns(self.one)), config)
         self.turns = cast(FakeTurns, self.listener.turns)
@@ -100,23 +100,23 @@ def caller() -> Caller:
     return caller
 
 
-def test_what_asks_for_more_than_may_wait_is_held_and_answered_in_turn(caller: Caller) -> None:
+def test_requests_beyond_output_limit_are_deferred_to_later_iterations(caller: Caller) -> None:
     caller.connection.data_received(caller.gets(20))
-    turns = 0
-    answers: list[bytes] = []
+    iterations = 0
+    responses: list[bytes] = []
     while caller.turns.arrived or caller.turns.deferred:
         caller.turns.end()
         written = len(caller.transport.written)
-        assert written < BOUND + len(VALUE) + 1000
-        answers += caller.take()
-        turns += 1
-        assert caller.transport.reading == (len(answers) == 20)
-    assert [payload[0] for payload in answers] == [GET_OK] * 20
-    assert turns == 5
+        assert written < OUTPUT_BYTES_MAX + len(VALUE) + 1000
+        responses += caller.take()
+        iterations += 1
+        assert caller.transport.reading == (len(responses) == 20)
+    assert [payload[0] for payload in responses] == [GET_OK] * 20
+    assert iterations == 5
     assert not caller.connection.closed
 
 
-def test_what_arrives_in_a_turn_is_taken_together_at_its_end(caller: Caller) -> None:
+def test_input_is_processed_together_at_end_of_loop_iteration(caller: Caller) -> None:
     for _ in range(2):
         caller.connection.data_received(caller.gets(1))
     assert caller.take() == []
@@ -131,7 +131,7 @@ def raise_for_requests(patch: pytest.MonkeyPatch, error: Exception) -> None:
     patch.setattr(Node, "on_client", on_client)
 
 
-def test_unexpected_input_ends_its_connection_and_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unexpected_exception_closes_only_its_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     caller = Caller()
     other = Caller(caller.one)
     error = ValueError("nobody thought of this")
@@ -145,14 +145,14 @@ def test_unexpected_input_ends_its_connection_and_no_other(monkeypatch: pytest.M
     assert [payload[0] for payload in other.take()] == [GET_OK]
 
 
-def test_a_broken_invariant_is_the_whole_nodes_affair(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_assertion_error_propagates_to_the_node(monkeypatch: pytest.MonkeyPatch) -> None:
     caller = Caller()
     raise_for_requests(monkeypatch, AssertionError("a dot came twice"))
     with pytest.raises(AssertionError, match="a dot came twice"):
         caller.send(caller.gets(1))
 
 
-class ClosedUnsaid(FakeTransport):
+class SilentlyClosedTransport(FakeTransport):
     """A transport that was closed without notice: its connection attempt was canceled as it
     succeeded.
     """
@@ -162,10 +162,10 @@ class ClosedUnsaid(FakeTransport):
 
 
 @pytest.mark.parametrize("is_aborted", [True, False])
-def test_a_connection_that_was_given_up_and_is_written_to_ends_alone(is_aborted: bool) -> None:
+def test_write_to_closed_transport_closes_connection_without_raising(is_aborted: bool) -> None:
     """On a busy machine, output may be flushed before the connection learns that it is closed."""
     caller = Caller()
-    caller.connection.transport = cast(Any, ClosedUnsaid())
+    caller.connection.transport = cast(Any, SilentlyClosedTransport())
     caller.connection.send(b"late")
     if is_aborted:
         caller.connection.abort()
@@ -173,12 +173,12 @@ def test_a_connection_that_was_given_up_and_is_written_to_ends_alone(is_aborted:
     assert (caller.connection.closed, caller.listener.clients_open) == (True, 0)
 
 
-def test_whoever_does_not_read_is_asked_for_no_more_and_goes_on_when_it_does(
+def test_request_processing_pauses_until_client_reads_its_responses(
     caller: Caller,
 ) -> None:
     caller.send(caller.gets(20))
     caller.connection.pause_writing()
-    caller.transport.unread = BOUND
+    caller.transport.unread = OUTPUT_BYTES_MAX
     caller.turns.end()
     assert len(caller.take()) == 4
     assert not caller.turns.deferred, "nothing goes on before something is read"
@@ -192,20 +192,20 @@ def test_whoever_does_not_read_is_asked_for_no_more_and_goes_on_when_it_does(
     assert caller.transport.reading
 
 
-def test_whoever_reads_nothing_for_too_long_is_cut_off(caller: Caller) -> None:
+def test_client_that_stops_reading_is_disconnected_after_timeout(caller: Caller) -> None:
     caller.send(caller.gets(1))
     caller.transport.unread = 100
     caller.connection.pause_writing()
-    patience = caller.one.config.unread_timeout_ms / 1000
+    timeout_seconds = caller.one.config.unread_timeout_ms / 1000
     caller.transport.unread = 50
-    caller.turns.loop.ring(patience)
+    caller.turns.loop.ring(timeout_seconds)
     assert not caller.connection.closed, "it reads, if slowly"
-    caller.turns.loop.ring(patience)
+    caller.turns.loop.ring(timeout_seconds)
     assert caller.connection.closed
     assert caller.one.env.reported[-1][0] == "client_cut_off"
 
 
-def test_whoever_reads_slowly_is_not_cut_off_for_what_it_is_sent_meanwhile(caller: Caller) -> None:
+def test_slow_reader_stays_connected_while_write_buffer_grows(caller: Caller) -> None:
     caller.transport.unread = 100
     caller.connection.pause_writing()
     write = caller.transport.write
@@ -221,8 +221,8 @@ def test_whoever_reads_slowly_is_not_cut_off_for_what_it_is_sent_meanwhile(calle
     assert not caller.connection.closed
 
 
-def test_answers_that_others_will_bring_are_foreseen() -> None:
-    one = OneNode(config=NodeConfig(client_output_bytes_max=BOUND)).connect()
+def test_output_limit_counts_responses_expected_from_other_replicas() -> None:
+    one = OneNode(config=NodeConfig(client_output_bytes_max=OUTPUT_BYTES_MAX)).connect()
     one.put(value=VALUE, w=1, durability=0)
     record = record_of(one.store.get(one.key()) or b"")
     caller = Caller(one)
@@ -239,10 +239,10 @@ def test_answers_that_others_will_bring_are_foreseen() -> None:
     assert caller.connection.awaited_bytes == 0
 
 
-def test_what_could_not_be_foreseen_is_refused_rather_than_kept(caller: Caller) -> None:
-    answer = get_ok_frame(7, 0, 1, b"", b"", 1, VALUE)
+def test_unexpected_excess_output_is_replaced_by_overload_errors(caller: Caller) -> None:
+    response = get_ok_frame(7, 0, 1, b"", b"", 1, VALUE)
     for _ in range(20):
-        caller.connection.send(answer)
+        caller.connection.send(response)
     caller.turns.end()
     kinds = [payload[0] for payload in caller.take()]
     assert kinds == [GET_OK] * 7 + [REFUSED] * 13
@@ -250,13 +250,13 @@ def test_what_could_not_be_foreseen_is_refused_rather_than_kept(caller: Caller) 
     assert caller.one.env.counters.overloads == 13
 
 
-def test_one_answer_may_be_longer_than_what_may_wait(caller: Caller) -> None:
-    caller.connection.send(get_ok_frame(7, 0, 1, b"", b"", 1, bytes(3 * BOUND)))
+def test_single_response_may_exceed_output_limit(caller: Caller) -> None:
+    caller.connection.send(get_ok_frame(7, 0, 1, b"", b"", 1, bytes(3 * OUTPUT_BYTES_MAX)))
     caller.turns.end()
-    assert [len(payload) > 3 * BOUND for payload in caller.take()] == [True]
+    assert [len(payload) > 3 * OUTPUT_BYTES_MAX for payload in caller.take()] == [True]
 
 
-def test_a_client_is_told_why_its_connection_ends() -> None:
+def test_malformed_frame_gets_reject_with_reason_before_close() -> None:
     caller = Caller()
     caller.send(frame(b"\x7f"))
     (payload,) = caller.take()
@@ -267,7 +267,7 @@ def test_a_client_is_told_why_its_connection_ends() -> None:
     assert caller.connection.closed
 
 
-def test_a_node_that_stops_begins_nothing_more_and_says_so() -> None:
+def test_stopping_node_starts_no_new_requests_and_notifies_client() -> None:
     """Without the notice, clients would report an unknown outcome for puts that never started."""
     one = OneNode(durable=False).connect()
     caller = Caller(one)
@@ -282,14 +282,14 @@ def test_a_node_that_stops_begins_nothing_more_and_says_so() -> None:
     assert not caller.connection.closed, "that answer is not on its way yet"
     caller.turns.end()
     caller.listener.close_finished()
-    answer, goodbye = caller.take()
-    assert (answer[0], unpack_request_number(answer, 4)[0]) == (PUT_OK, 1)
-    assert decode_reply(goodbye) == Reject(STOPPING, "this node is stopping")
+    response, stop_notice = caller.take()
+    assert (response[0], unpack_request_number(response, 4)[0]) == (PUT_OK, 1)
+    assert decode_reply(stop_notice) == Reject(STOPPING, "this node is stopping")
     assert caller.connection.closed
     assert one.env.counters.puts == 1
 
 
-def test_a_node_that_stops_sends_what_others_forward_to_other_owners() -> None:
+def test_stopping_node_rejects_forwarded_requests_with_not_owner() -> None:
     """Otherwise shutdown could interrupt forwarded requests and leave their outcome unknown."""
     one = OneNode(durable=False).connect()
     other = OneNode(2, topology=one.topology)
@@ -297,16 +297,16 @@ def test_a_node_that_stops_sends_what_others_forward_to_other_owners() -> None:
     caller.listener.closing = True
     caller.send(caller.put(1) + caller.gets(1))
     caller.listener.close_finished()
-    answers = [decode_failure(payload)[0] for payload in caller.take()]
-    assert answers == [NOT_OWNER] * 2
+    responses = [decode_failure(payload)[0] for payload in caller.take()]
+    assert responses == [NOT_OWNER] * 2
     assert one.env.counters.puts == one.env.counters.gets == 0
     assert not caller.connection.closed
     caller.listener.close_finished(forwarders=True)
-    (goodbye,) = caller.take()
-    assert decode_reply(goodbye) == Reject(STOPPING, "this node is stopping")
+    (stop_notice,) = caller.take()
+    assert decode_reply(stop_notice) == Reject(STOPPING, "this node is stopping")
 
 
-def test_the_client_that_has_been_idle_longest_makes_room_and_no_member_does() -> None:
+def test_eviction_closes_longest_idle_client_and_never_a_peer() -> None:
     one = OneNode(durable=False).connect()
     other = OneNode(2, topology=one.topology)
     member = Caller(one, other.node.handshakes.hello(one.me, ROLE_FORWARD))
@@ -314,20 +314,26 @@ def test_the_client_that_has_been_idle_longest_makes_room_and_no_member_does() -
     waiting, idle = Caller(one, listener=listener), Caller(one, listener=listener)
     waiting.send(waiting.put(1))
     one.advance(1_000_000)
-    lately = Caller(one, listener=listener)
+    recent = Caller(one, listener=listener)
     assert listener.clients_open == 3
-    gone = []
+    closed_states = []
     for _ in range(3):
         listener.make_room("no files are left")
-        gone.append([each.connection.closed for each in (waiting, idle, lately, member)])
-    assert gone == [[False, True, False, False], [False, True, True, False], [True] * 3 + [False]]
+        closed_states.append(
+            [caller.connection.closed for caller in (waiting, idle, recent, member)]
+        )
+    assert closed_states == [
+        [False, True, False, False],
+        [False, True, True, False],
+        [True] * 3 + [False],
+    ]
     assert decode_reply(idle.take()[-1]) == Reject(
         STOPPING, "this node closed the idle connection to make room for other clients"
     )
     assert listener.clients_open == 0
 
 
-def test_a_client_is_let_go_when_all_its_answers_are_on_their_way(caller: Caller) -> None:
+def test_stopping_node_closes_connection_only_after_output_is_sent(caller: Caller) -> None:
     """Closing earlier would lose the rest of a large response, and all responses after it."""
     caller.send(caller.gets(1))
     caller.transport.unread = 100
@@ -341,7 +347,7 @@ def test_a_client_is_let_go_when_all_its_answers_are_on_their_way(caller: Caller
     assert caller.connection.closed
 
 
-def finishing(caller: Caller, *services: HttpServer) -> asyncio.Task[None]:
+def start_shutdown_drain(caller: Caller, *services: HttpServer) -> asyncio.Task[None]:
     """Start the shutdown drain of a process that has this client and these HTTP servers."""
     turns = cast(Any, caller.turns)
     turns.loop = asyncio.get_running_loop()
@@ -352,7 +358,7 @@ def finishing(caller: Caller, *services: HttpServer) -> asyncio.Task[None]:
     return asyncio.create_task(process._drain_requests(turns, caller.listener))
 
 
-def test_a_node_stops_only_when_what_it_has_answered_over_http_is_out() -> None:
+def test_shutdown_waits_for_pending_http_responses() -> None:
     """Large responses are compressed in a thread, and shutdown must wait for that thread."""
 
     async def stop() -> None:
@@ -362,7 +368,7 @@ def test_a_node_stops_only_when_what_it_has_answered_over_http_is_out() -> None:
         client.send(request("GET", "/tables/default/keys/alice", Accept_Encoding="gzip"))
         administration = AdminPort(idle_node(OneNode()), ADDRESS, cast(Cluster, object()))
         administration.accept().connection_made(cast(Any, FakeTransport()))
-        end = finishing(Caller(http.one), administration, http.api)
+        end = start_shutdown_drain(Caller(http.one), administration, http.api)
         assert not (await asyncio.wait([end], timeout=0.05))[0]
         assert http.api._threads is not None
         http.api._threads.shutdown()
@@ -377,14 +383,14 @@ def test_a_node_stops_only_when_what_it_has_answered_over_http_is_out() -> None:
     asyncio.run(stop())
 
 
-def test_a_node_stops_only_when_who_has_changed_a_table_is_answered() -> None:
+def test_shutdown_waits_for_response_to_table_change() -> None:
     """If shutdown waited only for puts and gets, the outcome of the change would be unknown."""
 
     async def stop() -> None:
         one = OneNode(durable=False).connect()
         caller = Caller(one)
         caller.send(encode(TableCreate(1, "carts")))
-        end = finishing(caller)
+        end = start_shutdown_drain(caller)
         assert not (await asyncio.wait([end], timeout=0.05))[0]
         one.advance(CONFIRM_TIMEOUT_US)
         caller.turns.end()
@@ -394,11 +400,11 @@ def test_a_node_stops_only_when_who_has_changed_a_table_is_answered() -> None:
     asyncio.run(stop())
 
 
-def test_a_node_reads_its_members_answers_while_they_do_not_read_what_it_asks() -> None:
+def test_outbound_connection_keeps_reading_while_writing_is_paused() -> None:
     """Otherwise two nodes that send each other many requests would deadlock."""
     transport = FakeTransport()
     outgoing = OutboundConnection.__new__(OutboundConnection)
-    Connection.__init__(outgoing, cast(NodeDriver, None), BOUND)
+    Connection.__init__(outgoing, cast(NodeDriver, None), OUTPUT_BYTES_MAX)
     outgoing.transport = cast(Any, transport)
     outgoing.pause_writing()
     assert transport.reading
@@ -407,7 +413,7 @@ def test_a_node_reads_its_members_answers_while_they_do_not_read_what_it_asks() 
     assert not outgoing.paused
 
 
-def test_who_waits_for_this_node_to_shake_hands_is_not_taken_for_slow() -> None:
+def test_hello_timeout_excludes_time_queued_for_tls_handshake() -> None:
     one = OneNode(count=1, n=1, durable=False)
     listener = Listener(cast(NodeDriver, FakeTurns(one)), one.config)
     turns = cast(FakeTurns, listener.turns)

@@ -9,7 +9,7 @@ from kvorum.errors import SettingsInvalid
 from kvorum.server.net.fd_limits import OpenFiles, open_files
 
 
-def test_the_port_with_most_connections_makes_room() -> None:
+def test_connection_is_evicted_from_port_with_most_connections() -> None:
     files = OpenFiles(1024, members=2)
 
     class Port:
@@ -29,14 +29,14 @@ def test_the_port_with_most_connections_makes_room() -> None:
     assert (native.clients_open, http.clients_open) == (10, files.connections_max - 18)
 
 
-def test_a_limit_too_low_for_the_cluster_is_refused_with_the_way_out() -> None:
+def test_file_limit_too_low_for_cluster_is_rejected_with_advice() -> None:
     with pytest.raises(SettingsInvalid, match=r"may open only 1024 files.* 99 peers.*LimitNOFILE="):
         OpenFiles(1024, members=99)
     # This limit is sufficient, because most peers are connected only on demand.
     OpenFiles(4096, members=999, on_call=880)
 
 
-def test_the_limit_is_raised_as_far_as_it_goes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_soft_file_limit_is_raised_to_hard_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     raised = []
     monkeypatch.setattr(resource, "getrlimit", lambda _: (256, 4096))
     monkeypatch.setattr(resource, "setrlimit", lambda _, limits: raised.append(limits))

@@ -43,7 +43,7 @@ def forwarding_to(one: OneNode, member: int) -> tuple[OutboundConnection, Socket
     return connection, transport
 
 
-def test_what_an_owner_has_said_counts_though_a_write_fails_before_it_is_read() -> None:
+def test_unread_responses_are_processed_after_connection_reset() -> None:
     """A busy node writes before it reads, so a write can fail while a response is still unread.
 
     Discarding that response would turn a successful put into one with an unknown outcome.

@@ -36,50 +36,50 @@ def security_of(folder: Path, name: str, cluster: ClusterFile) -> Security:
     return Security(SecureOptions(file), name, ["10.0.0.1"], plain_too=False)
 
 
-def meet(caller: Security, accepted: Security) -> tuple[str, str]:
+def handshake(caller: Security, accepted: Security) -> tuple[str, str]:
     """Run a TLS handshake between two nodes, and return the peer name that each side sees."""
-    one = TlsStream(caller.outbound_context)
-    other = TlsStream(accepted.native_context, accepted=True)
-    to_other = one.start()
-    while to_other:
-        other.receive(to_other)
-        one.receive(other.take_output())
-        to_other = one.take_output()
-    assert other.receive(one.encrypt(b"hello")) == b"hello"
-    return one.node, other.node
+    client = TlsStream(caller.outbound_context)
+    server = TlsStream(accepted.native_context, accepted=True)
+    to_server = client.start()
+    while to_server:
+        server.receive(to_server)
+        client.receive(server.take_output())
+        to_server = client.take_output()
+    assert server.receive(client.encrypt(b"hello")) == b"hello"
+    return client.node, server.node
 
 
-def test_a_ca_is_changed_at_one_node_after_the_other(tmp_path: Path) -> None:
+def test_nodes_in_adjacent_ca_rotation_phases_can_connect(tmp_path: Path) -> None:
     old = new_cluster()
     both = rotated(old, new_keys=False)
     a, b = security_of(tmp_path, "a", old), security_of(tmp_path, "b", both)
     c = security_of(tmp_path, "c", finished(both))
-    for one, other in [(a, b), (b, a), (b, c), (c, b)]:
-        assert meet(one, other) == (other.member, one.member)
+    for client, server in [(a, b), (b, a), (b, c), (c, b)]:
+        assert handshake(client, server) == (server.member, client.member)
     with pytest.raises(TlsFailed, match="another cluster's CA"):
-        meet(c, a)
+        handshake(c, a)
 
 
-def test_old_logins_hold_until_the_end(tmp_path: Path) -> None:
+def test_old_credentials_stay_valid_until_rotation_finishes(tmp_path: Path) -> None:
     old = new_cluster()
     both = rotated(old, new_keys=True)
     (tmp_path / "both.pem").write_bytes(both.encode())
     assert both.users_keys[1:] == old.users_keys
     assert finished(both).users_keys == both.users_keys[:1]
     (tmp_path / "old.pem").write_bytes(old.encode())
-    logins = [
+    configs = [
         read_connection_config("a:1", str(tmp_path / f"{name}.pem")) for name in ("old", "both")
     ]
-    assert logins[0].key == logins[1].key
-    assert logins[1].ca.endswith(logins[0].ca)
+    assert configs[0].key == configs[1].key
+    assert configs[1].ca.endswith(configs[0].ca)
     # New connection URLs trust only the new CA, so they are safe even if the old CA was stolen.
     for text in (both.encode(), node_file(both, "b", [], 30)):
-        assert b"".join(lasting_ca(text.decode())) + logins[0].ca == logins[1].ca
+        assert b"".join(lasting_ca(text.decode())) + configs[0].ca == configs[1].ca
     # A client that trusts only the old CA still connects, through the cross-signed certificate.
-    trust = logins[0].trust()
+    trust = configs[0].trust()
     assert trust is not None
     node = TlsStream(security_of(tmp_path, "b", both).http_context, accepted=True)
-    client = trust.connect(logins[0].addresses[0])
+    client = trust.connect(configs[0].addresses[0])
     node.receive(client.start())
     client.receive(node.take_output())
     assert client.is_open
@@ -87,7 +87,7 @@ def test_old_logins_hold_until_the_end(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("cut", [0, 100, 600, 800])
-def test_half_a_file_is_refused(tmp_path: Path, cut: int) -> None:
+def test_truncated_cluster_file_is_rejected(tmp_path: Path, cut: int) -> None:
     file = tmp_path / "cluster.pem"
     file.write_bytes(new_cluster().encode()[:cut])
     with pytest.raises(
@@ -96,15 +96,15 @@ def test_half_a_file_is_refused(tmp_path: Path, cut: int) -> None:
         read_cluster_file(file)
 
 
-def test_only_todays_tls_is_spoken(tmp_path: Path) -> None:
+def test_native_protocol_requires_tls_1_3(tmp_path: Path) -> None:
     security = security_of(tmp_path, "a", new_cluster())
     for context in (security.native_context, security.outbound_context):
         assert context.minimum_version == ssl.TLSVersion.TLSv1_3
 
 
-def test_proxies_may_speak_tls_1_2_with_its_good_ciphers(tmp_path: Path) -> None:
+def test_http_port_accepts_tls_1_2_only_with_strong_ciphers(tmp_path: Path) -> None:
     security = security_of(tmp_path, "a", new_cluster())
-    for version, ciphers, is_taken in (
+    for version, ciphers, is_accepted in (
         (ssl.TLSVersion.TLSv1_2, "DEFAULT", True),
         (ssl.TLSVersion.TLSv1_2, "ECDHE-ECDSA-CHACHA20-POLY1305", True),
         (ssl.TLSVersion.TLSv1_2, "ECDHE-ECDSA-AES256-SHA384", False),
@@ -116,16 +116,16 @@ def test_proxies_may_speak_tls_1_2_with_its_good_ciphers(tmp_path: Path) -> None
             context.minimum_version = context.maximum_version = version
         context.set_ciphers(ciphers)
         client, node = TlsStream(context), TlsStream(security.http_context, accepted=True)
-        said = client.start()
-        with nullcontext() if is_taken else pytest.raises(TlsFailed):
-            node.receive(said)
+        client_hello = client.start()
+        with nullcontext() if is_accepted else pytest.raises(TlsFailed):
+            node.receive(client_hello)
             client.receive(node.take_output())
             node.receive(client.take_output())
             client.receive(node.encrypt(b""))
-        assert client.is_open == node.is_open == is_taken
+        assert client.is_open == node.is_open == is_accepted
 
 
-def test_a_login_without_its_end_leads_to_a_question(tmp_path: Path) -> None:
+def test_connection_url_without_ca_fails_with_hint_about_truncation(tmp_path: Path) -> None:
     """Without ``?ca=``, the client trusts only the system's CAs, which do not include the
     cluster's.
     """
@@ -138,7 +138,7 @@ def test_a_login_without_its_end_leads_to_a_question(tmp_path: Path) -> None:
         client.receive(node.take_output())
 
 
-def test_an_end_that_both_sides_tell_each_other_is_none_that_failed(tmp_path: Path) -> None:
+def test_mutual_close_notify_ends_tls_stream_without_error(tmp_path: Path) -> None:
     security = security_of(tmp_path, "a", new_cluster())
     client, node = (
         TlsStream(security.outbound_context),
@@ -147,14 +147,14 @@ def test_an_end_that_both_sides_tell_each_other_is_none_that_failed(tmp_path: Pa
     node.receive(client.start())
     client.receive(node.take_output())
     node.receive(client.take_output())
-    said = node.end()
-    assert client.receive(said) == b""
+    close_notify = node.end()
+    assert client.receive(close_notify) == b""
     assert client.ended
     assert node.receive(client.end()) == b""
     assert node.ended
 
 
-def test_a_node_can_do_without_the_cas_key_also_while_the_ca_is_changed(tmp_path: Path) -> None:
+def test_node_file_without_ca_key_works_during_rotation(tmp_path: Path) -> None:
     old = new_cluster()
     both = rotated(old, new_keys=False)
     for name, cluster in (("a", old), ("b", both)):
@@ -164,8 +164,8 @@ def test_a_node_can_do_without_the_cas_key_also_while_the_ca_is_changed(tmp_path
         Security(SecureOptions(tmp_path / f"{name}.pem"), name, [], plain_too=False)
         for name in "ab"
     )
-    assert meet(a, b) == ("b", "a")
-    assert meet(b, security_of(tmp_path, "c", old)) == ("c", "b")
+    assert handshake(a, b) == ("b", "a")
+    assert handshake(b, security_of(tmp_path, "c", old)) == ("c", "b")
     assert 27 < (b.ends - time.time()) / 86_400 < 30
     assert (
         read_connection_config("a:1", str(tmp_path / "a.pem")).key
@@ -179,7 +179,7 @@ def test_a_node_can_do_without_the_cas_key_also_while_the_ca_is_changed(tmp_path
         Security(SecureOptions(tmp_path / "a.pem"), "b", [], plain_too=False)
 
 
-def test_certificates_come_from_another_ca(tmp_path: Path) -> None:
+def test_certificates_from_external_ca_are_accepted_and_validated(tmp_path: Path) -> None:
     """The files are as cert-manager writes them. Such a CA may also sign unrelated certificates."""
     company = new_cluster()
     file = tmp_path / "cluster.pem"
@@ -194,44 +194,44 @@ def test_certificates_come_from_another_ca(tmp_path: Path) -> None:
         return SecureOptions(file, certificate, key)
 
     a, b = (Security(options(name), name, [], plain_too=False) for name in "ab")
-    assert meet(a, b) == ("b", "a")
+    assert handshake(a, b) == ("b", "a")
     with pytest.raises(SettingsInvalid, match="request them from that CA"):
         read_cluster_file(file)
-    for wrong, told in [
+    for wrong, message in [
         (SecureOptions(file), "has a CA without its key; give"),
         (options("b")._replace(key=tmp_path / "a.key"), "does not match the certificate"),
         (options("b")._replace(key=file), "certificate or its key is missing or damaged"),
         (options("b"), "is not for node a"),
     ]:
-        with pytest.raises(SettingsInvalid, match=told):
+        with pytest.raises(SettingsInvalid, match=message):
             Security(wrong, "a", [], plain_too=False)
 
 
-def test_a_file_that_comes_while_a_certificate_is_renewed_counts_at_the_next_look(
+def test_cluster_file_replaced_during_renewal_is_loaded_at_next_check(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise the old file's user keys would stay in effect until the file changed again."""
     security = security_of(tmp_path, "a", new_cluster())
     new = new_cluster()
-    told: list[tuple[bytes, ...]] = []
+    renewed_keys: list[tuple[bytes, ...]] = []
     turns = SimpleNamespace(
         begin=lambda: None,
         env=SimpleNamespace(report=lambda event, **detail: None),
         loop=SimpleNamespace(call_later=lambda seconds, job: None),
     )
-    access = SimpleNamespace(renew=lambda keys, ca: told.append(keys))
+    access = SimpleNamespace(renew=lambda keys, ca: renewed_keys.append(keys))
     monkeypatch.setattr(security, "turns", turns, raising=False)
     monkeypatch.setattr(security, "access", access, raising=False)
     monkeypatch.setattr(security, "_renewed_at", 0.0)
-    look = Security._signatures
+    read_signatures = Security._signatures
 
     def look_and_replace(security: Security) -> list[tuple[int, int, int] | None]:
-        seen = look(security)
-        monkeypatch.setattr(Security, "_signatures", look)
+        seen = read_signatures(security)
+        monkeypatch.setattr(Security, "_signatures", read_signatures)
         security.file.write_bytes(new.encode())
         return seen
 
     monkeypatch.setattr(Security, "_signatures", look_and_replace)
     security._check_certificate()
     security._check_certificate()
-    assert told == [new.users_keys]
+    assert renewed_keys == [new.users_keys]

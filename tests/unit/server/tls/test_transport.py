@@ -27,7 +27,7 @@ from tests.support.fakes.http_node import FakeTransport
 SEED = int(os.environ.get("KVORUM_FUZZ_SEED", "1"))
 ROUNDS = int(os.environ.get("KVORUM_FUZZ_ROUNDS", "300"))
 HEAD_BYTES = 3  # The number of leading bytes by which a node recognizes TLS.
-LOOP_KEPT_NS = 10_000_000
+LOOP_BLOCKED_MAX_NS = 10_000_000
 TRIES = 4
 
 
@@ -61,12 +61,12 @@ class DamagedHandshake:
         hello = self._stream.start()
         return hello if self._begins_well else damaged(hello, self._random)
 
-    def go_on(self, answer: bytes) -> bytes:
+    def respond(self, response: bytes) -> bytes:
         """Consume part of the node's response, and return the bytes to send next, if any."""
         if not self.waits:
             return b""
         try:
-            self._stream.receive(answer)
+            self._stream.receive(response)
         except TlsFailed:
             self.waits = False
         if not self._stream.is_open:
@@ -75,7 +75,7 @@ class DamagedHandshake:
         return damaged(self._stream.take_output(), self._random)
 
 
-class Inside(asyncio.Protocol):
+class InnerProtocol(asyncio.Protocol):
     """The application protocol that receives the decrypted data."""
 
     def __init__(self) -> None:
@@ -110,29 +110,29 @@ def security(tmp_path: Path) -> Security:
     return security_of(tmp_path, plain_too=False)
 
 
-def accepted(security: Security) -> tuple[InboundTls, Inside, FakeTransport]:
-    inside, transport = Inside(), FakeTransport()
+def accepted(security: Security) -> tuple[InboundTls, InnerProtocol, FakeTransport]:
+    inside, transport = InnerProtocol(), FakeTransport()
     connection = InboundTls(inside, security, TlsStream(security.native_context, accepted=True))
     connection.connection_made(cast(Any, transport))
     return connection, inside, transport
 
 
-def test_what_is_no_tls_is_refused_in_its_own_language(security: Security) -> None:
-    for data, answer in [(b"GET / HTTP/1.1\r\n", b"HTTP/1.1 400"), (b"\x40\0\0\0\x01", b"")]:
+def test_plaintext_client_gets_error_in_its_own_protocol(security: Security) -> None:
+    for data, response in [(b"GET / HTTP/1.1\r\n", b"HTTP/1.1 400"), (b"\x40\0\0\0\x01", b"")]:
         connection, inside, transport = accepted(security)
         for byte in data[:4]:
             if not transport.closed:
                 connection.data_received(bytes([byte]))
         assert (transport.closed, inside.received) == (True, b"")
-        if answer:
-            assert transport.written.startswith(answer)
+        if response:
+            assert transport.written.startswith(response)
         else:
             reply = decode_reply(transport.written[LENGTH_BYTES:])
             assert isinstance(reply, Reject)
             assert reply.code == "tls"
 
 
-def test_both_are_taken_while_a_cluster_changes_over(tmp_path: Path) -> None:
+def test_plaintext_is_accepted_and_counted_during_migration_to_tls(tmp_path: Path) -> None:
     security = security_of(tmp_path, plain_too=True)
     connection, inside, _ = accepted(security)
     connection.data_received(b"\x40\0")
@@ -144,7 +144,7 @@ def test_both_are_taken_while_a_cluster_changes_over(tmp_path: Path) -> None:
     assert security.plain_count == 0
 
 
-def test_only_a_long_wait_for_its_turn_gives_a_connection_more_time(
+def test_only_long_wait_in_handshake_queue_extends_connection_deadline(
     security: Security, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock = [100.0]
@@ -162,7 +162,7 @@ def test_only_a_long_wait_for_its_turn_gives_a_connection_more_time(
     assert asyncio.run(kept_until(2)) == 102.5
 
 
-def test_a_fault_at_one_connection_does_not_keep_the_next_from_its_turn(security: Security) -> None:
+def test_exception_in_one_handshake_does_not_block_the_next(security: Security) -> None:
 
     async def run() -> None:
         hello = TlsStream(security.outbound_context).start()
@@ -179,16 +179,16 @@ def test_a_fault_at_one_connection_does_not_keep_the_next_from_its_turn(security
     asyncio.run(run())
 
 
-def test_damaged_handshakes_end_their_connection_and_keep_nobody_waiting(
+def test_corrupt_handshakes_deliver_no_data_and_do_not_block_event_loop(
     security: Security, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     random = Random(SEED)
     spent: list[int] = []  # CPU time of each call, in nanoseconds.
-    honest = InboundTls.shake_hands
+    real_shake_hands = InboundTls.shake_hands
 
     def shake_hands(connection: InboundTls) -> None:
         begun = thread_time_ns()
-        honest(connection)
+        real_shake_hands(connection)
         spent.append(thread_time_ns() - begun)
 
     monkeypatch.setattr(InboundTls, "shake_hands", shake_hands)
@@ -198,13 +198,13 @@ def test_damaged_handshakes_end_their_connection_and_keep_nobody_waiting(
             caller = DamagedHandshake(security.outbound_context, random)
             connection, inside, transport = accepted(security)
             assert connection.get_extra_info("kept_until") == 0
-            said = caller.begin()
-            while said and not transport.closed:
-                connection.data_received(said)
+            outgoing = caller.begin()
+            while outgoing and not transport.closed:
+                connection.data_received(outgoing)
                 while not transport.reading and not transport.closed:
                     await asyncio.sleep(0)
-                answer, transport.written = transport.written, b""
-                said = caller.go_on(answer) if answer and not transport.closed else b""
+                response, transport.written = transport.written, b""
+                outgoing = caller.respond(response) if response and not transport.closed else b""
             assert inside.received == b""
 
     for _ in range(TRIES):  # Retry, because other load on the machine also affects CPU time.
@@ -213,6 +213,6 @@ def test_damaged_handshakes_end_their_connection_and_keep_nobody_waiting(
         assert len(spent) > ROUNDS
         # The 90th percentile is typical of the calls that generate keys.
         usual = sorted(spent)[len(spent) * 9 // 10]
-        if max(spent) < max(LOOP_KEPT_NS, 4 * usual):
+        if max(spent) < max(LOOP_BLOCKED_MAX_NS, 4 * usual):
             return
     pytest.fail(f"a call has kept the loop for {max(spent) / 1e6:.1f} ms")
