@@ -45,7 +45,7 @@ def test_interpreted_subclasses_of_compiled_classes_can_be_instantiated(
 
 
 # These tests monkeypatch module attributes, which has no effect on compiled functions.
-PATCHED = ("cut_short_is_asked_again", "are_only_looked_at_when_they_are_due")
+PATCHED = ("resent_if_handling_its_response_was_interrupted", "are_checked_only_when_due")
 
 
 def test_client_unit_tests_pass_on_the_compiled_build(monkeypatch: pytest.MonkeyPatch) -> None:
