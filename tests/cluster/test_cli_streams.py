@@ -13,7 +13,7 @@ from tests.support.requirements import requires
 
 
 @pytest.fixture
-def says(cluster: RunningCluster) -> "BashShell":
+def bash(cluster: RunningCluster) -> "BashShell":
     return BashShell(cluster)
 
 
@@ -46,8 +46,8 @@ class BashShell:
     ],
 )
 @requires("linux")
-def test_unwritable_stdout_exits_with_code_7(says: BashShell, line: str) -> None:
-    code, _, stderr = says(line)
+def test_unwritable_stdout_exits_with_code_7(bash: BashShell, line: str) -> None:
+    code, _, stderr = bash(line)
     assert (code, len(stderr.splitlines())) == (7, 1), stderr
     assert "standard output: No space left on device; " in stderr
     if "--json" in line:
@@ -55,81 +55,81 @@ def test_unwritable_stdout_exits_with_code_7(says: BashShell, line: str) -> None
 
 
 @pytest.mark.parametrize("command", ["put lost v", "status", "table list --json", "get --help"])
-def test_broken_pipe_exits_with_code_7_and_no_message(says: BashShell, command: str) -> None:
-    assert says(f"(sleep 0.5; kvorum {command}) | exec true") == (7, "", "")
+def test_broken_pipe_exits_with_code_7_and_no_message(bash: BashShell, command: str) -> None:
+    assert bash(f"(sleep 0.5; kvorum {command}) | exec true") == (7, "", "")
 
 
 @requires("linux")
-def test_put_is_applied_even_if_stdout_is_unwritable(says: BashShell) -> None:
-    assert says("kvorum put kept v > /dev/full")[0] == 7
-    assert says("kvorum get kept") == (0, "v\n", "")
+def test_put_is_applied_even_if_stdout_is_unwritable(bash: BashShell) -> None:
+    assert bash("kvorum put kept v > /dev/full")[0] == 7
+    assert bash("kvorum get kept") == (0, "v\n", "")
 
 
 @requires("linux")
-def test_failure_keeps_its_exit_code_if_stdout_and_stderr_are_unwritable(says: BashShell) -> None:
+def test_failure_keeps_its_exit_code_if_stdout_and_stderr_are_unwritable(bash: BashShell) -> None:
     for line in ("kvorum put k v --w 9", "kvorum trace put k v --blind --w 9"):
-        assert says(f"{line} > /dev/full 2> /dev/full")[0] == 1
-    assert says("kvorum get never > /dev/full 2>/dev/full")[0] == 3
+        assert bash(f"{line} > /dev/full 2> /dev/full")[0] == 1
+    assert bash("kvorum get never > /dev/full 2>/dev/full")[0] == 3
 
 
 @requires("linux")
-def test_put_is_applied_and_exits_with_code_7_if_stderr_is_unwritable(says: BashShell) -> None:
-    says("kvorum put several a --blind; kvorum put several b --blind")
-    assert says("kvorum put several c 2> /dev/full")[0] == 7
-    assert says("kvorum get several")[1] == "c\n"
+def test_put_is_applied_and_exits_with_code_7_if_stderr_is_unwritable(bash: BashShell) -> None:
+    bash("kvorum put several a --blind; kvorum put several b --blind")
+    assert bash("kvorum put several c 2> /dev/full")[0] == 7
+    assert bash("kvorum get several")[1] == "c\n"
 
 
-def test_commands_succeed_with_closed_standard_streams(says: BashShell) -> None:
-    assert says("kvorum put closed v >&-") == (0, "", "")
-    assert says("kvorum put closed v --json >&-") == (0, "", "")
-    assert says("kvorum get closed >&- 2>&-") == (0, "", "")
-    assert says("kvorum get closed <&-") == (0, "v\n", "")
+def test_commands_succeed_with_closed_standard_streams(bash: BashShell) -> None:
+    assert bash("kvorum put closed v >&-") == (0, "", "")
+    assert bash("kvorum put closed v --json >&-") == (0, "", "")
+    assert bash("kvorum get closed >&- 2>&-") == (0, "", "")
+    assert bash("kvorum get closed <&-") == (0, "v\n", "")
 
 
-def test_put_from_closed_stdin_fails_and_writes_nothing(says: BashShell) -> None:
-    says("kvorum put given v")
-    code, _, stderr = says("kvorum put given - <&-")
+def test_put_from_closed_stdin_fails_and_writes_nothing(bash: BashShell) -> None:
+    bash("kvorum put given v")
+    code, _, stderr = bash("kvorum put given - <&-")
     assert code == 2
     assert "standard input is closed" in stderr
-    assert says("kvorum get given")[1] == "v\n"
+    assert bash("kvorum get given")[1] == "v\n"
 
 
-def test_trace_exits_with_the_code_of_the_traced_command(says: BashShell) -> None:
-    code, stdout, stderr = says("kvorum trace get nobody")
+def test_trace_exits_with_the_code_of_the_traced_command(bash: BashShell) -> None:
+    code, stdout, stderr = bash("kvorum trace get nobody")
     assert (code, "responded after" in stdout) == (3, True)
     assert "'nobody' has no value" in stderr
 
 
-def test_json_output_is_utf8_for_any_key_and_locale(says: BashShell) -> None:
+def test_json_output_is_utf8_for_any_key_and_locale(bash: BashShell) -> None:
     key = r"$'\xff\xfe'"
     for line in (f"kvorum put {key} v", f"kvorum get {key}", f"kvorum explain {key}"):
-        code, stdout, _ = says(f"{line} --json")
+        code, stdout, _ = bash(f"{line} --json")
         assert (code, json.loads(stdout)["key"]) == (0, {"base64": "//4="})
-    code, stdout, _ = says("PYTHONIOENCODING=ascii kvorum put é v --json")
+    code, stdout, _ = bash("PYTHONIOENCODING=ascii kvorum put é v --json")
     assert (code, json.loads(stdout)["key"]) == (0, "é")
 
 
-def test_unprintable_key_is_escaped(says: BashShell) -> None:
+def test_unprintable_key_is_escaped(bash: BashShell) -> None:
     assert (
         r"'\xff\xfe' with sort key 's' has no value"
-        in says(r"kvorum get $'\xff\xfe' --table default --sort-key s")[2]
+        in bash(r"kvorum get $'\xff\xfe' --table default --sort-key s")[2]
     )
-    code, stdout, stderr = says(r"kvorum explain $'\xff'")
+    code, stdout, stderr = bash(r"kvorum explain $'\xff'")
     assert (code, stderr) == (0, "")
     assert stdout.startswith(r"'\xff' of default: ")
-    code, stdout, stderr = says("PYTHONIOENCODING=ascii kvorum explain é")
+    code, stdout, stderr = bash("PYTHONIOENCODING=ascii kvorum explain é")
     assert (code, stderr) == (0, "")
     assert stdout.startswith(r"'\xe9' of default: ")
 
 
-def test_json_output_encodes_non_utf8_file_name_as_base64(says: BashShell, tmp_path: Path) -> None:
-    code, stdout, _ = says(f"cd {tmp_path}; kvorum aside export $'\\xff' --json")
+def test_json_output_encodes_non_utf8_file_name_as_base64(bash: BashShell, tmp_path: Path) -> None:
+    code, stdout, _ = bash(f"cd {tmp_path}; kvorum aside export $'\\xff' --json")
     assert (code, json.loads(stdout)["file"]) == (0, {"base64": "/w=="})
 
 
-def test_listing_piped_into_head_exits_without_error(says: BashShell) -> None:
+def test_listing_piped_into_head_exits_without_error(bash: BashShell) -> None:
     with_many = 'for i in $(seq 20000); do echo \'{"key": "many/\'$i\'", "value": "v"}\'; done'
-    assert says(f"{with_many} | kvorum import -")[0] == 0
+    assert bash(f"{with_many} | kvorum import -")[0] == 0
     for command in ("kvorum keys --prefix many/", "kvorum export --prefix many/"):
-        code, stdout, stderr = says(f"{command} | head -n 1")
+        code, stdout, stderr = bash(f"{command} | head -n 1")
         assert (code, len(stdout.splitlines()), stderr) == (0, 1, "")

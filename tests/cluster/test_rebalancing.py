@@ -120,7 +120,7 @@ def test_all_addresses_can_be_changed_in_the_topology_file() -> None:
                 assert client.table("default").get("alice").value == b"book"
                 wait_until(
                     lambda: (
-                        [each.address for each in client.learn_topology().members]
+                        [member.address for member in client.learn_topology().members]
                         == moved.addresses
                     ),
                     "the cluster does not learn where its members are",

@@ -36,7 +36,7 @@ def test_json_log_stays_valid_json_even_for_tracebacks(
         for key in ("key of a fault", "key of the end"):
             with cluster.connect(timeout_seconds=2.0) as client, pytest.raises(KvorumError):
                 client.table("default").get(key)
-        wait_until(lambda: not node.running, "the node goes on")
+        wait_until(lambda: not node.running, "the node is still running")
         assert node.exit_code == EXIT_BROKEN
         lines = log_events(node)
     assert lines[0]["event"] == "listening"
@@ -112,7 +112,7 @@ def test_ctrl_c_stops_a_node_cleanly_with_connections_open() -> None:
         ):
             half.sendall(b"PUT /tables/default/keys/half HTTP/1.1\r\nHost: localhost\r\n")
             node.signal(signal.SIGINT)
-            wait_until(lambda: not node.running, "the node goes on")
+            wait_until(lambda: not node.running, "the node is still running")
             assert idle.recv(1) == b""
         assert node.exit_code == 0
         stopped = last_event(node)
@@ -126,7 +126,7 @@ def test_second_signal_aborts_a_graceful_shutdown(
     with stopping_with_pending_put(stop_timeout_ms=60_000) as node:
         assert node.running, "it waits for the put"
         node.signal(signal.SIGTERM)
-        wait_until(lambda: not node.running, "the node goes on")
+        wait_until(lambda: not node.running, "the node is still running")
         assert node.exit_code == 130
         assert last_event(node)["event"] != "stopped"
 
@@ -136,6 +136,6 @@ def test_graceful_shutdown_waits_for_requests_only_until_the_stop_timeout(
 ) -> None:
     break_nodes(monkeypatch, tmp_path, "ignore_acks")
     with stopping_with_pending_put(stop_timeout_ms=500) as node:
-        wait_until(lambda: not node.running, "the node goes on")
+        wait_until(lambda: not node.running, "the node is still running")
         assert node.exit_code == 0
         assert last_event(node)["event"] == "stopped"

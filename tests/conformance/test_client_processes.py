@@ -353,7 +353,7 @@ def test_blocking_receive_uses_the_shortest_possible_socket_timeout(node):
 @pytest.mark.parametrize("layout", ["ii", "qq"])
 def test_receive_timeout_has_the_size_that_the_kernel_uses(layout):
     class Recording:
-        def getsockopt(self, *given):
+        def getsockopt(self, *arguments):
             return bytes(struct.calcsize(layout))
 
         def setsockopt(self, level, option, value):

@@ -329,7 +329,7 @@ def test_tasks_share_a_client_and_cancellation_leaves_no_open_request(node: Fake
 
     node.answer = silent_for_alice
 
-    async def story() -> None:
+    async def main() -> None:
         async with kvorum.aconnect(node.address) as client:
             table = client.table("default")
             waiting = asyncio.create_task(table.put("alice", b"book"))
@@ -343,19 +343,19 @@ def test_tasks_share_a_client_and_cancellation_leaves_no_open_request(node: Fake
         with pytest.raises(kvorum.Refused, match="the client is closed"):
             await table.get("bob")
 
-    asyncio.run(story())
+    asyncio.run(main())
 
 
 def test_asyncio_client_refuses_requests_before_it_is_connected(node: FakeNode) -> None:
-    async def story() -> None:
+    async def main() -> None:
         with pytest.raises(kvorum.Refused, match="async with"):
             await kvorum.aconnect(node.address).table("default").get("alice")
 
-    asyncio.run(story())
+    asyncio.run(main())
 
 
 def test_aconnect_can_be_awaited_and_then_entered(node: FakeNode) -> None:
-    async def story() -> None:
+    async def main() -> None:
         client = await kvorum.aconnect(node.address)
         await client.table("default").put("alice", b"book")
         async with client:
@@ -363,7 +363,7 @@ def test_aconnect_can_be_awaited_and_then_entered(node: FakeNode) -> None:
         with pytest.raises(kvorum.Refused, match="connect only once"):
             await client
 
-    asyncio.run(story())
+    asyncio.run(main())
     assert node.connections == 1
 
 
@@ -393,13 +393,13 @@ def test_asyncio_client_refuses_calls_from_another_event_loop(node: FakeNode) ->
         with pytest.raises(kvorum.Refused, match="connect a separate client in this loop"):
             await client.close()
 
-    async def story() -> None:
+    async def main() -> None:
         async with kvorum.aconnect(node.address) as client:
             await client.table("default").put("alice", b"book")
             await asyncio.to_thread(asyncio.run, elsewhere(client))
             assert (await client.table("default").get("alice")).value == b"book"
 
-    asyncio.run(story())
+    asyncio.run(main())
 
 
 @each_client

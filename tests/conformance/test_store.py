@@ -232,7 +232,7 @@ def test_table_supports_dict_syntax_and_explains_unsupported_uses(
         with pytest.raises(AttributeError, match=r"client\.table\('default'\)\.delete_many\("):
             client.delete_many([key])
 
-    async def story() -> None:
+    async def main() -> None:
         async with kvorum.aconnect(cluster.addresses) as client:
             table: Any = client.table("default")
             await table.set(key, b"book")
@@ -246,7 +246,7 @@ def test_table_supports_dict_syntax_and_explains_unsupported_uses(
             with pytest.raises(TypeError, match=r"await table\.get"):
                 _ = key in table
 
-    asyncio.run(story())
+    asyncio.run(main())
 
 
 def test_two_puts_with_the_same_context_become_siblings(table: Any, key: str) -> None:

@@ -86,7 +86,7 @@ def replay_stream(streams: Any, arn: str, is_over: Callable[[], bool]) -> list[A
         for record in records:
             key = str(record["Keys"])
             assert items.pop(key, None) == record.get("OldImage"), (
-                "a change is missing, or is told twice"
+                "a change is missing or duplicated"
             )
             if "NewImage" in record:
                 items[key] = record["NewImage"]

@@ -302,13 +302,13 @@ def test_restore_brings_back_a_deleted_table_with_its_settings(api, port, termin
     api.delete_table(TableName=name)
     assert terminal.run("restore", "backups", "--table", name) == 0
     assert terminal.stdout == f"ok: 2 records in dynamodb.{name}\n".encode()
-    for each in (name, f"{name}-old"):
-        assert in_state(api, each, "new") == [("ann", "1"), ("bob", "1")]
-        assert api.scan(TableName=each, IndexName="by-shop")["Count"] == 1
-        described = api.describe_table(TableName=each)["Table"]
+    for restored in (name, f"{name}-old"):
+        assert in_state(api, restored, "new") == [("ann", "1"), ("bob", "1")]
+        assert api.scan(TableName=restored, IndexName="by-shop")["Count"] == 1
+        described = api.describe_table(TableName=restored)["Table"]
         assert described["StreamSpecification"] == stream
         assert api.list_tags_of_resource(ResourceArn=described["TableArn"])["Tags"]
-        ttl_description = api.describe_time_to_live(TableName=each)["TimeToLiveDescription"]
+        ttl_description = api.describe_time_to_live(TableName=restored)["TimeToLiveDescription"]
         assert ttl_description == {"TimeToLiveStatus": "ENABLED", "AttributeName": "until"}
     api.put_item(TableName=f"{name}-old", Item=item("later", 1))
     streams, arn = api_at(port, "dynamodbstreams"), described["LatestStreamArn"]
@@ -319,7 +319,7 @@ def test_restore_brings_back_a_deleted_table_with_its_settings(api, port, termin
     wait_until(lambda: streams.get_records(ShardIterator=position)["Records"], "no records")
     records = streams.get_records(ShardIterator=position)["Records"]
     streams.close()
-    assert [each["dynamodb"]["Keys"]["user"]["S"] for each in records] == ["later"]
+    assert [record["dynamodb"]["Keys"]["user"]["S"] for record in records] == ["later"]
 
 
 def test_interrupted_restore_is_invisible_and_can_be_repeated_or_dropped(

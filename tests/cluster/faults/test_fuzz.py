@@ -185,7 +185,7 @@ def cluster() -> Iterator[RunningCluster]:
 
 
 @pytest.fixture(scope="module")
-def deceived() -> Iterator[RunningCluster]:
+def impostor_cluster() -> Iterator[RunningCluster]:
     """Provide a separate cluster for fuzzing as a member, because nodes may spread
     accepted input.
     """
@@ -262,7 +262,7 @@ def _real_batches(topology: Topology) -> list[bytes]:
 
 
 @contextmanager
-def expect_healthy_cluster(cluster: RunningCluster, is_deceived: bool = False) -> Iterator[None]:
+def expect_healthy_cluster(cluster: RunningCluster, has_impostor: bool = False) -> Iterator[None]:
     """Assert that the nodes serve well-behaved clients during and after the block,
     without leaks.
     """
@@ -275,7 +275,7 @@ def expect_healthy_cluster(cluster: RunningCluster, is_deceived: bool = False) -
         closing(connection),
         Client(addresses, only_given=True) as client,
         good_client(partial(put_and_get, client)),
-        good_client(partial(put_and_get_over_http, connection, 2 if is_deceived else 0)),
+        good_client(partial(put_and_get_over_http, connection, 2 if has_impostor else 0)),
     ):
         yield
     for node_address in addresses:
@@ -328,18 +328,18 @@ def shake_hands(cluster: RunningCluster, raw_client: RawClient, role: str, targe
     "role", ["", ROLE_CLIENT, ROLE_DATA, ROLE_LARGE, ROLE_CONTROL, ROLE_FORWARD]
 )
 def test_malformed_frames_do_not_affect_nodes_or_other_clients(
-    cluster: RunningCluster, deceived: RunningCluster, role: str
+    cluster: RunningCluster, impostor_cluster: RunningCluster, role: str
 ) -> None:
     """With a role, the frames follow a valid handshake. Some connections stay open
     until the end.
     """
     if role not in ("", ROLE_CLIENT):
-        cluster = deceived
+        cluster = impostor_cluster
     random = Random(f"{SEED} {role}")
     garbler = FrameGarbler(random, cluster.topology)
     targets = [node.member for name, node in cluster.processes.items() if name != ABSENT]
     left_open: list[RawClient] = []
-    with expect_healthy_cluster(cluster, cluster is deceived):
+    with expect_healthy_cluster(cluster, cluster is impostor_cluster):
         for _ in range(ROUNDS):
             target = random.choice(targets)
             raw_client = RawClient(target.address)
@@ -384,10 +384,13 @@ class ImpostorMember(FakeNode):
 
 
 def test_malformed_responses_from_a_member_do_not_affect_other_nodes(
-    deceived: RunningCluster,
+    impostor_cluster: RunningCluster,
 ) -> None:
-    garbler = FrameGarbler(Random(f"{SEED} answers"), deceived.topology)
-    with expect_healthy_cluster(deceived, True), ImpostorMember(deceived, garbler) as member:
+    garbler = FrameGarbler(Random(f"{SEED} answers"), impostor_cluster.topology)
+    with (
+        expect_healthy_cluster(impostor_cluster, True),
+        ImpostorMember(impostor_cluster, garbler) as member,
+    ):
         watch = Stopwatch()
         while member.connections < ROUNDS // 6 and not watch.is_past(8.0):
             time.sleep(0.05)

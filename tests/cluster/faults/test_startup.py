@@ -121,14 +121,14 @@ def test_serve_rejects_an_unwritable_data_directory(tmp_path: Path, kind: str) -
 
 @requires("tmpfs-mounts")
 @pytest.mark.parametrize(
-    ("options", "expected", "told"),
+    ("options", "expected", "message"),
     [
         ("ro", EXIT_BAD_SETTINGS, "Read-only file system"),
         ("size=16k", 1, "No space left on device"),
     ],
 )
 def test_read_only_disk_is_a_settings_error_but_full_disk_is_not(
-    tmp_path: Path, options: str, expected: int, told: str
+    tmp_path: Path, options: str, expected: int, message: str
 ) -> None:
     """The exit codes differ because a service manager does not restart a misconfigured node."""
     data = tmp_path / "data"
@@ -138,4 +138,4 @@ def test_read_only_disk_is_a_settings_error_but_full_disk_is_not(
         code, output = serve(init_topology(tmp_path), data)
     finally:
         subprocess.run(["umount", str(data)], check=True)
-    assert (code, told in output) == (expected, True), output
+    assert (code, message in output) == (expected, True), output

@@ -72,7 +72,7 @@ def test_atomic_tables_move_to_another_data_center_while_they_are_used() -> None
             client.change_member("home", "leave", of_region=True)
             leaving = [cluster.processes.pop(name) for name in "abc"]
             wait_until(
-                lambda: not any(each.running for each in leaving), "home does not leave", 120
+                lambda: not any(node.running for node in leaving), "home does not leave", 120
             )
             counter.wait_for(INCREMENTS_PER_STEP)
         with cluster.connect() as client:
@@ -80,7 +80,7 @@ def test_atomic_tables_move_to_another_data_center_while_they_are_used() -> None
             total = int(table.get("sold").value)
             assert counter.added <= total <= counter.added + counter.unknown
             feed_values = (
-                int(each.value) for each in table.changes("billing") if each.key == b"sold"
+                int(change.value) for change in table.changes("billing") if change.key == b"sold"
             )
-            sums = [*takewhile(lambda each: each != total, feed_values), total]
+            sums = [*takewhile(lambda value: value != total, feed_values), total]
             assert sorted({*sums}) == list(range(1, total + 1))

@@ -30,13 +30,13 @@ def test_regions_converge_after_a_network_partition_and_one_can_leave(tmp_path: 
     with up(tmp_path, port, *options) as (_, ready):
         eu_node, us_node = (ready["nodes"][name]["address"] for name in "ac")
 
-        def types(*words: str) -> tuple[int, str]:
+        def run_command(*words: str) -> tuple[int, str]:
             more = ("--data", str(tmp_path)) if words[0] == "up" else ("--nodes", eu_node)
             result = typed(*words, *more)
             return result.code, result.out + result.err
 
         for words, expected in INVALID_COMMANDS:
-            code, output = types(*words)
+            code, output = run_command(*words)
             assert (code in (1, 2), expected in output) == (True, True), output
         with kvorum.connect(eu_node) as eu, kvorum.connect(us_node) as us:
             eu.create_table("tags", resolution="set")
@@ -44,7 +44,7 @@ def test_regions_converge_after_a_network_partition_and_one_can_leave(tmp_path: 
                 eu.sets("tags")[key].add("old")
             before = [{"old"}] * len(KEYS)
             wait_until(lambda: tags(us) == before, "the writes have not crossed")
-            code, output = types("up", "--cut", "us")
+            code, output = run_command("up", "--cut", "us")
             assert (code, output.startswith("regions eu and us cannot reach each other")) == (
                 0,
                 True,
@@ -56,15 +56,15 @@ def test_regions_converge_after_a_network_partition_and_one_can_leave(tmp_path: 
                     eu.sets("tags")[key].discard("old")
             assert {"old", "us"} in tags(us)
             assert {"eu"} in tags(eu)
-            assert types("up", "--heal") == (0, "all regions are connected\n")
+            assert run_command("up", "--heal") == (0, "all regions are connected\n")
             merged = [{"eu", "us", "old"}, {"eu", "us"}] * (len(KEYS) // 2)
             wait_until(lambda: tags(eu) == tags(us) == merged, "the regions are not equal")
-        code, output = types("backup", str(tmp_path / "backups"))
+        code, output = run_command("backup", str(tmp_path / "backups"))
         assert (code, f"{len(KEYS)} records in" in output) == (0, True), output
-        code, output = types("leave", "--region", "us")
+        code, output = run_command("leave", "--region", "us")
         assert (code, "us has left" in output) == (0, True)
         with kvorum.connect(eu_node) as eu:
             assert [member.name for member in eu.learn_topology().members] == ["a", "b"]
             assert tags(eu) == merged
-        code, output = types("leave", "--region", "eu")
+        code, output = run_command("leave", "--region", "eu")
         assert (code, "eu is the last region" in output) == (1, True)
