@@ -1,8 +1,9 @@
-"""What a release offers to its users, as a list that a later one is held against.
+"""Lists the public interface of a release, so that later versions can be checked against it.
 
-The list says of each function, command, setting, route and metric what may be relied on, one short
-promise each: ``ttl_seconds=`` may be given, ``ttl_seconds=None`` is its default, ``.context`` can
-be read, ``needs key`` has to be given. ``broken_promises`` tells what a later list lacks.
+Each function, command, setting, route and metric has a list of short "promises" that users may rely
+on. For example, ``ttl_seconds=`` means that this argument is accepted, ``ttl_seconds=None`` states
+its default, ``.context`` is a readable attribute, and ``needs key`` marks a required argument.
+``broken_promises`` compares two such lists.
 """
 
 import ast
@@ -24,12 +25,12 @@ from collections.abc import Iterator
 from typing import Any
 
 NEEDS = "needs "
-Promises = dict[str, list[str]]  # by what makes them
-Interface = dict[str, Promises]  # by kind
+Promises = dict[str, list[str]]  # The promises of each function, command, setting, route or metric.
+Interface = dict[str, Promises]  # Grouped by kind, such as "python" or "commands".
 
 
 def broken_promises(then: Interface, now: Interface) -> list[str]:
-    """Return what ``then`` offered and ``now`` does not, and what ``now`` demands beyond it."""
+    """Describe everything that ``now`` has removed or newly requires, compared with ``then``."""
     broken = []
     for kind, offered in then.items():
         for name, promises in offered.items():
@@ -53,80 +54,95 @@ def broken_promises(then: Interface, now: Interface) -> list[str]:
 
 
 def _is_kept(promise: str, today: list[str]) -> bool:
-    """Return whether a promise is there: an option that takes any text takes each earlier word."""
+    """Return whether a promise still holds. An option that takes any text keeps all old choices."""
     option, _, word = promise.partition(" ")
-    takes_any = option in today and not any(each.startswith(f"{option} ") for each in today)
+    takes_any = option in today and not any(current.startswith(f"{option} ") for current in today)
     return promise in today or (option.startswith("--") and bool(word) and takes_any)
 
 
-# Python.
+# The Python API.
 
 
 def python_interface() -> Promises:
     """List the public names of ``kvorum``: arguments, attributes of results and of exceptions."""
     import kvorum
 
-    found: Promises = {}
+    promises: Promises = {}
     for name in kvorum.__all__:
         public = getattr(kvorum, name)
         if not inspect.isclass(public):
-            found[name] = arguments_of(public) if callable(public) else []
+            promises[name] = arguments_of(public) if callable(public) else []
         elif issubclass(public, Exception):
-            above = [base.__name__ for base in public.__mro__[1:] if is_ours(base)]
-            found[name] = [*(f"is {base}" for base in above), *attributes_of(public)]
+            bases = [base.__name__ for base in public.__mro__[1:] if is_ours(base)]
+            promises[name] = [*(f"is {base}" for base in bases), *attributes_of(public)]
         elif callable(getattr(public, "table", None)):
-            found |= methods_of(name, public)
+            promises |= methods_of(name, public)
             table = hints_of(public.table)["return"]
-            found |= methods_of(f"{name}.table()", class_of(table))
+            promises |= methods_of(f"{name}.table()", class_of(table))
         else:
-            found[name] = attributes_of(public)
-    return found
+            promises[name] = attributes_of(public)
+    return promises
 
 
 def methods_of(name: str, public: type) -> Promises:
-    """List what a client or table can be asked; of what it answers, the attributes as well."""
+    """List the methods of a client or table class, and the attributes of their results."""
     import kvorum
 
-    found: Promises = {
-        name: [each for each in attributes_of(public) if not callable(getattr(public, each[1:], 0))]
+    promises: Promises = {
+        name: [
+            dotted_name
+            for dotted_name in attributes_of(public)
+            if not callable(getattr(public, dotted_name[1:], 0))
+        ]
     }
     for attribute, member in inspect.getmembers(public):
         if attribute.startswith("_") and attribute not in ("__enter__", "__aenter__"):
             continue
-        made = member.fget if isinstance(member, property) else member
-        if not callable(made):
+        function = member.fget if isinstance(member, property) else member
+        if not callable(function):
             continue
         if not isinstance(member, property):
-            found[f"{name}.{attribute}()"] = arguments_of(made, bound=True)
-        # What has a name of its own is described there.
-        answer = class_of(hints_of(made).get("return"))
-        if is_ours(answer) and not hasattr(kvorum, answer.__name__) and attribute != "table":
-            found[f"{name}.{attribute} answers"] = [*paths_of(answer)]
-    return found
+            promises[f"{name}.{attribute}()"] = arguments_of(function, bound=True)
+        # Result types that kvorum exports are listed under their own names.
+        result_type = class_of(hints_of(function).get("return"))
+        if (
+            is_ours(result_type)
+            and not hasattr(kvorum, result_type.__name__)
+            and attribute != "table"
+        ):
+            promises[f"{name}.{attribute} answers"] = [*paths_of(result_type)]
+    return promises
 
 
 def arguments_of(function: Any, bound: bool = False) -> list[str]:
-    """List how each argument may be given, its default, and whether it must be there."""
-    found = []
-    for position, one in enumerate([*inspect.signature(function).parameters.values()][bound:], 1):
-        if one.kind is one.VAR_KEYWORD and "Unpack" in str(one.annotation):
-            (fields,) = typing.get_args(hints_of(function)[one.name])
-            found += [f"{name}={default}" for name in hints_of(fields) for default in ("", None)]
-        if one.kind in (one.VAR_POSITIONAL, one.VAR_KEYWORD):
+    """List how each argument can be passed, its default, and whether it is required."""
+    promises = []
+    for position, parameter in enumerate(
+        [*inspect.signature(function).parameters.values()][bound:], 1
+    ):
+        if parameter.kind is parameter.VAR_KEYWORD and "Unpack" in str(parameter.annotation):
+            (fields,) = typing.get_args(hints_of(function)[parameter.name])
+            promises += [f"{name}={default}" for name in hints_of(fields) for default in ("", None)]
+        if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
             continue
-        if one.kind is not one.KEYWORD_ONLY:
-            found.append(f"{position}: {one.name}")
-        if one.kind is not one.POSITIONAL_ONLY:
-            found.append(f"{one.name}=")
-        default = repr(one.default)
+        if parameter.kind is not parameter.KEYWORD_ONLY:
+            promises.append(f"{position}: {parameter.name}")
+        if parameter.kind is not parameter.POSITIONAL_ONLY:
+            promises.append(f"{parameter.name}=")
+        default = repr(parameter.default)
         if " object at 0x" in default:
-            default = type(one.default).__name__  # Where it lies is no promise.
-        found.append(f"{NEEDS}{one.name}" if one.default is one.empty else f"{one.name}={default}")
-    return found
+            # The memory address in the repr is not part of the interface.
+            default = type(parameter.default).__name__
+        promises.append(
+            f"{NEEDS}{parameter.name}"
+            if parameter.default is parameter.empty
+            else f"{parameter.name}={default}"
+        )
+    return promises
 
 
 def attributes_of(public: type) -> list[str]:
-    """List what can be read of an instance, however its class declares it."""
+    """List the public attributes of a class's instances, however they are declared."""
     builtin = {*dir(Exception), *dir(tuple)}
     names = {*dir(public), *hints_of(public)}
     for base in public.__mro__:
@@ -138,7 +154,7 @@ def attributes_of(public: type) -> list[str]:
 
 
 def paths_of(answer: type, before: str = "") -> Iterator[str]:
-    """List the attributes of an answer and of what it consists of, as in ``.peers[].member``."""
+    """List the attributes of a result type recursively, as in ``.peers[].member``."""
     hints = hints_of(answer)
     for attribute in attributes_of(answer):
         yield before + attribute
@@ -150,20 +166,22 @@ def paths_of(answer: type, before: str = "") -> Iterator[str]:
 
 
 def class_of(hint: Any) -> Any:
-    """Return the class of a type hint; of what a list, tuple or dict holds, where it is one."""
-    arguments = [one for one in typing.get_args(hint) if one not in (types.NoneType, ...)]
+    """Return the class of a type hint or, for a container, the kvorum class of its elements."""
+    arguments = [
+        argument for argument in typing.get_args(hint) if argument not in (types.NoneType, ...)
+    ]
     if is_ours(typing.get_origin(hint)):
         return typing.get_origin(hint)
-    ours = [class_of(one) for one in arguments]
+    ours = [class_of(argument) for argument in arguments]
     return next(filter(is_ours, ours), None) if arguments else hint
 
 
 def hints_of(annotated: Any) -> dict[str, Any]:
-    """Return type hints, of which some may name what is imported for type checkers alone."""
+    """Return type hints, resolving names that are imported only for type checkers."""
     missing: dict[str, Any] = {}
     client = importlib.import_module("kvorum.client")
     for module in pkgutil.walk_packages(client.__path__, "kvorum.client."):
-        importlib.import_module(module.name)  # The package loads some late.
+        importlib.import_module(module.name)  # The package imports some modules lazily.
     while True:
         try:
             return typing.get_type_hints(annotated, localns=missing)
@@ -186,23 +204,23 @@ def is_ours(found: Any) -> bool:
 
 
 def command_interface() -> Promises:
-    """List every command with its options, the words they take, and what must be given."""
+    """List every command with its options, their choices, and its required arguments."""
     from kvorum.cli.framework.parser import REQUIRED, parameters_of
     from kvorum.cli.framework.registry import NAMES, Command
 
-    found = {"kvorum": ["--version"]}
+    commands = {"kvorum": ["--version"]}
     for name, command in NAMES.items():
-        promises = found.setdefault(f"kvorum {name}", [])
-        for one in parameters_of(command.load()) if isinstance(command, Command) else ():
-            if not one.hidden:
-                words = [*one.options] or one.placeholder.split("|")
-                promises += words + [f"{words[0]} {each}" for each in one.choices]
-                promises += [f"{NEEDS}{words[0]}"] if one.default is REQUIRED else []
-    return found
+        promises = commands.setdefault(f"kvorum {name}", [])
+        for parameter in parameters_of(command.load()) if isinstance(command, Command) else ():
+            if not parameter.hidden:
+                words = [*parameter.options] or parameter.placeholder.split("|")
+                promises += words + [f"{words[0]} {choice}" for choice in parameter.choices]
+                promises += [f"{NEEDS}{words[0]}"] if parameter.default is REQUIRED else []
+    return commands
 
 
 def setting_interface() -> Promises:
-    """List the settings, each with the default of this release."""
+    """List the names of the settings."""
     import msgspec
 
     from kvorum.config import NodeConfig
@@ -210,38 +228,42 @@ def setting_interface() -> Promises:
     return {field.name: [] for field in msgspec.structs.fields(NodeConfig)}
 
 
-# What nodes say of themselves.
+# HTTP routes and metrics.
 
 
 def route_interface(openapi: Any) -> Promises:
-    """List the routes of an OpenAPI document: parameters, bodies, and what the answers have."""
-    found: Promises = {}
+    """List the routes of an OpenAPI document with their parameters, bodies and responses."""
+    routes: Promises = {}
     for path, operations in openapi["paths"].items():
         for method, operation in operations.items():
             if method == "parameters":
                 continue
             promises = []
-            for one in [*operation.get("parameters", []), *operations.get("parameters", [])]:
-                if one["in"] != "path":
-                    shown = f"?{one['name']}" if one["in"] == "query" else f"{one['name']}:"
-                    promises += [shown, *([NEEDS + shown] if one.get("required") else [])]
+            for parameter in [*operation.get("parameters", []), *operations.get("parameters", [])]:
+                if parameter["in"] != "path":
+                    shown = (
+                        f"?{parameter['name']}"
+                        if parameter["in"] == "query"
+                        else f"{parameter['name']}:"
+                    )
+                    promises += [shown, *([NEEDS + shown] if parameter.get("required") else [])]
             for kind, content in operation.get("requestBody", {}).get("content", {}).items():
                 promises.append(f"takes {kind}")
                 promises += (f"takes {path}" for path in fields_of(content, openapi))
-            for status, answer in operation["responses"].items():
+            for status, response in operation["responses"].items():
                 if status < "400":
                     promises.append(status)
-                    promises += (f"{status} {name}:" for name in answer.get("headers", {}))
-                    for kind, content in answer.get("content", {}).items():
+                    promises += (f"{status} {name}:" for name in response.get("headers", {}))
+                    for kind, content in response.get("content", {}).items():
                         promises.append(f"{status} {kind}")
                         promises += (f"{status} {path}" for path in fields_of(content, openapi))
-            found[f"{method.upper()} {path}"] = promises
-    return found
+            routes[f"{method.upper()} {path}"] = promises
+    return routes
 
 
 def fields_of(content: Any, openapi: Any) -> list[str]:
-    """List the fields of a JSON body, those of what it holds as well."""
-    found: dict[str, None] = {}
+    """List the fields of a JSON body, including nested fields."""
+    fields: dict[str, None] = {}
 
     def walk(schema: Any, before: str, within: tuple[str, ...]) -> None:
         if not isinstance(schema, dict):
@@ -250,26 +272,32 @@ def fields_of(content: Any, openapi: Any) -> list[str]:
         if name and name not in within:
             walk(openapi["components"]["schemas"][name], before, (*within, name))
         for field, below in schema.get("properties", {}).items():
-            found[f"{before}.{field}"] = None
+            fields[f"{before}.{field}"] = None
             walk(below, f"{before}.{field}", within)
         walk(schema.get("items"), f"{before}[]", within)
         walk(schema.get("additionalProperties"), f"{before}.*", within)
-        for one in [*schema.get("oneOf", []), *schema.get("anyOf", []), *schema.get("allOf", [])]:
-            walk(one, before, within)
+        for variant in [
+            *schema.get("oneOf", []),
+            *schema.get("anyOf", []),
+            *schema.get("allOf", []),
+        ]:
+            walk(variant, before, within)
 
     walk(content.get("schema"), "", ())
-    return [*found]
+    return [*fields]
 
 
 def metric_interface() -> Promises:
     """List the metrics with their kinds and labels."""
     from kvorum.admin import metrics
 
-    return {one.name: [one.kind, *one.labels] for one in metrics.describe()}
+    return {metric.name: [metric.kind, *metric.labels] for metric in metrics.describe()}
 
 
 def interface(data: str, admin: str) -> Interface:
-    """List everything; ``data`` and ``admin`` are where a node serves HTTP, ``host:port``."""
+    """List the whole interface. ``data`` and ``admin`` are a node's HTTP addresses
+    (``host:port``).
+    """
     return {
         "python": python_interface(),
         "commands": command_interface(),
@@ -281,21 +309,23 @@ def interface(data: str, admin: str) -> Interface:
 
 
 def _openapi(address: str) -> Any:
-    with urllib.request.urlopen(f"http://{address}/openapi.json", timeout=20) as answer:
-        return json.load(answer)
+    with urllib.request.urlopen(f"http://{address}/openapi.json", timeout=20) as response:
+        return json.load(response)
 
 
 def encode(found: Interface) -> str:
-    """Write a list with one line for each name, so that two can be compared."""
+    """Encode an interface as JSON with one line per name, so that diffs are readable."""
     kinds = []
     for kind, offered in found.items():
-        rows = [f"  {json.dumps(name)}: {json.dumps(each)}" for name, each in offered.items()]
+        rows = [
+            f"  {json.dumps(name)}: {json.dumps(promises)}" for name, promises in offered.items()
+        ]
         kinds.append(f"{json.dumps(kind)}: {{\n" + ",\n".join(rows) + "\n}")
     return "{" + ",\n".join(kinds) + "}\n"
 
 
 def offered() -> Interface:
-    """Run a node of the kvorum that is imported, and list what all of it offers."""
+    """Start a node with the imported version of kvorum, and list that version's interface."""
     kvorum = [sys.executable, "-m", "kvorum"]
     with contextlib.ExitStack() as bound:
         trials = [bound.enter_context(socket.socket()) for _ in range(3)]
@@ -310,13 +340,13 @@ def offered() -> Interface:
             stdout=subprocess.DEVNULL,
         )
         serve = ["serve", "--name", "a", "--topology", topology, "--engine", "memory"]
-        read, told = os.pipe()
+        read, ready_fd = os.pipe()
         node = subprocess.Popen(
-            [*kvorum, *serve, "--http", data, "--admin", admin, "--ready-fd", str(told)],
-            pass_fds=(told,),
+            [*kvorum, *serve, "--http", data, "--admin", admin, "--ready-fd", str(ready_fd)],
+            pass_fds=(ready_fd,),
             stdout=sys.stderr,
         )
-        os.close(told)
+        os.close(ready_fd)
         try:
             with open(read, "rb") as ready:
                 assert ready.read(), "the node does not start"

@@ -1,19 +1,24 @@
-"""Keep what a release leaves to its users, in a folder under ``releases/``, once and for all:
+"""Stores the compatibility samples of a release in a new directory under ``releases/``.
+
+Run it once per release:
 
     PYTHONPATH=CHECKOUT/src python -m tests.compatibility.make tests/compatibility/releases/VERSION
 
-``interface.json`` lists what it offers, ``settings.toml`` every setting with its default, and
-``source.tar.xz`` is its code, to run its clients and nodes beside today's. ``data.tar.xz`` has the
-topology and the data directories of two nodes, ``a`` after a clean stop and ``b`` after a SIGKILL,
-and ``expected.json`` what was written there, with the contexts that were handed out. With one copy
-of everything (n=1), nothing that is lost from either can come back from the other. What was
-written while ``b`` was down waits at ``a`` as hints.
+``interface.json`` lists the public interface, and ``settings.toml`` has every setting with its
+default. ``source.tar.xz`` contains the code, so that old clients and nodes can run beside current
+ones.
 
-``features.tar.xz`` and ``features.json`` are the same for what ``features.py`` writes, and
-``regions.tar.xz`` has the two regions and the pruned backup folder that ``regions.py`` writes.
+``data.tar.xz`` contains the topology and the data directories of two nodes: ``a`` after a clean
+stop, and ``b`` after SIGKILL. ``expected.json`` lists the records and their contexts. The
+replication factor is 1, so repair cannot hide data that one node has lost. Writes made while ``b``
+was down are stored on ``a`` as hints.
 
-The nodes run in the year 2016 by their clocks, so that what was to expire has expired wherever the
-sample is read.
+``features.tar.xz`` and ``features.json`` are the equivalent files for ``features.py``.
+``regions.tar.xz`` contains the two regions and the pruned backup directory that ``regions.py``
+writes.
+
+The nodes' clocks are set to 2016, so that records with a short TTL have expired whenever the sample
+is read.
 """
 
 import contextlib
@@ -40,16 +45,16 @@ from tests.compatibility import interface
 from tests.compatibility.features import IN_THE_PAST, YEAR, write_features
 from tests.compatibility.regions import write_regions
 
-# Records go to the engine early, and what was deleted is not forgotten meanwhile.
+# Flush records to the engine early, and do not remove tombstones while the sample is written.
 SETTINGS = "flush_bytes = 50_000\nreap_interval_ms = 3_600_000\n"
-KEYS = 8  # of each kind, so that both nodes own some
+KEYS = 8  # The number of keys of each kind, enough for both nodes to own some.
 A_DAY, A_CENTURY = 24 * 3600, 100 * 365 * 24 * 3600
 
 
 def write(client: kvorum.Client, phase: str) -> list[dict[str, Any]]:
-    """Write every kind of record there is; return what is there then, and its contexts."""
+    """Write every kind of record, and return the expected values and their contexts."""
     plain, newest = client.table("default"), client.table("newest")
-    places = []
+    locations = []
     for number in range(KEYS):
         names = {
             kind: f"{phase} {kind} {number}"
@@ -65,35 +70,36 @@ def write(client: kvorum.Client, phase: str) -> list[dict[str, Any]]:
         newest.put(names["newest"], b"pen")
         plain.put(names["brief"], b"book", ttl_seconds=A_DAY)
         plain.put(names["lasting"], b"book", ttl_seconds=A_CENTURY)
-        plain.put(names["large"], names["large"].encode() * 6_000)  # by a connection of its own
-        places += [
-            ("newest" if kind == "newest" else "default", each.encode(), b"")
-            for kind, each in names.items()
+        # Large records are replicated over a separate connection.
+        plain.put(names["large"], names["large"].encode() * 6_000)
+        locations += [
+            ("newest" if kind == "newest" else "default", key_name.encode(), b"")
+            for kind, key_name in names.items()
         ]
         for sort_key in (b"\x00\xff", b"long " * 100):
-            places.append(("default", f"{phase} sorted {number}".encode(), sort_key))
-            plain.put(places[-1][1], b"book", sort_key=sort_key)
-    found = []
-    for table, key, sort_key in places:
-        answer = client.table(table).get(key, sort_key=sort_key)
+            locations.append(("default", f"{phase} sorted {number}".encode(), sort_key))
+            plain.put(locations[-1][1], b"book", sort_key=sort_key)
+    expected = []
+    for table, key, sort_key in locations:
+        result = client.table(table).get(key, sort_key=sort_key)
         expired = b" brief " in key
-        found.append(
+        expected.append(
             {
                 "table": table,
                 "key": key.decode(),
                 "sort_key": sort_key.hex(),
-                "values": [] if expired else shown(answer.values),
+                "values": [] if expired else shown(result.values),
                 "unseen": [],
-                "context": answer.context.hex(),
+                "context": result.context.hex(),
             }
         )
-        assert len(answer.values) == (2 if b" siblings " in key else b" deleted " not in key)
-        assert datetime.fromtimestamp(answer.siblings[0].clock / 1e6, UTC).year == YEAR
-    return found
+        assert len(result.values) == (2 if b" siblings " in key else b" deleted " not in key)
+        assert datetime.fromtimestamp(result.siblings[0].clock / 1e6, UTC).year == YEAR
+    return expected
 
 
 def shown(values: Iterable[bytes]) -> list[str]:
-    """Return values in order as text, long ones by their hash."""
+    """Return values as sorted strings, with long values replaced by their hash."""
     return sorted(
         value.decode() if len(value) < 100 else hashlib.sha256(value).hexdigest()
         for value in values
@@ -101,7 +107,7 @@ def shown(values: Iterable[bytes]) -> list[str]:
 
 
 def make_data(folder: Path) -> tuple[list[dict[str, Any]], bytes]:
-    """Run the two nodes; return what was written, and their directories as an archive."""
+    """Run the two nodes, and return the expected records and an archive of their directories."""
     behind = time.time_ns() - int(datetime(YEAR, 6, 1, tzinfo=UTC).timestamp()) * 10**9
     with contextlib.ExitStack() as bound:
         trials = [bound.enter_context(socket.socket()) for _ in range(2)]
@@ -126,12 +132,12 @@ def make_data(folder: Path) -> tuple[list[dict[str, Any]], bytes]:
             expected = write(client, "engine") + write(client, "log")
             nodes[1].kill()
             nodes[1].wait()
-            for one in expected:
-                if one["key"].startswith("log siblings"):
-                    client.table("default").put(one["key"], b"lamp")
-                    one["unseen"] = ["lamp"]  # by the context
+            for record in expected:
+                if record["key"].startswith("log siblings"):
+                    client.table("default").put(record["key"], b"lamp")
+                    record["unseen"] = ["lamp"]  # The stored context does not cover this value.
             expected += write(client, "hint")
-            keys = {one["key"] for one in expected}
+            keys = {record["key"] for record in expected}
             lost = [key for key in keys if client.explain("default", key).owners == [2]]
             kinds = [{key.rpartition(" ")[0] for key in some} for some in (lost, keys)]
             assert kinds[0] == kinds[1], "the killed node does not own every kind: make it again"
@@ -149,24 +155,24 @@ def make_data(folder: Path) -> tuple[list[dict[str, Any]], bytes]:
 def connected(
     addresses: list[str], nodes: list["subprocess.Popen[bytes]"]
 ) -> Iterator[kvorum.Client]:
-    """Return a client when both nodes serve all their partitions."""
+    """Yield a client as soon as both nodes serve all their partitions."""
     while True:
         assert all(node.poll() is None for node in nodes), "a node has ended"
         time.sleep(0.1)
         with contextlib.suppress(kvorum.NoNodeReachable), kvorum.connect(addresses) as client:
-            answers = client.statuses().values()
+            statuses = client.statuses().values()
             if all(
-                not isinstance(each, kvorum.KvorumError)
-                and not each.partitions_not_ready
-                and each.peers[0].connected
-                for each in answers
+                not isinstance(status, kvorum.KvorumError)
+                and not status.partitions_not_ready
+                and status.peers[0].connected
+                for status in statuses
             ):
                 yield client
                 return
 
 
 def pack(root: Path, paths: list[Path]) -> bytes:
-    """Pack files and folders; the same ones come to the same bytes."""
+    """Pack files and directories into a reproducible archive."""
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as archive:
         for path in paths:
@@ -176,16 +182,16 @@ def pack(root: Path, paths: list[Path]) -> bytes:
 
 
 def extract(archive: Path, folder: Path) -> None:
-    """Unpack what ``pack`` has packed."""
+    """Extract an archive that ``pack`` has created."""
     with tarfile.open(archive) as opened:
-        # Python 3.11.2, which Debian 12 has, knows no filters yet.
+        # Python 3.11.2, as shipped with Debian 12, has no extraction filters.
         opened.extraction_filter = getattr(tarfile, "data_filter", None)
         opened.extractall(folder)
 
 
 def _without_origin(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
     if member.name.endswith(("__pycache__", "kvorum/simulator", "cities.jsonl.gz")):
-        return None  # Nobody's nodes or clients need these.
+        return None  # Nodes and clients do not need these files.
     member.uid = member.gid = member.mtime = 0
     member.uname = member.gname = ""
     return member
@@ -202,23 +208,23 @@ def main(target: Path) -> int:
         expected, data = make_data(Path(folder))
     with TemporaryDirectory() as folder:
         features = write_features(Path(folder))
-        kept = pack(Path(folder), sorted(Path(folder).iterdir()))
+        features_archive = pack(Path(folder), sorted(Path(folder).iterdir()))
     with TemporaryDirectory() as folder:
         write_regions(Path(folder))
         regions = pack(Path(folder), sorted(Path(folder).iterdir()))
     rows = ",\n".join(json.dumps(one) for one in expected)
-    made = {
+    files = {
         "interface.json": interface.encode(interface.offered()).encode(),
         "settings.toml": "".join(settings).encode(),
         "source.tar.xz": pack(source.parent, [source]),
         "data.tar.xz": data,
         "expected.json": f"[{rows}]\n".encode(),
-        "features.tar.xz": kept,
+        "features.tar.xz": features_archive,
         "features.json": json.dumps(features, indent=1).encode() + b"\n",
         "regions.tar.xz": regions,
     }
     target.mkdir(parents=True)
-    for name, content in made.items():
+    for name, content in files.items():
         (target / name).write_bytes(content)
         sys.stdout.write(f"{name}: {len(content)} bytes\n")
     return 0

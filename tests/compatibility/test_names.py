@@ -1,10 +1,10 @@
-"""Modules that programs import beside ``kvorum`` itself keep their places and names."""
+"""Checks that the public submodules of ``kvorum`` keep their import paths and names."""
 
 from importlib import import_module
 
 import pytest
 
-# What the manual has shown, and what a storage engine of somebody else is built on.
+# Names that the manual has documented, or that third-party storage engines depend on.
 NAMES = {
     "kvorum.sessions.django": ("SessionStore",),
     "kvorum.sessions.flask": ("Sessions",),
@@ -21,6 +21,6 @@ NAMES = {
 
 
 @pytest.mark.parametrize("module", NAMES)
-def test_a_module_that_people_import_stays_where_it_is(module: str) -> None:
-    found = import_module(module)
-    assert not [name for name in NAMES[module] if not hasattr(found, name)]
+def test_public_module_keeps_its_import_path_and_names(module: str) -> None:
+    imported = import_module(module)
+    assert not [name for name in NAMES[module] if not hasattr(imported, name)]

@@ -56,7 +56,7 @@ def install_into(environment: Environment, wheel: Path, installer: str) -> None:
 
 
 def is_compiled(environment: Environment) -> bool:
-    """Return whether the libraries are in use, and check that ``--version`` tells the truth."""
+    """Return whether compiled libraries are in use, and check that ``--version`` agrees."""
     uses_library = environment.run(environment.python, "-c", SHOW_FILE).endswith(".so\n")
     assert ("(compiled)" if uses_library else "(pure Python)") in environment.version()
     return uses_library
@@ -97,7 +97,9 @@ def newer_wheel(source, tmp_path_factory):
 def test_pure_and_compiled_wheels_have_the_same_version(wheel, compiled_wheel, newer_wheel):
     assert wheel.name.endswith("-py3-none-any.whl")
     assert not compiled_wheel.name.endswith("-any.whl")
-    pure, compiled, newer = (one.name.split("-")[1] for one in (wheel, compiled_wheel, newer_wheel))
+    pure, compiled, newer = (
+        file.name.split("-")[1] for file in (wheel, compiled_wheel, newer_wheel)
+    )
     assert pure == compiled != newer
 
 
@@ -123,11 +125,11 @@ def test_upgrade_and_uninstall_remove_the_libraries(installer, wheel, newer_whee
     ) as running:
         running.stdout.readline()
         command = [environment.kvorum, "compile"]
-        done = subprocess.run(command, capture_output=True, text=True, umask=0o077, check=False)
+        result = subprocess.run(command, capture_output=True, text=True, umask=0o077, check=False)
         assert running.communicate(b"\n")[0].endswith(b"counters.py\n")
-    assert done.returncode == 0, done.stderr
-    assert "Translating 2 modules" in done.stderr
-    assert "Compiled 1 of " in done.stderr
+    assert result.returncode == 0, result.stderr
+    assert "Translating 2 modules" in result.stderr
+    assert "Compiled 1 of " in result.stderr
     assert is_compiled(environment)
     libraries = environment.package / "_compiled"
     mode = stat.S_IMODE((environment.package / "__init__.py").stat().st_mode)
@@ -182,7 +184,7 @@ def test_libraries_that_fail_the_check_are_not_installed(wheel, tmp_path, monkey
 
 @contextmanager
 def stalled_compilation(environment, folder, monkeypatch):
-    """Yield a running ``kvorum compile``, and the process of its compiler, which never ends."""
+    """Yield a running ``kvorum compile`` and its compiler process, which never finishes."""
     pid_file = folder / "compiler.pid"
     fake_compiler(folder, f"echo $$ > {pid_file}; exec sleep 600", monkeypatch)
     (folder / "temporary").mkdir()

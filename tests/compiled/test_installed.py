@@ -1,4 +1,4 @@
-"""A user's path: install from the git URL, run the demo, and run ``kvorum compile``.
+"""Installs kvorum from a git URL as a user does, and runs the demo and ``kvorum compile``.
 
 This is the only full compilation of a test run. Later tests reuse its libraries.
 """
@@ -14,11 +14,11 @@ from tests.support.requirements import requires
 pytestmark = [requires("compiler"), pytest.mark.timeout(1800)]
 
 OLD_PYTEST = ("pytest==7.2.2", "pluggy==1.0.0")
-THEIR_TEST = """
+APPLICATION_TEST = """
 def test_a_cluster(kvorum_cluster):
     kvorum_cluster.kill("b")
 """
-# pytest then puts its import hook in front of anything that kvorum has installed.
+# In this order, pytest's import hook takes precedence over any hook that kvorum has installed.
 IMPORT_BEFORE_PYTEST = "import kvorum, pytest; raise SystemExit(pytest.main(['test_theirs.py']))"
 
 
@@ -42,7 +42,7 @@ def test_installation_from_git_url_works_before_and_after_compiling(tmp_path):
     compiled.keep(environment.site_packages)
     check_demo(environment)
 
-    (tmp_path / "test_theirs.py").write_text(THEIR_TEST)
+    (tmp_path / "test_theirs.py").write_text(APPLICATION_TEST)
     environment.pip("install", *OLD_PYTEST)
     assert "1 passed" in environment.run(environment.python, "-m", "pytest", "test_theirs.py")
     assert "1 passed" in environment.run(environment.python, "-c", IMPORT_BEFORE_PYTEST)

@@ -1,8 +1,8 @@
-"""The administration port does what its OpenAPI document says.
+"""Checks that the admin port conforms to its OpenAPI document.
 
-Tried by schemathesis, as the data port is in ``test_http_schema.py``: every answer must stand in
-the document with its status, type and schema, what breaks its rules must be refused, and nothing
-may be answered 500. And by hand where only some history brings a document to have all its parts.
+Schemathesis generates the requests, as in ``test_http_schema.py``. Every response must match a
+documented status, content type and schema, invalid requests must be rejected, and status 500 must
+never occur. A separate test covers the fields that appear only after certain events.
 """
 
 from pathlib import Path
@@ -20,7 +20,7 @@ from tests.support.waiting import wait_until
 OPERATIONS = 25
 
 
-def test_the_port_does_what_its_document_says(tmp_path: Path) -> None:
+def test_admin_port_conforms_to_its_openapi_document(tmp_path: Path) -> None:
     with running_cluster(nodes=1, admin=True) as cluster:
         node = cluster.processes["a"]
         run_schemathesis(f"http://{node.admin}/openapi.json", OPERATIONS, tmp_path)
@@ -29,8 +29,10 @@ def test_the_port_does_what_its_document_says(tmp_path: Path) -> None:
         assert "Traceback" not in node.log.read_text()
 
 
-def test_what_a_history_brings_into_the_documents_stands_in_the_document() -> None:
-    """Siblings, a delete, bytes that are no text, a node that is dead, and hints kept for it."""
+def test_responses_with_siblings_hints_and_a_dead_node_match_the_schema() -> None:
+    """The cluster has siblings, a tombstone, binary values, a dead node, and hints
+    for that node.
+    """
     with running_cluster(nodes=4, admin=True) as cluster:
         admin = cluster.processes["a"].admin
         document = _json(admin, "/openapi.json")
@@ -49,7 +51,7 @@ def test_what_a_history_brings_into_the_documents_stands_in_the_document() -> No
             client.create_table("carts", resolution="map")
             client.maps("carts")["alice"].update({"book": 1, "pen": 2})
         cluster.processes["d"].kill()
-        wait_until(lambda: not _answers(admin, "d"), "d is dead, and shown as alive")
+        wait_until(lambda: not _is_responding(admin, "d"), "d is dead, and shown as alive")
         with cluster.connect("a") as client:
             client.table("default").put_many([(f"key {number}", b"book") for number in range(40)])
         assert len(checked("/api/key", "?key=alice")["values"]) == 2
@@ -61,12 +63,13 @@ def test_what_a_history_brings_into_the_documents_stands_in_the_document() -> No
             {"text": '{"book":1,"pen":2}'},
         )
         assert checked("/api/keys", "?prefix=key")["keys"]
-        # Which of the four own a key hangs on the cluster's identifier: d may be one of them.
+        # The owners of a key depend on the random cluster id, so the dead node d may be one of
+        # them.
         replicas = checked("/api/explain", "?key=alice")["replicas"]
         assert {len(replica["values"]) for replica in replicas if not replica["text"]} == {2}
         assert any(checked("/api/explain", f"?key=key%20{number}")["hints"] for number in range(40))
         assert not checked("/api/status")["nodes"]["d"]["answers"]
-        # What a node said is shown for a moment more, and may be older than the last puts.
+        # A node's status is cached briefly, so it may not include the latest puts yet.
         wait_until(lambda: checked("/api/status")["nodes"]["a"]["operations"], "a counted nothing")
         assert not checked("/api/overview")["nodes"]["d"]["answers"]
         assert checked("/api/events")
@@ -84,26 +87,26 @@ def test_what_a_history_brings_into_the_documents_stands_in_the_document() -> No
 
 
 def _json(admin: Address | None, path: str) -> Any:
-    answer = ask(admin, path)
-    assert answer.status == 200, answer
-    return answer.json()
+    response = ask(admin, path)
+    assert response.status == 200, response
+    return response.json()
 
 
-def _answers(admin: Address | None, name: str) -> bool:
+def _is_responding(admin: Address | None, name: str) -> bool:
     return bool(_json(admin, "/api/overview")["nodes"][name]["answers"])
 
 
 @pytest.mark.parametrize("schema", openapi("kvorum 1")["components"]["schemas"])
-def test_a_field_more_or_less_would_be_noticed(schema: str) -> None:
-    """Every object of the document is closed, or says of what kind its unnamed fields are."""
-    found = openapi("kvorum 1")["components"]["schemas"][schema]
-    pending = [found]
+def test_every_object_schema_restricts_additional_properties(schema: str) -> None:
+    """Every object schema must either forbid additional properties or specify their type."""
+    root = openapi("kvorum 1")["components"]["schemas"][schema]
+    pending = [root]
     objects = 0
     while pending:
-        part = pending.pop()
-        if part.get("type") == "object":
+        subschema = pending.pop()
+        if subschema.get("type") == "object":
             objects += 1
-            assert part["additionalProperties"] is False or part["additionalProperties"]
-            pending += part.get("properties", {}).values()
-        pending += [part["items"]] if part.get("items") else part.get("oneOf", [])
+            assert subschema["additionalProperties"] is False or subschema["additionalProperties"]
+            pending += subschema.get("properties", {}).values()
+        pending += [subschema["items"]] if subschema.get("items") else subschema.get("oneOf", [])
     assert objects
