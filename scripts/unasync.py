@@ -15,6 +15,8 @@ MADE: Final = {
     "api/sync_table_methods.py": "api/async_table_methods.py",
     "api/sync_admin_methods.py": "api/async_admin_methods.py",
     "feed.py": "async_feed.py",
+    "follow/worker.py": "follow/async_worker.py",
+    "follow/iterator.py": "follow/async_iterator.py",
     "locks/lease.py": "locks/async_lease.py",
     "locks/lock.py": "locks/async_lock.py",
 }

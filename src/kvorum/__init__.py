@@ -56,6 +56,9 @@ if TYPE_CHECKING:
     from kvorum.client.async_feed import AsyncChangeFeed
     from kvorum.client.changes import Change
     from kvorum.client.feed import ChangeFeed
+    from kvorum.client.follow.async_iterator import AsyncFollower
+    from kvorum.client.follow.iterator import Follower
+    from kvorum.client.follow.results import ConsumerDescription, LatestChange
     from kvorum.client.inspection_results import AsideCopy, LocalCopy, TableDescription
     from kvorum.client.listing import Record
     from kvorum.client.locks.async_lock import AsyncLock
@@ -75,6 +78,9 @@ _LAZY_IMPORTS: Final = {
     "AsyncChangeFeed": "kvorum.client.async_feed",
     "Lock": "kvorum.client.locks.lock",
     "AsyncLock": "kvorum.client.locks.async_lock",
+    "Follower": "kvorum.client.follow.iterator",
+    "AsyncFollower": "kvorum.client.follow.async_iterator",
+    **dict.fromkeys(("ConsumerDescription", "LatestChange"), "kvorum.client.follow.results"),
     "Record": "kvorum.client.listing",
     **dict.fromkeys(("Counter", "ElementTable", "Map", "Set"), "kvorum.client.api.crdt_types"),
     **dict.fromkeys(
@@ -217,6 +223,7 @@ __all__ = [
     "AsyncClient",
     "AsyncCounter",
     "AsyncElementTable",
+    "AsyncFollower",
     "AsyncLock",
     "AsyncMap",
     "AsyncSet",
@@ -228,10 +235,13 @@ __all__ = [
     "Client",
     "Codec",
     "Conflict",
+    "ConsumerDescription",
     "Counter",
     "ElementTable",
+    "Follower",
     "Found",
     "KvorumError",
+    "LatestChange",
     "LocalCopy",
     "Lock",
     "LockLost",

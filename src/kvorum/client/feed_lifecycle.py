@@ -38,6 +38,10 @@ class Lifecycle:
             gc.callbacks.append(_note_collection)
         weakref.finalize(self, _close_discarded, reader)  # Also runs when the program exits.
 
+    def _open_if_blocking(self, reader: Any) -> None:
+        """Create a consumer of ``follow()`` at once, so that the call itself raises any error."""
+        reader.open()
+
     def _started(self) -> None:
         """Do nothing, because the constructor has waited for the start."""
 
@@ -76,6 +80,9 @@ class AsyncLifecycle:
         self._starting = loop.create_task(reader.start(retry=False))
         reader.client._starting_feeds[self._starting] = None
         self._starting.add_done_callback(reader.client._starting_feeds.pop)
+
+    def _open_if_blocking(self, reader: Any) -> None:
+        """Do nothing. A consumer of ``follow()`` is created when its iterator is first used."""
 
     async def _started(self) -> None:
         import asyncio

@@ -8,6 +8,7 @@ from typing import Final
 
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.backup.reader import BackupReader
+from kvorum.features.follow.feature import Consumers
 from kvorum.features.list_keys import KeyListing
 from kvorum.features.ranges.range_read import RangeReads
 from kvorum.features.ranges.watch import KeyWatches
@@ -27,4 +28,5 @@ FEATURES: Final[tuple[FeatureType, ...]] = (
     BackupReader,
     AtomicTables,
     Rebalancing,
+    Consumers,
 )

@@ -111,6 +111,10 @@ class Locator:
         key_prefix = self._keys[slot]
         return key_prefix + sort_key if sort_key else key_prefix
 
+    def place_like(self, table_id: bytes, other_id: bytes) -> None:
+        """Give a table's keys the positions of another table's keys, before its first use."""
+        self._hashes[table_id] = begin_hash(self._hash_key, other_id)
+
     def _locate(self, table_id: bytes, partition_key: bytes) -> bytes:
         initial_state = self._hashes.get(table_id)
         if initial_state is None:

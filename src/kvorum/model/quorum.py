@@ -50,8 +50,11 @@ class Resolution(IntEnum):
 
 
 ResolutionName = Literal["siblings", "lww", "set", "map", "counter", "atomic"]
+# This bit of a mask of resolutions stands for the internal tables of consumers
+# (``model/consumers.py``). The next resolution must therefore have the value 7.
+SUPPORTS_CONSUMERS: Final = 1 << 6
 # A bit mask of the resolutions that this release supports.
-KNOWN_RESOLUTIONS: Final = sum(1 << resolution for resolution in Resolution)
+KNOWN_RESOLUTIONS: Final = sum(1 << resolution for resolution in Resolution) | SUPPORTS_CONSUMERS
 FIRST_RESOLUTIONS: Final = 0b11  # A bit mask of the resolutions that every release supports.
 
 

@@ -28,8 +28,10 @@ import msgspec
 from msgspec import Meta
 
 from kvorum.config import RECORD_BYTES
+from kvorum.model.consumers import INTERNAL_PREFIX, consumer_of
 from kvorum.model.key_hashing import TABLE_ID_BYTES, blake2b
 from kvorum.model.quorum import (
+    SUPPORTS_CONSUMERS,
     Durability,
     DurabilityName,
     RequestSettings,
@@ -213,13 +215,25 @@ def options_of(settings: TableSettings) -> dict[str, Any]:
     }
 
 
-def settings_error(settings: TableSettings, n: int) -> str:
-    """Return why settings are invalid for the replication factor ``n``, or an empty string."""
-    if TABLE_NAME.fullmatch(settings.name) is None:
+def table_name_error(name: str) -> str:
+    """Return why an application's table cannot have this name, or an empty string if it can."""
+    if TABLE_NAME.fullmatch(name) is None:
         return (
-            f"table name {settings.name!r}: must be 1 to 128 characters, each a letter of the "
+            f"table name {name!r}: must be 1 to 128 characters, each a letter of the "
             "English alphabet, a digit, or one of _ . -"
         )
+    return ""
+
+
+def is_internal(settings: TableSettings) -> bool:
+    """Return whether a table holds the receipts or the lease of a consumer."""
+    return settings.name.startswith(INTERNAL_PREFIX)
+
+
+def settings_error(settings: TableSettings, n: int) -> str:
+    """Return why settings are invalid for the replication factor ``n``, or an empty string."""
+    if consumer_of(settings.name) is None and (problem := table_name_error(settings.name)):
+        return problem
     if len(settings.id) != TABLE_ID_BYTES:
         return f"table id: must be {TABLE_ID_BYTES} bytes, not {len(settings.id)}"
     if settings.dropped and settings.id == DEFAULT_TABLE_ID:
@@ -290,6 +304,7 @@ class TableRegistry:
     __slots__ = (
         "_by_id",
         "_by_name",
+        "_internal",
         "_live",
         "_version",
         "dropped_ids",
@@ -301,6 +316,7 @@ class TableRegistry:
     def __init__(self, known: Iterable[TableSettings] = ()) -> None:
         self._by_id: dict[bytes, TableSettings] = {}
         self._live: dict[bytes, TableSettings] = {}
+        self._internal: dict[bytes, TableSettings] = {}  # The live tables of consumers.
         # Looks up a table by id, and returns None if it is unknown or dropped.
         self.live: Callable[[bytes], TableSettings | None] = self._live.get
         # The request settings of all live tables except atomic ones, whose requests take a separate
@@ -334,6 +350,8 @@ class TableRegistry:
             self.dropped_ids[settings.id] = None
         else:
             self._live[settings.id] = settings
+            if is_internal(settings):
+                self._internal[settings.id] = settings
             if settings.resolution != Resolution.ATOMIC:
                 self.plain[settings.id] = RequestSettings(settings)
             if settings.resolution in (Resolution.LWW, Resolution.MAP):
@@ -345,6 +363,7 @@ class TableRegistry:
 
     def _forget_name(self, settings: TableSettings) -> None:
         del self._live[settings.id]
+        self._internal.pop(settings.id, None)
         outdated = self.plain.pop(settings.id, None)
         if outdated is not None:
             outdated.is_current = False
@@ -373,6 +392,8 @@ class TableRegistry:
         for settings in self._by_id.values():
             if not resolutions >> settings.resolution & 1:
                 return settings
+            if is_internal(settings) and not resolutions & SUPPORTS_CONSUMERS:
+                return settings
         return None
 
     def conflicts(self, name: str) -> tuple[TableSettings, ...]:
@@ -383,8 +404,13 @@ class TableRegistry:
         return tuple(self._live[table_id] for table_id in ids) if len(ids) > 1 else ()
 
     def tables(self) -> list[TableSettings]:
-        """Return the live tables, sorted by name and id for display."""
-        return sorted(self._live.values(), key=lambda table: (table.name, table.id))
+        """Return the live tables except the internal ones, sorted by name and id for display."""
+        visible = [table for table in self._live.values() if table.id not in self._internal]
+        return sorted(visible, key=lambda table: (table.name, table.id))
+
+    def internal_tables(self) -> list[TableSettings]:
+        """Return the live internal tables of consumers."""
+        return list(self._internal.values())
 
     @property
     def version(self) -> int:

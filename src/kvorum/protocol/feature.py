@@ -17,6 +17,7 @@ from typing import Any, Final
 from mypy_extensions import mypyc_attr
 
 from kvorum.errors import BAD_REQUEST
+from kvorum.model.tables import TableSettings
 from kvorum.overrides import override
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.request_handlers import RequestHandler
@@ -72,6 +73,11 @@ class Feature:
 
     def on_disconnected(self, member: int) -> None:
         """Called when the data connection to a member has been closed."""
+
+    # Table events.
+
+    def on_table(self, settings: TableSettings) -> None:
+        """Called after this node has learned that a table was created, changed or dropped."""
 
     # Replica events.
 

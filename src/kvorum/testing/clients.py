@@ -17,6 +17,7 @@ from kvorum.overrides import override
 from kvorum.simulator.plans.plan import FIRST_CLIENT
 from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
 from kvorum.wire.messages.changes import ChangesQuery, WaitQuery
+from kvorum.wire.messages.consumers import CandidatesQuery
 
 if TYPE_CHECKING:
     from kvorum.testing.cluster import Cluster
@@ -150,7 +151,7 @@ def are_long_polls(made: list[Any]) -> bool:
     """Return whether all requests wait for a change, as those of ``changes`` and ``wait`` do."""
     return bool(made) and all(
         isinstance(request, ControlRequest)
-        and isinstance(request.query, ChangesQuery | WaitQuery)
+        and isinstance(request.query, ChangesQuery | WaitQuery | CandidatesQuery)
         and request.query.wait_ms > 0
         for request in made
     )
@@ -168,7 +169,9 @@ def start_timer(cluster: "Cluster", shell: SimulatedIoAdapter, duration: int, ca
 def trace_outcomes(cluster: "Cluster", shell: SimulatedIoAdapter, made: list[Any]) -> None:
     """Add the outcomes of finished key requests to the trace."""
     for request in made:
-        if isinstance(request, requests.Put) and request.table in cluster.polled_tables:
+        # A poll of ``follow()`` names no table, so it may be waiting for any of them.
+        is_polled = request.table in cluster.polled_tables or "" in cluster.polled_tables
+        if isinstance(request, requests.Put) and is_polled:
             cluster.turns.allow_idle(DELIVERY_ALLOWANCE_US)
         if request.done and request.partition_key:
             kind = type(request).__name__.lower()

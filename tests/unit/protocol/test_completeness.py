@@ -14,7 +14,7 @@ FROM_CLIENTS = {
     "StatusQuery", "ExplainQuery", "KeysQuery", "TraceQuery", "LocalQuery",
     "AsideQuery", "AsideDiscard", "JoinQuery", "MemberChange", "RecoverQuery",
     "HashesQuery", "CopyQuery", "RangeQuery", "BulkPut", "UserList", "UserChange", "WaitQuery",
-    "ChangesQuery", "AfterQuery",
+    "ChangesQuery", "AfterQuery", "ConsumerOpen", "ConsumerDrop", "ConsumerList", "CandidatesQuery",
 }  # fmt: skip
 FROM_MEMBERS = {
     "TablesUpdate", "TablesUpdated", "LocalRead", "LocalRecord",
@@ -31,7 +31,7 @@ FROM_MEMBERS = {
     "MoveProgressReport", "MoveProgressQuery", "Prepare", "Promise", "Accept", "Accepted",
     "RequestVote", "RequestVoteResponse", "RaftWakeUp", "RaftTerms", "ChangesQuery",
     "ChangesAnswer",
-    "LagProbe", "LagReport",
+    "LagProbe", "LagReport", "LocalCandidatesQuery", "LocalCandidates",
     "ControlRefused",  # Received by a node that sent a request on behalf of one of its clients.
 }  # fmt: skip
 TO_CLIENTS = {
@@ -39,6 +39,7 @@ TO_CLIENTS = {
     "KeysAnswer", "TraceAnswer", "LocalAnswer", "AsideAnswer", "AsideDiscarded",
     "TopologyNews", "JoinAnswer", "MemberChanged", "HashesAnswer",
     "CopyAnswer", "RangeAnswer", "BulkTaken", "UserAnswer", "WaitAnswer", "DynamoAnswer",
+    "ConsumerAnswer", "CandidatesAnswer",
 }  # fmt: skip
 # Handled by a feature that only real server processes have, because it needs the event loop.
 TO_REAL_NODES = {"DynamoQuery"}

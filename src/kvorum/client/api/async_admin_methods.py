@@ -33,6 +33,7 @@ from kvorum.wire.messages.tracing import TraceAnswer
 
 if TYPE_CHECKING:
     from kvorum.client.api.crdt_types import AsyncCounter, AsyncElementTable, AsyncMap, AsyncSet
+    from kvorum.client.follow.results import ConsumerDescription
     from kvorum.client.inspection_results import AsideCopy, LocalCopy, TableDescription
     from kvorum.client.locks.async_lock import AsyncLock
 
@@ -165,6 +166,24 @@ class AsyncStoreCalls(BaseClient, AsyncCalls):
     async def tables(self) -> list[TableDescription]:
         """Return a description of every table, sorted by name."""
         return describe_tables(await self._run(control_requests.make_list_tables()))
+
+    async def consumers(self, table: str | None = None) -> list[ConsumerDescription]:
+        """Describe the consumers of ``follow()`` with their backlogs, for one table or for all."""
+        from kvorum.client.follow.requests import make_list_request
+        from kvorum.client.follow.results import describe_consumers
+
+        return describe_consumers((await self._run(make_list_request(table, True))).consumers)
+
+    async def drop_consumer(self, table: str, name: str) -> None:
+        """Permanently delete a consumer of ``follow()``, and its record of what it has received.
+
+        Its running workers raise ``UnknownTable``. Raises ``BadRequest`` if the table has no such
+        consumer.
+        """
+        from kvorum.client.follow.requests import make_drop_request
+
+        if not (await self._run(make_drop_request(table, name))).consumers:
+            raise BadRequest(f"table {table!r} has no consumer {name!r}")
 
     async def status(self, node: str | int) -> StatusAnswer:
         """Return the status that one node reports about itself.

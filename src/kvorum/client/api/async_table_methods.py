@@ -26,6 +26,7 @@ from kvorum.client.arguments import (
     RecordKey,
     V,
     absent_context,
+    lease_microseconds,
     no_default,
     no_such_argument,
     put_options,
@@ -43,6 +44,7 @@ from kvorum.wire.client_frames import READ_FIRST
 
 if TYPE_CHECKING:
     from kvorum.client.async_feed import AsyncChangeFeed
+    from kvorum.client.follow.async_iterator import AsyncFollower
 
 T = TypeVar("T")
 
@@ -698,3 +700,45 @@ class AsyncTableCalls(AnyTable[V]):
 
         timeout = None if timeout_seconds is None else wait_microseconds(timeout_seconds)
         return AsyncChangeFeed(self._client, Consumer(self.name, name, self._values, anew), timeout)
+
+    def follow(
+        self,
+        name: str,
+        *,
+        skip_existing: bool = False,
+        anew: bool = False,
+        timeout_seconds: Lifetime | None = None,
+        lease_seconds: Lifetime = 30,
+    ) -> AsyncFollower[V]:
+        """Return an iterator over the latest state of each changed key, for any kind of table.
+
+        Once a key stops changing, its last ``LatestChange`` has its current state, including a
+        delete or an expiry, however long the consumer was away. Intermediate states may be skipped,
+        a state may be delivered twice, and there is no order between keys.
+
+        - ``name``: identifies the consumer. The first call creates it, and delivers all keys.
+        - ``skip_existing``: a new consumer does not deliver the keys that already exist.
+        - ``anew``: drop the consumer and create it again. This is required after a restore.
+        - ``timeout_seconds``: end the iteration when no change has arrived for this long. If an
+          outage lasts that long, its error is raised. By default, the iterator waits and retries.
+        - ``lease_seconds``: only one worker of a name is active. Another one takes over this
+          long after the active one has died. Handling a change must take less than half as long.
+
+        Raises ``UnknownTable`` if the table or the consumer is dropped, and ``BadRequest`` if a
+        node is too old to support consumers.
+        """
+        # Imported here because few applications need them.
+        from kvorum.client.follow.async_iterator import AsyncFollower
+        from kvorum.client.follow.async_worker import AsyncWorker
+
+        timeout = None if timeout_seconds is None else wait_microseconds(timeout_seconds)
+        worker = AsyncWorker(
+            self._client,
+            self.name,
+            name,
+            self._values,
+            skip_existing=skip_existing,
+            anew=anew,
+            lease_us=lease_microseconds(lease_seconds),
+        )
+        return AsyncFollower(worker, timeout)

@@ -56,6 +56,8 @@ from kvorum.overrides import override
 if TYPE_CHECKING:
     from kvorum.client.api.async_table_methods import AsyncCalls
     from kvorum.client.api.sync_table_methods import Calls
+    from kvorum.client.follow.async_iterator import AsyncFollower
+    from kvorum.client.follow.iterator import Follower
 
 E = TypeVar("E", covariant=True)
 R = TypeVar("R", covariant=True)
@@ -144,6 +146,25 @@ class ElementTable(AnyElementTable[E]):
         results = self._table.get_many(keys, after=after)
         return [self[key]._contents(found) for key, found in zip(keys, results, strict=True)]
 
+    def follow(
+        self,
+        name: str,
+        *,
+        skip_existing: bool = False,
+        anew: bool = False,
+        timeout_seconds: Lifetime | None = None,
+        lease_seconds: Lifetime = 30,
+    ) -> Follower[Any]:
+        """Return an iterator over the latest contents of each changed key, as ``Table.follow``."""
+        follower: Follower[Any] = self._table.follow(
+            name,
+            skip_existing=skip_existing,
+            anew=anew,
+            timeout_seconds=timeout_seconds,
+            lease_seconds=lease_seconds,
+        )
+        return follower
+
 
 class AsyncElementTable(AnyElementTable[E]):
     """The asyncio form of ``ElementTable``."""
@@ -178,6 +199,25 @@ class AsyncElementTable(AnyElementTable[E]):
         keys = list(checked_keys(keys))
         results = await self._table.get_many(keys, after=after)
         return [self[key]._contents(found) for key, found in zip(keys, results, strict=True)]
+
+    def follow(
+        self,
+        name: str,
+        *,
+        skip_existing: bool = False,
+        anew: bool = False,
+        timeout_seconds: Lifetime | None = None,
+        lease_seconds: Lifetime = 30,
+    ) -> AsyncFollower[Any]:
+        """Return an iterator over the latest contents of each changed key, as ``Table.follow``."""
+        follower: AsyncFollower[Any] = self._table.follow(
+            name,
+            skip_existing=skip_existing,
+            anew=anew,
+            timeout_seconds=timeout_seconds,
+            lease_seconds=lease_seconds,
+        )
+        return follower
 
 
 class AnyElements(Generic[V]):

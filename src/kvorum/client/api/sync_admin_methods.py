@@ -28,6 +28,7 @@ from kvorum.wire.messages.tracing import TraceAnswer
 
 if TYPE_CHECKING:
     from kvorum.client.api.crdt_types import Counter, ElementTable, Map, Set
+    from kvorum.client.follow.results import ConsumerDescription
     from kvorum.client.inspection_results import AsideCopy, LocalCopy, TableDescription
     from kvorum.client.locks.lock import Lock
 
@@ -145,7 +146,9 @@ class StoreCalls(BaseClient, Calls):
         Raises ``UnknownTable`` if the table does not exist, and ``BadRequest`` for an invalid
         setting.
         """
-        return describe_tables(self._run(control_requests.make_set_table(name, options, limits)))[0]
+        return describe_tables(
+            self._run(control_requests.make_set_table(name, options, limits))
+        )[0]
 
     def drop_table(self, name: str, *, table_id: bytes | str | None = None) -> None:
         """Permanently delete a table and all its records.
@@ -158,6 +161,24 @@ class StoreCalls(BaseClient, Calls):
     def tables(self) -> list[TableDescription]:
         """Return a description of every table, sorted by name."""
         return describe_tables(self._run(control_requests.make_list_tables()))
+
+    def consumers(self, table: str | None = None) -> list[ConsumerDescription]:
+        """Describe the consumers of ``follow()`` with their backlogs, for one table or for all."""
+        from kvorum.client.follow.requests import make_list_request
+        from kvorum.client.follow.results import describe_consumers
+
+        return describe_consumers((self._run(make_list_request(table, True))).consumers)
+
+    def drop_consumer(self, table: str, name: str) -> None:
+        """Permanently delete a consumer of ``follow()``, and its record of what it has received.
+
+        Its running workers raise ``UnknownTable``. Raises ``BadRequest`` if the table has no such
+        consumer.
+        """
+        from kvorum.client.follow.requests import make_drop_request
+
+        if not (self._run(make_drop_request(table, name))).consumers:
+            raise BadRequest(f"table {table!r} has no consumer {name!r}")
 
     def status(self, node: str | int) -> StatusAnswer:
         """Return the status that one node reports about itself.

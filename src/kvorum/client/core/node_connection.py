@@ -8,6 +8,7 @@ from kvorum.client.net.addresses import Address
 from kvorum.client.ops.requests import Request
 from kvorum.model.cluster.topology import REGIONS_FORMAT
 from kvorum.model.latency_estimator import LatencyEstimator
+from kvorum.model.quorum import SUPPORTS_CONSUMERS
 from kvorum.wire.framing import FrameReader
 from kvorum.wire.messages import Welcome
 
@@ -85,6 +86,7 @@ class NodeConnection:
         "spare_of",
         "start_id",
         "supports_after",
+        "supports_consumers",
         "supports_dynamodb",
         "supports_ranges",
         "supports_regions",
@@ -114,6 +116,7 @@ class NodeConnection:
         self.retry_window = 0
         self.supports_ranges = False  # Whether the node supports ``RangeQuery``.
         self.supports_waits = False  # Whether the node supports ``WaitQuery``.
+        self.supports_consumers = False  # Whether the node supports ``table.follow()``.
         self.supports_after = False  # Whether the node supports ``AfterQuery``.
         self.supports_dynamodb = False  # Whether the node supports ``DynamoQuery``.
         self.supports_regions = False  # Whether the node supports regions.
@@ -204,6 +207,7 @@ class NodeConnection:
         self.supports_ranges = welcome.ranges
         self.supports_waits = welcome.waits
         self.supports_after = welcome.after
+        self.supports_consumers = welcome.resolutions & SUPPORTS_CONSUMERS != 0
         self.supports_dynamodb = welcome.dynamodb
         self.supports_regions = welcome.topology_format >= REGIONS_FORMAT
         self.last_received_at = now

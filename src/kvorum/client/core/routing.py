@@ -12,6 +12,7 @@ from kvorum.errors import BadRequest, NoNodeReachable, NotAllowed, Refused
 from kvorum.model.cluster.lost_regions import is_newer, lineage_id, lineage_text
 from kvorum.model.cluster.regions import entries_of, region_from_text, region_name
 from kvorum.model.cluster.topology import CLUSTER_ID_BYTES, Member, Topology
+from kvorum.model.consumers import consumer_of
 from kvorum.model.key_hashing import begin_hash, blake2b, partition_of, partition_shift
 
 # A node that has refused a request may be sent the same request again after this time.
@@ -359,7 +360,7 @@ class Routes:
     def _partition_of(self, topology: Topology, request: Request[Any]) -> int:
         prefix_hash = self._hashes.get(request.table_id)
         if prefix_hash is None:
-            prefix_hash = begin_hash(topology.hash_key, request.table_id)
+            prefix_hash = begin_hash(topology.hash_key, _placement_id(request))
             self._hashes[request.table_id] = prefix_hash
         hashing = prefix_hash.copy()
         hashing.update(request.partition_key)
@@ -542,3 +543,11 @@ class Routes:
         if any(connection.rejected for connection in self.candidates(request)):
             return NotAllowed
         return NoNodeReachable
+
+
+def _placement_id(request: Request[Any]) -> bytes:
+    """Return the table id with which a key is hashed. Receipts are stored beside their records."""
+    consumer = consumer_of(request.table)
+    if consumer is not None and request.table == consumer.receipts_table:
+        return consumer.table_id
+    return request.table_id

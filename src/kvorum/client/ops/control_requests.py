@@ -29,6 +29,7 @@ from kvorum.client.users import encode_limits
 from kvorum.errors import BadContext, TooLarge
 from kvorum.model.cluster.regions import region_from_text
 from kvorum.model.cluster.topology import REGIONS_FORMAT
+from kvorum.model.consumers import consumer_of
 from kvorum.model.tables import TableChanges, TableOptions
 from kvorum.overrides import override
 from kvorum.wire.codec import ClientAnswer, MessageInvalid, encode
@@ -52,6 +53,7 @@ from kvorum.wire.messages import (
     TopologyQuery,
 )
 from kvorum.wire.messages.changes import WaitAnswer, WaitQuery
+from kvorum.wire.messages.consumers import ConsumerMessage
 from kvorum.wire.messages.membership_changes import (
     JoinAnswer,
     JoinQuery,
@@ -133,6 +135,8 @@ class ControlRequest(Request[Answer]):
             return b""
         if isinstance(query, AfterQuery) and not connection.supports_after:
             return b""
+        if isinstance(query, ConsumerMessage) and not connection.supports_consumers:
+            return b""
         if isinstance(query, JoinQuery) and query.region and not connection.supports_regions:
             return b""
         return encode(query)
@@ -202,7 +206,9 @@ def make_topology_request() -> ControlRequest[TopologyAnswer]:
 
 
 def make_table_request(name: str) -> ControlRequest[TableAnswer]:
-    return ControlRequest(TableQuery(0, table_name(name)), TableAnswer)
+    return ControlRequest(
+        TableQuery(0, name if consumer_of(name) else table_name(name)), TableAnswer
+    )
 
 
 def make_list_tables() -> ControlRequest[TableAnswer]:

@@ -14,7 +14,9 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from kvorum.errors import NOT_ALLOWED, NotAllowed, Refused, Throttled
+from kvorum.model.consumers import consumer_of
 from kvorum.model.rate_limits import LIMITS
+from kvorum.model.tables import CONSUMERS
 from kvorum.model.users import (
     EVERYTHING,
     MONITOR,
@@ -27,7 +29,13 @@ from kvorum.model.users import (
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.node import Node
 from kvorum.protocol.outcomes import count_refusal
-from kvorum.protocol.request_handlers import NO_RIGHT, RequiredRight, owners, right_to_create
+from kvorum.protocol.request_handlers import (
+    NO_RIGHT,
+    RequiredRight,
+    owners,
+    right_for_table,
+    right_to_create,
+)
 from kvorum.protocol.tables.rate_limiter import table_in
 from kvorum.protocol.tables.users import Accounts
 from kvorum.wire.client_frames import (
@@ -164,6 +172,11 @@ class Access:
             return WRONG_LOGIN
         if caller.user == OWNER:
             return ""
+        if (consumer := consumer_of(need.tables)) is not None:
+            # A consumer's internal tables contain keys of the table that it follows.
+            followed = right_for_table(self._node, AccessLevel.READ, consumer.table_id)
+            positions = RequiredRight(AccessLevel.WRITE, CONSUMERS)
+            return self.refusal(caller, followed) or self.refusal(caller, positions)
         if caller.secret != self._newest:
             self._report_old_key(caller)
         registry = self._users

@@ -21,12 +21,13 @@ a tombstone. The record still wins and loses against other versions as before (`
 extended the value's expiry, its version is newer and includes the data.
 """
 
+from collections.abc import Callable
 from itertools import chain, islice
 from typing import Final
 
 from mypy_extensions import i64
 
-from kvorum.model.key_hashing import SPACE_HINTS, partition_range
+from kvorum.model.key_hashing import SPACE_HINTS, partition_range, table_id_of
 from kvorum.model.merkle import LEAVES, MerkleTrees
 from kvorum.model.records.hint import stored_record_of_hint
 from kvorum.model.records.merge import without_data
@@ -72,8 +73,10 @@ class RecordStore:
         "_buffer",
         "_catch_up",
         "_clocks",
+        "_has_observers",
         "_is_watched",
         "_max_clock_skew",
+        "_observers",
         "_partitions",
         "_put",
         "_shared",
@@ -101,6 +104,8 @@ class RecordStore:
         self._put = store.put  # The simulator replaces ``Store.put`` to observe writes.
         # If ``Store.put`` was not replaced, ``write`` calls the buffer directly, which is faster.
         self._is_watched = store.put != store.buffer.put
+        self._observers: dict[bytes, list[Callable[[bytes], None]]] = {}  # See ``observe``.
+        self._has_observers = False  # Compiled code tests this faster than the dictionary.
         # The keys of the reap candidates, by partition. A candidate may be outdated, so its record
         # is examined again before it is reaped.
         self.unreaped: dict[int, dict[bytes, None]] = {}  # Records that contain a tombstone.
@@ -110,6 +115,20 @@ class RecordStore:
         self.due: dict[int, int] = {}
         # For each partition, the wall time from which a scan may find expired data to drop.
         self.data_due: dict[int, int] = {}
+
+    def observe(self, observers: dict[bytes, list[Callable[[bytes], None]]]) -> None:
+        """Set the functions, by table id, that receive the key of each written or removed record.
+
+        They are not called when a whole partition is dropped.
+        """
+        self._observers = observers
+        self._has_observers = bool(observers)
+
+    def _notify(self, key: bytes) -> None:
+        observers = self._observers.get(table_id_of(key))
+        if observers is not None:
+            for observer in observers:
+                observer(key)
 
     def get(self, key: bytes) -> bytes | None:
         """Return the stored record, None if there is none, or ``b""`` if it is damaged."""
@@ -144,6 +163,8 @@ class RecordStore:
             self._put(key, copy)
         else:
             self._buffer.put(key, copy)
+        if self._has_observers:
+            self._notify(key)
         if is_damaged(held):
             # The replaced record was damaged, so this replica has lost data. It does not count
             # toward read quorums until it has caught up.
@@ -157,6 +178,8 @@ class RecordStore:
         self.trees.change(key, held, None)
         self.table_stats.change(key, held, None)
         self._store.delete(key)
+        if self._has_observers:
+            self._notify(key)
         self.remove_candidate(self.unreaped, key)
         self.remove_candidate(self.many_actors, key)
 

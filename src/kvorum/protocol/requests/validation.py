@@ -7,12 +7,13 @@ determine the exact reason.
 from typing import Final
 
 from kvorum.config import NodeConfig
-from kvorum.errors import BAD_REQUEST, TOO_LARGE
+from kvorum.errors import BAD_REQUEST, QUORUM_NOT_MET, TOO_LARGE
+from kvorum.model.consumers import is_late_receipt
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.crdt_counter import amount_of
 from kvorum.model.records.crdt_set_map import decode_change
 from kvorum.model.records.record import LWW, RecordInvalid, check_record, head_of
-from kvorum.model.tables import LONGEST_TTL_SECONDS, TableSettings
+from kvorum.model.tables import LONGEST_TTL_SECONDS, TableSettings, is_internal
 from kvorum.protocol.replicas.version_writer import VERSION_VECTOR_SIZE_MAX, NotWritten
 from kvorum.wire.client_frames import (
     ABSOLUTE_EXPIRY,
@@ -93,6 +94,14 @@ def check_unusual(config: NodeConfig, n: int, put: PutRequest, table: TableSetti
     else:
         raise NotWritten(*bad_put(config, n, put))
     put.is_delete = False
+
+
+def check_receipt(put: PutRequest, table: TableSettings, wall: int) -> None:
+    """Raise ``NotWritten`` if a whole record is a consumer's receipt that has arrived too late."""
+    if is_internal(table) and is_late_receipt(put.value, wall):
+        raise NotWritten(
+            QUORUM_NOT_MET, "the consumer's lease may have ended; the receipt was not written"
+        )
 
 
 def bad_put(config: NodeConfig, n: int, put: PutRequest) -> tuple[int, str]:

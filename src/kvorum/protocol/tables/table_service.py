@@ -28,7 +28,9 @@ from kvorum.model.tables import (
     MAX_ELEMENTS,
     TableSettings,
     difference,
+    is_internal,
     settings_error,
+    table_name_error,
     with_options,
 )
 from kvorum.model.users import AclRegister, UserRegistry, register_error
@@ -213,7 +215,7 @@ class Tables:
             self.dropped.ids[settings.id] = None
         return changed
 
-    def _adopt(self, settings: TableSettings) -> bool:
+    def adopt(self, settings: TableSettings) -> bool:
         """Merge settings. If they are new, store and broadcast them, and return True."""
         if not self._merge(settings):
             return False
@@ -221,6 +223,8 @@ class Tables:
         self._shared.broadcasts.enqueue(settings.id, settings)
         self._lease.renew()
         self.dropped.wake()
+        for feature in self._shared.features:
+            feature.on_table(settings)
         return True
 
     # Messages from members.
@@ -253,7 +257,7 @@ class Tables:
                 # Invalid settings must not be stored, because they would make every request for the
                 # table fail, and the next start too.
                 shared.env.report("table_refused", table=settings.name, reason=problem)
-            elif self._adopt(settings):
+            elif self.adopt(settings):
                 shared.env.report("table_learned", table=settings.name, dropped=settings.dropped)
         for register in users:
             problem = register_error(register)
@@ -462,7 +466,7 @@ class Tables:
     def on_set(self, client: ClientChannel, update: TableSet) -> None:
         """Change the settings of a table."""
         current = self._registry.by_name(update.name)
-        if current is None:
+        if current is None or is_internal(current):
             raise UnknownTable(_no_table_named(update.name))
         if update.new_name:
             if update.name == DEFAULT_TABLE:
@@ -499,7 +503,7 @@ class Tables:
                 f"id: {ids}"
             )
             raise BadRequest(text)
-        if current is None or current.name != drop.name:
+        if current is None or current.name != drop.name or is_internal(current):
             raise UnknownTable(_no_table_named(drop.name))
         if current.name == DEFAULT_TABLE:
             text = f"the built-in table {DEFAULT_TABLE!r} cannot be dropped"
@@ -576,7 +580,7 @@ class Tables:
             # concurrent changes by other clients.
             settings, changed = current, []
         else:
-            self._adopt(settings)
+            self.adopt(settings)
         self.learn([], limits)
         self.replicate(
             client, changed, limits, partial(self.described, client, request, [settings])
@@ -662,7 +666,7 @@ def _check_fixed(table: TableSettings, wanted: TableSettings, specified: Contain
 
 
 def _name_error(name: str) -> str:
-    """Return an error if a new table cannot have this otherwise valid name, or else an empty
+    """Return an error if a new table cannot have this name, or else an empty
     string.
     """
     if name in RESERVED_PATH_SEGMENTS:
@@ -670,7 +674,7 @@ def _name_error(name: str) -> str:
             f"{name!r} cannot be used as a table name, because it has a special meaning in "
             "URL paths"
         )
-    return ""
+    return table_name_error(name)
 
 
 def _no_table_named(name: str) -> str:

@@ -31,6 +31,7 @@ from kvorum.wire.messages import (
 from kvorum.wire.messages.anti_entropy import AnyAntiEntropyMessage
 from kvorum.wire.messages.backup import BackupMessage
 from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery, WaitAnswer, WaitQuery
+from kvorum.wire.messages.consumers import ConsumerMessage
 from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
 from kvorum.wire.messages.gossip import AnyGossipMessage
 from kvorum.wire.messages.handoff import HandoffMessage
@@ -95,4 +96,5 @@ Control = (
     | AfterQuery
     | DynamoQuery
     | DynamoAnswer
+    | ConsumerMessage
 )

@@ -1,0 +1,1 @@
+"""The client's part of ``table.follow()``. ``features/follow/`` describes the protocol."""

@@ -1,0 +1,179 @@
+"""The iterator that ``table.follow()`` returns, which delivers a worker's batches key by key.
+
+``python -m scripts.unasync`` generates the blocking version in ``iterator.py`` from this file.
+"""
+
+from __future__ import annotations
+
+import copy
+import os
+from collections import deque
+from collections.abc import AsyncIterator
+from types import TracebackType
+from typing import Any, Generic, NamedTuple, Self
+
+from kvorum.client.arguments import V
+from kvorum.client.feed_lifecycle import AsyncLifecycle
+from kvorum.client.follow.async_worker import RETRYABLE, AsyncWorker, logger
+from kvorum.client.follow.results import LatestChange
+from kvorum.errors import KvorumError
+from kvorum.overrides import override
+
+
+class _Identity(NamedTuple):
+    """Identifies the consumer among the readers that a client closes."""
+
+    key: str
+
+
+class AsyncBatchReader(Generic[V]):
+    """Tracks how much of a batch was handled.
+
+    It is separate from the iterator so that it can release the lease after that is discarded.
+    """
+
+    def __init__(self, worker: AsyncWorker[V], timeout: int | None) -> None:
+        self.worker = worker
+        self.client = worker.client
+        self.consumer = _Identity(f"follow {worker.table}/{worker.name}")
+        self._timeout = timeout
+        self._process = os.getpid()
+        self._batch: deque[LatestChange[V]] = deque()
+        self._delivered: list[LatestChange[V]] = []  # The change that is being handled, if any.
+
+    @property
+    def is_closed(self) -> bool:
+        return self.worker.is_stopping
+
+    @is_closed.setter
+    def is_closed(self, is_closed: bool) -> None:
+        self.worker.is_stopping = is_closed
+
+    async def open(self) -> None:
+        """Create the consumer, after discarded iterators of the same name have released it."""
+        if self in self.client._readers or self.is_closed:
+            return
+        for other in list(self.client._readers):
+            if other.is_closed and other.consumer.key == self.consumer.key:
+                await other.close()
+        await self.worker.open()
+        self.client._readers[self] = None
+
+    def acknowledge(self) -> None:
+        """Count the last delivered change as handled."""
+        self.worker.mark_handled(self._delivered)
+        self._delivered = []
+
+    async def next_change(self) -> LatestChange[V] | None:
+        """Return the next change; None after the timeout, or if the iterator was closed."""
+        worker = self.worker
+        self._process = os.getpid()
+        await self.open()
+        self.acknowledge()
+        if self._batch and worker.is_renewal_due:
+            try:
+                if await worker.confirm():
+                    await worker.renew()
+            except RETRYABLE:
+                self._batch.clear()  # ``take`` waits for the cluster, and returns these keys again.
+        if not worker.is_active:
+            self._batch.clear()
+        if not self._batch:
+            self._batch.extend(await worker.take(wait=self._timeout))
+        if self.is_closed or not self._batch:
+            return None
+        self._delivered = [self._batch.popleft()]
+        return self._delivered[0]
+
+    async def save_or_warn(self) -> None:
+        """Release the lease. A failure is only logged, because it only repeats changes."""
+        # A forked child must not release the lease that its parent holds.
+        if self._process != os.getpid():
+            return
+        try:
+            await self.worker.release()
+        except KvorumError as error:
+            self.worker.is_active = False
+            logger.warning(
+                "cannot release consumer %r, so its last changes may be delivered again: %s",
+                self.worker.name,
+                error,
+            )
+
+    async def close(self) -> None:
+        self.is_closed = True
+        if self in self.client._readers:
+            await self.save_or_warn()
+            self.client._readers.pop(self, None)
+
+
+class AsyncFollower(AsyncLifecycle, AsyncIterator[LatestChange[V]]):
+    """An iterator over the latest states of changed keys, as returned by ``table.follow()``.
+
+    A change counts as handled when the next one is requested. Use the iterator as a context
+    manager: leaving the block normally, also by ``break``, confirms the last change as well, and
+    lets another worker take over at once. If the block raises, that change is delivered again.
+    """
+
+    def __init__(self, worker: AsyncWorker[V], timeout: int | None) -> None:
+        self._reader = AsyncBatchReader(worker, timeout)
+        self._is_running = False
+        reader: Any = self._reader
+        self._begin(reader)
+        self._open_if_blocking(reader)
+
+    @override
+    def __repr__(self) -> str:
+        worker = self._reader.worker
+        return f"{type(self).__name__}({worker.table!r}, {worker.name!r})"
+
+    @override
+    async def __anext__(self) -> LatestChange[V]:
+        if self._is_running:
+            raise RuntimeError(
+                "this iterator is already waiting for a change; it allows one reader"
+            )
+        self._is_running = True
+        try:
+            await self._started()
+            change = await self._reader.next_change()
+        except KvorumError as error:
+            # The original is part of a reference cycle with its request. It would keep this
+            # iterator alive, and so delay the release of the lease.
+            raise copy.copy(error.with_traceback(None)) from None
+        finally:
+            self._is_running = False
+        if change is None:
+            raise StopAsyncIteration
+        return change
+
+    async def commit(self) -> None:
+        """Mark every delivered change as handled, and store that now.
+
+        Raises a ``KvorumError`` if it cannot be stored.
+        """
+        self._reader.acknowledge()
+        if await self._reader.worker.confirm():
+            await self._reader.worker.renew()
+
+    async def aclose(self) -> None:
+        """End the iteration, confirm the handled changes, and let another worker take over.
+
+        The last delivered change does not count as handled unless ``commit()`` was called.
+        """
+        await self._reader.close()
+
+    async def __aenter__(self) -> Self:
+        await self._started()
+        await self._reader.open()
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        if kind is None:
+            self._reader.acknowledge()
+        await self.aclose()

@@ -1,0 +1,484 @@
+"""The worker of a consumer: takes batches of changed keys, and confirms them with receipts.
+
+``features/follow/__init__.py`` has the rules that this implements. ``python -m scripts.unasync``
+generates the blocking version in ``worker.py`` from this file.
+
+The lease only keeps a second worker from doing the same work. Correctness does not depend on its
+timing, because every batch is opened with a conditional put, which fails for a former holder.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple
+
+from kvorum.client.arguments import Codec, Key, V, key_bytes, sort_key_bytes
+from kvorum.client.follow import requests
+from kvorum.client.follow.requests import LEASE_KEY, Lease, RecordKey, decode_lease
+from kvorum.client.follow.results import LatestChange
+from kvorum.client.ops.requests import Get, Request, make_get
+from kvorum.client.results import Found
+from kvorum.errors import (
+    TRANSIENT_ERRORS,
+    BadRequest,
+    Conflict,
+    KvorumError,
+    QuorumNotMet,
+    Throttled,
+    UnknownTable,
+)
+from kvorum.model.consumers import (
+    NO_VALUE,
+    RECEIPT_WINDOW_US,
+    REDELIVER,
+    ConsumerId,
+    receipt_record,
+    state_digest,
+)
+from kvorum.wire.messages.consumers import CANDIDATES_MAX, CandidatesAnswer
+
+if TYPE_CHECKING:
+    from kvorum.client.api.async_table_methods import AsyncCalls
+
+BATCH_KEYS: Final = 256
+LEASE_US: Final = 30_000_000
+# Limits on the keys in the lease. They include keys whose reads or receipts keep failing.
+OPEN_KEYS_MAX: Final = 2 * CANDIDATES_MAX
+OPEN_BYTES_MAX: Final = 256 << 10
+LONGEST_POLL_US: Final = 5_000_000
+# A confirmed batch is removed from the lease after this time, unless the next batch replaces it.
+CLOSE_DELAY_US: Final = 500_000
+FIRST_PAUSE_US: Final = 20_000
+LONGEST_PAUSE_US: Final = 1_000_000
+RETRYABLE: Final = (*TRANSIENT_ERRORS, UnknownTable)  # A node may not have heard of a table yet.
+
+logger: Final = logging.getLogger("kvorum.follow")
+
+
+class _State(NamedTuple):
+    """What was read for one key."""
+
+    found: Found[Any]
+    digest: bytes
+    delivered: bytes  # The digest in the key's receipt.
+    receipt_index: int
+
+
+class AsyncWorker(Generic[V]):
+    """One process's part in a consumer. Its methods must not be called concurrently."""
+
+    def __init__(
+        self,
+        client: AsyncCalls,
+        table: str,
+        name: str,
+        values: Codec[V],
+        *,
+        skip_existing: bool = False,
+        anew: bool = False,
+        lease_us: int = LEASE_US,
+    ) -> None:
+        self.client = client
+        self.table = table
+        self.name = requests.checked_name(name)
+        self.is_active = False  # Whether this worker holds the lease, as far as it knows.
+        self.is_stopping = False  # Makes ``take`` return as soon as its current request ends.
+        self._values = values
+        self._skip_existing = skip_existing
+        self._anew = anew
+        self._lease_us = lease_us
+        self._id = b""
+        self._consumer: ConsumerId | None = None
+        self._created = 0
+        self._is_atomic = False
+        self._max_clock_skew = 0
+        self._wall_offset = 0  # The nodes' wall clock minus the client's monotonic clock.
+        # The lease.
+        self._context = b""
+        self._unchanged_since = 0  # When another worker's lease was first seen with ``_context``.
+        self._renewed_at = 0  # When the last successful put of the lease was begun.
+        self._receipt_deadline = 0
+        self._stored_keys = 0  # The number of keys in the stored lease.
+        self._index = 0
+        self._skip_before = 0
+        # The open keys. The unconfirmed ones are delivered again by the next batch, whatever their
+        # receipts say. The confirmed ones have a digest and an index, but no receipt yet.
+        self._unconfirmed: dict[RecordKey, None] = {}
+        self._confirmed: dict[RecordKey, tuple[bytes, int]] = {}
+        self._pause = 0
+        self._in_outage = False
+
+    # The interface.
+
+    async def open(self, create: bool = True) -> None:
+        """Look up the consumer, and create it if necessary. Errors are raised without a retry."""
+        if self._consumer is not None:
+            return
+        if self._anew:
+            await self._run(requests.make_drop_request(self.table, self.name))
+            self._anew = False
+        answer = await self._run(requests.make_open_request(self.table, self.name, create))
+        if not answer.consumers:
+            raise BadRequest(f"table {self.table!r} has no consumer {self.name!r}")
+        self._id = self.client._draw_id()
+        self._created = answer.consumers[0].created
+        self._is_atomic = answer.consumers[0].is_atomic
+        self._max_clock_skew = answer.max_clock_skew
+        self._wall_offset = answer.wall - self.client._now()
+        self._consumer = requests.consumer_in(answer)
+
+    async def take(self, limit: int = BATCH_KEYS, wait: int | None = None) -> list[LatestChange[V]]:
+        """Return the next batch of at most ``limit`` changes, each of a different key.
+
+        Keys of earlier batches that were not confirmed are delivered again, in their current state.
+
+        The result is empty if no change has arrived within ``wait`` microseconds, or if another
+        worker has held the lease for that long. Transient errors are retried until then, and raised
+        afterwards. The call takes longer while nodes are still searching for changes.
+        """
+        await self.open()
+        client = self.client
+        deadline = None if wait is None else client._now() + wait
+        progress_at = client._now()
+        while not self.is_stopping:
+            try:
+                if not self.is_active and not await self._acquire():
+                    if deadline is not None and client._now() >= deadline:
+                        break
+                    await self._back_off(deadline)
+                    continue
+                answer = await self._poll(min(limit, CANDIDATES_MAX), deadline)
+                index = self._index
+                changes = await self._open_batch(answer, limit)
+            except RETRYABLE as error:
+                await self._on_failure(error, deadline)
+                continue
+            if self._in_outage:
+                self._in_outage = False
+                logger.info("consumer %r of table %r can continue", self.name, self.table)
+            if changes:
+                self._pause = 0
+                return changes
+            if self._index != index:  # Existing keys were skipped.
+                self._pause, progress_at = 0, client._now()
+                continue
+            if answer.is_searching and not answer.candidates:
+                progress_at = client._now()
+            is_blocked = bool(answer.unread or self._unconfirmed or self._confirmed)
+            is_settled = not (is_blocked or answer.candidates or answer.is_searching)
+            if deadline is not None and client._now() >= deadline:
+                if is_settled:
+                    break
+                # Candidates that turn out to be unchanged mean that replicas differ. That usually
+                # ends within moments, and may reveal a change.
+                if client._now() >= progress_at + client._timeout:
+                    raise QuorumNotMet(
+                        f"some replicas of table {self.table!r} are unreachable or still being "
+                        "repaired, so there may be more changes; try again later"
+                    )
+            if is_settled:
+                self._pause = 0
+            elif answer.is_searching and not answer.candidates:
+                await client._sleep(FIRST_PAUSE_US)
+            else:
+                await self._back_off(None)
+        return []
+
+    def mark_handled(self, changes: Iterable[LatestChange[V]]) -> None:
+        """Note that changes of the latest batch were handled, without sending a request."""
+        for change in changes:
+            if change.index == self._index and change.record_key in self._unconfirmed:
+                del self._unconfirmed[change.record_key]
+                digest = state_digest(change.found._versions)
+                self._confirmed[change.record_key] = digest, change.index
+
+    async def confirm(self, changes: Iterable[LatestChange[V]] = ()) -> bool:
+        """Write the receipts of handled changes. Return False if the lease has been lost.
+
+        If this raises a transient error, the next call of any method writes the receipts.
+        """
+        self.mark_handled(changes)
+        if not self._confirmed:
+            return self.is_active
+        is_stale = self._wall() >= self._receipt_deadline - RECEIPT_WINDOW_US // 2
+        if is_stale and not await self.renew():
+            return False
+        confirmed = list(self._confirmed.items())
+        puts = [self._receipt(key, *state, self._receipt_deadline) for key, state in confirmed]
+        results = await self.client._run_many(puts, True)
+        errors = []
+        for (key, _), result in zip(confirmed, results, strict=True):
+            if isinstance(result, KvorumError):
+                errors.append(result)
+            else:
+                self._confirmed.pop(key, None)
+        if errors:
+            raise errors[0]
+        return True
+
+    @property
+    def is_renewal_due(self) -> bool:
+        """Whether a third of the lease has passed, so that ``renew`` should be called."""
+        return self.is_active and self.client._now() >= self._renewed_at + self._lease_us // 3
+
+    async def renew(self) -> bool:
+        """Extend the lease. Return False if another worker has taken it."""
+        return self.is_active and await self._write_lease(self._id)
+
+    async def release(self) -> None:
+        """Write the outstanding receipts, and let another worker take over at once."""
+        if await self.confirm():
+            await self._write_lease(b"")
+            self._give_up_lease()
+
+    async def redeliver(self, keys: Iterable[tuple[Key, Key]]) -> None:
+        """Have the current state of ``(key, sort_key)`` pairs delivered again, by any worker."""
+        await self.open(create=False)
+        deadline = self._wall() + RECEIPT_WINDOW_US
+        lease = decode_lease(await self._read_lease()) or Lease()
+        puts = [
+            self._receipt((key_bytes(key), sort_key_bytes(sort)), REDELIVER, lease.index, deadline)
+            for key, sort in keys
+        ]
+        await self.client._run_many(puts, False)
+
+    async def mark_restored(self) -> None:
+        """Create the consumer in a state in which workers must pass ``anew``."""
+        await self.open()
+        context = (await self._read_lease()).context
+        await self._run(requests.make_lease_put(self._opened, Lease(is_restored=True), context))
+
+    # The lease.
+
+    async def _read_lease(self) -> Found[bytes]:
+        get = make_get(self._opened.lease_table, LEASE_KEY, b"", None, None)
+        found: Found[bytes] = await self._run(get)
+        return found
+
+    async def _acquire(self) -> bool:
+        """Take the lease with its open keys, unless another worker holds it."""
+        found = await self._read_lease()
+        lease = decode_lease(found) or Lease(skip_before=self._created * self._skip_existing)
+        if lease.is_restored:
+            raise BadRequest(
+                f"table {self.table!r} was restored from a backup, so the consumer {self.name!r} "
+                "may have received changes that no longer exist. Empty its copy of the data, and "
+                "then start it once with anew=True (--anew) to receive all keys again"
+            )
+        now = self.client._now()
+        if found.context != self._context:
+            self._context, self._unchanged_since = found.context, now
+        # The second condition ends a lease whose holder was told a wrong time.
+        has_ended = self._wall() >= lease.ends_at or now >= self._unchanged_since + lease.duration
+        if lease.holder not in (b"", self._id) and not has_ended:
+            return False
+        self._index = max(self._index, lease.index)
+        self._skip_before = lease.skip_before
+        self._adopt_open_keys(lease)
+        self.is_active = await self._write_lease(self._id)
+        return self.is_active
+
+    def _adopt_open_keys(self, lease: Lease) -> None:
+        self._unconfirmed = dict.fromkeys(lease.open_keys)
+
+    async def _write_lease(self, holder: bytes) -> bool:
+        """Store the open keys and the index. Return False if another worker has taken the lease."""
+        began_at, wall = self.client._now(), self._wall()
+        keys = [*self._unconfirmed, *self._confirmed]
+        lease = Lease(
+            holder, wall + self._lease_us, self._lease_us, self._index, keys, self._skip_before
+        )
+        while True:
+            try:
+                put = requests.make_lease_put(self._opened, lease, self._context)
+                self._context = (await self._run(put)).context
+                break
+            except Conflict as conflict:
+                current = decode_lease(conflict.found)
+                if current is None or current.holder != self._id:
+                    if self.is_active:
+                        logger.warning(
+                            "another worker has taken over consumer %r of table %r; if handling a "
+                            "change takes longer than the lease, raise lease_seconds",
+                            self.name,
+                            self.table,
+                        )
+                    self._give_up_lease()
+                    return False
+                # An earlier put of this worker, whose outcome was unknown, has been applied.
+                self._context = conflict.found.context
+        self._renewed_at, self._receipt_deadline = began_at, wall + RECEIPT_WINDOW_US
+        self._stored_keys = len(keys)
+        return True
+
+    def _give_up_lease(self) -> None:
+        self.is_active = False
+        self._unconfirmed, self._confirmed = {}, {}
+
+    # Batches.
+
+    async def _poll(self, limit: int, deadline: int | None) -> CandidatesAnswer:
+        """Write the outstanding receipts, and ask for candidates."""
+        try:
+            await self.confirm()
+        except TRANSIENT_ERRORS as error:
+            # Other keys can still be delivered. These stay in the lease until the next attempt.
+            logger.debug("consumer %r cannot write some receipts yet: %s", self.name, error)
+        now = self.client._now()
+        wait = min(LONGEST_POLL_US, self._renewed_at + self._lease_us // 3 - now)
+        if self._stored_keys or self._skip_before:
+            wait = min(wait, CLOSE_DELAY_US)
+        if deadline is not None:
+            wait = min(wait, deadline - now)
+        return await self._ask(limit, 0 if self._unconfirmed else max(0, wait))
+
+    async def _ask(self, limit: int, wait: int) -> CandidatesAnswer:
+        request = requests.make_candidates_request(self._opened, limit, wait, self.client._timeout)
+        answer: CandidatesAnswer = await self._run(request)
+        self._wall_offset = answer.wall - self.client._now()
+        return answer
+
+    async def _open_batch(self, answer: CandidatesAnswer, limit: int) -> list[LatestChange[V]]:
+        """Read the open keys and the candidates, and write those to be delivered into the lease."""
+        if not self.is_active:
+            return []
+        existing = {(key, sort_key): digest for key, sort_key, digest in answer.candidates}
+        states = await self._read(self._choose_keys(existing, limit))
+        due = {
+            key: state
+            for key, state in states.items()
+            if key in self._unconfirmed or state.digest != state.delivered
+        }
+        skipped = {key: due[key] for key in due if self._is_skipped(key, due[key], existing)}
+        batch = [(key, state) for key, state in due.items() if key not in skipped][:limit]
+        has_skipped_all = self._skip_before and not (answer.in_first_scan or answer.unread)
+        if has_skipped_all:
+            self._skip_before = 0
+        if due:
+            # The time and the receipts keep the index growing even if the lease was lost with a
+            # region, or if the consumer has started anew.
+            highest = max(state.receipt_index for state in due.values())
+            self._index = max(self._index + 1, highest + 1, self._wall() // 1000)
+        self._unconfirmed.update((key, None) for key, _ in batch)
+        open_keys = len(self._unconfirmed) + len(self._confirmed)
+        must_write = due or has_skipped_all or self.is_renewal_due or open_keys != self._stored_keys
+        if must_write and not await self.renew():
+            return []
+        # Skipped keys need not be in the lease, because nothing is delivered for them.
+        puts = [
+            self._receipt(key, state.digest, self._index, self._receipt_deadline)
+            for key, state in skipped.items()
+        ]
+        await self.client._run_many(puts, False)
+        return [
+            LatestChange(
+                key, state.found, self._index, bool(state.found) and state.delivered == NO_VALUE
+            )
+            for key, state in batch
+        ]
+
+    def _choose_keys(self, candidates: Iterable[RecordKey], limit: int) -> list[RecordKey]:
+        """Return up to ``limit`` open keys, and the candidates for which the lease has room."""
+        open_keys = [*self._unconfirmed, *self._confirmed]
+        keys = open_keys[: min(limit, len(self._unconfirmed))]
+        for key in keys:  # Keys that cannot be read must not hold up the others.
+            self._unconfirmed[key] = self._unconfirmed.pop(key)
+        count, size = len(open_keys), sum(len(key) + len(sort) for key, sort in open_keys)
+        for key in candidates:
+            if key not in self._unconfirmed and key not in self._confirmed:
+                if count >= OPEN_KEYS_MAX or size >= OPEN_BYTES_MAX:
+                    break
+                count, size = count + 1, size + len(key[0]) + len(key[1])
+                keys.append(key)
+        return keys
+
+    async def _read(self, keys: list[RecordKey]) -> dict[RecordKey, _State]:
+        """Read records and receipts from a majority of owners. Unreadable keys are omitted."""
+        topology = self.client._entered().routes.topology
+        r = None if topology is None or self._is_atomic else topology.n // 2 + 1
+        sloppy = None if self._is_atomic else False
+        receipts_table = self._opened.receipts_table
+        gets: list[Get[Any]] = []
+        for key, sort_key in keys:
+            gets.append(make_get(self.table, key, sort_key, r, sloppy, self._values))
+            gets.append(make_get(receipts_table, key, sort_key, None, False))
+        results = await self.client._run_many(gets, True)
+        errors = [result for result in results if isinstance(result, KvorumError)]
+        states = {}
+        for key, get, found, receipt in zip(
+            keys, gets[::2], results[::2], results[1::2], strict=True
+        ):
+            if isinstance(found, KvorumError) or isinstance(receipt, KvorumError):
+                continue
+            if get.table_id != self._opened.table_id:
+                raise UnknownTable(f"the name {self.table!r} now belongs to another table")
+            # Do not report a delete only because the replicas that responded are still catching up.
+            if found or not found.may_miss_acknowledged:
+                delivered = receipt.data[0] if receipt else NO_VALUE
+                index = max((version.clock for version in receipt._versions), default=0)
+                states[key] = _State(found, state_digest(found._versions), delivered, index)
+        for error in errors:
+            if not states or not isinstance(error, RETRYABLE):
+                raise error
+        return states
+
+    def _is_skipped(self, key: RecordKey, state: _State, existing: dict[RecordKey, bytes]) -> bool:
+        """Return whether ``skip_existing`` applies, because the state predates the consumer."""
+        if not self._skip_before or key in self._unconfirmed or state.receipt_index:
+            return False
+        if existing[key] != state.digest:
+            return False
+        # The clock of a value in an atomic table is a log index, and says nothing about its age.
+        return self._is_atomic or all(
+            version.clock <= self._skip_before for version in state.found._versions
+        )
+
+    def _receipt(self, key: RecordKey, digest: bytes, index: int, deadline: int) -> Request[Any]:
+        record = receipt_record(digest, index, deadline, self._max_clock_skew)
+        return requests.make_receipt_put(self._opened, key, record)
+
+    # Requests and failures.
+
+    @property
+    def _opened(self) -> ConsumerId:
+        assert self._consumer is not None
+        return self._consumer
+
+    def _wall(self) -> int:
+        """Return the time by the nodes' clocks. The client's own wall clock may be wrong."""
+        return self.client._now() + self._wall_offset
+
+    async def _run(self, request: Request[Any]) -> Any:
+        return (await self.client._run_many([request], False))[0]
+
+    async def _on_failure(self, error: KvorumError, deadline: int | None) -> None:
+        """Pause after an error, or raise it if it is permanent or the deadline has passed."""
+        if isinstance(error, UnknownTable):
+            try:
+                current_name = (await self._ask(1, 0)).table
+            except TRANSIENT_ERRORS:
+                current_name = self.table
+            except UnknownTable:
+                self._give_up_lease()
+                raise
+            if current_name != self.table:
+                raise UnknownTable(f"table {self.table!r} has been renamed to {current_name!r}")
+            error = QuorumNotMet(f"a node has not heard of the consumer {self.name!r} yet")
+        if deadline is not None and self.client._now() >= deadline:
+            raise error
+        if not self._in_outage:
+            self._in_outage = True
+            logger.warning(
+                "consumer %r of table %r is paused, retrying: %s", self.name, self.table, error
+            )
+        if isinstance(error, Throttled):
+            await self.client._idle(error.wait_ms * 1000)
+        await self._back_off(deadline)
+
+    async def _back_off(self, deadline: int | None) -> None:
+        self._pause = min(2 * self._pause or FIRST_PAUSE_US, LONGEST_PAUSE_US)
+        pause = self._pause // 2 + self.client._random_below(self._pause // 2)
+        if deadline is not None:
+            pause = min(pause, max(0, deadline - self.client._now()))
+        await self.client._idle(pause)

@@ -1,0 +1,147 @@
+"""Creates and drops consumers, by creating and dropping their internal tables."""
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from kvorum.errors import BadRequest
+from kvorum.model.consumers import ConsumerId, consumer_of
+from kvorum.model.key_hashing import TABLE_ID_BYTES, blake2b
+from kvorum.model.quorum import SUPPORTS_CONSUMERS, Durability, Resolution
+from kvorum.model.tables import TableSettings
+from kvorum.protocol.environment import ClientChannel
+from kvorum.protocol.shared_state import SharedState
+from kvorum.protocol.tables.table_service import Tables
+from kvorum.wire.messages import Message
+
+CONSUMERS_MAX: Final = 32  # The limit for one table. Each consumer adds work to every put.
+# A dropped internal table gets an ordinary name, so that older releases accept its settings.
+DROPPED_NAME: Final = "dropped-consumer"
+
+
+class Catalog:
+    """The consumers that this node's table registry describes."""
+
+    def __init__(self, shared: SharedState, tables: Tables) -> None:
+        self._shared = shared
+        self._tables = tables
+        self._registry = shared.registry
+
+    def id_of(self, internal_name: str) -> bytes:
+        """Return the id of an internal table.
+
+        It is derived from the name, so that concurrent creations yield the same table.
+        """
+        key = self._shared.ring.hash_key
+        return blake2b(internal_name.encode(), digest_size=TABLE_ID_BYTES, key=key).digest()
+
+    def receipts_of(self, consumer: ConsumerId) -> TableSettings | None:
+        """Return a consumer's table of receipts, or None unless this node knows all its tables."""
+        registry = self._registry
+        if registry.live(consumer.table_id) and registry.by_name(consumer.lease_table):
+            return registry.by_name(consumer.receipts_table)
+        return None
+
+    def is_dropped(self, consumer: ConsumerId) -> bool:
+        """Return whether the consumer or the table that it follows has been dropped."""
+        internal = map(self.id_of, (consumer.receipts_table, consumer.lease_table))
+        dropped = self._registry.dropped_ids
+        return any(table_id in dropped for table_id in (consumer.table_id, *internal))
+
+    def consumers(self, table_id: bytes = b"") -> list[ConsumerId]:
+        """Return the consumers of one table, or of all tables."""
+        named = {consumer_of(table.name) for table in self._registry.internal_tables()}
+        return sorted(
+            consumer
+            for consumer in named
+            if consumer is not None
+            and table_id in (b"", consumer.table_id)
+            and self.receipts_of(consumer) is not None
+        )
+
+    def current(self, table_id: bytes, name: str) -> ConsumerId:
+        """Return the id that the consumer of this name has, or would get if it were created."""
+        consumer = ConsumerId(table_id, name, 0)
+        while self.is_dropped(consumer):
+            consumer = consumer._replace(incarnation=consumer.incarnation + 1)
+        return consumer
+
+    def create(
+        self, client: ClientChannel, consumer: ConsumerId, respond: Callable[[], Message]
+    ) -> None:
+        """Create a consumer's tables on all members, and then respond. Raises ``Refused``."""
+        shared = self._shared
+        self._check_members()
+        if len(self.consumers(consumer.table_id)) >= CONSUMERS_MAX:
+            raise BadRequest(
+                f"the table already has {CONSUMERS_MAX} consumers, which is the limit; drop one "
+                "that is no longer used"
+            )
+        self._tables.check_writable()
+        majority = shared.ring.n // 2 + 1
+        lacks_disks = shared.store.volatile or any(shared.peer_features.volatile.values())
+        receipts = TableSettings(
+            consumer.receipts_table,
+            self.id_of(consumer.receipts_table),
+            majority,
+            majority,
+            Resolution.LWW,
+            Durability.NONE if lacks_disks else Durability.ALL,
+            sloppy=False,
+            version=self._tables.next_version(None),
+        )
+        lease = msgspec.structs.replace(
+            receipts,
+            name=consumer.lease_table,
+            id=self.id_of(consumer.lease_table),
+            resolution=Resolution.ATOMIC,
+            durability=Durability.QUORUM,
+        )
+        self._change(client, [receipts, lease], respond)
+
+    def _check_members(self) -> None:
+        """Raise ``BadRequest`` unless all members are known to support consumers."""
+        shared = self._shared
+        for member in shared.ring.topology.members:
+            announced = shared.peer_features.resolutions_of(member.id)
+            if member.id != shared.me and not announced & SUPPORTS_CONSUMERS:
+                why = (
+                    "runs an older kvorum that does not support follow(); upgrade that node first"
+                    if announced
+                    else "has not reported yet whether it supports follow(); start that node first"
+                )
+                raise BadRequest(f"cannot create a consumer: node {member.name} {why}")
+
+    def drop(
+        self, client: ClientChannel, consumer: ConsumerId, respond: Callable[[], Message]
+    ) -> None:
+        """Drop a consumer's tables on all members, and then respond. Raises ``Refused``."""
+        self._tables.check_writable()
+        tables = map(self._registry.by_name, (consumer.receipts_table, consumer.lease_table))
+        self._change(client, [_dropped(table) for table in tables if table is not None], respond)
+
+    def _change(
+        self, client: ClientChannel, tables: list[TableSettings], respond: Callable[[], Message]
+    ) -> None:
+        for table in tables:
+            self._tables.adopt(table)
+        response = respond()
+        self._tables.replicate(client, tables, (), lambda unreached: response)
+
+    def drop_orphans(self) -> None:
+        """Drop the internal tables whose consumer or followed table has been dropped.
+
+        Every node does this by itself, because a consumer may be created on one side of a network
+        partition while its table is dropped on the other.
+        """
+        for table in self._registry.internal_tables():
+            consumer = consumer_of(table.name)
+            if consumer is not None and self.is_dropped(consumer):
+                self._tables.adopt(_dropped(table))
+
+
+def _dropped(table: TableSettings) -> TableSettings:
+    return msgspec.structs.replace(
+        table, name=DROPPED_NAME, dropped=True, resolution=Resolution.SIBLINGS
+    )

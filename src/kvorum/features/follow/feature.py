@@ -1,0 +1,300 @@
+"""Handles the requests of consumers, and connects their backlogs to this node's writes."""
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any, Final
+
+from kvorum.errors import BadRequest, Overloaded, QuorumNotMet, Refused, UnknownTable
+from kvorum.features.follow.backlog import Backlog
+from kvorum.features.follow.catalog import Catalog
+from kvorum.features.follow.survey import Surveys
+from kvorum.model.consumers import ConsumerId, consumer_name_error, consumer_of
+from kvorum.model.quorum import Resolution
+from kvorum.model.tables import CONSUMERS, TableSettings
+from kvorum.model.users import MONITOR, AccessLevel
+from kvorum.overrides import override
+from kvorum.protocol.core import Core
+from kvorum.protocol.environment import ClientChannel
+from kvorum.protocol.feature import Feature, MessageHandler
+from kvorum.protocol.replicas.partition_state import ANY_COMPLETE_REPLICA
+from kvorum.protocol.request_handlers import RequestHandler, RequiredRight, readers
+from kvorum.protocol.shared_state import SharedState
+from kvorum.wire.codec import encode
+from kvorum.wire.messages import Message
+from kvorum.wire.messages.consumers import (
+    CANDIDATES_MAX,
+    CandidatesAnswer,
+    CandidatesQuery,
+    ConsumerAnswer,
+    ConsumerDrop,
+    ConsumerEntry,
+    ConsumerList,
+    ConsumerOpen,
+    LocalCandidates,
+    LocalCandidatesQuery,
+)
+
+POLL_INTERVAL_US: Final = 100_000  # The pause between two surveys for a waiting worker.
+SEARCH_INTERVAL_US: Final = 20_000  # The same pause while owners are still comparing records.
+WAIT_MAX_US: Final = 5_000_000
+COUNT_WAIT_US: Final = 1_000_000  # How long a list of consumers waits for owners to count.
+REQUESTS_MAX: Final = 1024  # The limit on requests that are waiting for surveys.
+
+
+class Consumers(Feature):
+    """Serves the consumers of ``table.follow()``."""
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self.catalog = Catalog(core, core.tables)
+        self._surveys = Surveys(core, self._serve)
+        self._backlogs: dict[str, Backlog] = {}  # By the name of the table of receipts.
+        self._waiting = 0  # The number of requests that are waiting for surveys.
+        self._update_backlogs()
+
+    @override
+    def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
+        return {
+            ConsumerOpen: RequestHandler(self._on_open, _consumers, is_counted=True),
+            ConsumerDrop: RequestHandler(self._on_drop, _consumers, is_change=True),
+            ConsumerList: RequestHandler(self._on_list, _observers),
+            CandidatesQuery: RequestHandler(self._on_candidates, _workers),
+        }
+
+    @override
+    def message_handlers(self) -> Mapping[type[Message], MessageHandler]:
+        return {LocalCandidatesQuery: self._serve, LocalCandidates: self._surveys.on_response}
+
+    # Events.
+
+    @override
+    def on_table(self, settings: TableSettings) -> None:
+        self._update_backlogs()
+
+    @override
+    def on_partition_left(self, partition: int) -> None:
+        self.on_data_lost([partition])
+
+    @override
+    def on_data_lost(self, partitions: list[int] | None) -> None:
+        for backlog in self._backlogs.values():
+            backlog.forget(partitions)
+
+    def _update_backlogs(self) -> None:
+        """Keep a backlog for each consumer, and have the record store report its writes."""
+        core = self._core
+        self.catalog.drop_orphans()
+        for table in core.registry.internal_tables():
+            owner = consumer_of(table.name)
+            if owner is not None and table.name == owner.receipts_table:
+                core.requests.locator.place_like(table.id, owner.table_id)
+        previous, self._backlogs = self._backlogs, {}
+        observers: dict[bytes, list[Callable[[bytes], None]]] = {}
+        for consumer in self.catalog.consumers():
+            name = consumer.receipts_table
+            backlog = self._backlogs[name] = previous.pop(name, None) or Backlog(
+                core,
+                core.records,
+                core.clocks,
+                core.background,
+                core.tables.live(consumer.table_id),
+                self.catalog.id_of(name),
+            )
+            observers.setdefault(backlog.table_id, []).append(backlog.note_record)
+            observers[backlog.receipts_id] = [backlog.note_receipt]
+        for backlog in previous.values():
+            backlog.forget(None)
+        core.records.observe(observers)
+
+    # Creating, dropping and listing consumers.
+
+    def _on_open(self, client: ClientChannel, request: ConsumerOpen) -> None:
+        tables = self._core.tables
+        if not tables.are_known:
+            client.begin_request()
+            tables.when_known(partial(self._open_late, client, request))
+            return
+        consumer = self._named(request.table_id, request.name)
+        if self.catalog.receipts_of(consumer) is not None:
+            client.send(encode(self._describe(request.request, [consumer])))
+        elif request.create:
+            self.catalog.create(
+                client, consumer, partial(self._describe, request.request, [consumer])
+            )
+        else:
+            client.send(encode(self._describe(request.request, [])))
+
+    def _open_late(self, client: ClientChannel, request: ConsumerOpen) -> None:
+        """Handle a request that had to wait until this node had synced its tables."""
+        client.end_request()
+        if client.closed:
+            return
+        try:
+            self._on_open(client, request)
+        except Refused as error:
+            client.refuse(request.request, error)
+
+    def _on_drop(self, client: ClientChannel, request: ConsumerDrop) -> None:
+        if not self._core.tables.are_known:
+            raise Overloaded("this node has just started and may not know all consumers; retry")
+        consumer = self._named(request.table_id, request.name)
+        if self.catalog.receipts_of(consumer) is None:
+            client.send(encode(self._describe(request.request, [])))
+        else:
+            response = self._describe(request.request, [consumer])
+            self.catalog.drop(client, consumer, lambda: response)
+
+    def _named(self, table_id: bytes, name: str) -> ConsumerId:
+        if consumer_of(self._core.tables.live(table_id).name) is not None:
+            raise BadRequest("the internal tables of a consumer cannot be followed")
+        if problem := consumer_name_error(name):
+            raise BadRequest(problem)
+        return self.catalog.current(table_id, name)
+
+    def _describe(self, request: int, consumers: list[ConsumerId]) -> ConsumerAnswer:
+        core = self._core
+        entries = []
+        for consumer in consumers:
+            if (receipts := self.catalog.receipts_of(consumer)) is not None:
+                table = core.tables.live(consumer.table_id)
+                is_atomic = table.resolution is Resolution.ATOMIC
+                entries.append(
+                    ConsumerEntry(table.name, receipts.name, receipts.version[0], is_atomic)
+                )
+        return ConsumerAnswer(request, entries, core.env.wall, core.config.max_clock_skew_ms * 1000)
+
+    def _on_list(self, client: ClientChannel, request: ConsumerList) -> None:
+        if request.table_id:
+            self._core.tables.live(request.table_id)
+        response = self._describe(request.request, self.catalog.consumers(request.table_id))
+        if not request.with_backlog or not response.consumers:
+            client.send(encode(response))
+            return
+        self._admit(client)
+        uncounted = {entry.receipts_table for entry in response.consumers}
+
+        def on_counted(entry: ConsumerEntry, total: LocalCandidates) -> None:
+            _fill_in(entry, total)
+            uncounted.remove(entry.receipts_table)
+            if not uncounted:
+                self._respond(client, response)
+
+        until = self._core.env.now + COUNT_WAIT_US
+        for entry in response.consumers:
+            self._poll(client, entry.receipts_table, 0, until, partial(on_counted, entry))
+
+    def local_entries(self) -> list[ConsumerEntry]:
+        """Describe every consumer, counting only the partitions whose first owner is this node.
+
+        The backlogs of a region's nodes thus add up to the total while all of them are running.
+        Each call also starts the comparisons that make the next result current.
+        """
+        ring, me = self._core.ring, self._core.me
+        first = [number for number in range(ring.partitions) if me in ring.owners(number)[:1]]
+        entries = self._describe(0, self.catalog.consumers()).consumers
+        for entry in entries:
+            query = LocalCandidatesQuery(0, entry.receipts_table, first, 0, True)
+            _fill_in(entry, self._serve(me, query))
+        return entries
+
+    # Candidates.
+
+    def _on_candidates(self, client: ClientChannel, query: CandidatesQuery) -> None:
+        consumer = consumer_of(query.receipts_table)
+        if consumer is None or not 1 <= query.limit <= CANDIDATES_MAX:
+            raise BadRequest(f"the request needs a consumer and a limit of 1 to {CANDIDATES_MAX}")
+        if self.catalog.is_dropped(consumer):
+            raise UnknownTable(f"the consumer {consumer.name!r} or its table has been dropped")
+        if query.receipts_table not in self._backlogs:
+            raise QuorumNotMet(f"this node has not heard of the consumer {consumer.name!r} yet")
+        table = self._core.tables.live(consumer.table_id).name
+        self._admit(client)
+
+        def respond(total: LocalCandidates) -> None:
+            response = CandidatesAnswer(
+                query.request,
+                total.candidates[: query.limit],
+                self._core.env.wall,
+                table,
+                len(total.refused),
+                total.is_searching or total.is_full,
+                total.in_first_scan,
+            )
+            self._respond(client, response)
+
+        until = self._core.env.now + min(query.wait_ms * 1000, WAIT_MAX_US)
+        self._poll(client, query.receipts_table, query.limit, until, respond)
+
+    def _admit(self, client: ClientChannel) -> None:
+        if self._waiting >= REQUESTS_MAX:
+            raise Overloaded(f"this node already serves {REQUESTS_MAX} consumers; retry later")
+        self._waiting += 1
+
+    def _respond(self, client: ClientChannel, response: Message) -> None:
+        self._waiting -= 1
+        if not client.closed:
+            client.send(encode(response))
+
+    def _poll(
+        self,
+        client: ClientChannel,
+        receipts_table: str,
+        limit: int,
+        until: int,
+        on_done: Callable[[LocalCandidates], None],
+    ) -> None:
+        """Repeat a survey until it has candidates or, if ``limit`` is 0, until they are counted."""
+
+        def on_total(total: LocalCandidates) -> None:
+            now = self._core.env.now
+            has_result = bool(total.candidates) if limit else not total.is_searching
+            if has_result or now >= until or client.closed or receipts_table not in self._backlogs:
+                on_done(total)
+                return
+            pause = SEARCH_INTERVAL_US if total.is_searching else POLL_INTERVAL_US
+            repeat = partial(self._poll, client, receipts_table, limit, until, on_done)
+            self._core.timers.at(min(now + pause, until), repeat)
+
+        self._surveys.begin(receipts_table, limit, on_total)
+
+    def _serve(self, member: int, query: LocalCandidatesQuery) -> LocalCandidates:
+        """Return this node's candidates in the requested partitions that it can serve."""
+        backlog = self._backlogs.get(query.receipts_table)
+        if backlog is None or self._core.store.buffer.unavailable_reason:
+            return LocalCandidates(query.request, query.partitions)
+        served: list[int] = []
+        refused: list[int] = []
+        for number in query.partitions:
+            (served if self._can_serve(number, query.caught_up_only) else refused).append(number)
+        response = backlog.report(served, max(0, min(query.limit, CANDIDATES_MAX)))
+        response.request, response.refused = query.request, refused
+        return response
+
+    def _can_serve(self, number: int, caught_up_only: bool) -> bool:
+        partitions = self._core.partitions
+        if not 0 <= number < self._core.ring.partitions or partitions.owned[number] < 0:
+            return False
+        if not partitions.behind[number]:
+            return True
+        return not caught_up_only and ANY_COMPLETE_REPLICA not in partitions.get(number).awaited
+
+
+def _fill_in(entry: ConsumerEntry, total: LocalCandidates) -> None:
+    entry.backlog, entry.idle_for = total.backlog, total.idle_for
+    entry.is_exact = not (total.refused or total.is_searching or total.is_full)
+
+
+def _consumers(shared: SharedState, request: Any) -> list[RequiredRight]:
+    """Require the same rights as a named consumer of ``changes()`` needs."""
+    return [RequiredRight(AccessLevel.WRITE, CONSUMERS), *readers(shared, request)]
+
+
+def _workers(shared: SharedState, query: CandidatesQuery) -> list[RequiredRight]:
+    """Require access to the consumer's internal table, which ``Access.refusal`` translates."""
+    return [RequiredRight(AccessLevel.WRITE, query.receipts_table)]
+
+
+def _observers(shared: SharedState, request: ConsumerList) -> list[RequiredRight]:
+    if request.table_id:
+        return readers(shared, request)
+    return [RequiredRight(AccessLevel.READ, MONITOR)]
