@@ -146,9 +146,7 @@ class StoreCalls(BaseClient, Calls):
         Raises ``UnknownTable`` if the table does not exist, and ``BadRequest`` for an invalid
         setting.
         """
-        return describe_tables(
-            self._run(control_requests.make_set_table(name, options, limits))
-        )[0]
+        return describe_tables(self._run(control_requests.make_set_table(name, options, limits)))[0]
 
     def drop_table(self, name: str, *, table_id: bytes | str | None = None) -> None:
         """Permanently delete a table and all its records.

@@ -393,9 +393,9 @@ class Worker(Generic[V]):
         sloppy = None if self._is_atomic else False
         receipts_table = self._opened.receipts_table
         gets: list[Get[Any]] = []
-        for key, sort_key in keys:
-            gets.append(make_get(self.table, key, sort_key, r, sloppy, self._values))
-            gets.append(make_get(receipts_table, key, sort_key, None, False))
+        for key in keys:
+            gets.append(make_get(self.table, *key, r, sloppy, self._values))
+            gets.append(make_get(receipts_table, *key, None, False))
         results = self.client._run_many(gets, True)
         errors = [result for result in results if isinstance(result, KvorumError)]
         states = {}

@@ -90,9 +90,7 @@ class Lock:
             )
         self._is_in_use = True
         try:
-            lease = Lease(
-                self._client, self._table, self.name, self._ttl_us, on_lost=self._on_lost
-            )
+            lease = Lease(self._client, self._table, self.name, self._ttl_us, on_lost=self._on_lost)
             if not lease.acquire(self._timeout_us):
                 raise LockTimeout(
                     f"the lock {self.name!r} is taken, and was not released within "

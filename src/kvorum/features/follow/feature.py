@@ -92,14 +92,16 @@ class Consumers(Feature):
         observers: dict[bytes, list[Callable[[bytes], None]]] = {}
         for consumer in self.catalog.consumers():
             name = consumer.receipts_table
-            backlog = self._backlogs[name] = previous.pop(name, None) or Backlog(
-                core,
-                core.records,
-                core.clocks,
-                core.background,
-                core.tables.live(consumer.table_id),
-                self.catalog.id_of(name),
-            )
+            backlog = previous.pop(name, None)
+            if backlog is None:
+                followed, receipts_id = (
+                    core.tables.live(consumer.table_id),
+                    self.catalog.id_of(name),
+                )
+                backlog = Backlog(
+                    core, core.records, core.clocks, core.background, followed, receipts_id
+                )
+            self._backlogs[name] = backlog
             observers.setdefault(backlog.table_id, []).append(backlog.note_record)
             observers[backlog.receipts_id] = [backlog.note_receipt]
         for backlog in previous.values():
