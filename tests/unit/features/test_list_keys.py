@@ -1,4 +1,4 @@
-"""Listing keys: pages in the order of the ring, from whichever owner answers."""
+"""Key listing returns pages in ring order, read from any available owner."""
 
 import pytest
 
@@ -183,7 +183,7 @@ def test_a_member_is_told_what_is_here() -> None:
 
 
 def test_a_member_whose_engine_fails_in_a_range_tells_of_none_of_it() -> None:
-    """Else the keys that it has read before would be missing from the page."""
+    """Otherwise the keys that the member read before the failure would be missing from the page."""
     one = filled(2 * ROWS_MAX, OneNode(durable=False).connect())
     one.env.sent.clear()
     one.node.on_control(
@@ -200,7 +200,9 @@ def test_a_member_whose_engine_fails_in_a_range_tells_of_none_of_it() -> None:
 
 
 def test_a_member_that_catches_up_tells_of_all_that_it_serves_at_once() -> None:
-    """Not of one partition at a time, each a page of its own for the client."""
+    """Responding one partition at a time would give the client a separate page for
+    each partition.
+    """
     one = filled(10, OneNode(durable=False).connect())
     for partition in range(0, one.ring.partitions, 2):
         one.node.catch_up.on_record_lost(partition)

@@ -1,4 +1,4 @@
-"""Gets that must have seen a write: whom they ask, how long they wait, and what they refuse."""
+"""Read-your-writes gets: which nodes they contact, how long they wait, and what they reject."""
 
 import pytest
 
@@ -30,7 +30,7 @@ def query(
 
 
 def put_apart(cluster: Cluster, at: int, value: bytes = b"book") -> bytes:
-    """Write a value that reaches one member alone; the context."""
+    """Write a value to a single member without replicating it, and return the write's context."""
     cluster.stop(at)
     one = cluster[at]
     one.put(KEY, value, durability=0, w=1, sloppy=0)
@@ -97,7 +97,8 @@ def test_a_write_that_only_a_hint_has_is_found(sloppy: int) -> None:
     cluster.stop(first)
     standing = next(each for each in cluster[1].fallbacks_of(KEY) if cluster[each].node.hints.count)
     cluster.join(others[0], others[1])
-    cluster.join(others[0], standing)  # The other way there is none, by which the hint could leave.
+    # Connect in one direction only, so that the hint cannot be handed off.
+    cluster.join(others[0], standing)
     read(cluster, others[0], query(context, sloppy=sloppy))
     assert cluster[others[0]].client.found().values == (b"book",)
 
@@ -180,7 +181,7 @@ def test_tables_of_every_kind_give_contexts_to_read_after() -> None:
         cluster.stop(2)
         one = cluster[2]
         kind = resolution.encode()
-        for _ in range(2):  # A first write and a later one of an actor are encoded differently.
+        for _ in range(2):  # An actor's first write and its later writes are encoded differently.
             one.put(
                 KEY,
                 change,
@@ -263,7 +264,9 @@ def test_a_member_that_refuses_connections_is_tried_once_in_a_round() -> None:
 
 
 def asking_far(*connected: int) -> OneNode:
-    """Member a, which reads a write that c, the other one of its region, does not have."""
+    """Return member a while it waits for the remote region, because its local peer c lacks the
+    write.
+    """
     one = OneNode(topology=some_topology(4, 2, regions=("eu", "us"))).connect(*connected)
     everything = range(one.ring.partitions)
     one.node.catch_up.on_synced(2, [*everything], whole=everything)
@@ -300,7 +303,7 @@ def test_members_of_another_region_that_are_on_call_are_connected_for_the_next_r
     for member in near:
         one.env.link_to(member)
     one.connect(*near).question(query(context_of_dots(one.key(key), seen, 0), key=key))
-    for _ in range(4):  # In each round some are asked after the others.
+    for _ in range(4):  # Each round contacts the members in several waves.
         for member in near:
             one.accepts(member)
     one.connect(far).advance(SECOND // 10)

@@ -1,4 +1,4 @@
-"""A traced request goes as any other, and every step of it is told with its time."""
+"""A traced request runs like any other request, and reports each step with its time."""
 
 import pytest
 
@@ -43,7 +43,7 @@ def told(one: OneNode) -> TraceAnswer:
 
 
 def steps(answer: TraceAnswer) -> list[str]:
-    """``1.5 b ok``: milliseconds, node, what."""
+    """Format the events as milliseconds, node and event, for example ``1.5 b ok``."""
     return [f"{event.at / 1000:g} {NAMES[event.member]} {event.what}" for event in answer.events]
 
 

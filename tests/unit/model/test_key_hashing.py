@@ -1,4 +1,4 @@
-"""Positions and engine keys: fixed for ever, because every stored record lies under one."""
+"""Ring positions and engine keys. They must never change, because records are stored under them."""
 
 import runpy
 import sys

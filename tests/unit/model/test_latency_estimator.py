@@ -1,4 +1,4 @@
-"""What is learned from how long a peer takes."""
+"""The latency estimator derives timeouts and hedging delays from a peer's response times."""
 
 import random
 
@@ -53,7 +53,7 @@ def test_one_answer_in_twenty_is_slower_than_the_95th_percentile() -> None:
 
 
 def test_a_batch_counts_for_each_of_its_requests() -> None:
-    """Of 20 batches one is slow; but most requests are in that one."""
+    """Only one batch in 20 is slow, but that batch contains most of the requests."""
     latency = LatencyEstimator()
     for number in range(2_000):
         latency.observe(*((10_000, 50) if number % 20 == 0 else (1_000, 1)))

@@ -1,4 +1,4 @@
-"""Quorum arithmetic: what a person who set r, w and durability may expect."""
+"""Quorum arithmetic for the r, w and durability settings."""
 
 import pytest
 
@@ -53,9 +53,9 @@ def test_a_shortage_is_seen_before_anything_is_minted() -> None:
 
 
 def test_while_a_partition_moves_other_disks_count_for_members_that_have_none() -> None:
-    """Otherwise the put would wait for a mark that nobody sends."""
+    """Otherwise the put would wait for a sync acknowledgment that no node sends."""
     old, new, fallback = 0b0011, 0b0110, 0b1000
-    acked = old | fallback  # The new owner 0b0100 has failed, and 0b0010 keeps nothing on a disk.
+    acked = old | fallback  # The new owner 0b0100 has failed, and 0b0010 has no disk.
     on_disk, diskless, missed = 0b1001, 0b0110, 0b0100
 
     def verdict(sloppy: bool) -> int:

@@ -1,4 +1,4 @@
-"""How limits are written for people."""
+"""Human-readable formatting of rate limits."""
 
 import pytest
 

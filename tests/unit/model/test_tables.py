@@ -1,4 +1,4 @@
-"""Table settings: what is refused, and how two nodes come to know the same tables."""
+"""Validation of table settings, and merging them in the table registry."""
 
 import pytest
 from msgspec.structs import replace

@@ -1,4 +1,4 @@
-"""How registers of users and rights merge, whatever the order in which they arrive."""
+"""ACL registers of users, permissions and limits merge to the same state in any order."""
 
 from itertools import permutations
 
@@ -79,7 +79,8 @@ def test_who_was_removed_is_gone_and_comes_back_without_rights() -> None:
     right = AclRegister("u", EVERYTHING, 1, level=AccessLevel.ADMIN, version=(5, 1))
     base = 1 + REMOVAL_SERIAL_GAP
     removed = AclRegister("u", "", base, base, base - 1)
-    meanwhile = AclRegister("u", "", 1, 1, 2)  # another key, on the other side of a cut
+    # A key that was added concurrently, on the other side of a network partition.
+    meanwhile = AclRegister("u", "", 1, 1, 2)
     registry = known(user, right, removed, meanwhile)
     assert registry.user("u") is None
     assert registry.users() == []

@@ -1,4 +1,4 @@
-"""What the judge of atomic keys accepts, and what it convicts."""
+"""Histories that the linearizability checker must accept or reject."""
 
 from typing import Any
 
@@ -31,7 +31,7 @@ def add(put_id: bytes, total: bytes, began: int, ended: int = NEVER) -> HistoryO
     return HistoryOperation(ADD, began, put_id, ended, number=1, seen=(put_id, total))
 
 
-# What was written, in this order; what clients were told; and whether that is right.
+# Each case has the writes in commit order, the clients' history, and whether it is linearizable.
 STORIES = {
     "a read sees the last put": ([A, B], [put(A, 0, 1), put(B, 2, 3), read(B, 4, 5)], True),
     "a read sees an older put": ([A, B], [put(A, 0, 1), put(B, 2, 3), read(A, 4, 5)], False),

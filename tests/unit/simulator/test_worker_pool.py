@@ -1,4 +1,4 @@
-"""Workers give every outcome, and never leave anybody waiting."""
+"""The worker pool returns every result, reports failures, and never hangs."""
 
 import multiprocessing
 import os
@@ -16,7 +16,7 @@ from kvorum.simulator.worker_pool import run_in_workers
 
 @pytest.fixture
 def deaf_to_sigterm() -> Iterator[None]:
-    """As a process is for a moment after its fork, if its parent has a handler."""
+    """Ignore SIGTERM, as a forked process briefly does if its parent has a signal handler."""
     before = signal.signal(signal.SIGTERM, signal.SIG_IGN)
     yield
     signal.signal(signal.SIGTERM, before)

@@ -1,4 +1,4 @@
-"""The keys of a dict in order: right after any writes and removals, and cheap beside others."""
+"""``SortedKeys`` keeps a dict's keys in order, and small operations stay cheap in a large dict."""
 
 from random import Random
 
@@ -18,7 +18,7 @@ class Compared(bytes):
 
 
 def test_a_few_keys_cost_the_same_beside_many_others() -> None:
-    """Going through all after each write takes half a second beside a million."""
+    """Visiting all keys after each write would take half a second with a million keys."""
     random = Random(1)
     records: dict[bytes, bytes] = {}
     order = SortedKeys(records)
@@ -38,7 +38,7 @@ def test_a_few_keys_cost_the_same_beside_many_others() -> None:
 
 
 def test_no_scan_sorts_the_many_keys_of_one_drawer() -> None:
-    """They are the records of one partition key; sorting them takes a tenth of a second."""
+    """The keys model the records of one partition key. Sorting them all would take about 0.1 s."""
     random = Random(2)
     records: dict[bytes, bytes] = {}
     order = SortedKeys(records)

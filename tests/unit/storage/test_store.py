@@ -1,4 +1,4 @@
-"""When a store keeps its id and when it must not; whose data directory it is."""
+"""When a store keeps or renews its id, and how it verifies that a data directory is its own."""
 
 import re
 from random import Random
@@ -26,7 +26,7 @@ from tests.support.fakes.stores import store_on
 
 
 class Directory:
-    """A data directory with its engine, and the dice for its ids."""
+    """A data directory with its engine, and the random source for its ids."""
 
     def __init__(self) -> None:
         self.files = Disk()
@@ -238,7 +238,7 @@ def test_every_flipped_bit_of_the_identity_is_refused(disk: Directory) -> None:
 
 
 def test_an_old_identity_file_is_enough_to_go_on(disk: Directory) -> None:
-    """So a damaged one costs no record."""
+    """A corrupted identity file can therefore be replaced without losing records."""
     disk.open().close_clean(1)
     old = disk.files.read(IDENTITY_FILE)
     store = disk.open()
@@ -255,11 +255,11 @@ def test_an_old_identity_file_is_enough_to_go_on(disk: Directory) -> None:
 def test_the_way_out_of_a_damaged_log_keeps_what_can_be_read(
     disk: Directory, damaged: int, at: int
 ) -> None:
-    """By its own words: at a damaged header the segment goes, else what is behind the damage."""
+    """The error advises removing a segment with a corrupted header, and truncating it otherwise."""
     store = disk.open()
     for number in range(40):
         if number == 20:
-            assert store.buffer.freeze()  # The log turns to its second segment.
+            assert store.buffer.freeze()  # The log rotates to its second segment.
         store.put(b"\x01%02d" % number, b"value")
         assert store.end_turn()
     assert store.close_clean(1)

@@ -1,4 +1,4 @@
-"""The log: frames, positions, group commit, and what it does when the disk is bad."""
+"""The write-ahead log: frames, positions, group commit, segment rotation and disk failures."""
 
 import pytest
 
@@ -117,7 +117,7 @@ def test_a_segment_goes_only_after_it_was_let_go_and_oldest_first() -> None:
 
 
 def retired(files: Disk) -> WriteAheadLog:
-    """A log whose first two segments are not needed any more."""
+    """Return a log whose first two segments are no longer needed."""
     log, _ = open_log(files)
     for name in (b"a", b"b"):
         write(log, (PUT, name, b""))
@@ -130,7 +130,7 @@ def retired(files: Disk) -> WriteAheadLog:
 def test_a_segment_that_cannot_be_removed_is_tried_again_with_the_next_sync(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It is no reason for a sync by itself, else syncs would never end."""
+    """A pending removal must not trigger a sync by itself, or the log would sync forever."""
     files = Disk()
     log = retired(files)
 
@@ -161,7 +161,7 @@ def test_a_sync_under_way_when_the_log_turns_does_not_pass_for_one_of_both() -> 
 
 
 def two_segments() -> Disk:
-    """Segment 0 holds a and b, segment 1 holds c; all of it synced and known to be."""
+    """Return a disk with a and b in segment 0, which is recorded as synced, and c in segment 1."""
     files = Disk()
     log, _ = open_log(files)
     write(log, (PUT, b"a", b"1"))
@@ -193,7 +193,9 @@ def test_a_synced_segment_that_lost_its_tail_is_damage() -> None:
 
 
 def test_an_unsynced_pair_of_segments_is_cut_at_the_tear() -> None:
-    """A power loss may keep the newer segment and tear the older: nobody was told of either."""
+    """A power loss may tear the older segment and keep the newer. Neither was
+    reported as durable.
+    """
     files = Disk()
     log, _ = open_log(files)
     write(log, (PUT, b"a", b"1"))

@@ -1,4 +1,4 @@
-"""The write buffer: what a reader sees, layer by layer, and what happens to bad records."""
+"""The write buffer: reads across memtables and the engine, flushes, and corrupted records."""
 
 from typing import Any
 
@@ -30,7 +30,7 @@ def durable(
 
 
 class FullEngine(DurableMemoryEngine):
-    """An engine that has space for so many commits and then none until it is given more."""
+    """An engine that accepts ``commits`` commits, and is then full until that number is raised."""
 
     def __init__(self, commits: int) -> None:
         super().__init__()
@@ -44,7 +44,7 @@ class FullEngine(DurableMemoryEngine):
 
 
 class AbsentEngine(DurableMemoryEngine):
-    """One whose next read fails for a reason that passes."""
+    """An engine whose next read fails with a transient error if ``absent`` is set."""
 
     absent = False
     why = "too many open files"
@@ -90,7 +90,7 @@ def test_a_scan_passes_quickly_over_what_was_deleted(monkeypatch: pytest.MonkeyP
 
 
 def test_dropped_ranges_that_touch_are_one() -> None:
-    """Each read that finds nothing new looks at all of them."""
+    """Ranges are merged because every read that misses the memtable checks all of them."""
     buffer = durable()
     for number in (7, 1, 3, 2, 8, 4, 12, 0):
         buffer.drop_range(b"%02d" % number, b"%02d" % (number + 1))
@@ -205,7 +205,7 @@ def test_a_quarantine_is_told_once_and_healed_by_the_next_put() -> None:
     assert drain(buffer)
     assert buffer.get(b"k") == b"healed"
     buffer.put(b"l", b"other")
-    assert drain(buffer)  # With this move, what was read is forgotten.
+    assert drain(buffer)  # This flush clears the cache of recent reads.
     damage(buffer, b"k")
     assert buffer.get(b"k") == b""
     assert buffer.quarantine_count == 2, "it may rot again"
@@ -245,7 +245,7 @@ def test_large_overlays_move_in_slices() -> None:
 
 
 def test_what_was_dropped_as_a_whole_is_not_read_any_more() -> None:
-    """A partition that has left the node is asked about many times before it is gone."""
+    """A partition that has moved away is scanned many times before its drop is flushed."""
 
     class Counting(DurableMemoryEngine):
         scans = 0
@@ -272,7 +272,9 @@ def test_what_was_dropped_as_a_whole_is_not_read_any_more() -> None:
 
 @pytest.mark.parametrize("why", ["too many open files", ""])
 def test_a_record_that_cannot_be_read_now_is_not_damaged(why: str) -> None:
-    """Who writes it has to be told so, even if the engine is back before it is asked."""
+    """A writer must learn that the read failed, even if the engine has recovered in
+    the meantime.
+    """
     engine = AbsentEngine()
     engine.why = why
     buffer = durable(engine=engine)

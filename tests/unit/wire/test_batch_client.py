@@ -1,4 +1,4 @@
-"""Batches between two nodes: what goes into one, and what becomes of everything that was asked."""
+"""Batched requests between two nodes: batch limits, responses, timeouts and malformed frames."""
 
 from collections.abc import Callable
 
@@ -41,7 +41,7 @@ PEER = 2
 
 
 class Asking:
-    """One link that stands, and what it has sent."""
+    """An open link, with access to the frames that it sends."""
 
     def __init__(self, batch_bytes_max: int = 1 << 20, queue_bytes_max: int = 1 << 20) -> None:
         self.dirty: list[Link] = []
@@ -260,7 +260,7 @@ def test_a_mark_of_another_length_ends_the_connection() -> None:
 
 
 class Scripted(BatchHandler):
-    """Answers as it was told to; remembers what it was asked."""
+    """A batch handler that returns preset statuses and records the requests."""
 
     def __init__(self, *statuses: int) -> None:
         super().__init__()
@@ -287,7 +287,7 @@ class Scripted(BatchHandler):
 
 
 class Heavy(Scripted):
-    """Whoever asks it gets a record of 3 MiB."""
+    """A batch handler that responds to every get with a 3 MiB record."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -337,7 +337,7 @@ def test_a_batch_out_of_its_order_ends_the_connection(numbers: tuple[int, ...]) 
 
 @pytest.mark.parametrize(("status", "durable"), [(UNWRITABLE, True), (OK, False)])
 def test_what_never_comes_to_a_disk_is_kept_at_neither_end(status: int, durable: bool) -> None:
-    """A member that keeps all in memory, or whose disk has failed, never sends a mark."""
+    """A member that has no disk, or whose disk has failed, never sends a sync acknowledgment."""
     answers = Scripted(*[status] * 100)
     answers.durable = durable
     server = BatchServer(answers, large=False)
@@ -362,7 +362,7 @@ def entry(op: int = OP_GET, key: bytes = KEY, length: int = 0) -> bytes:
 def test_an_older_node_hears_that_records_of_its_bulk_put_may_differ(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """So it counts this one as an owner that was not read, and leaves the rows to its client."""
+    """The older node then treats this owner as unread, and leaves the rows to its client."""
     answers = Scripted()
     statuses = [OK, NOT_ASSIGNED]
     monkeypatch.setattr(answers, "on_run", lambda *run: statuses.pop(0))
@@ -395,7 +395,7 @@ def test_who_has_no_room_for_hints_is_remembered_by_owner_and_for_a_while() -> N
     assert link.refuses_hints(99, 100)
     assert not link.refuses_hints(99, 109)
     assert not link.refuses_hints(100, 100)
-    assert len(link.hints_refused_until) == 10  # What has run out is not kept.
+    assert len(link.hints_refused_until) == 10  # Expired entries are removed.
     link.close()
     link.open(100)
     assert not link.refuses_hints(99, 100)

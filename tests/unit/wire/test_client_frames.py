@@ -1,4 +1,4 @@
-"""Requests of clients and their answers, byte for byte."""
+"""The byte layout of client requests and their responses."""
 
 from hypothesis import given
 from hypothesis import strategies as st

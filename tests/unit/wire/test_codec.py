@@ -1,4 +1,4 @@
-"""Control messages to bytes and back, and garbage that goes no further."""
+"""Encoding and decoding of control messages, including malformed input."""
 
 import msgspec
 import pytest

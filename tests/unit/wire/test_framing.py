@@ -1,4 +1,4 @@
-"""Frames out of a byte stream, however it is cut."""
+"""Reading frames from a byte stream that arrives in arbitrary chunks."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""The reference page of the wire protocol agrees with the code about what clients use of it."""
+"""The client-facing parts of the wire protocol reference match the code."""
 
 import re
 from pathlib import Path

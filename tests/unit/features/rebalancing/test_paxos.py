@@ -1,7 +1,7 @@
-"""Voters decide one topology for each epoch, whatever gets lost on the way.
+"""Paxos chooses a single topology for each epoch, despite lost messages, crashes and lost disks.
 
-The decrees are real ones. Around them is as little of a node as they need: a store whose last
-writes can be lost, a clock, and gossip that now and then brings one member what another knows.
+The tests run the real ``TopologyPaxos`` inside a minimal fake node: a store that can lose unsynced
+writes, a clock, and gossip that occasionally passes one member's topology to another.
 """
 
 from collections.abc import Callable
@@ -25,11 +25,11 @@ from tests.support.members import some_topology, with_entry
 
 
 class Forked(AssertionError):
-    """Two topologies were decided under one epoch."""
+    """Two different topologies were chosen for the same epoch."""
 
 
 class SmallStore:
-    """The writes of one disk. ``sync`` makes the present ones durable."""
+    """A fake store whose writes become durable only when ``sync`` is called."""
 
     volatile = False
     writable = True
@@ -43,7 +43,7 @@ class SmallStore:
         self.start()
 
     def start(self) -> None:
-        """Begin again with what is durable."""
+        """Restart the store, keeping only the durable writes."""
         self.start_count += 1
         self.nonce = self.draw().to_bytes(8, "big")
         self.kept = dict(self.durable)
@@ -66,7 +66,7 @@ class SmallStore:
 
 
 class Decider:
-    """One member: what a decree sees of its node."""
+    """A fake node with the attributes that ``TopologyPaxos`` uses."""
 
     def __init__(self, world: "World", me: int, store: SmallStore) -> None:
         self.world, self.me, self.store = world, me, store
@@ -86,7 +86,7 @@ class Decider:
         self.world.refused.append(f"{event}: {detail}")
 
     def learn(self, topology: Topology) -> None:
-        """Put a newer topology in force."""
+        """Apply the topology if it is newer than the current one."""
         if topology.epoch > self.ring.epoch:
             self.store.put(KEY_TOPOLOGY, encode_topology(topology))
             self.ring.apply_topology(topology)
@@ -97,7 +97,7 @@ class Decider:
         self.learn(topology)
 
     def propose(self, **changes: Any) -> None:
-        """Propose the next topology, with the disks that the members have now."""
+        """Propose the next topology, which records the members' current disks."""
         members = [
             msgspec.structs.replace(each, disk=self.world.members[each.id].decree.disk)
             for each in self.ring.topology.members
@@ -107,7 +107,7 @@ class Decider:
 
 
 class World:
-    """All members, and the messages between them."""
+    """All members, and the messages in flight between them."""
 
     def __init__(self, founding: Topology, seed: int = 0) -> None:
         self.random = Random(seed)
@@ -131,7 +131,7 @@ class World:
         self.members[member] = Decider(self, member, SmallStore(f"{self.disks:016x}", self.draw))
 
     def crash(self, member: int) -> None:
-        """Lose what is not on a member's disk, and start it again."""
+        """Restart a member, losing its unsynced writes."""
         store = self.members[member].store
         store.start()
         self.members[member] = Decider(self, member, store)
@@ -151,12 +151,12 @@ class World:
             raise Forked(f"two topologies of epoch {epoch}")
 
     def deliver(self, at: int = 0) -> None:
-        """Bring one message to its receiver."""
+        """Deliver one message."""
         sender, receiver, message = self.messages.pop(at)
         self.members[receiver].decree.on_message(sender, message)
 
     def gossip(self, one: int, other: int) -> None:
-        """Let a member hear what another one knows."""
+        """Pass the first member's topology to the second member."""
         teller, hearer = self.members[one], self.members[other]
         hearer.learn(teller.ring.topology)
         hearer.topology_sync.epochs[one] = teller.ring.epoch
@@ -168,7 +168,7 @@ class World:
                     self.gossip(one, other)
 
     def settle(self) -> None:
-        """Deliver and sync until nothing is under way."""
+        """Deliver messages and sync disks until nothing is pending."""
         while self.messages or any(each.store.waiting for each in self.members.values()):
             while self.messages:
                 self.deliver()
@@ -182,11 +182,12 @@ class World:
             each.timers.fire(self.now)
 
 
-Mistake = Callable[[World, int], None]  # made after each start of a member
+# A deliberate bug, which is injected after each restart of a member.
+Mistake = Callable[[World, int], None]
 
 
 def founded(members: int, seed: int = 0, planner: int = 1) -> World:
-    """Return a world that has decided its second topology, whose voters are members 1, 2 and 3."""
+    """Return a cluster that has agreed on its second topology, with the first members as voters."""
     world = World(some_topology(members, n=1, partitions=1), seed)
     world.gossip_all()
     world.members[planner].propose()
@@ -197,7 +198,9 @@ def founded(members: int, seed: int = 0, planner: int = 1) -> World:
 
 
 def live(world: World, steps: int, mistake: Mistake) -> None:
-    """Let members propose, crash and lose disks, over a network that loses and repeats."""
+    """Run random proposals, crashes and disk losses on a network that drops and duplicates
+    messages.
+    """
     random, ids = world.random, list(world.members)
     for _ in range(steps):
         event = random.random()
@@ -228,7 +231,7 @@ def live(world: World, steps: int, mistake: Mistake) -> None:
 
 
 def forks(seeds: range, members: int, mistake: Mistake) -> int:
-    """Return in how many worlds two topologies were decided under one epoch."""
+    """Return the number of seeds in which two topologies were chosen for one epoch."""
     found = 0
     for seed in seeds:
         world = founded(members, seed)
@@ -240,7 +243,7 @@ def forks(seeds: range, members: int, mistake: Mistake) -> int:
 
 
 def nothing(world: World, member: int) -> None:
-    """Make no mistake."""
+    """Inject no bug."""
 
 
 def forget_vote(world: World, member: int) -> None:
@@ -255,7 +258,7 @@ def test_no_epoch_has_two_topologies_and_a_forgotten_vote_is_convicted(members: 
 
 
 def sent(world: World, kind: type[PaxosMessage], sender: int = 0) -> list[int]:
-    """Return the places of such messages, the last one first."""
+    """Return the indexes of the pending messages of this kind, in reverse order."""
     found = [
         at
         for at, (each, _, message) in enumerate(world.messages)
@@ -265,7 +268,7 @@ def sent(world: World, kind: type[PaxosMessage], sender: int = 0) -> list[int]:
 
 
 def deliver(world: World, kind: type[PaxosMessage], sender: int = 0) -> None:
-    """Deliver such messages, and put what is written then on the disks."""
+    """Deliver the pending messages of this kind, and then sync all disks."""
     for at in sent(world, kind, sender):
         world.deliver(at)
     for each in world.members.values():
@@ -336,7 +339,7 @@ def test_a_voter_that_leaves_before_the_next_ones_know_it_ends_all_decisions(wai
     if waits:
         world.gossip(1, 2)
     world.members[2].propose()
-    world.messages = [each for each in world.messages if each[1] != 1]  # It has gone.
+    world.messages = [each for each in world.messages if each[1] != 1]  # Member 1 has left.
     world.settle()
     assert (4 in world.decided) == waits
 
@@ -352,7 +355,7 @@ def test_who_has_left_stops_when_most_voters_have_that_on_their_disks(refused: b
     planning: Any = SimpleNamespace(_core=node, reports=words, voters=(1, 2, 3), wake=lambda: None)
     RebalanceController._finish_leaving(planning)
     assert (left, asked) == ([], [1, 2, 3])
-    if refused:  # It cannot ask a voter that takes no connection from a former member.
+    if refused:  # The member cannot query a voter that rejects connections from former members.
         handshakes.left_behind_by[2] = None
     else:
         words[2] = Word(5)

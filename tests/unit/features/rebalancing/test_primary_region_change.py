@@ -1,4 +1,4 @@
-"""The steps of a planned change of home, and who may be home."""
+"""The steps of a planned change of the primary region, and the rules that voters enforce."""
 
 import msgspec
 import pytest
@@ -15,17 +15,19 @@ from kvorum.model.cluster.topology import Topology, Word, decode_topology, encod
 from tests.support.members import some_topology
 
 EU, US = (1, 3, 5), (2, 4, 6)
-LOGS = 8  # in a word: all logs are there
+LOGS = 8  # In a progress report, this number means that the member has received all Raft logs.
 
 
 def decided(before: Topology, after: Topology) -> Topology:
-    """The next epoch, which no voter refuses, as others read it."""
+    """Check that the transition is valid, and return the new topology after an
+    encoding round trip.
+    """
     assert transition_error(before, after) == ""
     return decode_topology(encode_topology(after))
 
 
 def begun() -> Topology:
-    """A cluster whose region us begins to become home."""
+    """Return a topology in which the promotion of region us has just started."""
     named = tuple(
         msgspec.structs.replace(each, disk=f"{each.id:02}")
         for each in some_topology(6, 3, regions=("eu", "us")).members
@@ -35,7 +37,7 @@ def begun() -> Topology:
 
 
 def said(topology: Topology, *members: int) -> dict[int, Word]:
-    """Who says in this epoch that it has all logs; the others say that they do not."""
+    """Return progress reports for this epoch, in which only ``members`` have all Raft logs."""
     return {each: Word(topology.epoch, [LOGS] if each in members else []) for each in (*EU, *US)}
 
 
@@ -97,7 +99,7 @@ def test_voters_refuse_a_home_without_logs(region: str) -> None:
 
 
 def test_home_stays_where_it_is_when_its_first_member_goes() -> None:
-    """Also before the cluster has decided anything, and if that member was lost with most votes."""
+    """This holds even for the first topology, and when the member is removed by a recovery."""
     founded = some_topology(6, 3, regions=("eu", "us"))
     for state, after in (("leaving", successor_of), ("lost", recovered)):
         members = [msgspec.structs.replace(founded.members[0], state=state), *founded.members[1:]]

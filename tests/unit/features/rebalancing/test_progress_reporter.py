@@ -1,4 +1,4 @@
-"""A keeper is clean only when every owner has all that it had on its disk."""
+"""A former owner reports a partition as drained only when all owners have its data on disk."""
 
 import pytest
 
@@ -15,7 +15,7 @@ SECOND = 1_000_000
 
 
 class Keeping:
-    """Alice's partition has moved from members 1, 2 and 3 to 1, 4 and 5; 2 is a keeper."""
+    """A partition that has moved from members 1, 2 and 3 to 1, 4 and 5. Member 2 is draining it."""
 
     def __init__(self, value: bytes = b"book", volatile: tuple[int, ...] = ()) -> None:
         cluster = self.cluster = Cluster(count=5, volatile=volatile)
@@ -43,7 +43,9 @@ class Keeping:
         return self.cluster[2].node.partitions.get(self.number)
 
     def is_clean(self) -> bool:
-        """Ask, and let the answers come; no disk is synced."""
+        """Check whether the partition is drained, then deliver the messages without syncing any
+        disk.
+        """
         self.reporter.record_puts_in_flight()
         clean = self.reporter.is_drained(self.partition)
         self.cluster.settle()
@@ -81,7 +83,7 @@ def test_a_hint_has_to_go_home_first() -> None:
 
 
 def test_a_keeper_is_not_clean_before_it_knows_its_hints() -> None:
-    """To look for them would end a node whose engine is away."""
+    """Scanning for hints instead would crash a node whose engine is unavailable."""
     keeping = Keeping()
     node = keeping.cluster[2].node
     keeping.cluster.advance(3 * SECOND)

@@ -1,4 +1,4 @@
-"""Regions that a person gives up: what is refused, and what the next topology says."""
+"""Declaring a region lost: which requests are rejected, and what the next topology records."""
 
 import pytest
 from msgspec.structs import replace
@@ -17,7 +17,8 @@ from kvorum.wire.messages.membership_changes import RecoverQuery
 from tests.support.fakes.recording import WALL, RecordingPort
 from tests.support.members import some_topology
 
-TWO = some_topology(6, partitions=1, regions=("eu", "us"))  # a, c, e and b, d, f
+# Region eu has a, c and e. Region us has b, d and f.
+TWO = some_topology(6, partitions=1, regions=("eu", "us"))
 THREE = some_topology(6, partitions=1, regions=("eu", "us", "asia"))
 ONE = some_topology(3, partitions=1)
 

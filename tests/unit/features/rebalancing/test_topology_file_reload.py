@@ -1,4 +1,4 @@
-"""A node takes new addresses from its topology file, though the cluster decides its topology."""
+"""Addresses that an operator edits in the topology file are proposed to the cluster."""
 
 import msgspec
 
@@ -11,7 +11,7 @@ from tests.support.members import next_epoch
 
 
 def edited(topology: Topology, *places: int) -> Topology:
-    """Give members, by their places in the file, another port and zone."""
+    """Return the topology with a new port and zone for the members at these indexes."""
     members = [
         msgspec.structs.replace(member, port=member.port + 100, zone="east")
         if place in places

@@ -1,4 +1,4 @@
-"""Partitions get to other owners step by step, and nothing else may follow a topology."""
+"""Partitions move to new owners in safe steps, and all other topology transitions are rejected."""
 
 from random import Random
 from typing import Any
@@ -27,7 +27,7 @@ change = msgspec.structs.replace
 
 
 def after(before: Topology, **changes: Any) -> Topology:
-    """The next epoch, in which the entry of the only partition is another."""
+    """Return the next topology, with these changes to the entry of its only partition."""
     (entry,) = entries_with_fallbacks(before)
     return successor_of(before, 1, partitions=(change(entry, epoch=before.epoch + 1, **changes),))
 
@@ -37,7 +37,7 @@ FILL = after(SETTLED, next_owners=(1, 2, 4), fallbacks=(5,))
 TURN = after(FILL, owners=(1, 2, 4), next_owners=(), last_owners=(1, 2, 3))
 
 
-# What may follow.
+# Valid and invalid transitions.
 
 
 @pytest.mark.parametrize(
@@ -87,13 +87,17 @@ def test_a_keeper_and_a_lost_member_may_go() -> None:
     assert transition_error(lost, after(lost, owners=(2, 3))) == ""
 
 
-# The steps of one partition.
+# The steps of a single partition's move.
 
 TARGET = PartitionPlacement((1, 2, 4), (5, 3))
 
 
 def says(topology: Topology, ready: str, epoch: int = 0, dead: int = 0) -> dict[int, Word]:
-    """Members 1 to 5 are at this epoch; some are ready, and the others lack ``dead`` alone."""
+    """Return progress reports of members 1 to 5 at ``epoch``.
+
+    The members in ``ready`` have synced with all owners. If ``dead`` is given, the other members
+    have synced with all owners except that one.
+    """
     return {
         each: Word(
             epoch or topology.epoch,
@@ -111,10 +115,11 @@ def step(topology: Topology, words: dict[int, Word], *dead: int) -> PartitionEnt
 
 @pytest.mark.parametrize("ready", ["", "4", "14", "12"])
 def test_owners_change_only_when_all_next_ones_have_exchanged_with_all(ready: str) -> None:
-    """Also those who stay: any of the others may have the only copy of a write."""
+    """This includes owners that stay, because any owner may hold the only replica of a write."""
     (entry,) = FILL.partitions
     assert step(FILL, says(FILL, ready)) == entry
-    assert step(FILL, says(FILL, "124", epoch=FILL.epoch - 1)) == entry  # before it moved
+    # Reports from before the move started do not count.
+    assert step(FILL, says(FILL, "124", epoch=FILL.epoch - 1)) == entry
     assert step(FILL, says(FILL, "124")) == TURN.partitions[0]
 
 
@@ -129,7 +134,8 @@ def test_last_owners_take_writes_until_all_of_both_sets_know_the_next(late: int)
 
 def test_one_dead_owner_is_passed_over_and_not_a_second_one() -> None:
     words = says(FILL, "", dead=3)
-    assert step(FILL, words) == FILL.partitions[0]  # It is only slow.
+    # Member 3 is only slow, and has not been declared dead.
+    assert step(FILL, words) == FILL.partitions[0]
     turned = step(FILL, words, 3)
     assert (turned.passed, turned.last_owners) == (3, (1, 2, 3))
     words[4].nearly = [(0, 2)]
@@ -141,12 +147,12 @@ def test_the_only_owner_is_never_passed_over() -> None:
     assert step(alone, says(alone, "", dead=3), 3) == alone.partitions[0]
 
 
-# Whole clusters.
+# Entire clusters.
 
 
 @st.composite
 def clusters(draw: st.DrawFn) -> tuple[Topology, list[Member]]:
-    """Draw a cluster, and its next members: some of the present ones leave, and others join."""
+    """Generate a cluster and its next member list, in which some members leave and others join."""
     count, n = draw(st.integers(1, 6)), draw(st.integers(1, 3))
     topology = some_topology(count, n, partitions=4)
     members = list(some_members(count + draw(st.integers(0, 2))))
@@ -168,7 +174,7 @@ def test_every_partition_arrives_by_steps_that_voters_allow(
     targets = rebalance(members, topology.n, present, gone)
     every = list(range(len(present)))
     for attempt in range(12):
-        is_late = attempt < 6  # Later on, all members are ready for everything.
+        is_late = attempt < 6  # In later attempts, all members report that they are ready.
         words = {
             each.id: Word(
                 topology.epoch - (is_late and random.random() < 0.3),
@@ -204,7 +210,9 @@ def test_a_member_that_leaves_stays_until_nothing_names_it_and_its_id_is_never_u
 
 
 def on(disks: str) -> list[Member]:
-    """Members with a disk each, without one (``~``), or that have not been heard of (``?``)."""
+    """Return members that have a disk (``d``), have no disk (``~``), or have never
+    started (``?``).
+    """
     return [
         change(each, disk="" if disk == "?" else f"{disk}{each.id}")
         for each, disk in zip(some_members(len(disks)), disks, strict=True)
@@ -221,12 +229,14 @@ def leave(members: list[Member], *ids: int) -> list[Member]:
         (on("d"), (), (1,)),
         (on("dd"), (2,), (2,)),
         (on("ddddd"), (), (1, 2, 3)),
-        (on("ddddd"), (3, 4, 5), (3, 4, 5)),  # They vote as long as they stay.
+        (on("ddddd"), (3, 4, 5), (3, 4, 5)),  # Existing voters are kept while they remain members.
         (leave(on("ddddd"), 4), (3, 4, 5), (1, 3, 5)),
-        (leave(on("ddd"), 1), (1, 2, 3), (2,)),  # Of two, both would have to be there.
-        (on("~~ddd"), (1, 2, 3), (3, 4, 5)),  # A restart costs the others their votes.
+        # Two voters would both have to be available, so a single voter is chosen.
+        (leave(on("ddd"), 1), (1, 2, 3), (2,)),
+        # Members without a disk forget their votes on restart.
+        (on("~~ddd"), (1, 2, 3), (3, 4, 5)),
         (on("~~dd"), (), (1, 3, 4)),
-        (on("d??"), (1,), (1,)),  # Members that never start would be awaited for ever.
+        (on("d??"), (1,), (1,)),  # Members that never start would block Paxos forever.
         (on("???"), (), (1, 2, 3)),  # The first topology of a cluster.
     ],
 )
@@ -245,15 +255,17 @@ def test_the_dead_vote_only_as_long_as_there_are_no_others() -> None:
     ("n", "members", "dead", "gone"),
     [
         (3, leave(on("dddd"), 4), (), [4]),
-        (3, leave(on("dddd"), 4), (3,), [3]),  # It waits, and there are three copies.
+        # The leaving member waits, so that three replicas remain.
+        (3, leave(on("dddd"), 4), (3,), [3]),
         (3, leave(on("ddddd"), 4), (3,), [3, 4]),
         (3, leave(on("dddd"), 4), (4,), [4]),
         (3, leave(on("dddd"), 4), (3, 4), [4]),
-        (3, leave(on("ddd"), 3), (), [3]),  # Somebody has allowed fewer copies.
+        (3, leave(on("ddd"), 3), (), [3]),  # An operator has allowed fewer replicas.
         (3, leave(on("ddd"), 3), (2,), []),
         (3, [*on("ddd"), change(on("dddd")[3], state="lost")], (), [4]),
         (2, leave(on("dd"), 1), (2,), []),
-        (2, on("dd"), (2,), []),  # Nobody can take its place, and one copy is too few for w=2.
+        # No member can replace the dead one, and a single replica is too few for w=2.
+        (2, on("dd"), (2,), []),
         (3, on("dddd"), (2,), [2]),
         (3, on("dddd"), (2, 4), [4]),
         (3, on("ddd"), (1, 2, 3), []),

@@ -1,4 +1,4 @@
-"""Reap rounds among whole nodes: when a delete goes, what keeps it, and what can never return."""
+"""Reap rounds, which remove tombstones: when a round starts, what aborts it, and what it drops."""
 
 import pytest
 
@@ -68,7 +68,7 @@ def noted(cluster: Cluster) -> list[int]:
 
 
 def crowded(cluster: Cluster, one: OneNode) -> bytes:
-    """A key written under five actors, four of which are never to be heard of again."""
+    """Write one key under six actors, of which five never write again. Return the record."""
     for _ in range(5):
         one.put(value=b"book", context=context(one) if one.store.get(one.key()) else b"", w=2)
         cluster.settle()
@@ -90,7 +90,7 @@ def test_a_round_that_dies_before_it_drops_leaves_the_next_one_its_keys() -> Non
     while one.node.feature(TombstoneReaper).reaping._rounds[partition].phase != COMMITTING:
         cluster.sync()
         cluster.settle()
-    one.node.on_control(2, GenerationStates([]))  # It has connected anew.
+    one.node.on_control(2, GenerationStates([]))  # Member 2 has reconnected.
     assert one.env.counters.reap_rounds_void == 1
     assert noted(cluster)[0] == 1
     while counted(cluster, "retired_actors") < 15:
@@ -98,11 +98,11 @@ def test_a_round_that_dies_before_it_drops_leaves_the_next_one_its_keys() -> Non
     assert noted(cluster) == [0, 0, 0]
 
 
-# What a holder answers.
+# How a participant responds.
 
 
 def with_a_delete() -> tuple[OneNode, int]:
-    """A node of three that holds a tombstone on its disk; the partition of that."""
+    """Return one of three nodes with a tombstone on its disk, and the tombstone's partition."""
     one = OneNode().connect()
     one.put(w=1, durability=0, flags=TOMBSTONE, value=b"")
     one.sync()
@@ -126,7 +126,7 @@ def test_only_the_raiser_may_commit_or_drop_and_only_in_the_generation_entered()
     one.env.sent.clear()
     reaped = [ReapedKey(one.key(), record_digest(record))]
     drop = ReapDrop(partition, FIRST_OF_2, 1, reaped)
-    one.node.on_control(2, drop)  # Nobody has written down that this round drops.
+    one.node.on_control(2, drop)  # The round has not been committed yet.
     one.node.on_control(3, ReapCommit(partition, FIRST_OF_2))
     one.node.on_control(2, ReapCommit(partition, make_generation(2, 2)))
     one.sync()
@@ -157,7 +157,7 @@ def test_a_version_that_has_changed_since_is_not_dropped() -> None:
 
 
 def test_what_waits_to_be_reaped_is_known_after_a_clean_stop() -> None:
-    """A delete that one owner was not told to drop would stay until it is scrubbed."""
+    """Otherwise a tombstone that one owner failed to drop would stay until the next scrub."""
     one, partition = with_a_delete()
     assert list(one.node.records.unreaped) == [partition]
     one.restart()
@@ -179,11 +179,13 @@ def test_only_so_many_notes_are_kept_from_one_run_to_the_next() -> None:
     assert due
 
 
-# One node's part, step by step: when it raises no round, and what it lets go of.
+# When a node starts no round, and which records it drops.
 
 
 def test_a_tombstone_that_is_damaged_here_is_no_matter_for_a_round() -> None:
-    """Nothing can be said of it; exchange brings a good copy, and that one is noted again."""
+    """The record cannot be read. Anti-entropy restores it, and it then becomes a
+    candidate again.
+    """
     one, _ = with_a_delete()
     tombstone = with_local_dot(one.store.get(one.key()) or b"", NO_LOCAL_DOT)
     one.damage(one.key())
@@ -228,7 +230,7 @@ def test_a_delete_is_looked_for_if_the_engine_was_away_at_the_start(
 
 
 def test_no_more_is_read_for_one_round_than_one_step_may_take() -> None:
-    """Deletes beside values that had not been seen: large records, and none of them may go."""
+    """The tombstones have large live siblings, so none of these records can be reaped."""
     one = OneNode().connect()
     partition = one.partition_of()
     names = [b"%d" % number for number in range(2_000)]
@@ -290,13 +292,13 @@ def test_a_retired_actor_of_an_earlier_store_id_is_continued_no_more() -> None:
 
 
 def test_rounds_of_an_owner_that_stands_before_this_one_put_off_its_own() -> None:
-    """Else each would raise the generation before the other's drop has reached everybody."""
+    """Otherwise each owner would raise the generation before the other's drop reached all nodes."""
     first, *_, last = OneNode().ring.owners_of_engine_key(OneNode().key())
     one = OneNode(last).connect()
     one.put(w=1, durability=0, flags=TOMBSTONE, value=b"")
     one.sync()
     partition = one.partition_of()
-    waits = 2 * OWNER_RANK_DELAY_US  # for both owners before it
+    waits = 2 * OWNER_RANK_DELAY_US  # One delay for each of the two owners that precede this one.
     for number in range(1, 4):
         one.advance(waits * 3 // 4)
         one.node.on_control(
@@ -307,11 +309,11 @@ def test_rounds_of_an_owner_that_stands_before_this_one_put_off_its_own() -> Non
     assert one.env.counters.reap_rounds > 0
 
 
-# What the statements of a reap round prove.
+# What a round may conclude from the participants' reports.
 
 
 def test_nothing_is_retired_by_a_record_that_has_gone_on_since_it_was_stated() -> None:
-    """What would be retired may still bear a value of the version stated."""
+    """The actor to be retired may still have a live value in the reported version."""
     stated = record_of_dots([dot(1, 1), dot(2, 1)], [dot(2, 1)])
     later = record_of_dots([dot(1, 2), dot(2, 1)], [dot(1, 2)])
     for record, retired in ((stated, [[dot(1, 1)[:12]]]), (later, [])):

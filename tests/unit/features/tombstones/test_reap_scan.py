@@ -1,4 +1,4 @@
-"""Walks: what is deleted or expires beyond the notes of a partition is found and reaped too."""
+"""Scans find tombstones and expired records that did not fit into the list of reap candidates."""
 
 from collections.abc import Callable
 
@@ -28,7 +28,7 @@ def sort_key(number: int) -> bytes:
 def fill(
     cluster: Cluster, count: int, flags: int = TOMBSTONE, ttl: int = 0, first: int = 0, w: int = 2
 ) -> None:
-    """So many records of one partition, deletes or values that expire."""
+    """Write ``count`` tombstones or expiring values to a single partition."""
     for number in range(first, first + count):
         cluster[1].put(b"alice", b"", sort_key=sort_key(number), flags=flags, ttl=ttl, w=w)
         cluster.settle()
@@ -36,12 +36,12 @@ def fill(
 
 
 def held(cluster: Cluster) -> list[int]:
-    """How many records each node holds."""
+    """Return the number of records on each node."""
     return [len(one.store.scan(b"\x01", b"\x02", 10 * MANY)) for one in cluster.nodes.values()]
 
 
 def waiting(cluster: Cluster) -> list[tuple[int, int]]:
-    """What each node says of deletes that wait: how many are noted, where there may be more."""
+    """Return each node's number of reap candidates, and of partitions whose list overflowed."""
     answers = [one.node.status(1) for one in cluster.nodes.values()]
     return [(answer.deletes_noted, answer.partitions_unlisted) for answer in answers]
 
@@ -83,7 +83,7 @@ def test_all_that_expires_goes() -> None:
 def test_data_of_all_that_has_expired_goes_while_another_region_is_away(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """More than there are notes, and more than once."""
+    """Twice, more records expire than the candidate list can hold."""
     monkeypatch.setattr(record_store, "EXPIRED_DATA_GRACE_US", SECOND)
     cluster = Cluster(2, 1, config=QUICK, regions=("eu", "us"))
     cluster.stop(2)
@@ -99,7 +99,7 @@ def test_data_of_all_that_has_expired_goes_while_another_region_is_away(
 
 
 def test_walks_for_expiry_rest_between() -> None:
-    """Something expires all the time; what has expired is found together."""
+    """When records expire continuously, each scan collects a batch of them."""
     cluster = Cluster(config=QUICK)
     for number in range(40):
         fill(cluster, 1, flags=0, ttl=SECOND, first=number)
@@ -128,8 +128,8 @@ def test_what_is_due_is_known_after_a_clean_stop() -> None:
 
 
 def walking() -> tuple[OneNode, int]:
-    """A node in the midst of a walk, for which there is no room."""
-    one = OneNode()  # The others are away.
+    """Return a node whose scan is paused because its candidate list is full, and the partition."""
+    one = OneNode()  # The peers are not connected.
     for number in range(MANY + REAP_CANDIDATES_MAX):
         one.put(b"alice", b"", sort_key=sort_key(number), flags=TOMBSTONE, w=1)
     (partition,) = one.node.records.due

@@ -1,4 +1,4 @@
-"""Which addresses a node can have, by their text."""
+"""Classification of host addresses, and which of them a node may advertise."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Beliefs about members: what takes whose place, and what is kept of each."""
+"""SWIM member statuses: precedence, refutation, and the status table."""
 
 from kvorum.model.cluster.member_status import (
     MemberState,

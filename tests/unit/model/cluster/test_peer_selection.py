@@ -1,4 +1,4 @@
-"""Who stays connected to whom in a large cluster."""
+"""Which members of a large cluster stay permanently connected to each other."""
 
 from kvorum.model.cluster.peer_selection import on_demand_members
 from kvorum.model.cluster.topology import Topology

@@ -1,4 +1,4 @@
-"""Each region has owners of its own, and comes and goes with its members."""
+"""Each region has its own partition owners, and exists as long as it has members."""
 
 from itertools import combinations, pairwise
 
@@ -21,11 +21,12 @@ from kvorum.model.cluster.topology import (
 from kvorum.protocol.topology.diff import apply_change, make_change
 from tests.support.members import some_members, some_topology
 
-TWO = some_topology(6, 2, regions=("eu", "us"))  # 1, 3, 5 and 2, 4, 6
+# Region eu has members 1, 3 and 5. Region us has members 2, 4 and 6.
+TWO = some_topology(6, 2, regions=("eu", "us"))
 
 
 def in_state(topology: Topology, state: str, region: str) -> list[Member]:
-    """The members, with those of one region in this state."""
+    """Return the members, with those of ``region`` set to ``state``."""
     return [
         msgspec.structs.replace(each, state=state) if each.region == region else each
         for each in topology.members
@@ -71,7 +72,7 @@ def test_owners_of_another_region_are_refused() -> None:
 
 
 def some_epochs() -> list[Topology]:
-    """A region comes with its first member, and goes with all of them."""
+    """Return successive topologies in which two regions are added, and then leave or are lost."""
     founding = some_topology(3)
     joined = successor_of(
         founding, 1, (*founding.members, Member(4, "d", "127.0.0.1", 7404, region="us"))
@@ -104,7 +105,7 @@ def test_a_region_comes_and_goes_with_its_members() -> None:
     assert {entry.owners for entry in entries_of(joined, "us")} == {(4,)}
     assert entries_of(grown, "") == founding.partitions
     assert leaving.regions == ("", "africa")
-    # What it has is kept until the owners of another region have it.
+    # The leaving member keeps its data until the owners of another region have it.
     assert {entry.keepers for entry in entries_of(leaving, "")} == {(4,)}
     assert working_region(leaving, 4) == ""
     assert lost.regions == ("",)
@@ -121,7 +122,7 @@ def test_voters_agree_to_each_such_epoch_and_others_follow_it_by_what_it_changes
         assert transition_error(before, after) == ""
     for before, after in combinations(epochs, 2):
         if after.removals != before.removals and after.epoch > before.epoch + 1:
-            continue  # Who is so far behind is told the whole topology when it connects.
+            continue  # A member that lags this far receives the complete topology when it connects.
         change = make_change(before.epoch, before.members, after)
         assert apply_change(before, change) == after
 
@@ -144,7 +145,9 @@ def test_voters_are_at_home_or_each_in_another_region(
 
 
 def test_home_stays_where_it_is_when_its_first_voter_leaves() -> None:
-    """Else the other region would be home as soon as its members come first in the list."""
+    """Otherwise the other region would become primary as soon as its members come first in the
+    list.
+    """
     members = [
         msgspec.structs.replace(each, state="leaving" if each.id == 2 else "")
         for each in some_members(6, regions=("eu", "us"))

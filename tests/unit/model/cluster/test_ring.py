@@ -1,4 +1,4 @@
-"""Owners and fallbacks as requests ask for them."""
+"""Ring lookups of members, owners and fallback nodes."""
 
 import pytest
 from msgspec.structs import replace

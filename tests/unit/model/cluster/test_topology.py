@@ -1,4 +1,4 @@
-"""The topology document: what a person may write into it, and what is said when it is wrong."""
+"""The topology document: encoding, validation, and the error messages for invalid documents."""
 
 import json
 from collections.abc import Callable
@@ -27,7 +27,7 @@ Edit = Callable[[dict], object]
 
 
 def edited(edit: Edit) -> bytes:
-    """A sound document of format 1 with one thing changed by hand."""
+    """Return a valid format 1 document after applying a manual edit to it."""
     document = json.loads(encode_topology(founding_view(some_topology())))
     edit(document)
     return json.dumps(document).encode()
@@ -55,7 +55,7 @@ def test_moves_and_epochs_survive_the_file() -> None:
 
 
 def decided() -> Topology:
-    """A topology that the cluster has changed itself: one partition moves, one has a keeper."""
+    """Return a topology with partitions that are transferring, in cutover, draining and stable."""
     topology = some_topology(5)
     moving = PartitionEntry((1, 2, 3), (1, 2, 4), 3, fallbacks=(5,))
     turned = PartitionEntry((1, 2, 4), (), 3, last_owners=(1, 2, 3), fallbacks=())

@@ -1,4 +1,4 @@
-"""A topology tells why there are its epochs."""
+"""The topology's history records the reason for each change."""
 
 import msgspec
 

@@ -1,4 +1,4 @@
-"""The fallbacks of a topology of format 1, which follow from the neighbours."""
+"""Fallback nodes of a format 1 topology, which are derived from the neighboring partitions."""
 
 from kvorum.model.placement.legacy_fallbacks import walk_fallbacks
 

@@ -1,4 +1,4 @@
-"""The planner that moves least, at the sizes people run, and the judge of its plans."""
+"""The rebalancing planner at realistic cluster sizes, and the checker that validates its plans."""
 
 from collections.abc import Callable, Sequence
 from itertools import pairwise
@@ -134,7 +134,7 @@ def test_a_copy_that_is_still_there_is_not_used_where_its_zone_would_get_too_muc
 
 
 def test_a_single_node_that_others_join_does_not_stay_first_everywhere() -> None:
-    """Most requests go to the first owner."""
+    """The first owner matters because it coordinates most requests."""
     present = first_placement(some_members(1), 3, 64)
     for count in (2, 3, 4, 5):
         members = some_members(count)

@@ -1,4 +1,4 @@
-"""The context that a client carries: for its key only, and only unchanged."""
+"""A causal context is valid only for its own key, and only if the client has not modified it."""
 
 from zlib import crc32
 
@@ -23,7 +23,7 @@ CONTEXT = context_of_record(KEY, RECORD, 77)
 
 
 def summed(body: bytes) -> bytes:
-    """``body`` with a checksum that fits, as a forger would send it."""
+    """Append a valid checksum to ``body``, as a forged context would have."""
     return body + crc32(body).to_bytes(4, "little")
 
 

@@ -1,4 +1,4 @@
-"""Hints as they are kept: encoded, read back, joined."""
+"""Merging stored hints."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The hybrid clock, its lease, and judging one's own clock by those of the peers."""
+"""The hybrid clock, its lease, and the detection of clock skew from the peers' clocks."""
 
 from kvorum.model.records.hybrid_clock import HybridClock, is_skewed, median_offset
 

@@ -1,4 +1,4 @@
-"""Merging and updating records: what stays, what goes, what a reader is shown."""
+"""Merging records, and which values of a merged record a reader sees."""
 
 import pytest
 
@@ -31,7 +31,7 @@ def test_concurrent_writes_become_siblings() -> None:
 
 
 def test_an_lww_record_knows_of_every_write_that_would_lose_against_it() -> None:
-    """What lost is nowhere in it, and there is nothing left to be brought to it."""
+    """The record holds no trace of losing writes, but delivering them would change nothing."""
     record = lww_record(value(dot(2, 1), clock=5))
     assert has_seen_write(record, dot(9, 9), 4)
     assert has_seen_write(record, dot(1, 1), 5)
@@ -53,7 +53,7 @@ def test_an_expired_lww_value_is_shown_as_deleted() -> None:
 
 
 def test_two_writes_that_were_given_one_put_id_are_both_shown() -> None:
-    """Were one hidden, the next put would take it away unseen."""
+    """If one value were hidden, the next put would replace it although no client had seen it."""
     put_id = b"a client" + b"\1" * 8
     written = [
         value(dot(1, 1), b"book", put_id=put_id),
@@ -70,7 +70,7 @@ def test_two_writes_that_were_given_one_put_id_are_both_shown() -> None:
 
 
 def test_a_value_that_is_alone_is_compared_with_none(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each get of a value that expires hashed every byte of it."""
+    """Comparing would hash all bytes of an expiring value on every get."""
     monkeypatch.setattr(Value, "write", property(lambda value: pytest.fail("looked at")))
     record = first_record(value(dot(1, 1), b"book", expiry=100))
     assert [each.data for each in visible_values(record, 50)] == [b"book"]

@@ -1,4 +1,4 @@
-"""What may go of a record, and when."""
+"""When a record can be reaped (removed from the store), and which actors can be retired."""
 
 import pytest
 
@@ -40,12 +40,14 @@ def test_siblings_go_when_none_is_alive_whatever_clocks_say(encoded: bytes, at: 
     ids=["deleted", "alive", "expires", "expires soon"],
 )
 def test_a_winner_goes_when_no_clock_is_before_its_time(encoded: bytes, at: int) -> None:
-    """A put at a node whose clock were behind would be written at an earlier time, and lose."""
+    """Otherwise a put on a node with a slow clock would get an earlier timestamp, and lose."""
     assert reapable_at(lww_record(encoded), SKEW) == at
 
 
 def test_a_winner_waits_for_clocks_that_are_off_either_way() -> None:
-    """One that is fast must not judge for one that is slow: they differ by twice the skew."""
+    """A node with a fast clock must allow for a node with a slow clock, twice the
+    skew behind it.
+    """
     record = lww_record(value(tombstone=True))
     slow = CLOCK + 1
     fast = slow + 2 * SKEW
@@ -54,12 +56,12 @@ def test_a_winner_waits_for_clocks_that_are_off_either_way() -> None:
 
 
 def test_a_winner_has_no_actors_to_be_forgotten() -> None:
-    """Only one write stands in it, whoever had written the key before."""
+    """An LWW record holds a single write, regardless of which actors wrote the key before."""
     assert retired_actors(lww_record(value()), {}) == []
 
 
 def test_an_actor_that_a_value_rests_on_stays_whoever_asks() -> None:
-    """A peer's message must not be able to bring a node down."""
+    """A peer's message must not be able to crash a node."""
     record = record_of_dots([dot(1, 1), dot(2, 1)], [dot(2, 1)])
     kept = without_actors(record, [dot(1, 1)[:12], dot(2, 1)[:12]])
     assert kept == record_of_dots([dot(2, 1)], [dot(2, 1)])

@@ -1,4 +1,4 @@
-"""One key's record, read and judged where it lies."""
+"""Reading and validating an encoded record in place."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""What a store keeps under an engine key."""
+"""The stored form of a record, and the fast paths that replace a record without a full merge."""
 
 import pytest
 
@@ -72,7 +72,7 @@ def deleted(actor: bytes, counter: int) -> bytes:
 
 
 def by_both(counter: int) -> bytes:
-    """A record of two actors, last written by the first."""
+    """Return a record with writes by two actors, last written by ``ONE`` with this counter."""
     record = first_record(written(TWO, 1))
     for number in range(1, counter + 1):
         record = update(record, dot_set_of(record), written(ONE, number))
@@ -80,7 +80,7 @@ def by_both(counter: int) -> bytes:
 
 
 def by_one_more(actor: bytes, counter: int) -> bytes:
-    """What ``actor``, new to it, makes of ``by_both(2)`` by so many writes."""
+    """Return ``by_both(2)`` after a new actor has overwritten it ``counter`` times."""
     record = by_both(2)
     for number in range(1, counter + 1):
         record = update(record, dot_set_of(record), written(actor, number))
@@ -88,7 +88,7 @@ def by_one_more(actor: bytes, counter: int) -> bytes:
 
 
 def last_entry_first(record: bytes) -> bytes:
-    """The three entries of ``record``'s vector, the last one first."""
+    """Move the last of the three version vector entries to the front."""
     return record[:8] + record[40:56] + record[8:40] + record[56:]
 
 
@@ -97,7 +97,7 @@ def last_two_swapped(record: bytes) -> bytes:
 
 
 def said_to_hold_two(record: bytes) -> bytes:
-    """``record``, whose head counts a value more than there is."""
+    """Change the header to declare two values, although the record has only one."""
     return record[:6] + b"\2" + record[7:]
 
 
@@ -109,12 +109,12 @@ EXPIRING = first_record(expires(ONE))
 
 
 def never_written(record: bytes) -> bytes:
-    """``record``, with the counter of its last entry, and of its value's dot, at nought."""
+    """Set the counters of the last vector entry and of the value's dot to zero."""
     return record[:52] + bytes(4) + record[56:68] + bytes(4) + record[72:]
 
 
 def longer_than_all(record: bytes) -> bytes:
-    """``record``, whose value has 2^32 - 5 bytes by its head, and a content type of nine."""
+    """Change the value's header to declare 2^32 - 5 bytes of data and a 9-byte content type."""
     return record[:88] + b"\xfb\xff\xff\xff\0\x09" + record[94:]
 
 

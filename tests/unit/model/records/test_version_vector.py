@@ -1,4 +1,4 @@
-"""Dots, encoded vectors, and the set of what has been seen."""
+"""Dots, encoded version vectors, and dot sets."""
 
 import pytest
 
@@ -39,7 +39,7 @@ def test_entries_stand_before_runs_and_both_are_sorted() -> None:
 
 
 def test_an_entry_is_found_only_where_entries_begin() -> None:
-    # The second half of one entry and the first of the next happen to spell an actor.
+    # The end of one entry and the start of the next happen to contain the bytes of an actor.
     spelled = b"\x01" * 12
     vector = b"\0" * 8 + b"\x01" * 8 + b"\x01" * 4 + b"\x02" * 12 + spelled + b"\0\0\0\x09"
     assert find_entry(b"head" + vector, 4, 3, spelled) == 4 + 32
@@ -75,7 +75,7 @@ def test_a_set_that_is_written_in_another_way_is_not_canonical(
 
 
 def test_many_runs_are_compared_in_one_pass() -> None:
-    """Two sets of thirty thousand gaps; comparing each run with each other takes minutes."""
+    """The sets have 30,000 gaps, so comparing every pair of runs would take minutes."""
     many = DotSet()
     many.runs[actor(1)] = [(counter, counter) for counter in range(1, 60_001, 2)]
     assert many.covers_all(many)

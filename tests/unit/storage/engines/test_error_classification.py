@@ -1,4 +1,4 @@
-"""Which failures pass: all but those that prove damage or wrong settings."""
+"""Engine errors are treated as transient unless they prove corruption or misconfiguration."""
 
 import errno
 import os
@@ -17,7 +17,7 @@ def system(number: int) -> OSError:
 
 @pytest.mark.parametrize(
     ("error", "passes"),
-    [  # when the engine is opened, in a read, in a commit
+    [  # Whether the error is transient on open, on read and on commit.
         (system(errno.ENOSPC), "yes yes yes"),
         (system(errno.EMFILE), "yes yes yes"),
         (system(errno.EIO), "yes no no"),
@@ -46,7 +46,7 @@ def test_a_failure_passes_unless_it_proves_something(error: Exception, passes: s
 
 
 def test_what_a_full_disk_may_have_caused_counts_as_that(monkeypatch: pytest.MonkeyPatch) -> None:
-    disk = os.statvfs_result((4096, 4096, 1000, 1, 1, 0, 0, 0, 0, 255))  # one block is free
+    disk = os.statvfs_result((4096, 4096, 1000, 1, 1, 0, 0, 0, 0, 255))  # One block is free.
     monkeypatch.setattr(os, "statvfs", lambda folder: disk)
     full = failure("it", COMMIT, system(errno.EIO), "folder")
     assert isinstance(full, EngineFull)

@@ -1,4 +1,4 @@
-"""LMDB's traps: a map that ends, a file cut short, a flipped bit, a disk without space."""
+"""LMDB failure modes: an exhausted memory map, a truncated file, flipped bits and a full disk."""
 
 import os
 import resource
@@ -29,7 +29,8 @@ def test_the_map_grows_while_commits_go_on(tmp_path: Path) -> None:
         assert engine.get(b"\x01%06d" % first) == bytes(1000)
     assert engine.stats().allotted_bytes > 4 << 20
     engine.close()
-    engine = LmdbEngine(str(tmp_path), map_bytes=1 << 18)  # smaller than the file: no matter
+    # A map size smaller than the file is harmless.
+    engine = LmdbEngine(str(tmp_path), map_bytes=1 << 18)
     assert engine.stats().records == 4000
     engine.commit([], [], rows(4000, 500))
     engine.close()
@@ -65,7 +66,9 @@ def test_every_cut_of_the_data_file_is_a_clear_error(tmp_path: Path) -> None:
 
 
 def test_a_file_of_mostly_free_pages_is_compact_after_the_next_start(tmp_path: Path) -> None:
-    """Neither a copy that a killed process has left hinders it, nor a disk that has no room."""
+    """Compaction tolerates a partial copy left by a killed process, and is skipped
+    on a full disk.
+    """
     kept = [(b"\x01%03d" % number, Random(number).randbytes(900)) for number in range(500)]
     dropped = [(b"\x02%03d" % number, bytes(1_000_000)) for number in range(80)]
     long = [(b"\x01" + bytes(600), b"x")]
@@ -129,7 +132,7 @@ def open_there(path: Path) -> tuple[DiskFolder, LmdbEngine, Store]:
 
 
 def test_a_flipped_bit_in_the_file_is_never_served(tmp_path: Path) -> None:
-    """In our bytes it is quarantined; every other record is untouched."""
+    """The corrupted record is quarantined, and all other records stay readable."""
     files, engine, store = open_there(tmp_path)
     values = {b"\x01%04d" % number: Random(number).randbytes(300) for number in range(200)}
     for key, value in values.items():
@@ -145,7 +148,7 @@ def test_a_flipped_bit_in_the_file_is_never_served(tmp_path: Path) -> None:
         key = b"\x01%04d" % number
         flipped = bytearray(values[key])
         flipped[random.randrange(300)] ^= 1 << random.randrange(8)
-        # LMDB never overwrites a page in use, so older copies of this one may be in the file.
+        # LMDB is copy-on-write, so the file may contain older copies of this page.
         data.write_bytes(content.replace(values[key], flipped))
         files, engine, store = open_there(tmp_path)
         assert store.get(key) == b""
@@ -214,7 +217,7 @@ def test_a_map_that_cannot_grow_is_full_until_there_is_address_space(tmp_path: P
 def test_an_environment_that_was_lost_while_it_grew_is_opened_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Somebody else may take the address space just before the map is made anew."""
+    """Another allocation may take the address space just before the map is recreated."""
     engine = LmdbEngine(str(tmp_path), map_bytes=1 << 20)
     engine.commit([], [], rows(0, 100))
     promises = [True]
@@ -223,7 +226,7 @@ def test_an_environment_that_was_lost_while_it_grew_is_opened_again(
         lambda size: promises.pop() if promises else can_map(size),
     )
     engine._last_map_bytes = 1 << 62
-    engine._map_bytes = 1 << 60  # so much no process can map
+    engine._map_bytes = 1 << 60  # No process can map this much.
     with pytest.raises(EngineFull, match="cannot grow"):
         engine._grow()
     assert engine.get(b"\x01000099") == bytes(1000)
@@ -235,7 +238,7 @@ def test_an_environment_that_was_lost_while_it_grew_is_opened_again(
 def test_a_failed_write_of_the_meta_page_ends_neither_reads_nor_later_commits(
     tmp_path: Path,
 ) -> None:
-    """LMDB answers MDB_PANIC from then on, until it is opened again."""
+    """After such a failure, LMDB returns MDB_PANIC until it is reopened."""
     engine = LmdbEngine(str(tmp_path))
     engine.commit([], [], rows(0, 100))
     with open("/dev/full", "wb") as full:
@@ -250,7 +253,7 @@ def test_a_failed_write_of_the_meta_page_ends_neither_reads_nor_later_commits(
 
 
 def synced_descriptor(file: Path) -> int:
-    """Return the one by which LMDB writes its meta pages."""
+    """Return the file descriptor through which LMDB writes its meta pages."""
     for link in Path("/proc/self/fd").iterdir():
         if link.is_symlink() and link.readlink() == file:
             told = Path("/proc/self/fdinfo", link.name).read_text()
