@@ -21,17 +21,17 @@ class Put:
     """A put coordinated by member 1, which owns the key. The cluster has 6 nodes and n=3."""
 
     def __init__(self, w: int, durability: int, sloppy: bool, absent: set[int]) -> None:
-        self.one = OneNode(count=6)
+        self.harness = OneNode(count=6)
         key = next(
             b"%d" % number
             for number in range(1000)
-            if 1 in self.one.ring.owners_of_engine_key(self.one.key(b"%d" % number))
+            if 1 in self.harness.ring.owners_of_engine_key(self.harness.key(b"%d" % number))
         )
-        self.owners = self.one.ring.owners_of_engine_key(self.one.key(key))
-        self.members = [member for member in self.one.others if member not in absent]
+        self.owners = self.harness.ring.owners_of_engine_key(self.harness.key(key))
+        self.members = [member for member in self.harness.others if member not in absent]
         if self.members:
-            self.one.connect(*self.members)
-        self.one.put(key=key, w=w, durability=durability, sloppy=int(sloppy))
+            self.harness.connect(*self.members)
+        self.harness.put(key=key, w=w, durability=durability, sloppy=int(sloppy))
         self.needed = disk_acks_needed(durability, w)
         self.w = w
         self.acked = {1}
@@ -39,7 +39,7 @@ class Put:
         self.outcome: object = None
 
     def collect_outcome(self) -> None:
-        for payload in self.one.client.outcomes():
+        for payload in self.harness.client.outcomes():
             assert self.outcome is None, "answered twice"
             self.outcome = payload[1]
 
@@ -48,31 +48,31 @@ class Put:
         return len(self.acked) >= self.w and len(self.acked & self.on_disk) >= self.needed
 
     def step(self, choice: int, action: str) -> None:
-        one = self.one
+        harness = self.harness
         if action == "back":
-            disconnected = [m for m in one.others if not one.env.links[m].connected]
+            disconnected = [m for m in harness.others if not harness.env.links[m].connected]
             if disconnected:
-                one.connect(disconnected[choice % len(disconnected)])
+                harness.connect(disconnected[choice % len(disconnected)])
             return
-        pending = [member for member in one.others if one.asked(member)]
+        pending = [member for member in harness.others if harness.asked(member)]
         if not pending:
             return
         member = pending[choice % len(pending)]
         if action.startswith("ok"):
-            one.accepts(member)
+            harness.accepts(member)
             self.acked.add(member)
             if action == "ok and mark":
-                one.marks(member)
+                harness.marks(member)
                 self.on_disk.add(member)
         elif action == "lose":
-            one.disconnect(member)
+            harness.disconnect(member)
         elif action == "silence":
-            for batch in list(one.env.links[member].in_flight):
+            for batch in list(harness.env.links[member].in_flight):
                 for handler in batch.handlers:
                     handler.on_overdue(member)
         else:
             status = UNWRITABLE if action == "unwritable" else OVERLOADED
-            one.answers(member, (status, b"no"))
+            harness.answers(member, (status, b"no"))
 
 
 @pytest.mark.parametrize("sloppy", [True, False])
@@ -87,14 +87,14 @@ def test_put_responds_exactly_when_the_write_quorum_is_reached(
     if put.outcome is not None and not isinstance(put.outcome, Stored):
         eligible = [m for m in put.members if sloppy or m in put.owners]
         assert 1 + len(eligible) < w, "refused though enough nodes are believed alive"
-        sent = [entry.op for member in put.members for entry in put.one.asked(member)]
+        sent = [entry.op for member in put.members for entry in put.harness.asked(member)]
         assert set(sent) <= {OP_GET}, "refused, and sent"  # The coordinator may read the key first.
         return
     for choice, action in steps:
         put.step(choice, action)
         put.collect_outcome()
-        for member in put.one.others:
-            entries = put.one.asked(member)
+        for member in put.harness.others:
+            entries = put.harness.asked(member)
             assert len(entries) <= 1, "one node is asked twice at a time"
             if member not in put.owners:
                 assert sloppy or not entries, "a strict put asked a fallback"

@@ -32,13 +32,15 @@ def get(cluster: Cluster, coordinator: int, sort_key: bytes) -> Found:
 
 def write(cluster: Cluster, coordinator: int, sort_key: bytes, value: bytes) -> None:
     """Write to a single member, with that member's own causal context."""
-    one = cluster[coordinator]
-    one.get(KEY, r=1, sort_key=sort_key)
-    result = one.client.outcome()
+    harness = cluster[coordinator]
+    harness.get(KEY, r=1, sort_key=sort_key)
+    result = harness.client.outcome()
     assert isinstance(result, Found)
     flags = 0 if value else TOMBSTONE
-    one.put(KEY, value, result.context, w=1, durability=0, flags=flags, sort_key=sort_key, sloppy=0)
-    one.client.take()
+    harness.put(
+        KEY, value, result.context, w=1, durability=0, flags=flags, sort_key=sort_key, sloppy=0
+    )
+    harness.client.take()
 
 
 def connect_all(cluster: Cluster) -> None:

@@ -37,9 +37,9 @@ class ReapingCluster:
         self.random = Random(seed)
         topology = some_topology(3, 3)
         self.nodes = {m: OneNode(m, topology=topology) for m in (1, 2, 3)}
-        for one in self.nodes.values():
-            for member in one.others:
-                one.env.links[member].open(one.env.now)
+        for harness in self.nodes.values():
+            for member in harness.others:
+                harness.env.links[member].open(harness.env.now)
         self.key = self.nodes[1].key(PARTITION_KEY)
         self.pool: list[tuple[Any, ...]] = []
         # Record messages that are delayed for an arbitrary time.
@@ -47,37 +47,37 @@ class ReapingCluster:
         self.snapshots: dict[int, tuple[Any, Any]] = {}
         # The dots of all reaped records. No value with one of these dots may be live.
         self.reaped = DotSet()
-        for one in self.nodes.values():
-            self._track_deletes(one)
+        for harness in self.nodes.values():
+            self._track_deletes(harness)
         self.written: dict[bytes, None] = {}  # All values that were written.
         # Values that a later write has seen, and therefore replaced.
         self.covered: dict[bytes, None] = {}
         self.count = 0
         self.history: list[str] = []
 
-    def _track_deletes(self, one: OneNode) -> None:
-        store_delete = one.store.delete
+    def _track_deletes(self, harness: OneNode) -> None:
+        store_delete = harness.store.delete
 
         def watched(key: bytes) -> None:
-            stored = one.store.get(key)
+            stored = harness.store.get(key)
             # Otherwise the partition is being set aside as stale, not reaped.
-            if stored and generation_of(one.node, key) >= 0:
+            if stored and generation_of(harness.node, key) >= 0:
                 self.reaped.merge(dot_set_of(record_of(stored)))
-                self.history.append(f"{one.me} lets go")
+                self.history.append(f"{harness.me} lets go")
             store_delete(key)
 
-        one.store.delete = watched
+        harness.store.delete = watched
 
     def resurrected_values(self) -> list[bytes]:
         """Return the values that are live on some node although their tombstone was reaped."""
         resurrected: list[bytes] = []
         partition = self.nodes[1].ring.partition_of_engine_key(self.key)
-        drops = [one.node.generations.dropped(partition) for one in self.nodes.values()]
-        for one in self.nodes.values():
-            stored = one.store.get(self.key)
+        drops = [harness.node.generations.dropped(partition) for harness in self.nodes.values()]
+        for harness in self.nodes.values():
+            stored = harness.store.get(self.key)
             # Skip a store that was rolled back and has not heard from a peer yet, because no peer
             # accepts its records.
-            if stored and generation_of(one.node, self.key) >= max(drops):
+            if stored and generation_of(harness.node, self.key) >= max(drops):
                 for value in map(Value, split_values(record_of(stored))):
                     if not value.tombstone and self.reaped.covers(value.dot):
                         resurrected.append(value.data)
@@ -96,23 +96,23 @@ class ReapingCluster:
     # Client operations.
 
     def put(self, member: int, reads: bool, tombstone: bool = False) -> None:
-        one = self.nodes[member]
-        generation = generation_of(one.node, self.key)
-        if generation < 0 or not one.store.writable:
+        harness = self.nodes[member]
+        generation = generation_of(harness.node, self.key)
+        if generation < 0 or not harness.store.writable:
             return
-        stored = one.store.get(self.key)
+        stored = harness.store.get(self.key)
         context = b""
         if reads and stored:
             record = record_of(stored)
             context = context_of_record(self.key, record, highest_clock(record))
             self.covered |= dict.fromkeys(self.values(member))
-        table = one.node.registry.live(DEFAULT_TABLE_ID)
+        table = harness.node.registry.live(DEFAULT_TABLE_ID)
         self.count += 1
         data = b"" if tombstone else b"v%d" % self.count
         put_id = self.count.to_bytes(16, "big")
         try:
             mint(
-                one.node.version_writer,
+                harness.node.version_writer,
                 self.key,
                 PARTITION_KEY,
                 table,
@@ -135,9 +135,9 @@ class ReapingCluster:
 
     def send(self, member: int, target: int) -> None:
         """Send the member's current record to the target, tagged with the current generation."""
-        one = self.nodes[member]
-        stored = one.store.get(self.key)
-        generation = generation_of(one.node, self.key)
+        harness = self.nodes[member]
+        stored = harness.store.get(self.key)
+        generation = generation_of(harness.node, self.key)
         if stored and generation >= 0:
             late = self.random.random() < 0.3
             queue = self.delayed if late else self.pool
@@ -148,23 +148,23 @@ class ReapingCluster:
     # Message delivery.
 
     def collect(self) -> None:
-        for member, one in self.nodes.items():
-            assert one.store.end_turn()
-            waiting, one.env.sent = one.env.sent, []
+        for member, harness in self.nodes.items():
+            assert harness.store.end_turn()
+            waiting, harness.env.sent = harness.env.sent, []
             self.pool += [("control", member, target, message) for target, message in waiting]
 
     def deliver(self, message: tuple[Any, ...]) -> None:
         kind, sender, target, *rest = message
         if target not in self.nodes or sender not in self.nodes:
             return
-        one, other = self.nodes[target], self.nodes[sender]
+        harness, other = self.nodes[target], self.nodes[sender]
         if kind == "control":
-            response = one.node.on_control(sender, rest[0])
+            response = harness.node.on_control(sender, rest[0])
             if response is not None:
-                one.env.sent.append((sender, response))
+                harness.env.sent.append((sender, response))
             return
         copy, generation = rest
-        replica = one.node.replica
+        replica = harness.node.replica
         replica.begin()
         status = replica.on_put(self.key, copy, 0, generation)
         if status == LATER:
@@ -202,18 +202,18 @@ class ReapingCluster:
 
     def pass_time(self, microseconds: int) -> None:
         """Advance the clocks and fire the timers that are due, which starts reap rounds."""
-        for one in self.nodes.values():
-            one.env.now += microseconds
-            one.env.wall += microseconds
-            one.node.advance()
-            one.env.dirty.clear()
+        for harness in self.nodes.values():
+            harness.env.now += microseconds
+            harness.env.wall += microseconds
+            harness.node.advance()
+            harness.env.dirty.clear()
 
     def settle(self) -> None:
         """Deliver messages and sync the disks until no message is left."""
         for _ in range(3000):
             self.collect()
-            for one in self.nodes.values():
-                one.sync()
+            for harness in self.nodes.values():
+                harness.sync()
             self.collect()
             if not self.pool:
                 return
@@ -223,42 +223,42 @@ class ReapingCluster:
     # Disk faults.
 
     def snapshot(self, member: int) -> None:
-        one = self.nodes[member]
-        one.sync()
-        self.snapshots[member] = (one.disk.copied(), dict(one.engine.records))
+        harness = self.nodes[member]
+        harness.sync()
+        self.snapshots[member] = (harness.disk.copied(), dict(harness.engine.records))
 
     def roll_back(self, member: int) -> None:
         """Restart the member from an earlier snapshot of its disk."""
         if member not in self.snapshots:
             return
-        one = self.nodes[member]
-        one.store.close_abruptly()
+        harness = self.nodes[member]
+        harness.store.close_abruptly()
         disk, records = self.snapshots[member]
-        one.disk = disk.copied()
-        one.engine = DurableMemoryEngine()
-        one.engine.records.update(records)
+        harness.disk = disk.copied()
+        harness.engine = DurableMemoryEngine()
+        harness.engine.records.update(records)
         self.history.append(f"{member} is rolled back")
         self._restart(member)
 
     def crash(self, member: int) -> None:
         """Crash and restart the member's process, without losing any of its writes."""
-        one = self.nodes[member]
-        one.sync()
-        one.store.close_abruptly()
+        harness = self.nodes[member]
+        harness.sync()
+        harness.store.close_abruptly()
         self.history.append(f"{member} crashes")
         self._restart(member)
 
     def _restart(self, member: int) -> None:
-        one = self.nodes[member]
+        harness = self.nodes[member]
         self.pool = [
             message for message in self.pool if member not in message[1:3] or message[0] == "record"
         ]
-        one._adopts = False  # The node must learn the generations from its peers.
-        one.start()
-        self._track_deletes(one)
-        for other in one.others:
-            one.env.links[other].open(one.env.now)
-            one.node.on_control_open(other)
+        harness._adopts = False  # The node must learn the generations from its peers.
+        harness.start()
+        self._track_deletes(harness)
+        for other in harness.others:
+            harness.env.links[other].open(harness.env.now)
+            harness.node.on_control_open(other)
             self.nodes[other].node.on_control_open(member)
 
 
@@ -321,8 +321,10 @@ def test_reaping_neither_resurrects_deleted_values_nor_loses_live_ones(faults: b
             lost = [v for v in cluster.written if v not in cluster.covered and v not in alive]
             assert not lost, (seed, lost, cluster.history)
             if not alive:
-                assert [one.store.get(cluster.key) for one in cluster.nodes.values()] == [None] * 3
-        reaped += sum(one.env.counters.reaped_records for one in cluster.nodes.values())
+                assert [harness.store.get(cluster.key) for harness in cluster.nodes.values()] == [
+                    None
+                ] * 3
+        reaped += sum(harness.env.counters.reaped_records for harness in cluster.nodes.values())
     assert reaped > SEEDS  # Make sure that many records were actually reaped.
 
 

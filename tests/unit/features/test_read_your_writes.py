@@ -29,44 +29,44 @@ def query(
     return AfterQuery(7, table, key, b"", context, r, sloppy)
 
 
-def put_apart(cluster: Cluster, at: int, value: bytes = b"book") -> bytes:
+def put_to_one_member(cluster: Cluster, at: int, value: bytes = b"book") -> bytes:
     """Write a value to a single member without replicating it, and return the write's context."""
     cluster.stop(at)
-    one = cluster[at]
-    one.put(KEY, value, durability=0, w=1, sloppy=0)
-    one.end_turn()
-    return one.client.stored().context
+    harness = cluster[at]
+    harness.put(KEY, value, durability=0, w=1, sloppy=0)
+    harness.end_turn()
+    return harness.client.stored().context
 
 
-def join(cluster: Cluster, at: int) -> None:
+def reconnect(cluster: Cluster, at: int) -> None:
     for other in cluster.nodes:
         if other != at:
             cluster.join(at, other)
             cluster.join(other, at)
 
 
-def read(cluster: Cluster, at: int, asked: AfterQuery) -> None:
-    cluster[at].question(asked)
+def read(cluster: Cluster, at: int, request: AfterQuery) -> None:
+    cluster[at].question(request)
     for _ in range(5):
         cluster.settle()
         cluster.advance(1)
 
 
-def test_a_get_that_has_seen_the_write_asks_nobody_else() -> None:
-    one = OneNode().connect()
-    one.put(w=1, durability=0)
-    context = one.client.stored().context
-    for member in one.others:
-        one.accepts(member)
-    one.question(query(context))
-    assert one.client.found().values == (b"book",)
-    assert all(not one.asked(member) for member in one.others)
+def test_get_contacts_no_peer_if_the_local_record_has_the_write() -> None:
+    harness = OneNode().connect()
+    harness.put(w=1, durability=0)
+    context = harness.client.stored().context
+    for member in harness.others:
+        harness.accepts(member)
+    harness.question(query(context))
+    assert harness.client.found().values == (b"book",)
+    assert all(not harness.asked(member) for member in harness.others)
 
 
-def test_a_write_that_one_other_owner_has_is_found_there() -> None:
+def test_get_finds_a_write_that_only_one_other_owner_has() -> None:
     cluster = Cluster()
-    context = put_apart(cluster, 2)
-    join(cluster, 2)
+    context = put_to_one_member(cluster, 2)
+    reconnect(cluster, 2)
     cluster[1].get(r=1)
     assert not cluster[1].client.found().known
     read(cluster, 1, query(context))
@@ -74,19 +74,21 @@ def test_a_write_that_one_other_owner_has_is_found_there() -> None:
     assert cluster.values(1) == [b"book"], "and is repaired here"
 
 
-def test_a_node_that_owns_nothing_of_the_key_takes_the_read() -> None:
+def test_non_owner_coordinates_the_read() -> None:
     cluster = Cluster(5)
     owner = cluster[1].owners_of(KEY)[0]
-    elsewhere = next(each for each in cluster.nodes if each not in cluster[1].owners_of(KEY))
+    non_owner = next(
+        candidate for candidate in cluster.nodes if candidate not in cluster[1].owners_of(KEY)
+    )
     cluster[owner].put(KEY, w=3, durability=0)
     cluster.settle()
-    read(cluster, elsewhere, query(cluster[owner].client.stored().context))
-    assert cluster[elsewhere].client.found().values == (b"book",)
-    assert cluster[elsewhere].env.counters.own_repairs == 0
+    read(cluster, non_owner, query(cluster[owner].client.stored().context))
+    assert cluster[non_owner].client.found().values == (b"book",)
+    assert cluster[non_owner].env.counters.own_repairs == 0
 
 
 @pytest.mark.parametrize("sloppy", [0, 1])
-def test_a_write_that_only_a_hint_has_is_found(sloppy: int) -> None:
+def test_get_finds_a_write_that_exists_only_as_a_hint(sloppy: int) -> None:
     cluster = Cluster(5)
     first, *others = cluster[1].owners_of(KEY)
     for owner in others:
@@ -95,29 +97,33 @@ def test_a_write_that_only_a_hint_has_is_found(sloppy: int) -> None:
     cluster.settle()
     context = cluster[first].client.stored().context
     cluster.stop(first)
-    standing = next(each for each in cluster[1].fallbacks_of(KEY) if cluster[each].node.hints.count)
+    fallback = next(
+        candidate
+        for candidate in cluster[1].fallbacks_of(KEY)
+        if cluster[candidate].node.hints.count
+    )
     cluster.join(others[0], others[1])
     # Connect in one direction only, so that the hint cannot be handed off.
-    cluster.join(others[0], standing)
+    cluster.join(others[0], fallback)
     read(cluster, others[0], query(context, sloppy=sloppy))
     assert cluster[others[0]].client.found().values == (b"book",)
 
 
-def test_the_read_waits_for_a_member_that_is_away_and_asks_it_as_soon_as_it_is_back() -> None:
+def test_get_waits_for_an_unavailable_member_and_retries_when_it_returns() -> None:
     cluster = Cluster()
-    context = put_apart(cluster, 2)
+    context = put_to_one_member(cluster, 2)
     read(cluster, 1, query(context))
     cluster.advance(2 * SECOND)
     assert cluster[1].client.take() == []
-    join(cluster, 2)
+    reconnect(cluster, 2)
     cluster.advance(SECOND // 2)
     assert cluster[1].client.found().values == (b"book",)
     assert cluster[1].client.in_flight == 0
 
 
-def test_a_write_that_cannot_be_found_is_refused_in_time() -> None:
+def test_get_fails_at_the_request_timeout_if_the_write_is_unreachable() -> None:
     cluster = Cluster()
-    context = put_apart(cluster, 2)
+    context = put_to_one_member(cluster, 2)
     read(cluster, 1, query(context))
     cluster.advance(cluster[1].config.request_timeout_ms * 1000 - 10_000)
     assert cluster[1].client.take() == []
@@ -126,50 +132,50 @@ def test_a_write_that_cannot_be_found_is_refused_in_time() -> None:
     assert refused.code == QUORUM_NOT_MET
     assert "; b may have it. Retry" in refused.text
     assert cluster[1].client.in_flight == 0
-    asked = cluster[1].env.counters.gets
-    assert asked == 1, "rounds are no gets of their own"
+    get_count = cluster[1].env.counters.gets
+    assert get_count == 1, "rounds are no gets of their own"
 
 
-def test_nobody_waits_longer_than_the_client_or_the_node() -> None:
+def test_waiting_get_ends_on_client_disconnect_or_node_shutdown() -> None:
     cluster = Cluster()
-    context = put_apart(cluster, 2)
-    one = cluster[1]
+    context = put_to_one_member(cluster, 2)
+    harness = cluster[1]
     read(cluster, 1, query(context))
     cluster.advance(SECOND)
-    one.client.closed = True
+    harness.client.closed = True
     cluster.advance(SECOND)
-    assert one.client.in_flight == 0
-    one.client.closed = False
+    assert harness.client.in_flight == 0
+    harness.client.closed = False
     read(cluster, 1, query(context))
     cluster.advance(SECOND)
-    one.node.feature(ReadYourWrites).on_stop()
-    assert one.client.message(ControlRefused).code == QUORUM_NOT_MET
-    assert one.client.in_flight == 0
+    harness.node.feature(ReadYourWrites).on_stop()
+    assert harness.client.message(ControlRefused).code == QUORUM_NOT_MET
+    assert harness.client.in_flight == 0
 
 
-def test_what_was_deleted_and_reaped_is_waited_for_only_while_somebody_is_away() -> None:
+def test_get_waits_for_a_reaped_write_only_while_an_owner_is_unavailable() -> None:
     cluster = Cluster()
-    one = cluster[1]
-    one.put(KEY, w=3, durability=0)
+    harness = cluster[1]
+    harness.put(KEY, w=3, durability=0)
     cluster.settle()
-    context = one.client.stored().context
-    one.put(KEY, b"", context, w=3, durability=0, flags=TOMBSTONE)
+    context = harness.client.stored().context
+    harness.put(KEY, b"", context, w=3, durability=0, flags=TOMBSTONE)
     cluster.live(60)
-    one.client.take()
-    assert one.store.get(one.key()) is None, "it is reaped"
+    harness.client.take()
+    assert harness.store.get(harness.key()) is None, "it is reaped"
     cluster.stop(3)
     read(cluster, 1, query(context))
     cluster.advance(SECOND)
-    assert one.client.take() == [], "member 3 may have it"
-    join(cluster, 3)
+    assert harness.client.take() == [], "member 3 may have it"
+    reconnect(cluster, 3)
     cluster.advance(SECOND)
-    found = one.client.found()
-    assert not found.known
-    read(cluster, 1, query(found.context))
-    assert not one.client.found().known
+    result = harness.client.found()
+    assert not result.known
+    read(cluster, 1, query(result.context))
+    assert not harness.client.found().known
 
 
-def test_tables_of_every_kind_give_contexts_to_read_after() -> None:
+def test_read_your_writes_works_for_set_map_counter_and_lww_tables() -> None:
     cluster = Cluster()
     elements = {
         "set": set_change(BYTES, [b"vip"], []),
@@ -179,10 +185,10 @@ def test_tables_of_every_kind_give_contexts_to_read_after() -> None:
     for resolution, change in elements.items():
         table = cluster.create(resolution, resolution=resolution, r=1)
         cluster.stop(2)
-        one = cluster[2]
+        harness = cluster[2]
         kind = resolution.encode()
         for _ in range(2):  # An actor's first write and its later writes are encoded differently.
-            one.put(
+            harness.put(
                 KEY,
                 change,
                 w=1,
@@ -191,9 +197,9 @@ def test_tables_of_every_kind_give_contexts_to_read_after() -> None:
                 table=table,
                 content_type=kind,
             )
-            one.end_turn()
-            context = one.client.stored().context
-        join(cluster, 2)
+            harness.end_turn()
+            context = harness.client.stored().context
+        reconnect(cluster, 2)
         read(cluster, 1, query(context, table=table))
         assert cluster[1].client.found(), resolution
     table = cluster.create("lww", resolution="lww")
@@ -201,16 +207,16 @@ def test_tables_of_every_kind_give_contexts_to_read_after() -> None:
     cluster[2].put(KEY, w=1, durability=0, table=table)
     cluster[2].end_turn()
     context = cluster[2].client.stored().context
-    join(cluster, 2)
+    reconnect(cluster, 2)
     read(cluster, 1, query(context, table=table))
     assert cluster[1].client.found().values == (b"book",)
 
 
-def test_what_cannot_be_read_is_refused_at_once() -> None:
-    one = OneNode().connect()
-    one.put(b"bob", w=1, durability=0)
-    of_bob = one.client.stored().context
-    for asked, code in (
+def test_invalid_query_or_context_is_rejected_immediately() -> None:
+    harness = OneNode().connect()
+    harness.put(b"bob", w=1, durability=0)
+    of_bob = harness.client.stored().context
+    for request, code in (
         (query(of_bob), BAD_CONTEXT),
         (query(of_bob[:-1], key=b"bob"), BAD_CONTEXT),
         (query(b""), BAD_CONTEXT),
@@ -219,128 +225,134 @@ def test_what_cannot_be_read_is_refused_at_once() -> None:
         (query(of_bob, r=4, key=b"bob"), BAD_REQUEST),
         (query(of_bob, table=b"no table"), UNKNOWN_TABLE),
     ):
-        refused = one.answer_to(asked, ControlRefused)
+        refused = harness.answer_to(request, ControlRefused)
         assert refused.code == code, refused.text
-    refused = one.answer_to(query(of_bob), ControlRefused)
+    refused = harness.answer_to(query(of_bob), ControlRefused)
     assert "'alice' of table default" in refused.text
-    assert one.client.in_flight == 0
+    assert harness.client.in_flight == 0
 
 
-def test_a_context_from_before_a_table_was_dropped_is_refused() -> None:
-    one = OneNode(count=1, n=1)
-    table = one.create("carts")
-    one.client.take()
-    one.put(table=table, durability=0)
-    context = one.client.stored().context
-    one.question(TableDrop(1, "carts"))
-    one.client.take()
-    again = one.create("carts")
-    one.client.take()
-    refused = one.answer_to(query(context, table=again), ControlRefused)
+def test_context_from_a_dropped_and_recreated_table_is_rejected() -> None:
+    harness = OneNode(count=1, n=1)
+    table = harness.create("carts")
+    harness.client.take()
+    harness.put(table=table, durability=0)
+    context = harness.client.stored().context
+    harness.question(TableDrop(1, "carts"))
+    harness.client.take()
+    recreated = harness.create("carts")
+    harness.client.take()
+    refused = harness.answer_to(query(context, table=recreated), ControlRefused)
     assert refused.code == BAD_CONTEXT
 
 
-def test_a_forged_context_costs_two_rounds() -> None:
-    one = OneNode().connect()
+def test_get_with_forged_context_ends_after_two_rounds() -> None:
+    harness = OneNode().connect()
     seen = DotSet()
     seen.add(b"nobody's one" + b"\0\0\0\5")
-    one.question(query(context_of_dots(one.key(), seen, 0)))
+    harness.question(query(context_of_dots(harness.key(), seen, 0)))
     for _ in range(2):
-        for member in one.others:
-            one.answers(member, OK)
-        one.advance(1)
-    assert not one.client.found().known
+        for member in harness.others:
+            harness.answers(member, OK)
+        harness.advance(1)
+    assert not harness.client.found().known
 
 
-def test_a_member_that_refuses_connections_is_tried_once_in_a_round() -> None:
-    one = OneNode().connect(2)
+def test_unreachable_member_is_tried_once_per_round() -> None:
+    harness = OneNode().connect(2)
     seen = DotSet()
     seen.add(b"nobody's one" + b"\0\0\0\5")
-    one.question(query(context_of_dots(one.key(), seen, 0)))
-    one.answers(2, OK)
-    assert one.client.take() == []
-    one.advance(SECOND)
-    assert len(one.asked(2)) == 1, "the next round has begun"
+    harness.question(query(context_of_dots(harness.key(), seen, 0)))
+    harness.answers(2, OK)
+    assert harness.client.take() == []
+    harness.advance(SECOND)
+    assert len(harness.asked(2)) == 1, "the next round has begun"
 
 
-def asking_far(*connected: int) -> OneNode:
+def node_reading_remote_region(*connected: int) -> OneNode:
     """Return member a while it waits for the remote region, because its local peer c lacks the
     write.
     """
-    one = OneNode(topology=some_topology(4, 2, regions=("eu", "us"))).connect(*connected)
-    everything = range(one.ring.partitions)
-    one.node.catch_up.on_synced(2, [*everything], whole=everything)
+    harness = OneNode(topology=some_topology(4, 2, regions=("eu", "us"))).connect(*connected)
+    all_partitions = range(harness.ring.partitions)
+    harness.node.catch_up.on_synced(2, [*all_partitions], whole=all_partitions)
     seen = DotSet()
     seen.add(dot(8, 1))
-    one.question(query(context_of_dots(one.key(), seen, 0)))
-    assert not one.asked(2)
-    one.answers(3, OK)
-    assert one.asked(2)
-    return one
+    harness.question(query(context_of_dots(harness.key(), seen, 0)))
+    assert not harness.asked(2)
+    harness.answers(3, OK)
+    assert harness.asked(2)
+    return harness
 
 
-def test_other_regions_are_asked_last() -> None:
-    one = asking_far(2, 3, 4)
-    one.answers(2, a_record(BOOK))
-    assert one.client.found().values == (b"book",)
+def test_remote_regions_are_contacted_last() -> None:
+    harness = node_reading_remote_region(2, 3, 4)
+    harness.answers(2, a_record(BOOK))
+    assert harness.client.found().values == (b"book",)
 
 
-def test_members_of_another_region_that_are_on_call_are_connected_for_the_next_round() -> None:
-    one = OneNode(topology=some_topology(40, 1, regions=("eu", "us")))
-    one.env.on_demand = on_demand_members(one.topology, one.me, 39)
-    for member in one.env.on_demand:
-        del one.env.links[member], one.env.large_links[member]
-    one.node.membership.detector.on_topology()
+def test_on_demand_remote_members_are_connected_for_the_next_round() -> None:
+    harness = OneNode(topology=some_topology(40, 1, regions=("eu", "us")))
+    harness.env.on_demand = on_demand_members(harness.topology, harness.me, 39)
+    for member in harness.env.on_demand:
+        del harness.env.links[member], harness.env.large_links[member]
+    harness.node.membership.detector.on_topology()
     holders = next(
-        each for each in map(one.ring.all_holders, range(one.ring.partitions)) if 1 not in each
+        candidate
+        for candidate in map(harness.ring.all_holders, range(harness.ring.partitions))
+        if 1 not in candidate
     )
-    keys = one.owned_keys(99, owned=False)
-    key = next(each for each in keys if one.owners_of(each) == holders[:1])
-    near = [each for each in holders if not one.ring.is_remote(each)]
-    far = next(each for each in holders if each not in near and each in one.env.on_demand)
+    keys = harness.owned_keys(99, owned=False)
+    key = next(candidate for candidate in keys if harness.owners_of(candidate) == holders[:1])
+    local = [candidate for candidate in holders if not harness.ring.is_remote(candidate)]
+    remote = next(
+        candidate
+        for candidate in holders
+        if candidate not in local and candidate in harness.env.on_demand
+    )
     seen = DotSet()
     seen.add(dot(8, 1))
-    for member in near:
-        one.env.link_to(member)
-    one.connect(*near).question(query(context_of_dots(one.key(key), seen, 0), key=key))
+    for member in local:
+        harness.env.link_to(member)
+    harness.connect(*local).question(query(context_of_dots(harness.key(key), seen, 0), key=key))
     for _ in range(4):  # Each round contacts the members in several waves.
-        for member in near:
-            one.accepts(member)
-    one.connect(far).advance(SECOND // 10)
+        for member in local:
+            harness.accepts(member)
+    harness.connect(remote).advance(SECOND // 10)
     for _ in range(4):
-        for member in near:
-            one.accepts(member)
-    one.answers(far, a_record(BOOK))
-    assert one.client.found().values == (b"book",)
+        for member in local:
+            harness.accepts(member)
+    harness.answers(remote, a_record(BOOK))
+    assert harness.client.found().values == (b"book",)
 
 
 @pytest.mark.parametrize("is_there", [True, False])
-def test_a_write_is_gone_only_if_no_region_has_it(is_there: bool) -> None:
-    one = asking_far(*((2, 3, 4) if is_there else (2, 3)))
+def test_get_returns_not_found_only_after_all_regions_have_responded(is_there: bool) -> None:
+    harness = node_reading_remote_region(*((2, 3, 4) if is_there else (2, 3)))
     for member in (2, 4, 3, 2, 4):
-        assert one.client.take() == []
-        one.accepts(member)
-        one.advance(1)
+        assert harness.client.take() == []
+        harness.accepts(member)
+        harness.advance(1)
     if is_there:
-        assert not one.client.found().known
+        assert not harness.client.found().known
     else:
-        one.advance(one.config.request_timeout_ms * 1000)
-        assert "d may have it" in one.client.message(ControlRefused).text
+        harness.advance(harness.config.request_timeout_ms * 1000)
+        assert "d may have it" in harness.client.message(ControlRefused).text
 
 
-def test_what_a_region_says_that_was_given_up_meanwhile_is_not_taken() -> None:
-    one = asking_far(2, 3, 4)
-    one.node.ring.remote_entries = []
-    one.answers(2, a_record(BOOK))
-    assert one.client.take() == []
-    one.accepts(4)
-    one.advance(SECOND)
-    assert one.store.get(one.key()) is None
+def test_response_from_a_region_declared_lost_during_the_read_is_ignored() -> None:
+    harness = node_reading_remote_region(2, 3, 4)
+    harness.node.ring.remote_entries = []
+    harness.answers(2, a_record(BOOK))
+    assert harness.client.take() == []
+    harness.accepts(4)
+    harness.advance(SECOND)
+    assert harness.store.get(harness.key()) is None
 
 
-def test_a_client_with_too_many_open_requests_is_refused() -> None:
-    one = OneNode()
-    one.put(w=1, durability=0)
-    context = one.client.stored().context
-    one.client.in_flight = one.config.requests_in_flight_per_client_max
-    assert one.answer_to(query(context), ControlRefused).code == OVERLOADED
+def test_client_with_too_many_requests_in_flight_is_rejected() -> None:
+    harness = OneNode()
+    harness.put(w=1, durability=0)
+    context = harness.client.stored().context
+    harness.client.in_flight = harness.config.requests_in_flight_per_client_max
+    assert harness.answer_to(query(context), ControlRefused).code == OVERLOADED

@@ -28,41 +28,43 @@ NAMES = {1: "a", 2: "b", 3: "c"}
 DEADLINE = NodeConfig().request_timeout_ms * 1000
 
 
-def put(one: OneNode, w: int = 2, value: bytes = b"book") -> None:
-    one.question(TraceQuery(7, DEFAULT_TABLE_ID, b"alice", b"", True, value, b"", w, b"client 8"))
+def put(harness: OneNode, w: int = 2, value: bytes = b"book") -> None:
+    harness.question(
+        TraceQuery(7, DEFAULT_TABLE_ID, b"alice", b"", True, value, b"", w, b"client 8")
+    )
 
 
-def get(one: OneNode, r: int = 2) -> None:
-    one.question(TraceQuery(8, DEFAULT_TABLE_ID, b"alice", quorum=r))
+def get(harness: OneNode, r: int = 2) -> None:
+    harness.question(TraceQuery(8, DEFAULT_TABLE_ID, b"alice", quorum=r))
 
 
-def told(one: OneNode) -> TraceAnswer:
-    answer = one.client.message(TraceAnswer)
-    assert one.node.feature(Tracer).open == {}
-    return answer
+def finished_trace(harness: OneNode) -> TraceAnswer:
+    trace = harness.client.message(TraceAnswer)
+    assert harness.node.feature(Tracer).open == {}
+    return trace
 
 
-def steps(answer: TraceAnswer) -> list[str]:
+def steps(trace: TraceAnswer) -> list[str]:
     """Format the events as milliseconds, node and event, for example ``1.5 b ok``."""
-    return [f"{event.at / 1000:g} {NAMES[event.member]} {event.what}" for event in answer.events]
+    return [f"{event.at / 1000:g} {NAMES[event.member]} {event.what}" for event in trace.events]
 
 
-def test_a_put_is_followed_to_every_owner_and_disk() -> None:
-    one = OneNode().connect()
-    put(one)
-    one.env.now += 2_000
-    one.answers(2, OK)
-    one.sync()
-    one.env.now += 1_000
-    one.answers(3, OK)
-    one.marks(3)
-    assert one.client.take() == [], "one disk is still to come"
-    one.env.now += 4_000
-    one.marks(2)
-    answer = told(one)
-    assert answer.answer[0] == PUT_OK
-    assert (answer.request, answer.coordinator) == (7, 1)
-    assert steps(answer) == [
+def test_put_trace_covers_every_owner_and_disk_sync() -> None:
+    harness = OneNode().connect()
+    put(harness)
+    harness.env.now += 2_000
+    harness.answers(2, OK)
+    harness.sync()
+    harness.env.now += 1_000
+    harness.answers(3, OK)
+    harness.marks(3)
+    assert harness.client.take() == [], "one disk is still to come"
+    harness.env.now += 4_000
+    harness.marks(2)
+    trace = finished_trace(harness)
+    assert trace.answer[0] == PUT_OK
+    assert (trace.request, trace.coordinator) == (7, 1)
+    assert steps(trace) == [
         "0 a taken",
         "0 a written",
         "0 b asked",
@@ -74,20 +76,20 @@ def test_a_put_is_followed_to_every_owner_and_disk() -> None:
         "3 c on disk",
         "7 b on disk",
     ]
-    assert one.env.counters.puts_ok == 1
+    assert harness.env.counters.puts_ok == 1
 
 
-def test_a_put_that_owners_put_off_or_refuse_is_followed_too() -> None:
-    one = OneNode().connect()
-    put(one)
-    one.env.now += 1_000
-    one.answers(2, LATER)
-    one.answers(3, NOT_ASSIGNED)
-    one.advance(SWEEP_INTERVAL_US)
-    one.answers(2, OK)
-    one.sync()
-    one.marks(2)
-    assert steps(told(one)) == [
+def test_put_trace_shows_deferrals_retries_and_rejections() -> None:
+    harness = OneNode().connect()
+    put(harness)
+    harness.env.now += 1_000
+    harness.answers(2, LATER)
+    harness.answers(3, NOT_ASSIGNED)
+    harness.advance(SWEEP_INTERVAL_US)
+    harness.answers(2, OK)
+    harness.sync()
+    harness.marks(2)
+    assert steps(finished_trace(harness)) == [
         "0 a taken",
         "0 a written",
         "0 b asked",
@@ -102,16 +104,16 @@ def test_a_put_that_owners_put_off_or_refuse_is_followed_too() -> None:
     ]
 
 
-def test_a_delete_that_reads_first_is_followed_through_both_halves() -> None:
-    one = OneNode().connect()
-    put(one)
-    one.answers(2, OK)
-    one.answers(3, OK)
-    one.sync()
-    one.marks(2)
-    one.marks(3)
-    told(one)
-    record = record_of(one.store.get(one.key()) or b"")
+def test_trace_of_read_first_delete_covers_the_read_and_the_write() -> None:
+    harness = OneNode().connect()
+    put(harness)
+    harness.answers(2, OK)
+    harness.answers(3, OK)
+    harness.sync()
+    harness.marks(2)
+    harness.marks(3)
+    finished_trace(harness)
+    record = record_of(harness.store.get(harness.key()) or b"")
     frame = put_frame(
         9,
         TOMBSTONE | READ_FIRST,
@@ -123,29 +125,29 @@ def test_a_delete_that_reads_first_is_followed_through_both_halves() -> None:
         b"",
         b"client 9",
         1,
-        one.node.handshakes.steady,
+        harness.node.handshakes.steady,
         1,
         2,
         0,
         DEFAULT,
         0,
     )
-    one.node.feature(Tracer).on_request(one.client, 9, frame[LENGTH_BYTES:])
-    (asked,) = [member for member in (2, 3) if one.env.links[member]._handlers]
-    one.env.now += 1_000
-    one.answers(asked, a_record(record))
+    harness.node.feature(Tracer).on_request(harness.client, 9, frame[LENGTH_BYTES:])
+    (contacted,) = [member for member in (2, 3) if harness.env.links[member]._handlers]
+    harness.env.now += 1_000
+    harness.answers(contacted, a_record(record))
     for member in (2, 3):
-        one.answers(member, OK)
-    one.sync()
-    one.marks(2)
-    one.marks(3)
-    answer = told(one)
-    assert (answer.request, answer.answer[0]) == (9, PUT_OK)
-    assert steps(answer) == [
+        harness.answers(member, OK)
+    harness.sync()
+    harness.marks(2)
+    harness.marks(3)
+    trace = finished_trace(harness)
+    assert (trace.request, trace.answer[0]) == (9, PUT_OK)
+    assert steps(trace) == [
         "0 a taken",
         "0 a read",
-        f"0 {NAMES[asked]} asked",
-        f"1 {NAMES[asked]} record",
+        f"0 {NAMES[contacted]} asked",
+        f"1 {NAMES[contacted]} record",
         "1 a written",
         "1 b asked",
         "1 c asked",
@@ -156,87 +158,87 @@ def test_a_delete_that_reads_first_is_followed_through_both_halves() -> None:
     ]
 
 
-def test_a_get_tells_who_was_hedged_and_who_was_late() -> None:
-    one = OneNode().connect()
-    get(one)
-    (asked,) = [member for member in (2, 3) if one.env.links[member]._handlers]
-    other = 5 - asked
-    one.end_turn()
-    one.advance(200_000)
-    one.answers(other, OK)
-    assert one.client.take() == [], "the slow one has a moment still"
-    one.advance(LATE_REPLICA_TIMEOUT_US + 1_000)
-    answer = told(one)
-    assert answer.answer[0] == GET_OK
-    what = [(NAMES[event.member], event.what) for event in answer.events]
-    assert what[:3] == [("a", "taken"), ("a", "read"), (NAMES[asked], "asked")]
-    assert (NAMES[asked], "slow") in what
-    assert (NAMES[other], "hedged") in what
-    assert what[-1] == (NAMES[asked], "late")
-    assert one.env.counters.hedged_gets == 1
+def test_get_trace_shows_hedged_and_late_replicas() -> None:
+    harness = OneNode().connect()
+    get(harness)
+    (contacted,) = [member for member in (2, 3) if harness.env.links[member]._handlers]
+    other = 5 - contacted
+    harness.end_turn()
+    harness.advance(200_000)
+    harness.answers(other, OK)
+    assert harness.client.take() == [], "the slow one has a moment still"
+    harness.advance(LATE_REPLICA_TIMEOUT_US + 1_000)
+    trace = finished_trace(harness)
+    assert trace.answer[0] == GET_OK
+    events = [(NAMES[event.member], event.what) for event in trace.events]
+    assert events[:3] == [("a", "taken"), ("a", "read"), (NAMES[contacted], "asked")]
+    assert (NAMES[contacted], "slow") in events
+    assert (NAMES[other], "hedged") in events
+    assert events[-1] == (NAMES[contacted], "late")
+    assert harness.env.counters.hedged_gets == 1
 
 
-def test_a_lost_connection_is_told_and_the_request_goes_on() -> None:
-    one = OneNode().connect()
-    put(one)
-    one.end_turn()
-    one.disconnect(3)
-    one.answers(2, OK)
-    one.sync()
-    one.marks(2)
-    assert "0 c lost" in steps(told(one))
+def test_trace_shows_a_lost_connection_and_the_request_continues() -> None:
+    harness = OneNode().connect()
+    put(harness)
+    harness.end_turn()
+    harness.disconnect(3)
+    harness.answers(2, OK)
+    harness.sync()
+    harness.marks(2)
+    assert "0 c lost" in steps(finished_trace(harness))
 
 
-def test_what_is_refused_at_once_is_told_with_its_refusal() -> None:
-    one = OneNode().connect()
-    put(one, w=9)
-    answer = told(one)
-    assert answer.answer[0] == REFUSED
-    assert steps(answer) == ["0 a taken", "0 a answered"]
+def test_trace_of_rejected_request_contains_the_rejection() -> None:
+    harness = OneNode().connect()
+    put(harness, w=9)
+    trace = finished_trace(harness)
+    assert trace.answer[0] == REFUSED
+    assert steps(trace) == ["0 a taken", "0 a answered"]
 
 
-def test_a_put_that_nobody_answers_is_unknown_and_told_after_its_deadline() -> None:
-    one = OneNode().connect()
-    put(one)
-    one.end_turn()
-    one.advance(DEADLINE + 10_000)
-    one.advance(LATE_REPLICA_TIMEOUT_US + 1_000)
-    answer = told(one)
-    assert answer.answer[0] == UNKNOWN
-    assert [step.split(" ", 1)[1] for step in steps(answer)][-2:] == ["b late", "c late"]
+def test_put_without_responses_is_traced_as_unknown_after_its_deadline() -> None:
+    harness = OneNode().connect()
+    put(harness)
+    harness.end_turn()
+    harness.advance(DEADLINE + 10_000)
+    harness.advance(LATE_REPLICA_TIMEOUT_US + 1_000)
+    trace = finished_trace(harness)
+    assert trace.answer[0] == UNKNOWN
+    assert [step.split(" ", 1)[1] for step in steps(trace)][-2:] == ["b late", "c late"]
 
 
-def test_a_request_that_is_passed_on_says_so_and_ends_with_the_answer_of_an_owner() -> None:
-    one = OneNode(count=4).connect()
+def test_trace_of_forwarded_request_ends_with_the_response_of_the_owner() -> None:
+    harness = OneNode(count=4).connect()
     port = RecordingPort()
-    key = one.owned_key(owned=False)
-    for owner in one.owners_of(key):
-        one.env.forward_ports[owner] = port
-    one.question(TraceQuery(8, DEFAULT_TABLE_ID, key, quorum=1))
+    key = harness.owned_key(owned=False)
+    for owner in harness.owners_of(key):
+        harness.env.forward_ports[owner] = port
+    harness.question(TraceQuery(8, DEFAULT_TABLE_ID, key, quorum=1))
     (payload,) = port.take()
-    assert one.client.take() == []
-    one.env.now += 3_000
+    assert harness.client.take() == []
+    harness.env.now += 3_000
     (number,) = unpack_request_number(payload, 4)
-    owner = one.owners_of(key)[0]
+    owner = harness.owners_of(key)[0]
     frame = get_ok_frame(number, 0, owner, b"", b"", 0, b"")
-    assert one.node.forwarder.on_response(frame[LENGTH_BYTES:])
-    answer = told(one)
-    assert answer.answer[0] == GET_OK
-    assert steps(answer) == ["0 a taken", "0 a passed on", "3 a answered"]
+    assert harness.node.forwarder.on_response(frame[LENGTH_BYTES:])
+    trace = finished_trace(harness)
+    assert trace.answer[0] == GET_OK
+    assert steps(trace) == ["0 a taken", "0 a passed on", "3 a answered"]
 
 
-def test_only_so_many_are_traced_at_a_time() -> None:
-    one = OneNode().connect()
+def test_concurrent_traces_are_limited() -> None:
+    harness = OneNode().connect()
     for _ in range(TRACES_MAX):
-        get(one)
-    assert one.client.take() == []
-    get(one)
-    refused = one.client.message(ControlRefused)
+        get(harness)
+    assert harness.client.take() == []
+    get(harness)
+    refused = harness.client.message(ControlRefused)
     assert refused.code == OVERLOADED
-    one.advance(DEADLINE + 10_000)
-    one.advance(LATE_REPLICA_TIMEOUT_US + 1_000)
-    assert one.node.feature(Tracer).open == {}
-    assert len(one.client.take()) == TRACES_MAX
+    harness.advance(DEADLINE + 10_000)
+    harness.advance(LATE_REPLICA_TIMEOUT_US + 1_000)
+    assert harness.node.feature(Tracer).open == {}
+    assert len(harness.client.take()) == TRACES_MAX
 
 
 @pytest.mark.parametrize(
@@ -248,22 +250,22 @@ def test_only_so_many_are_traced_at_a_time() -> None:
         (TraceQuery(1, DEFAULT_TABLE_ID, b"a" * 70_000), "longer than 65,535 bytes"),
     ],
 )
-def test_a_question_that_cannot_be_is_refused(query: TraceQuery, text: str) -> None:
-    one = OneNode().connect()
-    refused = one.answer_to(query, ControlRefused)
+def test_invalid_trace_query_is_rejected(query: TraceQuery, text: str) -> None:
+    harness = OneNode().connect()
+    refused = harness.answer_to(query, ControlRefused)
     assert refused.code == BAD_REQUEST
     assert text in refused.text
-    assert one.node.feature(Tracer).open == {}
+    assert harness.node.feature(Tracer).open == {}
 
 
-def test_a_traced_get_counts_an_owner_that_is_behind_as_any_get_does() -> None:
+def test_traced_get_counts_a_catching_up_owner_like_an_untraced_get() -> None:
     other = OneNode().connect(2)
     other.put(w=1, durability=0)
     record = record_of(other.store.get(other.key()) or b"")
-    one = OneNode().connect(2)
-    get(one)
-    one.answers(2, (RECORD_CATCHING_UP, record))
-    answer = told(one)
-    assert answer.answer[0] == GET_OK
-    assert answer.answer[1] & (FOUND | MAY_MISS) == FOUND | MAY_MISS
-    assert "0 b behind" in steps(answer)
+    harness = OneNode().connect(2)
+    get(harness)
+    harness.answers(2, (RECORD_CATCHING_UP, record))
+    trace = finished_trace(harness)
+    assert trace.answer[0] == GET_OK
+    assert trace.answer[1] & (FOUND | MAY_MISS) == FOUND | MAY_MISS
+    assert "0 b behind" in steps(trace)

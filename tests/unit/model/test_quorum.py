@@ -13,7 +13,7 @@ from kvorum.model.quorum import (
 )
 
 
-def test_the_numbers_on_the_wire_never_change() -> None:
+def test_wire_values_of_durability_and_resolution_are_stable() -> None:
     assert [(d.name, int(d)) for d in Durability] == [
         ("NONE", 0),
         ("ONE", 1),
@@ -39,20 +39,20 @@ def test_the_numbers_on_the_wire_never_change() -> None:
         (Durability.ALL, 1, 2, 3),
     ],
 )
-def test_durability_says_how_many_disks(
+def test_durability_determines_the_number_of_disk_acks(
     durability: Durability, disk_of_1: int, disk_of_2: int, disk_of_3: int
 ) -> None:
-    found = [disk_acks_needed(durability, w) for w in (1, 2, 3)]
-    assert found == [disk_of_1, disk_of_2, disk_of_3]
+    needed = [disk_acks_needed(durability, w) for w in (1, 2, 3)]
+    assert needed == [disk_of_1, disk_of_2, disk_of_3]
 
 
-def test_a_shortage_is_seen_before_anything_is_minted() -> None:
+def test_shortage_text_reports_too_few_nodes_or_disks() -> None:
     assert shortage_text(0b111, 0b000, w=2, disk_needed=1) == ""
     assert "only 1 eligible" in shortage_text(0b001, 0b000, w=2, disk_needed=1)
     assert "only 0 of the 2 available nodes" in shortage_text(0b011, 0b011, w=2, disk_needed=1)
 
 
-def test_while_a_partition_moves_other_disks_count_for_members_that_have_none() -> None:
+def test_fallback_disk_counts_for_diskless_owners_during_a_sloppy_move() -> None:
     """Otherwise the put would wait for a sync acknowledgment that no node sends."""
     old, new, fallback = 0b0011, 0b0110, 0b1000
     acked = old | fallback  # The new owner 0b0100 has failed, and 0b0010 has no disk.

@@ -16,7 +16,7 @@ from kvorum.model.tables import (
 CARTS = TableSettings("carts", b"carts---", r=2, w=2, version=(100, 1))
 
 
-def test_sound_settings_have_no_problem() -> None:
+def test_valid_settings_are_accepted() -> None:
     assert settings_error(CARTS, n=3) == ""
     assert settings_error(default_table(2, 2, Durability.ONE), n=3) == ""
 
@@ -37,28 +37,28 @@ def test_sound_settings_have_no_problem() -> None:
         ({"id": DEFAULT_TABLE_ID, "dropped": True}, "cannot be dropped"),
     ],
 )
-def test_bad_settings_are_refused_by_name(changed: dict[str, object], cause: str) -> None:
+def test_error_names_the_invalid_setting(changed: dict[str, object], cause: str) -> None:
     assert cause in settings_error(replace(CARTS, **changed), n=3)
 
 
-def test_creating_again_with_equal_choices_differs_in_nothing() -> None:
-    again = replace(CARTS, id=b"another-", version=(200, 2))
-    assert difference(CARTS, again) == ""
+def test_difference_ignores_table_id_and_version() -> None:
+    recreated = replace(CARTS, id=b"another-", version=(200, 2))
+    assert difference(CARTS, recreated) == ""
 
 
-def test_differences_are_named_in_words() -> None:
+def test_difference_describes_each_differing_setting() -> None:
     other = replace(CARTS, r=1, resolution=Resolution.LWW, durability=Durability.ALL)
     assert difference(CARTS, other) == (
         "r is 2, not 1, resolution is siblings, not lww, durability is one, not all"
     )
 
 
-def test_the_resolution_of_an_id_is_never_loosened() -> None:
+def test_merge_does_not_change_a_siblings_table_to_lww() -> None:
     registry = TableRegistry([CARTS])
     assert not registry.merge(replace(CARTS, resolution=Resolution.LWW, version=(999, 1)))
 
 
-def test_tables_in_which_the_last_write_wins_are_known_as_long_as_they_live() -> None:
+def test_registry_tracks_the_ids_of_live_lww_tables() -> None:
     latest = replace(CARTS, id=b"latest--", resolution=Resolution.LWW)
     registry = TableRegistry([CARTS, latest, replace(latest, w=1, version=(101, 1))])
     assert list(registry.timestamp_ordered_ids) == [latest.id]
@@ -68,7 +68,7 @@ def test_tables_in_which_the_last_write_wins_are_known_as_long_as_they_live() ->
     assert not registry.timestamp_ordered_ids
 
 
-def test_nothing_takes_the_default_table_away() -> None:
+def test_default_table_cannot_be_dropped_or_renamed() -> None:
     default = default_table(2, 2, Durability.ONE)
     registry = TableRegistry([default])
     assert not registry.merge(replace(default, dropped=True, version=(999, 1)))

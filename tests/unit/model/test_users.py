@@ -38,7 +38,7 @@ limits = st.builds(
 )
 
 
-def known(*registers: AclRegister) -> UserRegistry:
+def registry_of(*registers: AclRegister) -> UserRegistry:
     registry = UserRegistry()
     for register in registers:
         registry.merge(register)
@@ -46,42 +46,44 @@ def known(*registers: AclRegister) -> UserRegistry:
 
 
 @given(st.lists(users | rights | limits, min_size=1, max_size=4))
-def test_every_order_and_repetition_comes_to_the_same(registers: list[AclRegister]) -> None:
-    wanted = known(*registers)
+def test_registry_is_independent_of_merge_order_and_duplicates(
+    registers: list[AclRegister],
+) -> None:
+    expected = registry_of(*registers)
     for order in permutations(registers):
-        assert known(*order, *order).all() == wanted.all()
-        assert known(*order).version == wanted.version
-        assert known(*order).limited_tables == wanted.limited_tables
+        assert registry_of(*order, *order).all() == expected.all()
+        assert registry_of(*order).version == expected.version
+        assert registry_of(*order).limited_tables == expected.limited_tables
 
 
-def test_changes_on_two_sides_of_a_cut_do_not_undo_each_other() -> None:
+def test_concurrent_grant_and_revoke_on_different_tables_both_apply() -> None:
     user = AclRegister("u", "", 1, 1, 1)
-    given_to = AclRegister("u", "orders", 1, level=AccessLevel.WRITE, version=(1, 1))
-    taken = AclRegister("u", "orders", 1, version=(2, 1))
+    granted = AclRegister("u", "orders", 1, level=AccessLevel.WRITE, version=(1, 1))
+    revoked = AclRegister("u", "orders", 1, version=(2, 1))
     other = AclRegister("u", "carts*", 1, level=AccessLevel.READ, version=(9, 2))
-    registry = known(user, given_to, other, taken)
+    registry = registry_of(user, granted, other, revoked)
     assert registry.rights("u") == [other]
     assert registry.level("u", "orders") == AccessLevel.NONE
     assert registry.level("u", "carts-1") == AccessLevel.READ
 
 
-def test_an_ended_key_never_comes_back() -> None:
+def test_revoked_key_is_not_restored_by_a_merge() -> None:
     first = AclRegister("u", "", 1, 1, 1)
-    ended = AclRegister("u", "", 1, 2, 2)
-    assert known(ended, first).user("u") == ended
+    revoked = AclRegister("u", "", 1, 2, 2)
+    assert registry_of(revoked, first).user("u") == revoked
     many = AclRegister("u", "", 1, 1, 9)
-    held = known(many, first).user("u")
-    assert held.last - held.first + 1 == KEYS_MAX
+    user = registry_of(many, first).user("u")
+    assert user.last - user.first + 1 == KEYS_MAX
 
 
-def test_who_was_removed_is_gone_and_comes_back_without_rights() -> None:
+def test_removed_user_stays_removed_and_is_recreated_without_permissions() -> None:
     user = AclRegister("u", "", 1, 1, 1)
     right = AclRegister("u", EVERYTHING, 1, level=AccessLevel.ADMIN, version=(5, 1))
     base = 1 + REMOVAL_SERIAL_GAP
     removed = AclRegister("u", "", base, base, base - 1)
     # A key that was added concurrently, on the other side of a network partition.
-    meanwhile = AclRegister("u", "", 1, 1, 2)
-    registry = known(user, right, removed, meanwhile)
+    concurrent = AclRegister("u", "", 1, 1, 2)
+    registry = registry_of(user, right, removed, concurrent)
     assert registry.user("u") is None
     assert registry.users() == []
     assert registry.level("u", "t") == AccessLevel.NONE
@@ -90,20 +92,20 @@ def test_who_was_removed_is_gone_and_comes_back_without_rights() -> None:
     assert registry.rights("u") == []
 
 
-def test_only_who_may_do_everything_may_also_watch() -> None:
-    for tables, level, watches in [
+def test_monitoring_needs_the_monitor_permission_or_admin_on_all_tables() -> None:
+    for tables, level, may_monitor in [
         (EVERYTHING, AccessLevel.WRITE, False),
         (EVERYTHING, AccessLevel.ADMIN, True),
         (MONITOR, 1, True),
     ]:
         right = AclRegister("u", tables, 1, level=AccessLevel(level))
-        registry = known(AclRegister("u", "", 1, 1, 1), right)
-        assert (registry.level("u", MONITOR) >= AccessLevel.READ) == watches
+        registry = registry_of(AclRegister("u", "", 1, 1, 1), right)
+        assert (registry.level("u", MONITOR) >= AccessLevel.READ) == may_monitor
     assert rights_text(registry.rights("u")) == "monitor"
     assert rights_text([]) == "nothing"
 
 
-def test_what_is_no_user_or_table_is_said() -> None:
+def test_invalid_acl_register_is_reported() -> None:
     assert register_error(AclRegister("shop")) == ""
     assert register_error(AclRegister(subject_of(b"table--1"), REQUESTS, last=5)) == ""
     for register in (
@@ -117,8 +119,8 @@ def test_what_is_no_user_or_table_is_said() -> None:
         assert register_error(register)
 
 
-def test_levels_are_right_however_many_tables_are_asked_about() -> None:
-    registry = known(
+def test_access_level_cache_is_bounded_and_stays_correct() -> None:
+    registry = registry_of(
         AclRegister("u", "", 1, 1, 1), AclRegister("u", "t*", 1, level=AccessLevel.READ)
     )
     for number in range(USERS_MAX + 9):

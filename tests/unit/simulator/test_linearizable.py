@@ -18,9 +18,9 @@ A: Held = (b"a", b"1")
 B: Held = (b"b", b"2")
 
 
-def put(held: Held, began: int, ended: int = NEVER, **also: Any) -> HistoryOperation:
-    put_id, value = held if held else (b"gone", None)
-    return HistoryOperation(PUT, began, put_id, ended, value, **also)
+def put(state: Held, began: int, ended: int = NEVER, **fields: Any) -> HistoryOperation:
+    put_id, value = state if state else (b"gone", None)
+    return HistoryOperation(PUT, began, put_id, ended, value, **fields)
 
 
 def read(seen: Held, began: int, ended: int) -> HistoryOperation:
@@ -32,7 +32,7 @@ def add(put_id: bytes, total: bytes, began: int, ended: int = NEVER) -> HistoryO
 
 
 # Each case has the writes in commit order, the clients' history, and whether it is linearizable.
-STORIES = {
+CASES = {
     "a read sees the last put": ([A, B], [put(A, 0, 1), put(B, 2, 3), read(B, 4, 5)], True),
     "a read sees an older put": ([A, B], [put(A, 0, 1), put(B, 2, 3), read(A, 4, 5)], False),
     "a read beside a put sees either": (
@@ -74,8 +74,8 @@ STORIES = {
 }  # fmt: skip
 
 
-@pytest.mark.parametrize("story", STORIES)
-def test_a_history_is_judged_by_its_answers(story: str) -> None:
-    written, history, expected = STORIES[story]
-    writes = [(held[0] if held else b"gone", held) for held in written]
+@pytest.mark.parametrize("story", CASES)
+def test_checker_accepts_only_linearizable_histories(story: str) -> None:
+    written, history, expected = CASES[story]
+    writes = [(state[0] if state else b"gone", state) for state in written]
     assert (linearizability_error(writes, history) == "") is expected

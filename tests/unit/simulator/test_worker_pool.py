@@ -23,7 +23,7 @@ def deaf_to_sigterm() -> Iterator[None]:
 
 
 @pytest.mark.parametrize(("fresh", "processes"), [(False, 2), (True, 5)])
-def test_every_task_is_done_once(fresh: bool, processes: int) -> None:
+def test_every_task_runs_exactly_once(fresh: bool, processes: int) -> None:
     done = dict(run_in_workers(lambda task: (task, os.getpid()), range(5), 2, "task {}", fresh))
     assert sorted(done) == [0, 1, 2, 3, 4]
     assert len(set(done.values()) - {os.getpid()}) == processes
@@ -38,18 +38,18 @@ def test_closing_ends_workers_in_the_middle_of_endless_work(fresh: bool) -> None
     assert multiprocessing.active_children() == before
 
 
-def test_a_worker_that_is_killed_is_told_with_its_task() -> None:
+def test_killed_worker_is_reported_with_its_task() -> None:
     with pytest.raises(CommandFailed, match="for 9 nodes was ended by signal 9") as caught:
         list(run_in_workers(signal.raise_signal, [signal.SIGKILL.value], 2, "{} nodes"))
     assert "memory" in caught.value.__notes__[0]
 
 
-def test_an_error_is_raised_with_the_place_where_it_happened() -> None:
+def test_worker_exception_is_raised_with_its_task_and_traceback() -> None:
     with pytest.raises(ZeroDivisionError) as caught:
         list(run_in_workers(lambda task: 1 / task, [1, 0, 2], 2, "seed {}"))
     assert caught.value.__notes__[0].startswith("seed 0: Traceback")
 
 
-def test_an_interrupt_is_left_to_the_caller() -> None:
+def test_workers_ignore_sigint_and_the_caller_can_still_receive_it() -> None:
     assert list(run_in_workers(signal.raise_signal, [signal.SIGINT], 2, "signal {}")) == [None]
     assert signal.SIGINT not in signal.pthread_sigmask(signal.SIG_BLOCK, ())

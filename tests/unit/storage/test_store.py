@@ -33,8 +33,8 @@ class Directory:
         self.engine = DurableMemoryEngine()
         self.random = Random(1)
 
-    def open(self, **whose: Any) -> Store:
-        return store_on(self.files, self.engine, self.random.randbytes, **whose)
+    def open(self, **identity: Any) -> Store:
+        return store_on(self.files, self.engine, self.random.randbytes, **identity)
 
 
 @pytest.fixture
@@ -42,7 +42,7 @@ def disk() -> Directory:
     return Directory()
 
 
-def test_a_new_store_starts_at_one(disk: Directory) -> None:
+def test_new_store_starts_its_start_count_and_stamps_at_one(disk: Directory) -> None:
     store = disk.open()
     assert store.start_count == 1
     assert not store.clean_start
@@ -58,17 +58,17 @@ def test_a_clean_stop_keeps_store_id_stamps_and_clock(disk: Directory) -> None:
     store.put(b"\x01k", b"v")
     stamps = [store.next_stamp() for _ in range(5)]
     assert store.close_clean(last_clock=1234)
-    again = disk.open()
-    assert again.clean_start
-    assert again.store_id == store.store_id
-    assert again.start_count == 2
-    assert again.nonce != store.nonce
-    assert again.last_clock == 1234
-    assert again.next_stamp() == stamps[-1] + 1
-    assert again.get(b"\x01k") == b"v"
+    reopened = disk.open()
+    assert reopened.clean_start
+    assert reopened.store_id == store.store_id
+    assert reopened.start_count == 2
+    assert reopened.nonce != store.nonce
+    assert reopened.last_clock == 1234
+    assert reopened.next_stamp() == stamps[-1] + 1
+    assert reopened.get(b"\x01k") == b"v"
 
 
-def test_a_store_knows_the_starts_that_it_has_been_through(disk: Directory) -> None:
+def test_store_remembers_the_nonces_of_its_recent_starts(disk: Directory) -> None:
     nonces = []
     for _ in range(EARLIER_NONCES_MAX + 2):
         store = disk.open()
@@ -78,30 +78,34 @@ def test_a_store_knows_the_starts_that_it_has_been_through(disk: Directory) -> N
     assert known == [False, *[True] * (EARLIER_NONCES_MAX + 1)]
 
 
-def test_a_directory_of_a_version_that_kept_no_starts_knows_its_last_one(disk: Directory) -> None:
+def test_directory_without_nonce_history_remembers_its_last_start(disk: Directory) -> None:
     store = disk.open()
     assert store.close_clean(1)
     old = disk.open()
     write_identity(disk.files, structs.replace(old.identity, earlier=()))
     old.close_abruptly()
-    again = disk.open()
-    assert [again.has_started_as(each.nonce) for each in (store, old, again)] == [False, True, True]
+    reopened = disk.open()
+    assert [reopened.has_started_as(start.nonce) for start in (store, old, reopened)] == [
+        False,
+        True,
+        True,
+    ]
 
 
-def test_an_unclean_stop_ends_the_incarnation(disk: Directory) -> None:
+def test_unclean_stop_renews_the_store_id(disk: Directory) -> None:
     store = disk.open()
     store.put(b"\x01k", b"v")
     store.end_turn()
     store.close_abruptly()
-    again = disk.open()
-    assert not again.clean_start
-    assert again.store_id != store.store_id
-    assert again.next_stamp() == 1
-    assert again.start_count == 2
-    assert again.get(b"\x01k") == b"v"
+    reopened = disk.open()
+    assert not reopened.clean_start
+    assert reopened.store_id != store.store_id
+    assert reopened.next_stamp() == 1
+    assert reopened.start_count == 2
+    assert reopened.get(b"\x01k") == b"v"
 
 
-def test_the_marker_is_gone_before_the_first_write(disk: Directory) -> None:
+def test_clean_stop_marker_is_durably_removed_on_open(disk: Directory) -> None:
     store = disk.open()
     assert store.close_clean(1)
     assert CLEAN_STOP_FILE in disk.files.names()
@@ -112,7 +116,7 @@ def test_the_marker_is_gone_before_the_first_write(disk: Directory) -> None:
     assert disk.open().store_id != second.store_id
 
 
-def test_a_copied_directory_is_another_store(disk: Directory) -> None:
+def test_copied_directory_gets_a_new_store_id(disk: Directory) -> None:
     store = disk.open()
     assert store.close_clean(1)
     disk.files = disk.files.copied()
@@ -121,7 +125,7 @@ def test_a_copied_directory_is_another_store(disk: Directory) -> None:
     assert copy.store_id != store.store_id
 
 
-def test_an_older_backup_of_the_files_is_another_store(disk: Directory) -> None:
+def test_directory_restored_from_older_files_gets_a_new_store_id(disk: Directory) -> None:
     assert disk.open().close_clean(1)
     backup = {name: disk.files.read(name) for name in disk.files.names()}
     second = disk.open()
@@ -137,9 +141,7 @@ def test_an_older_backup_of_the_files_is_another_store(disk: Directory) -> None:
 
 
 @pytest.mark.parametrize("way", ["wiped", "rolled back"])
-def test_an_engine_that_is_not_the_one_that_stopped_ends_the_incarnation(
-    disk: Directory, way: str
-) -> None:
+def test_wiped_or_rolled_back_engine_renews_the_store_id(disk: Directory, way: str) -> None:
     assert disk.open().close_clean(1)
     older = dict(disk.engine.records)
     second = disk.open()
@@ -154,9 +156,7 @@ def test_an_engine_that_is_not_the_one_that_stopped_ends_the_incarnation(
 
 
 @pytest.mark.parametrize("way", ["wiped", "rolled back"])
-def test_an_engine_that_lacks_what_the_log_has_no_more_is_refused(
-    disk: Directory, way: str
-) -> None:
+def test_engine_that_lacks_flushed_entries_is_rejected(disk: Directory, way: str) -> None:
     first = disk.open()
     first.put(b"\x01k", b"v")
     assert drain(first.buffer)
@@ -175,17 +175,17 @@ def test_an_engine_that_lacks_what_the_log_has_no_more_is_refused(
     assert disk.open().get(b"\x01k") == b"newer"
 
 
-def test_a_damaged_marker_proves_nothing(disk: Directory) -> None:
+def test_corrupted_clean_stop_marker_counts_as_unclean_stop(disk: Directory) -> None:
     store = disk.open()
     assert store.close_clean(1)
     for content in (b"", b"garbage", disk.files.read(CLEAN_STOP_FILE)[:-3]):
         disk.files.write(CLEAN_STOP_FILE, content)
-        again = disk.open()
-        assert not again.clean_start
-        assert again.close_clean(1)
+        reopened = disk.open()
+        assert not reopened.clean_start
+        assert reopened.close_clean(1)
 
 
-def test_a_failed_sync_leaves_no_marker(disk: Directory) -> None:
+def test_failed_sync_leaves_no_clean_stop_marker(disk: Directory) -> None:
     store = disk.open()
     store.put(b"\x01k", b"v")
     disk.files.fail_sync = True
@@ -195,7 +195,7 @@ def test_a_failed_sync_leaves_no_marker(disk: Directory) -> None:
     assert disk.open().store_id != store.store_id
 
 
-def test_a_log_cut_after_a_clean_stop_is_damage(disk: Directory) -> None:
+def test_wal_truncated_after_a_clean_stop_is_reported_as_corrupt(disk: Directory) -> None:
     store = disk.open()
     store.put(b"\x01k", b"v")
     assert store.close_clean(1)
@@ -207,7 +207,7 @@ def test_a_log_cut_after_a_clean_stop_is_damage(disk: Directory) -> None:
     assert disk.files.names() == names, "nothing was changed"
 
 
-def test_another_cluster_and_another_node_are_named(disk: Directory) -> None:
+def test_directory_of_another_cluster_or_node_is_rejected(disk: Directory) -> None:
     disk.open().close_clean(1)
     with pytest.raises(DirectoryRefused, match=r"belongs to cluster 636c757374657231.*'a'"):
         disk.open(cluster_id=b"cluster2")
@@ -218,7 +218,7 @@ def test_another_cluster_and_another_node_are_named(disk: Directory) -> None:
     assert renamed.identity.name == "alpha"
 
 
-def test_a_newer_format_is_refused_by_name(disk: Directory) -> None:
+def test_directory_with_a_newer_format_is_rejected(disk: Directory) -> None:
     disk.open().close_clean(1)
     body = disk.files.read(IDENTITY_FILE).split(b"\n")[0].replace(b'"format":2', b'"format":7')
     disk.files.write(IDENTITY_FILE, body + b"\n%08x\n" % crc32(body))
@@ -226,7 +226,7 @@ def test_a_newer_format_is_refused_by_name(disk: Directory) -> None:
         disk.open()
 
 
-def test_every_flipped_bit_of_the_identity_is_refused(disk: Directory) -> None:
+def test_any_bit_flip_in_the_identity_file_is_detected(disk: Directory) -> None:
     disk.open().close_clean(1)
     content = disk.files.read(IDENTITY_FILE)
     for bit in range(8 * len(content)):
@@ -237,7 +237,7 @@ def test_every_flipped_bit_of_the_identity_is_refused(disk: Directory) -> None:
             disk.open()
 
 
-def test_an_old_identity_file_is_enough_to_go_on(disk: Directory) -> None:
+def test_store_opens_with_an_older_identity_file(disk: Directory) -> None:
     """A corrupted identity file can therefore be replaced without losing records."""
     disk.open().close_clean(1)
     old = disk.files.read(IDENTITY_FILE)
@@ -245,14 +245,14 @@ def test_an_old_identity_file_is_enough_to_go_on(disk: Directory) -> None:
     store.put(b"\x01k", b"v")
     store.close_clean(1)
     disk.files.write(IDENTITY_FILE, old)
-    again = disk.open()
-    assert again.get(b"\x01k") == b"v"
-    assert again.store_id != store.store_id
+    reopened = disk.open()
+    assert reopened.get(b"\x01k") == b"v"
+    assert reopened.store_id != store.store_id
 
 
 @pytest.mark.parametrize("damaged", [0, 1])
 @pytest.mark.parametrize("at", [20, 400])
-def test_the_way_out_of_a_damaged_log_keeps_what_can_be_read(
+def test_following_the_advice_for_a_corrupt_wal_keeps_the_readable_entries(
     disk: Directory, damaged: int, at: int
 ) -> None:
     """The error advises removing a segment with a corrupted header, and truncating it otherwise."""
@@ -270,30 +270,30 @@ def test_the_way_out_of_a_damaged_log_keeps_what_can_be_read(
     disk.files.write(logs[damaged], bytes(content))
     with pytest.raises(WalCorrupt, match=f"{logs[damaged]} is damaged") as refused:
         disk.open()
-    if cut := re.search(r"truncate -s (\d+) (\S+)\)", str(refused.value)):
-        assert cut[2] == logs[damaged]
-        disk.files.write(cut[2], bytes(content[: int(cut[1])]))
+    if truncation := re.search(r"truncate -s (\d+) (\S+)\)", str(refused.value)):
+        assert truncation[2] == logs[damaged]
+        disk.files.write(truncation[2], bytes(content[: int(truncation[1])]))
     else:
         assert f"remove {logs[damaged]}" in str(refused.value)
         disk.files.remove(logs[damaged])
     for later in logs[damaged + 1 :]:
         disk.files.remove(later)
     disk.files.remove(CLEAN_STOP_FILE)
-    again = disk.open()
-    found = [number for number in range(40) if again.get(b"\x01%02d" % number) == b"value"]
-    assert found == list(range(len(found)))
-    assert 20 * damaged + (5 if at == 400 else 0) <= len(found) < 20 * damaged + 20
-    assert again.store_id != store.store_id
+    reopened = disk.open()
+    recovered = [number for number in range(40) if reopened.get(b"\x01%02d" % number) == b"value"]
+    assert recovered == list(range(len(recovered)))
+    assert 20 * damaged + (5 if at == 400 else 0) <= len(recovered) < 20 * damaged + 20
+    assert reopened.store_id != store.store_id
 
 
-def test_a_log_without_identity_is_nobodys(disk: Directory) -> None:
+def test_wal_without_an_identity_file_is_rejected(disk: Directory) -> None:
     disk.open().close_clean(1)
     disk.files.remove(IDENTITY_FILE)
     with pytest.raises(DirectoryRefused, match="no identity file"):
         disk.open()
 
 
-def test_an_engine_of_another_directory_is_refused(disk: Directory) -> None:
+def test_engine_of_another_data_directory_is_rejected(disk: Directory) -> None:
     disk.open().close_clean(1)
     other = Directory()
     other.random = Random(2)
@@ -303,7 +303,7 @@ def test_an_engine_of_another_directory_is_refused(disk: Directory) -> None:
         disk.open()
 
 
-def test_renewal_is_durable_before_it_counts(disk: Directory) -> None:
+def test_renewed_store_id_survives_a_crash(disk: Directory) -> None:
     store = disk.open()
     store.next_stamp()
     old = store.store_id
@@ -316,7 +316,7 @@ def test_renewal_is_durable_before_it_counts(disk: Directory) -> None:
     assert bytes.fromhex(stored["store"]) == store.store_id
 
 
-def test_used_up_stamps_renew(disk: Directory) -> None:
+def test_store_id_is_renewed_when_stamps_are_exhausted(disk: Directory) -> None:
     store = disk.open()
     old = store.store_id
     store._next_stamp = MAX_STAMP
@@ -329,7 +329,7 @@ def test_used_up_stamps_renew(disk: Directory) -> None:
     assert store.next_stamp() == 2
 
 
-def test_a_volatile_store_is_new_each_time() -> None:
+def test_volatile_store_gets_a_new_id_on_every_start() -> None:
     random = Random(3)
     ids = []
     for _ in range(2):
@@ -345,7 +345,9 @@ def test_a_volatile_store_is_new_each_time() -> None:
     assert ids[0] != ids[1]
 
 
-def test_a_durable_engine_wants_a_directory_and_a_volatile_one_none(disk: Directory) -> None:
+def test_durable_engine_requires_a_directory_and_volatile_engine_rejects_one(
+    disk: Directory,
+) -> None:
     with pytest.raises(DirectoryRefused, match="needs a data directory"):
         store_on(None, disk.engine)
     disk.engine = MemoryEngine()
@@ -353,7 +355,7 @@ def test_a_durable_engine_wants_a_directory_and_a_volatile_one_none(disk: Direct
         disk.open()
 
 
-def test_a_directory_that_cannot_be_written_is_named(disk: Directory) -> None:
+def test_unwritable_directory_is_rejected(disk: Directory) -> None:
     def refuse(name: str) -> NoReturn:
         raise PermissionError(13, "Permission denied", name)
 
@@ -362,7 +364,7 @@ def test_a_directory_that_cannot_be_written_is_named(disk: Directory) -> None:
         disk.open()
 
 
-def test_an_engine_that_fails_at_the_start_is_not_survived(disk: Directory) -> None:
+def test_engine_failure_at_startup_is_raised(disk: Directory) -> None:
     class Broken(DurableMemoryEngine):
         def commit(self, drops: Ranges, deletes: list[bytes], puts: Rows) -> None:
             raise EngineFailed("broken page")

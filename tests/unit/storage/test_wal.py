@@ -18,14 +18,14 @@ DATA_ID = b"datadata"
 Entry = tuple[int, bytes, bytes]
 
 
-def draw(size: int) -> bytes:
+def fixed_bytes(size: int) -> bytes:
     return bytes(range(1, size + 1))
 
 
 def open_log(files: Disk) -> tuple[WriteAheadLog, list[Entry]]:
     entries: list[Entry] = []
-    found = replay(files, DATA_ID, lambda *entry: entries.append(entry))
-    return WriteAheadLog(files, DATA_ID, draw, found), entries
+    replayed = replay(files, DATA_ID, lambda *entry: entries.append(entry))
+    return WriteAheadLog(files, DATA_ID, fixed_bytes, replayed), entries
 
 
 def write(log: WriteAheadLog, *entries: Entry) -> bool:
@@ -41,19 +41,19 @@ def sync(log: WriteAheadLog, error: str = "") -> None:
     log.finish_sync(ticket, error)
 
 
-def test_entries_come_back_in_order_and_positions_go_on() -> None:
+def test_replay_returns_entries_in_order_and_restores_positions() -> None:
     files = Disk()
     log, _ = open_log(files)
     entries = [(PUT, b"k", b"v"), (DELETE, b"k", b""), (DROP, b"a", b"z"), (PUT, b"", b"")]
     assert write(log, *entries[:2])
     assert write(log, *entries[2:])
     assert (log.written_position, log.durable_position) == (4, 0)
-    again, found = open_log(files)
-    assert found == entries
-    assert (again.written_position, again.durable_position) == (4, 4)
+    reopened, replayed = open_log(files)
+    assert replayed == entries
+    assert (reopened.written_position, reopened.durable_position) == (4, 4)
 
 
-def test_what_is_written_during_a_sync_belongs_to_the_next() -> None:
+def test_entries_written_during_a_sync_need_the_next_sync() -> None:
     log, _ = open_log(Disk())
     write(log, (PUT, b"a", b"1"))
     ticket = log.begin_sync()
@@ -67,7 +67,7 @@ def test_what_is_written_during_a_sync_belongs_to_the_next() -> None:
     assert log.begin_sync() is None, "nothing left to sync"
 
 
-def test_a_failed_sync_is_final() -> None:
+def test_failed_sync_permanently_fails_the_log() -> None:
     files = Disk()
     log, _ = open_log(files)
     write(log, (PUT, b"a", b"1"))
@@ -84,7 +84,7 @@ def test_a_failed_sync_is_final() -> None:
     assert log.durable_position == 0
 
 
-def test_a_full_disk_keeps_the_entries_pending_and_the_log_whole() -> None:
+def test_full_disk_keeps_entries_pending_and_the_log_intact() -> None:
     files = Disk(free_bytes=250)
     log, _ = open_log(files)
     assert write(log, (PUT, b"a", b"1"))
@@ -100,7 +100,7 @@ def test_a_full_disk_keeps_the_entries_pending_and_the_log_whole() -> None:
     assert open_log(files)[1] == [(PUT, b"a", b"1"), (PUT, b"b", bytes(1000))]
 
 
-def test_a_segment_goes_only_after_it_was_let_go_and_oldest_first() -> None:
+def test_segments_are_removed_only_after_they_are_retired() -> None:
     files = Disk()
     log, _ = open_log(files)
     for name in (b"a", b"b", b"c"):
@@ -116,7 +116,7 @@ def test_a_segment_goes_only_after_it_was_let_go_and_oldest_first() -> None:
     assert open_log(files)[1] == [(PUT, b"c", b"")]
 
 
-def retired(files: Disk) -> WriteAheadLog:
+def log_with_retired_segments(files: Disk) -> WriteAheadLog:
     """Return a log whose first two segments are no longer needed."""
     log, _ = open_log(files)
     for name in (b"a", b"b"):
@@ -127,18 +127,18 @@ def retired(files: Disk) -> WriteAheadLog:
     return log
 
 
-def test_a_segment_that_cannot_be_removed_is_tried_again_with_the_next_sync(
+def test_failed_segment_removal_is_retried_at_the_next_sync(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A pending removal must not trigger a sync by itself, or the log would sync forever."""
     files = Disk()
-    log = retired(files)
+    log = log_with_retired_segments(files)
 
     def refuse(name: str) -> None:
         raise PermissionError(name)
 
-    with monkeypatch.context() as trouble:
-        trouble.setattr(files, "remove", refuse)
+    with monkeypatch.context() as patch:
+        patch.setattr(files, "remove", refuse)
         sync(log)
         assert log.durable_position == 2
         assert log.begin_sync() is None, "nothing was written since"
@@ -147,7 +147,7 @@ def test_a_segment_that_cannot_be_removed_is_tried_again_with_the_next_sync(
     assert files.names() == [segment_name(2)]
 
 
-def test_a_sync_under_way_when_the_log_turns_does_not_pass_for_one_of_both() -> None:
+def test_sync_started_before_rotation_does_not_count_for_the_rotation() -> None:
     log, _ = open_log(Disk())
     write(log, (PUT, b"a", b""))
     ticket = log.begin_sync()
@@ -173,7 +173,7 @@ def two_segments() -> Disk:
     return files
 
 
-def test_a_missing_segment_is_damage() -> None:
+def test_missing_segment_is_reported_as_corruption() -> None:
     files = two_segments()
     log, _ = open_log(files)
     log.close()
@@ -182,7 +182,7 @@ def test_a_missing_segment_is_damage() -> None:
         open_log(files)
 
 
-def test_a_synced_segment_that_lost_its_tail_is_damage() -> None:
+def test_truncated_synced_segment_is_reported_as_corruption() -> None:
     files = two_segments()
     content = files.read(segment_name(0))
     for size in range(SEGMENT_HEADER_BYTES, len(content)):
@@ -192,7 +192,7 @@ def test_a_synced_segment_that_lost_its_tail_is_damage() -> None:
         assert files.read(segment_name(0)) == content[:size], "nothing is changed"
 
 
-def test_an_unsynced_pair_of_segments_is_cut_at_the_tear() -> None:
+def test_torn_unsynced_segment_truncates_the_log_and_drops_later_segments() -> None:
     """A power loss may tear the older segment and keep the newer. Neither was
     reported as durable.
     """
@@ -205,18 +205,18 @@ def test_an_unsynced_pair_of_segments_is_cut_at_the_tear() -> None:
     write(log, (PUT, b"c", b"3"))
     log.close()
     content = files.read(segment_name(0))
-    for cut in range(size, len(content)):
-        twin = files.copied()
-        twin.write(segment_name(0), content[:cut])
-        again, entries = open_log(twin)
+    for length in range(size, len(content)):
+        clone = files.copied()
+        clone.write(segment_name(0), content[:length])
+        reopened, entries = open_log(clone)
         assert entries == [(PUT, b"a", b"1")]
-        assert again.written_position == 1
-        write(again, (PUT, b"d", b"4"))
-        again.close()
-        assert open_log(twin)[1] == [(PUT, b"a", b"1"), (PUT, b"d", b"4")]
+        assert reopened.written_position == 1
+        write(reopened, (PUT, b"d", b"4"))
+        reopened.close()
+        assert open_log(clone)[1] == [(PUT, b"a", b"1"), (PUT, b"d", b"4")]
 
 
-def test_a_log_that_ends_before_its_clean_stop_is_damaged_not_torn() -> None:
+def test_log_shorter_than_at_its_clean_stop_is_reported_as_corruption() -> None:
     files = two_segments()
     content = files.read(segment_name(1))
     files.write(segment_name(1), content[:-1])
@@ -225,7 +225,7 @@ def test_a_log_that_ends_before_its_clean_stop_is_damaged_not_torn() -> None:
     assert replay(files, DATA_ID, lambda *entry: None, known=2).position == 2
 
 
-def test_a_segment_of_another_directory_or_place_is_refused() -> None:
+def test_segment_with_wrong_directory_id_or_number_is_rejected() -> None:
     files = two_segments()
     with pytest.raises(WalCorrupt, match="another data directory"):
         replay(files, b"otherone", lambda *entry: None)
@@ -234,7 +234,7 @@ def test_a_segment_of_another_directory_or_place_is_refused() -> None:
         open_log(files)
 
 
-def test_a_newer_format_is_named() -> None:
+def test_segment_with_a_newer_format_is_rejected() -> None:
     files = two_segments()
     content = bytearray(files.read(segment_name(1)))
     content[6] = 9
@@ -243,19 +243,19 @@ def test_a_newer_format_is_named() -> None:
         open_log(files)
 
 
-def test_a_header_that_never_reached_the_disk_is_no_segment() -> None:
+def test_last_segment_with_unwritten_header_is_ignored() -> None:
     files = two_segments()
     for content in (b"", b"kvolog", bytes(SEGMENT_HEADER_BYTES), bytes(5000)):
-        twin = files.copied()
-        twin.write(segment_name(2), content)
-        log, entries = open_log(twin)
+        clone = files.copied()
+        clone.write(segment_name(2), content)
+        log, entries = open_log(clone)
         assert len(entries) == 3
         assert log.written_position == 3
         log.close()
-        assert open_log(twin)[0].written_position == 3
+        assert open_log(clone)[0].written_position == 3
 
 
-def test_a_segment_without_header_is_damage_if_a_later_one_knows_better() -> None:
+def test_missing_header_is_corruption_if_a_later_segment_shows_it_was_synced() -> None:
     files = two_segments()
     files.write(segment_name(0), b"")
     with pytest.raises(WalCorrupt, match="entries 1 to 2 are missing"):

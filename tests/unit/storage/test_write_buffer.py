@@ -15,7 +15,7 @@ from kvorum.storage.write_buffer import WriteBuffer
 DATA_ID = b"datadata"
 
 
-def durable(
+def durable_buffer(
     files: Disk | None = None,
     engine: MemoryEngine | None = None,
     freeze_bytes: int = 8 << 20,
@@ -43,7 +43,7 @@ class FullEngine(DurableMemoryEngine):
         super().commit(drops, deletes, puts)
 
 
-class AbsentEngine(DurableMemoryEngine):
+class FlakyEngine(DurableMemoryEngine):
     """An engine whose next read fails with a transient error if ``absent`` is set."""
 
     absent = False
@@ -57,41 +57,41 @@ class AbsentEngine(DurableMemoryEngine):
 
 
 def rows(buffer: WriteBuffer, limit: int = 100) -> list[tuple[bytes, bytes]]:
-    found: list[tuple[bytes, bytes]] = []
+    scanned: list[tuple[bytes, bytes]] = []
     lo = b""
-    while some := buffer.scan(lo, b"\xff", limit):
-        assert len(some) <= limit
-        found += some
-        lo = some[-1][0] + b"\0"
-    return found
+    while batch := buffer.scan(lo, b"\xff", limit):
+        assert len(batch) <= limit
+        scanned += batch
+        lo = batch[-1][0] + b"\0"
+    return scanned
 
 
-def test_a_scan_passes_quickly_over_what_was_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
-    buffer = durable()
+def test_scan_skips_deleted_keys_with_few_engine_calls(monkeypatch: pytest.MonkeyPatch) -> None:
+    buffer = durable_buffer()
     keys = [b"%05d" % number for number in range(5_000)]
     for key in keys:
         buffer.put(key, b"v")
     assert drain(buffer)
     for key in keys[1:-3]:
         buffer.delete(key)
-    asked: list[int] = []
+    limits: list[int] = []
     scan = MemoryEngine.scan
 
     def counted(
         engine: MemoryEngine, lo: bytes, hi: bytes, limit: int, *more: int
     ) -> list[tuple[bytes, bytes]]:
-        asked.append(limit)
+        limits.append(limit)
         return scan(engine, lo, hi, limit, *more)
 
     monkeypatch.setattr(MemoryEngine, "scan", counted)
     assert buffer.scan(b"", b"\xff", 2) == [(keys[0], b"v"), (keys[-3], b"v")]
-    assert len(asked) < 20
+    assert len(limits) < 20
     assert buffer.scan(keys[-3] + b"\0", b"\xff", 2) == [(keys[-2], b"v"), (keys[-1], b"v")]
 
 
-def test_dropped_ranges_that_touch_are_one() -> None:
+def test_adjacent_and_overlapping_dropped_ranges_are_merged() -> None:
     """Ranges are merged because every read that misses the memtable checks all of them."""
-    buffer = durable()
+    buffer = durable_buffer()
     for number in (7, 1, 3, 2, 8, 4, 12, 0):
         buffer.drop_range(b"%02d" % number, b"%02d" % (number + 1))
     buffer.drop_range(b"08", b"10")
@@ -103,18 +103,18 @@ def test_dropped_ranges_that_touch_are_one() -> None:
 
 
 def test_a_scan_is_bounded_in_bytes() -> None:
-    buffer = durable()
+    buffer = durable_buffer()
     for number in range(6):
         buffer.put(b"%d" % number, bytes(SCAN_BYTES // 2))
         if number == 2:
             assert drain(buffer)
-    found = buffer.scan(b"", b"\xff", 100)
-    assert 3 <= len(found) < 6
+    scanned = buffer.scan(b"", b"\xff", 100)
+    assert 3 <= len(scanned) < 6
     assert [key for key, _ in rows(buffer)] == [b"%d" % number for number in range(6)]
 
 
 def test_the_engine_is_never_ahead_of_the_synced_log() -> None:
-    buffer = durable()
+    buffer = durable_buffer()
     buffer.put(b"a", b"1")
     assert not buffer.freeze(), "not before the turn's write"
     buffer.end_turn()
@@ -125,9 +125,9 @@ def test_the_engine_is_never_ahead_of_the_synced_log() -> None:
     assert buffer.flushable is buffer.frozen
 
 
-def test_the_hard_bound_pushes_back_until_the_engine_has_caught_up() -> None:
+def test_full_buffer_rejects_writes_until_it_is_flushed() -> None:
     engine = FullEngine(0)
-    buffer = durable(engine=engine, freeze_bytes=1000, limit_bytes=4000)
+    buffer = durable_buffer(engine=engine, freeze_bytes=1000, limit_bytes=4000)
     while not buffer.refusal:
         buffer.put(b"key %d" % buffer.position, bytes(300))
         buffer.end_turn()
@@ -144,9 +144,9 @@ def test_the_hard_bound_pushes_back_until_the_engine_has_caught_up() -> None:
     assert buffer.get(b"key 0") == bytes(300)
 
 
-def test_a_refused_log_write_is_taken_up_by_a_later_turn() -> None:
+def test_failed_wal_write_is_retried_in_a_later_loop_iteration() -> None:
     files = Disk(free_bytes=300)
-    buffer = durable(files)
+    buffer = durable_buffer(files)
     buffer.put(b"a", bytes(1000))
     assert not buffer.end_turn()
     assert "No space left" in buffer.refusal
@@ -166,7 +166,7 @@ def damage(buffer: WriteBuffer, key: bytes, bit: int = 0) -> None:
 
 
 def test_every_flipped_bit_is_quarantined_and_never_served() -> None:
-    buffer = durable()
+    buffer = durable_buffer()
     buffer.put(b"k", b"value")
     buffer.put(b"l", b"other")
     assert drain(buffer)
@@ -179,7 +179,7 @@ def test_every_flipped_bit_is_quarantined_and_never_served() -> None:
 
 
 def test_a_record_under_the_wrong_key_is_quarantined() -> None:
-    buffer = durable()
+    buffer = durable_buffer()
     buffer.put(b"k", b"value")
     buffer.put(b"l", b"other")
     assert drain(buffer)
@@ -188,8 +188,8 @@ def test_a_record_under_the_wrong_key_is_quarantined() -> None:
     assert buffer.get(b"k") == b""
 
 
-def test_a_quarantine_is_told_once_and_healed_by_the_next_put() -> None:
-    buffer = durable()
+def test_quarantined_record_is_reported_once_and_repaired_by_the_next_put() -> None:
+    buffer = durable_buffer()
     buffer.put(b"k", b"value")
     assert drain(buffer)
     damage(buffer, b"k")
@@ -212,7 +212,7 @@ def test_a_quarantine_is_told_once_and_healed_by_the_next_put() -> None:
 
 
 def test_the_quarantine_is_bounded() -> None:
-    buffer = durable()
+    buffer = durable_buffer()
     assert isinstance(buffer.engine, MemoryEngine)
     for number in range(5000):
         buffer.engine.records[b"%d" % number] = b"rotten"
@@ -221,7 +221,7 @@ def test_the_quarantine_is_bounded() -> None:
     assert len(buffer.quarantined()) == len(buffer.quarantined_since(0)) == 4096
 
 
-def test_large_overlays_move_in_slices() -> None:
+def test_large_memtable_is_flushed_in_chunks() -> None:
     class Counting(DurableMemoryEngine):
         sizes: list[int] = []
 
@@ -230,7 +230,7 @@ def test_large_overlays_move_in_slices() -> None:
             super().commit(drops, deletes, puts)
 
     engine = Counting()
-    buffer = durable(engine=engine)
+    buffer = durable_buffer(engine=engine)
     for number in range(2500):
         buffer.put(b"%04d" % number, b"x")
     assert drain(buffer)
@@ -244,7 +244,7 @@ def test_large_overlays_move_in_slices() -> None:
     assert len(rows(buffer)) == 4
 
 
-def test_what_was_dropped_as_a_whole_is_not_read_any_more() -> None:
+def test_scan_within_a_dropped_range_does_not_read_the_engine() -> None:
     """A partition that has moved away is scanned many times before its drop is flushed."""
 
     class Counting(DurableMemoryEngine):
@@ -255,7 +255,7 @@ def test_what_was_dropped_as_a_whole_is_not_read_any_more() -> None:
             return super().scan(*arguments)
 
     engine = Counting()
-    buffer = durable(engine=engine)
+    buffer = durable_buffer(engine=engine)
     for number in range(200):
         buffer.put(b"%03d" % number, b"x")
     drain(buffer)
@@ -271,13 +271,13 @@ def test_what_was_dropped_as_a_whole_is_not_read_any_more() -> None:
 
 
 @pytest.mark.parametrize("why", ["too many open files", ""])
-def test_a_record_that_cannot_be_read_now_is_not_damaged(why: str) -> None:
+def test_transient_read_error_does_not_quarantine_the_record(why: str) -> None:
     """A writer must learn that the read failed, even if the engine has recovered in
     the meantime.
     """
-    engine = AbsentEngine()
+    engine = FlakyEngine()
     engine.why = why
-    buffer = durable(engine=engine)
+    buffer = durable_buffer(engine=engine)
     buffer.put(b"key", b"entry")
     assert drain(buffer)
     engine.absent = True

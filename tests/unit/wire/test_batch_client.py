@@ -40,7 +40,7 @@ KEY = b"\1" + b"k" * 32
 PEER = 2
 
 
-class Asking:
+class OpenLink:
     """An open link, with access to the frames that it sends."""
 
     def __init__(self, batch_bytes_max: int = 1 << 20, queue_bytes_max: int = 1 << 20) -> None:
@@ -60,70 +60,70 @@ class Asking:
         return [frame[LENGTH_BYTES:] for frame in self.link.take_frames(now)]
 
 
-def test_numbers_wrap() -> None:
-    asking = Asking()
-    asking.link._number = 0xFFFFFFFE
+def test_batch_numbers_wrap_around() -> None:
+    sender = OpenLink()
+    sender.link._number = 0xFFFFFFFE
     handlers = [RecordingHandler(wants_disk=True) for _ in range(2)]
     numbers = []
     for handler in handlers:
-        asking.put(handler)
-        (batch,) = asking.take()
+        sender.put(handler)
+        (batch,) = sender.take()
         numbers.append(number_of(batch))
-        asking.link.on_responses(answers_payload(numbers[-1], [OK]), 10)
+        sender.link.on_responses(answers_payload(numbers[-1], [OK]), 10)
     assert numbers == [0xFFFFFFFF, 0]
-    asking.link.on_sync_ack(mark_payload(0xFFFFFFFF))
+    sender.link.on_sync_ack(mark_payload(0xFFFFFFFF))
     assert [handler.calls[-1][0] for handler in handlers] == ["disk", "ok"]
-    asking.link.on_sync_ack(mark_payload(0))
+    sender.link.on_sync_ack(mark_payload(0))
     assert handlers[1].calls[-1] == ("disk", PEER)
 
 
-def test_a_batch_is_closed_at_as_many_entries_as_it_can_count(
+def test_batch_is_split_at_the_maximum_operation_count(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(module, "COUNT_MAX", 3)
-    asking = Asking()
+    sender = OpenLink()
     for _ in range(4):
-        asking.put(RecordingHandler())
-        asking.get(RecordingHandler())
-    assert [len(entries_of(batch)) for batch in asking.take()] == [3, 3, 2]
+        sender.put(RecordingHandler())
+        sender.get(RecordingHandler())
+    assert [len(entries_of(batch)) for batch in sender.take()] == [3, 3, 2]
 
 
-@pytest.mark.parametrize("ask", [Asking.put, Asking.get])
-def test_what_is_owed_is_bounded(ask: Callable[..., bool]) -> None:
-    asking = Asking(queue_bytes_max=2 * (OP_HEADER_BYTES + len(KEY) + 7))
-    assert ask(asking, RecordingHandler())
-    assert ask(asking, RecordingHandler())
+@pytest.mark.parametrize("ask", [OpenLink.put, OpenLink.get])
+def test_bytes_of_unanswered_requests_are_limited(ask: Callable[..., bool]) -> None:
+    sender = OpenLink(queue_bytes_max=2 * (OP_HEADER_BYTES + len(KEY) + 7))
+    assert ask(sender, RecordingHandler())
+    assert ask(sender, RecordingHandler())
     refused = RecordingHandler()
-    assert not asking.put(refused)
-    asking.take()
-    assert not asking.put(refused), "sent is owed until it is answered"
-    asking.link.on_responses(answers_payload(1, [OK, OK]), 10)
-    assert asking.put(refused)
+    assert not sender.put(refused)
+    sender.take()
+    assert not sender.put(refused), "sent is owed until it is answered"
+    sender.link.on_responses(answers_payload(1, [OK, OK]), 10)
+    assert sender.put(refused)
     assert refused.calls == []
 
 
-def test_nobody_can_be_asked_without_a_connection() -> None:
-    asking = Asking()
-    asking.link.close()
-    assert not asking.put(RecordingHandler())
-    assert not asking.get(RecordingHandler())
-    assert asking.dirty == []
-    asking.link.probe()
-    assert asking.dirty == []
-    asking.link.close()
+def test_closed_link_rejects_requests() -> None:
+    sender = OpenLink()
+    sender.link.close()
+    assert not sender.put(RecordingHandler())
+    assert not sender.get(RecordingHandler())
+    assert sender.dirty == []
+    sender.link.probe()
+    assert sender.dirty == []
+    sender.link.close()
 
 
-def test_slowness_silence_and_muteness_come_one_after_the_other_and_once() -> None:
-    asking = Asking()
+def test_slow_overdue_and_unresponsive_timeouts_fire_in_order_and_once() -> None:
+    sender = OpenLink()
     handler, other = RecordingHandler(), RecordingHandler()
-    link = asking.link
-    asking.get(handler)
-    asking.take(1_000)
+    link = sender.link
+    sender.get(handler)
+    sender.take(1_000)
     hedge, timeout = link.latency.hedge_after, link.latency.timeout
     link.sweep(1_000 + hedge - 1)
     assert handler.calls == []
-    asking.get(other)
-    asking.take(1_000 + hedge)
+    sender.get(other)
+    sender.take(1_000 + hedge)
     for now in (hedge, hedge + 1, timeout - 1):
         link.sweep(1_000 + now)
     assert handler.calls == [("slow", PEER)]
@@ -144,11 +144,11 @@ def test_slowness_silence_and_muteness_come_one_after_the_other_and_once() -> No
     link.sweep(10 * UNRESPONSIVE_AFTER_US)
 
 
-def test_a_connection_hangs_if_nothing_comes_for_longer_than_the_peer_usually_takes() -> None:
-    asking = Asking()
-    link = asking.link
-    asking.get(RecordingHandler())
-    asking.take(0)
+def test_link_is_stalled_after_a_long_wait_until_a_response_arrives() -> None:
+    sender = OpenLink()
+    link = sender.link
+    sender.get(RecordingHandler())
+    sender.take(0)
     assert not link.is_stalled(STALLED_AFTER_US), "nobody has noticed a silence"
     link.sweep(STALLED_AFTER_US - 1)
     assert not link.is_stalled(STALLED_AFTER_US - 1)
@@ -157,18 +157,18 @@ def test_a_connection_hangs_if_nothing_comes_for_longer_than_the_peer_usually_ta
     assert not link.is_stalled(2 * STALLED_AFTER_US)
 
 
-def test_who_waits_for_a_peer_is_told_once_when_it_is_back_or_the_time_is_up() -> None:
-    asking = Asking()
-    link = asking.link
+def test_waiting_handler_is_notified_once_on_reconnect_or_timeout() -> None:
+    sender = OpenLink()
+    link = sender.link
     link.close()
     early, late = RecordingHandler(), RecordingHandler()
     link.wait(early, 0)
     link.wait(late, 10)
-    assert link in asking.dirty, "the driver tries to connect"
-    assert asking.take() == []
+    assert link in sender.dirty, "the driver tries to connect"
+    assert sender.take() == []
     link.sweep(PEER_WAIT_US - 1)
     assert early.calls == []
-    assert link in asking.dirty, "and goes on"
+    assert link in sender.dirty, "and goes on"
     link.sweep(PEER_WAIT_US)
     assert (early.calls, late.calls) == ([("lost", PEER)], [])
     link.open(PEER_WAIT_US)
@@ -177,24 +177,24 @@ def test_who_waits_for_a_peer_is_told_once_when_it_is_back_or_the_time_is_up() -
     assert (early.calls, late.calls) == ([("lost", PEER)], [("refusal", PEER, LATER, b"")])
 
 
-def test_a_link_rests_when_nobody_waits_for_anything() -> None:
-    asking = Asking(queue_bytes_max=2 * OP_HEADER_BYTES + 2 * len(KEY))
-    link = asking.link
-    asking.get(RecordingHandler())
-    assert asking.in_use == {PEER: None}
+def test_link_is_idle_only_without_pending_requests_or_waiters() -> None:
+    sender = OpenLink(queue_bytes_max=2 * OP_HEADER_BYTES + 2 * len(KEY))
+    link = sender.link
+    sender.get(RecordingHandler())
+    assert sender.in_use == {PEER: None}
     assert not link.is_idle, "it is yet to be sent"
-    asking.take()
+    sender.take()
     assert not link.is_idle, "it has no answer"
-    assert not asking.put(RecordingHandler(), b"too long")
+    assert not sender.put(RecordingHandler(), b"too long")
     link.on_responses(answers_payload(1, [LATER]), 10)
     assert not link.is_idle, "it is to be asked again"
     link.sweep(10)
     assert not link.is_idle, "the put may be sent now"
     assert link.check_recovered()
     assert link.is_idle
-    asking.in_use.clear()
+    sender.in_use.clear()
     link.wait(RecordingHandler(), 10)
-    assert asking.in_use == {PEER: None}
+    assert sender.in_use == {PEER: None}
     assert not link.is_idle
 
 
@@ -207,19 +207,19 @@ INVALID = {
 
 
 @pytest.mark.parametrize("payload", INVALID.values(), ids=INVALID.keys())
-def test_answers_to_something_else_end_the_connection_and_answer_nobody(payload: bytes) -> None:
-    asking = Asking()
+def test_mismatched_response_frame_is_rejected_and_completes_no_request(payload: bytes) -> None:
+    sender = OpenLink()
     handlers = [RecordingHandler(), RecordingHandler()]
     for handler in handlers:
-        asking.get(handler)
-    asking.take()
+        sender.get(handler)
+    sender.take()
     with pytest.raises(FrameInvalid):
-        asking.link.on_responses(payload, 10)
-    asking.link.close()
+        sender.link.on_responses(payload, 10)
+    sender.link.close()
     assert [handler.calls for handler in handlers] == [[("lost", PEER)]] * 2
 
 
-CUT = {
+TRUNCATED = {
     "its length": answers_payload(1, [OK, OK, (RECORD_DAMAGED, b"why"), OK])[:-14],
     "its text": answers_payload(1, [OK, OK, (RECORD_DAMAGED, b"why"), OK])[:-1],
     "the record": answers_payload(1, [OK, OK, (RECORD, b"record"), OK])[:-1],
@@ -227,11 +227,11 @@ CUT = {
 
 
 @pytest.mark.parametrize("wants_disk", [True, False])
-@pytest.mark.parametrize("payload", CUT.values(), ids=CUT.keys())
-def test_answers_that_are_cut_short_are_lost_from_there_on(
+@pytest.mark.parametrize("payload", TRUNCATED.values(), ids=TRUNCATED.keys())
+def test_truncated_response_frame_fails_the_remaining_requests(
     payload: bytes, wants_disk: bool
 ) -> None:
-    asking = Asking()
+    sender = OpenLink()
     handlers = [
         RecordingHandler(),
         RecordingHandler(wants_disk),
@@ -239,11 +239,11 @@ def test_answers_that_are_cut_short_are_lost_from_there_on(
         RecordingHandler(),
     ]
     for handler in handlers:
-        asking.put(handler)
-    asking.take()
+        sender.put(handler)
+    sender.take()
     with pytest.raises(FrameInvalid, match="truncated"):
-        asking.link.on_responses(payload, 10)
-    asking.link.close()
+        sender.link.on_responses(payload, 10)
+    sender.link.close()
     acked = [("ok", PEER)]
     lost = [("lost", PEER)]
     assert [handler.calls for handler in handlers] == [
@@ -254,25 +254,25 @@ def test_answers_that_are_cut_short_are_lost_from_there_on(
     ]
 
 
-def test_a_mark_of_another_length_ends_the_connection() -> None:
+def test_sync_ack_with_wrong_length_is_rejected() -> None:
     with pytest.raises(FrameInvalid, match="wrong length"):
-        Asking().link.on_sync_ack(mark_payload(1) + b"x")
+        OpenLink().link.on_sync_ack(mark_payload(1) + b"x")
 
 
-class Scripted(BatchHandler):
+class ScriptedHandler(BatchHandler):
     """A batch handler that returns preset statuses and records the requests."""
 
     def __init__(self, *statuses: int) -> None:
         super().__init__()
         self.statuses = list(statuses)
-        self.asked: list[tuple[object, ...]] = []
+        self.requests: list[tuple[object, ...]] = []
         self.written = 0
 
     def position(self) -> int:
         return self.written
 
     def on_put(self, key: bytes, copy: bytes, epoch: int, generation: int) -> int:
-        self.asked.append((key, copy, epoch, generation))
+        self.requests.append((key, copy, epoch, generation))
         self.written += 1
         self.payload = b"refused"
         return self.statuses.pop(0)
@@ -280,13 +280,13 @@ class Scripted(BatchHandler):
     on_hint = on_put
 
     def on_get(self, key: bytes, epoch: int, generation: int, large: bool) -> int:
-        self.asked.append((key, epoch, generation, large))
+        self.requests.append((key, epoch, generation, large))
         self.payload = b"record"
         self.generation = 7
         return self.statuses.pop(0)
 
 
-class Heavy(Scripted):
+class LargeRecordHandler(ScriptedHandler):
     """A batch handler that responds to every get with a 3 MiB record."""
 
     def __init__(self) -> None:
@@ -294,60 +294,62 @@ class Heavy(Scripted):
         self.record = bytes(3 << 20)
 
     def on_get(self, key: bytes, epoch: int, generation: int, large: bool) -> int:
-        self.asked.append((key, epoch, generation, large))
+        self.requests.append((key, epoch, generation, large))
         self.payload = self.record
         return RECORD
 
 
-def test_records_that_do_not_fit_into_one_frame_are_asked_for_again() -> None:
-    answers = Heavy()
-    server = BatchServer(answers, large=True)
-    asking = Asking()
+def test_gets_that_do_not_fit_into_the_response_frame_are_deferred() -> None:
+    responder = LargeRecordHandler()
+    server = BatchServer(responder, large=True)
+    sender = OpenLink()
     handlers = [RecordingHandler() for _ in range(8)]
     for handler in handlers:
-        asking.get(handler)
+        sender.get(handler)
     frames = []
     while waiting := [handler for handler in handlers if not handler.calls]:
-        (batch,) = asking.take()
+        (batch,) = sender.take()
         frame = server.on_batch(batch)
         frames.append(len(frame))
-        asking.link.on_responses(frame[LENGTH_BYTES:], 10)
-        asking.link.sweep(20)
+        sender.link.on_responses(frame[LENGTH_BYTES:], 10)
+        sender.link.sweep(20)
         for handler in waiting:
             if handler.calls == [("refusal", PEER, LATER, b"")]:
                 handler.calls.clear()
-                asking.get(handler)
+                sender.get(handler)
     assert len(frames) == 3
     assert max(frames) < RESPONSE_BYTES_MAX + (3 << 20) + 1000
-    assert len(answers.asked) == 8, "what is put off is not read before its time"
+    assert len(responder.requests) == 8, "what is put off is not read before its time"
     assert {handler.calls[0][0] for handler in handlers} == {"record"}
 
 
 @pytest.mark.parametrize("numbers", [(2,), (0,), (1, 1), (1, 3), (1, 2, 1)], ids=str)
-def test_a_batch_out_of_its_order_ends_the_connection(numbers: tuple[int, ...]) -> None:
-    answers = Scripted(OK, OK, OK)
-    server = BatchServer(answers, large=False)
+def test_out_of_order_batch_is_rejected(numbers: tuple[int, ...]) -> None:
+    responder = ScriptedHandler(OK, OK, OK)
+    server = BatchServer(responder, large=False)
     for number in numbers[:-1]:
         server.on_batch(batch_payload(entry(), number=number))
     text = f"received batch {numbers[-1]}, but expected batch {len(numbers)}"
     with pytest.raises(FrameInvalid, match=text):
         server.on_batch(batch_payload(entry(), number=numbers[-1]))
-    assert len(answers.asked) == len(numbers) - 1, "nothing of it was done"
+    assert len(responder.requests) == len(numbers) - 1, "nothing of it was done"
 
 
 @pytest.mark.parametrize(("status", "durable"), [(UNWRITABLE, True), (OK, False)])
-def test_what_never_comes_to_a_disk_is_kept_at_neither_end(status: int, durable: bool) -> None:
+def test_neither_side_tracks_sync_acks_for_writes_that_never_reach_disk(
+    status: int, durable: bool
+) -> None:
     """A member that has no disk, or whose disk has failed, never sends a sync acknowledgment."""
-    answers = Scripted(*[status] * 100)
-    answers.durable = durable
-    server = BatchServer(answers, large=False)
-    asking = Asking()
+    responder = ScriptedHandler(*[status] * 100)
+    responder.durable = durable
+    server = BatchServer(responder, large=False)
+    sender = OpenLink()
     for _ in range(100):
-        asking.put(RecordingHandler(wants_disk=True))
-        (batch,) = asking.take()
-        asking.link.on_responses(server.on_batch(batch)[LENGTH_BYTES:], 0)
+        sender.put(RecordingHandler(wants_disk=True))
+        (batch,) = sender.take()
+        sender.link.on_responses(server.on_batch(batch)[LENGTH_BYTES:], 0)
     assert not server._waiting
-    assert not asking.link.awaiting_sync_ack
+    assert not sender.link.awaiting_sync_ack
 
 
 def batch_payload(*entries: bytes, count: int = -1, number: int = 1) -> bytes:
@@ -359,14 +361,14 @@ def entry(op: int = OP_GET, key: bytes = KEY, length: int = 0) -> bytes:
     return pack_op_header(op, 0, len(key), length, 0, 0) + key
 
 
-def test_an_older_node_hears_that_records_of_its_bulk_put_may_differ(
+def test_bulk_put_from_an_older_node_is_answered_with_differs(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The older node then treats this owner as unread, and leaves the rows to its client."""
-    answers = Scripted()
+    responder = ScriptedHandler()
     statuses = [OK, NOT_ASSIGNED]
-    monkeypatch.setattr(answers, "on_run", lambda *run: statuses.pop(0))
-    frame = BatchServer(answers, large=False).on_batch(batch_payload(*[entry(OP_BULK)] * 2))
+    monkeypatch.setattr(responder, "on_run", lambda *run: statuses.pop(0))
+    frame = BatchServer(responder, large=False).on_batch(batch_payload(*[entry(OP_BULK)] * 2))
     assert list(frame[LENGTH_BYTES + HEAD_BYTES :][:2]) == [DIFFERS, NOT_ASSIGNED]
 
 
@@ -383,13 +385,13 @@ BAD_BATCHES = {
 
 
 @pytest.mark.parametrize("payload", BAD_BATCHES.values(), ids=BAD_BATCHES.keys())
-def test_a_malformed_batch_ends_the_connection(payload: bytes) -> None:
+def test_malformed_batch_is_rejected(payload: bytes) -> None:
     with pytest.raises(FrameInvalid):
-        BatchServer(Scripted(OK, OK), large=False).on_batch(payload)
+        BatchServer(ScriptedHandler(OK, OK), large=False).on_batch(payload)
 
 
-def test_who_has_no_room_for_hints_is_remembered_by_owner_and_for_a_while() -> None:
-    link = Asking().link
+def test_hint_rejections_are_remembered_per_owner_until_they_expire() -> None:
+    link = OpenLink().link
     for owner in range(1, 100):
         link.on_hint_refused(owner, now=owner, until=owner + 10)
     assert link.refuses_hints(99, 100)
@@ -401,16 +403,16 @@ def test_who_has_no_room_for_hints_is_remembered_by_owner_and_for_a_while() -> N
     assert not link.refuses_hints(99, 100)
 
 
-def test_a_probe_is_an_empty_batch_and_only_sent_when_nothing_else_is() -> None:
-    asking = Asking()
-    asking.link.probe()
-    asking.link.probe()
-    (batch,) = asking.take()
+def test_probe_sends_an_empty_batch_only_if_nothing_else_is_pending() -> None:
+    sender = OpenLink()
+    sender.link.probe()
+    sender.link.probe()
+    (batch,) = sender.take()
     assert entries_of(batch) == []
-    asking.link.probe()
-    assert asking.take() == []
-    asking.link.on_responses(answers_payload(1, []), 300)
-    assert asking.link.last_response_at == 300
-    asking.put(RecordingHandler())
-    asking.link.probe()
-    assert len(asking.take()) == 1
+    sender.link.probe()
+    assert sender.take() == []
+    sender.link.on_responses(answers_payload(1, []), 300)
+    assert sender.link.last_response_at == 300
+    sender.put(RecordingHandler())
+    sender.link.probe()
+    assert len(sender.take()) == 1

@@ -47,7 +47,7 @@ def payload_of(framed: bytes) -> bytes:
     st.tuples(u32, u8, ids, short, short, short, st.binary(max_size=200), short, ids),
     st.tuples(u64, u64, u64, u8, u8, u8, u64),
 )
-def test_a_put_is_read_as_it_was_packed(
+def test_put_frame_round_trips(
     bodies: tuple[int, int, bytes, bytes, bytes, bytes, bytes, bytes, bytes],
     settings: tuple[int, int, int, int, int, int, int],
 ) -> None:
@@ -78,7 +78,7 @@ def test_a_put_is_read_as_it_was_packed(
 
 
 @given(u32, u8, ids, short, short, u8, u8)
-def test_a_get_is_read_as_it_was_packed(
+def test_get_frame_round_trips(
     request: int,
     flags: int,
     table: bytes,
@@ -101,7 +101,7 @@ def test_a_get_is_read_as_it_was_packed(
     assert payload[GET_HEAD_BYTES:] == partition_key + sort_key
 
 
-def test_a_put_s_answer_names_each_ack() -> None:
+def test_put_response_lists_each_ack() -> None:
     acks = pack_ack(1, LEVEL_DISK, 0) + pack_ack(65_535, 1, 1)
     payload = payload_of(put_ok_frame(7, 1, 2, acks, b"context"))
     assert unpack_put_ok(payload, 0) == (framing.PUT_OK, 0, 2, 7, 1, 2, 7)
@@ -110,13 +110,13 @@ def test_a_put_s_answer_names_each_ack() -> None:
     assert payload[PUT_OK_HEAD_BYTES + 2 * ACK_BYTES :] == b"context"
 
 
-def test_a_get_s_answer_carries_replicas_context_and_values() -> None:
+def test_get_response_contains_replicas_context_and_values() -> None:
     payload = payload_of(get_ok_frame(7, FOUND, 3, b"\1\0\3\0", b"context", 2, b"two values"))
     assert unpack_get_ok(payload, 0) == (framing.GET_OK, FOUND, 2, 7, 3, 2, 7)
     assert payload[GET_OK_HEAD_BYTES:] == b"\1\0\3\0" + b"context" + b"two values"
 
 
-def test_a_failure_says_why() -> None:
+def test_failure_frames_contain_code_and_message() -> None:
     refused = payload_of(refused_frame(7, QUORUM_NOT_MET, "zu wenige Knoten für w=2"))
     assert client_frames.unpack_failure(refused, 0) == (framing.REFUSED, QUORUM_NOT_MET, 0, 7)
     assert refused[FAILURE_HEAD_BYTES:].decode() == "zu wenige Knoten für w=2"
@@ -125,7 +125,7 @@ def test_a_failure_says_why() -> None:
     assert unknown[FAILURE_HEAD_BYTES:] == b"1 of 2 acks"
 
 
-def test_a_relayed_request_differs_in_its_number_and_flag_alone() -> None:
+def test_forwarding_changes_only_the_request_number_and_flag() -> None:
     framed = get_frame(7, 0, b"a table!", b"alice", b"", 0, 255)
     relayed = renumbered(payload_of(framed), 0xFFFFFFFF, FORWARDED)
     assert relayed == get_frame(0xFFFFFFFF, FORWARDED, b"a table!", b"alice", b"", 0, 255)

@@ -30,21 +30,21 @@ def payload_of(framed: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("message", CONTROL_MESSAGES, ids=lambda message: type(message).__name__)
-def test_a_control_message_survives_the_wire(message: Message) -> None:
+def test_control_message_round_trips(message: Message) -> None:
     assert decode_control(payload_of(encode(message))) == message
 
 
-def test_the_first_messages_have_kinds_of_their_own() -> None:
+def test_handshake_messages_have_their_own_frame_kinds() -> None:
     assert decode_hello(payload_of(encode(HELLO_MESSAGE))) == HELLO_MESSAGE
     assert decode_reply(payload_of(encode(WELCOME_MESSAGE))) == WELCOME_MESSAGE
     reject = Reject("version", "this node speaks version 1, not 9")
     assert decode_reply(payload_of(encode(reject))) == reject
-    kinds = [encode(each)[LENGTH_BYTES] for each in (HELLO_MESSAGE, WELCOME_MESSAGE, reject)]
+    kinds = [encode(message)[LENGTH_BYTES] for message in (HELLO_MESSAGE, WELCOME_MESSAGE, reject)]
     assert kinds == [HELLO, WELCOME, REJECT]
     assert encode(TablesUpdated(1))[LENGTH_BYTES] == CONTROL
 
 
-def test_fields_that_a_newer_node_adds_are_passed_over() -> None:
+def test_extra_fields_from_a_newer_node_are_ignored() -> None:
     newer = msgspec.msgpack.encode([13, 1, None, False, "and", ["what", "not"]])
     assert decode_control(bytes((CONTROL,)) + newer) == TablesUpdated(1)
 
@@ -68,7 +68,7 @@ GARBAGE = {
 
 
 @pytest.mark.parametrize("payload", GARBAGE.values(), ids=GARBAGE.keys())
-def test_garbage_is_no_message(payload: bytes) -> None:
+def test_malformed_payload_is_rejected(payload: bytes) -> None:
     with pytest.raises(MessageInvalid):
         decode_control(payload)
     for kind, decode in ((HELLO, decode_hello), (WELCOME, decode_reply), (REJECT, decode_reply)):
@@ -76,7 +76,7 @@ def test_garbage_is_no_message(payload: bytes) -> None:
             decode(bytes((kind,)) + payload[1:])
 
 
-def test_a_message_of_another_kind_is_refused() -> None:
+def test_message_of_an_unexpected_kind_is_rejected() -> None:
     for decode in (decode_hello, decode_reply):
         with pytest.raises(MessageInvalid):
             decode(payload_of(encode(TablesUpdated(1))))
@@ -87,7 +87,7 @@ def test_a_message_of_another_kind_is_refused() -> None:
 
 
 @given(st.sampled_from(CONTROL_MESSAGES), st.data())
-def test_a_mangled_message_is_refused_or_is_another_message(
+def test_corrupted_message_decodes_or_raises_message_invalid(
     message: Message, data: st.DataObject
 ) -> None:
     mangled = bytearray(payload_of(encode(message)))

@@ -13,7 +13,7 @@ LARGE = 1 << 20
     st.lists(st.one_of(st.binary(min_size=1, max_size=40), st.just(b"x" * 70_000)), max_size=6),
     st.lists(st.integers(1, 90_000), min_size=1, max_size=12),
 )
-def test_payloads_come_out_whole_and_in_order_whatever_the_chunks(
+def test_payloads_are_reassembled_in_order_for_any_chunk_sizes(
     payloads: list[bytes], sizes: list[int]
 ) -> None:
     stream = b"".join(frame(payload) for payload in payloads)
@@ -28,7 +28,7 @@ def test_payloads_come_out_whole_and_in_order_whatever_the_chunks(
     assert out == payloads
 
 
-def test_what_follows_a_large_frame_in_the_same_chunk_is_not_lost() -> None:
+def test_bytes_after_a_large_frame_in_the_same_chunk_are_kept() -> None:
     reader = FrameReader(LARGE)
     large = frame(b"x" * 100_000)
     assert reader.feed(frame(b"first") + large[:30]) == [b"first"]
@@ -40,7 +40,7 @@ def test_what_follows_a_large_frame_in_the_same_chunk_is_not_lost() -> None:
     assert reader.feed(frame(b"half")[5:]) == [b"half"]
 
 
-def test_before_the_handshake_only_small_frames_pass() -> None:
+def test_only_small_frames_are_accepted_before_the_handshake() -> None:
     reader = FrameReader()
     assert reader.feed(frame(b"h" * HANDSHAKE_BYTES_MAX)) == [b"h" * HANDSHAKE_BYTES_MAX]
     with pytest.raises(
@@ -53,7 +53,7 @@ def test_before_the_handshake_only_small_frames_pass() -> None:
 
 
 @pytest.mark.parametrize("length", [0, LARGE + 1, 0xFFFFFFFF])
-def test_a_length_of_nought_or_beyond_the_limit_is_refused_at_once(length: int) -> None:
+def test_zero_or_oversized_frame_length_is_rejected_immediately(length: int) -> None:
     reader = FrameReader(LARGE)
     with pytest.raises(FrameInvalid, match=f"declares a length of {length} bytes"):
         reader.feed(length.to_bytes(LENGTH_BYTES, "little"))
@@ -63,7 +63,7 @@ def test_a_length_of_nought_or_beyond_the_limit_is_refused_at_once(length: int) 
     ("begin", "named"),
     [(b"GET / HTTP/1.1", "GET"), (b"PUT /x", "PUT"), (b"HTTP/1.1 400 Bad Request", "HTTP")],
 )
-def test_http_is_told_as_such(begin: bytes, named: str) -> None:
+def test_http_traffic_is_recognized_in_the_error_message(begin: bytes, named: str) -> None:
     with pytest.raises(
         FrameInvalid, match=f"looks like HTTP, because it begins with {named}[.] .*--http"
     ):

@@ -58,18 +58,18 @@ def names(count: int) -> list[bytes]:
 
 
 def single_node_with_rows(count: int, size: int = 4) -> OneNode:
-    one = OneNode(count=1, n=1, durable=False)
+    harness = OneNode(count=1, n=1, durable=False)
     for name in names(count):
-        one.put(KEY, name.ljust(size, b"."), durability=0, sort_key=name)
-    one.put(b"bob", durability=0, sort_key=b"00001")
-    one.client.take()
-    return one
+        harness.put(KEY, name.ljust(size, b"."), durability=0, sort_key=name)
+    harness.put(b"bob", durability=0, sort_key=b"00001")
+    harness.client.take()
+    return harness
 
 
-def read_page(one: OneNode, request: RangeQuery) -> RangeAnswer:
-    one.question(request)
-    one.advance(1_000)
-    response = one.client.message(RangeAnswer)
+def read_page(harness: OneNode, request: RangeQuery) -> RangeAnswer:
+    harness.question(request)
+    harness.advance(1_000)
+    response = harness.client.message(RangeAnswer)
     assert response.request == request.request
     return response
 
@@ -87,11 +87,11 @@ def results_by_sort_key(response: RangeAnswer) -> dict[bytes, Found]:
 
 @pytest.mark.parametrize("reverse", [False, True])
 def test_consecutive_pages_have_no_gaps_or_duplicates(reverse: bool) -> None:
-    one = single_node_with_rows(150)
+    harness = single_node_with_rows(150)
     rows: list[bytes] = []
     request = query(limit=7, reverse=reverse)
     while True:
-        response = read_page(one, request)
+        response = read_page(harness, request)
         rows += sort_keys(response)
         if response.resume is None:
             break
@@ -104,8 +104,8 @@ def test_consecutive_pages_have_no_gaps_or_duplicates(reverse: bool) -> None:
 
 
 def test_invalid_range_query_is_rejected() -> None:
-    one = single_node_with_rows(1)
-    long = bytes(one.config.sort_key_bytes_max + 2)
+    harness = single_node_with_rows(1)
+    long = bytes(harness.config.sort_key_bytes_max + 2)
     no_table, no_key = query(), query()
     no_table.table_id = b"no table"
     no_key.partition_key = b""
@@ -118,9 +118,9 @@ def test_invalid_range_query_is_rejected() -> None:
         (query(long), TOO_LARGE),
         (query(end=long), TOO_LARGE),
     ):
-        refused = one.answer_to(request, ControlRefused)
+        refused = harness.answer_to(request, ControlRefused)
         assert refused.code == code, refused.text
-    assert one.client.in_flight == 0
+    assert harness.client.in_flight == 0
 
 
 # Several replicas.
@@ -129,11 +129,11 @@ def test_invalid_range_query_is_rejected() -> None:
 def write_to_one_member(cluster: Cluster, member_id: int, writes: dict[bytes, bytes]) -> None:
     """Write rows to a single member, without replicating them."""
     cluster.stop(member_id)
-    one = cluster[member_id]
+    harness = cluster[member_id]
     for sort_key, value in writes.items():
-        one.put(KEY, value, durability=0, w=1, sort_key=sort_key, sloppy=0)
-    one.end_turn()
-    one.client.take()
+        harness.put(KEY, value, durability=0, w=1, sort_key=sort_key, sloppy=0)
+    harness.end_turn()
+    harness.client.take()
     for other in cluster.nodes:
         if other != member_id:
             cluster.join(member_id, other)
@@ -150,14 +150,14 @@ def read(cluster: Cluster, member_id: int, request: RangeQuery) -> RangeAnswer:
 
 
 def test_replica_returns_only_rows_whose_hashes_differ() -> None:
-    one = single_node_with_rows(10)
-    replica = one.node.replica
-    start = one.key(KEY)
+    harness = single_node_with_rows(10)
+    replica = harness.node.replica
+    start = harness.key(KEY)
     end = end_of_key(start)
     same = replica.chunks.read(start, end, False, False)
 
     def ask(hashes: bytes) -> int:
-        one.env.now += 1
+        harness.env.now += 1
         body = encode_chunk_message(RangeChunkQuery(end, False, hashes))
         return replica.on_range(start, body, 1, 0, False)
 
@@ -166,7 +166,7 @@ def test_replica_returns_only_rows_whose_hashes_differ() -> None:
     response = decode_chunk_response(replica.payload)
     assert [sort_key for sort_key, _ in response.rows] == [b"00000"]
     assert (response.missing, response.start, response.end) == ([9], start, end)
-    one.put(KEY, bytes(one.config.large_bytes), durability=0, sort_key=b"large")
+    harness.put(KEY, bytes(harness.config.large_bytes), durability=0, sort_key=b"large")
     assert ask(same.hashes()) == USE_LARGE_CONNECTION
     statuses = [
         replica.on_range(start, b"", 1, 0, False) for _ in range(CHUNKS_PER_ITERATION_MAX + 1)
@@ -175,15 +175,15 @@ def test_replica_returns_only_rows_whose_hashes_differ() -> None:
 
 
 def test_range_read_latency_is_reported_for_throttling_background_work() -> None:
-    one = OneNode().connect()
-    for member in one.others:
-        one.env.links[member].ranges = True
-    one.question(query(r=3))
-    one.advance(7_000)
-    for member in one.others:
-        one.answers(member, OK)
-    assert one.client.message(RangeAnswer).rows == []
-    assert one.env.latencies == [7_000]
+    harness = OneNode().connect()
+    for member in harness.others:
+        harness.env.links[member].ranges = True
+    harness.question(query(r=3))
+    harness.advance(7_000)
+    for member in harness.others:
+        harness.answers(member, OK)
+    assert harness.client.message(RangeAnswer).rows == []
+    assert harness.env.latencies == [7_000]
 
 
 @pytest.mark.parametrize("reverse", [False, True])
@@ -216,8 +216,8 @@ def test_non_owner_coordinates_a_range_read_from_the_owners() -> None:
     for name in names(100):
         cluster[owners[0]].put(KEY, name, sort_key=name, w=3, durability=0)
         cluster.settle()
-    for member, one in cluster.nodes.items():
-        one.client.take()
+    for member, harness in cluster.nodes.items():
+        harness.client.take()
         for reverse in (False, True):
             rows = results_by_sort_key(read(cluster, member, query(reverse=reverse)))
             assert list(rows) == sorted(names(100), reverse=reverse)
@@ -229,29 +229,31 @@ def test_fallback_nodes_serve_ranges_from_hints_when_owners_are_down() -> None:
     first, *others = cluster[1].owners_of(KEY)
     for owner in others:
         cluster.stop(owner)
-    one = cluster[first]
+    harness = cluster[first]
     for name in names(3):
-        one.put(KEY, name, sort_key=name, w=2, durability=0)
+        harness.put(KEY, name, sort_key=name, w=2, durability=0)
         cluster.settle()
-    one.client.take()
+    harness.client.take()
     response = read(cluster, first, query(r=2))
     assert (sort_keys(response), response.flags & FALLBACK_READ) == (names(3), FALLBACK_READ)
     cluster.stop(first)
-    fallback = next(member for member in one.fallbacks_of(KEY) if cluster[member].node.hints.count)
+    fallback = next(
+        member for member in harness.fallbacks_of(KEY) if cluster[member].node.hints.count
+    )
     assert sort_keys(read(cluster, fallback, query(r=1))) == names(3)
-    refused = one.answer_to(
+    refused = harness.answer_to(
         RangeQuery(5, DEFAULT_TABLE_ID, KEY, b"", None, False, 9, True, 2, 0), ControlRefused
     )
     assert refused.code == QUORUM_NOT_MET
 
 
 def test_peers_without_range_support_are_not_contacted() -> None:
-    one = OneNode().connect()
-    for link in one.env.links.values():
+    harness = OneNode().connect()
+    for link in harness.env.links.values():
         link.ranges = False
-    refused = one.answer_to(query(r=2), ControlRefused)
+    refused = harness.answer_to(query(r=2), ControlRefused)
     assert "older version" in refused.text
-    assert all(not one.asked(member) for member in one.others)
+    assert all(not harness.asked(member) for member in harness.others)
 
 
 def test_page_ends_early_when_owners_time_out() -> None:
@@ -259,20 +261,20 @@ def test_page_ends_early_when_owners_time_out() -> None:
     for name in names(ROWS_MAX + 1):
         cluster[1].put(KEY, name, sort_key=name, w=3, durability=0)
         cluster.settle()
-    one = cluster[1]
-    one.client.take()
-    one.question(query(r=2))
-    one.end_turn()
+    harness = cluster[1]
+    harness.client.take()
+    harness.question(query(r=2))
+    harness.end_turn()
     cluster.settle()  # The replicas compare the first chunk.
     cluster.cut(1)
-    cluster.advance(one.config.request_timeout_ms * 1000 + 100_000)
-    response = one.client.message(RangeAnswer)
+    cluster.advance(harness.config.request_timeout_ms * 1000 + 100_000)
+    response = harness.client.message(RangeAnswer)
     assert (sort_keys(response), response.resume) == (names(ROWS_MAX), names(ROWS_MAX)[-1] + b"\0")
-    one.question(query(response.resume or b"", r=2))
-    cluster.advance(one.config.request_timeout_ms * 1000 + 100_000)
-    refused = one.client.message(ControlRefused)
+    harness.question(query(response.resume or b"", r=2))
+    cluster.advance(harness.config.request_timeout_ms * 1000 + 100_000)
+    refused = harness.client.message(ControlRefused)
     assert refused.code == QUORUM_NOT_MET
-    assert one.client.in_flight == one.node.feature(RangeReads).open == 0
+    assert harness.client.in_flight == harness.node.feature(RangeReads).open == 0
 
 
 # Peer responses that the test supplies.
@@ -281,12 +283,12 @@ def test_page_ends_early_when_owners_time_out() -> None:
 ROW = first_record(a_value(dot(8, 1), b"row"))
 
 
-def connect_range_peers(one: OneNode) -> OneNode:
+def connect_range_peers(harness: OneNode) -> OneNode:
     """Connect the node to peers that support range reads."""
-    one.connect()
-    for link in (*one.env.links.values(), *one.env.large_links.values()):
+    harness.connect()
+    for link in (*harness.env.links.values(), *harness.env.large_links.values()):
         link.ranges = True
-    return one
+    return harness
 
 
 class PendingRangeRead:
@@ -296,13 +298,13 @@ class PendingRangeRead:
     """
 
     def __init__(self, r: int = 2) -> None:
-        self.one = connect_range_peers(OneNode())
-        self.one.put(KEY, b"mine", durability=0, w=1, sort_key=b"m")
+        self.harness = connect_range_peers(OneNode())
+        self.harness.put(KEY, b"mine", durability=0, w=1, sort_key=b"m")
         for member in (2, 3):
-            self.one.accepts(member)
-        self.one.client.take()
-        self.one.question(query(b"c", r=r))
-        self.contacted = [member for member in (2, 3) if self.one.asked(member)]
+            self.harness.accepts(member)
+        self.harness.client.take()
+        self.harness.question(query(b"c", r=r))
+        self.contacted = [member for member in (2, 3) if self.harness.asked(member)]
 
     @property
     def peer(self) -> int:
@@ -310,7 +312,7 @@ class PendingRangeRead:
 
     def next_peer(self) -> int:
         """Return the member that the coordinator contacts after the first peer."""
-        (member,) = (peer for peer in (2, 3) if peer != self.peer and self.one.asked(peer))
+        (member,) = (peer for peer in (2, 3) if peer != self.peer and self.harness.asked(peer))
         return member
 
     def respond(
@@ -323,14 +325,14 @@ class PendingRangeRead:
         status: int = RANGE_CHUNK,
         lacking: tuple[int, ...] = (),
     ) -> None:
-        low = self.one.key(KEY)
+        low = self.harness.key(KEY)
         response = RangeChunkResponse(
             low + start, end or end_of_key(low), behind, [*lacking], rows or []
         )
-        self.one.answers(member, (status, encode_chunk_message(response)))
+        self.harness.answers(member, (status, encode_chunk_message(response)))
 
     def page(self) -> RangeAnswer:
-        response = self.one.client.message(RangeAnswer)
+        response = self.harness.client.message(RangeAnswer)
         return response
 
 
@@ -339,7 +341,7 @@ def test_malformed_peer_response_does_not_count_toward_the_quorum(wrong: str) ->
     pending = PendingRangeRead()
     match wrong:
         case "garbage":
-            pending.one.answers(pending.peer, (RANGE_CHUNK, b"garbage"))
+            pending.harness.answers(pending.peer, (RANGE_CHUNK, b"garbage"))
         case "late start":
             pending.respond(pending.peer, start=b"x")
         case "another slice":
@@ -348,7 +350,7 @@ def test_malformed_peer_response_does_not_count_toward_the_quorum(wrong: str) ->
             pending.respond(pending.peer, [(b"d", b"garbage")])
         case _:
             pending.respond(pending.peer, status=RECORD_CATCHING_UP)
-    assert pending.one.client.take() == []
+    assert pending.harness.client.take() == []
     pending.respond(pending.next_peer(), [(b"d", ROW)])
     assert sort_keys(pending.page()) == [b"d", b"m"]
 
@@ -357,37 +359,37 @@ def test_chunk_is_retried_with_the_newer_generation_of_a_peer() -> None:
     pending = PendingRangeRead()
     generation = make_generation(2, 2)
     payload = pack("<QQ", generation, 0)
-    pending.one.answers(pending.peer, (STALE_GENERATION, payload))
-    pending.one.advance(1_000)
-    retries = [entry for member in (2, 3) for entry in pending.one.asked(member)]
+    pending.harness.answers(pending.peer, (STALE_GENERATION, payload))
+    pending.harness.advance(1_000)
+    retries = [entry for member in (2, 3) for entry in pending.harness.asked(member)]
     assert [entry.generation for entry in retries] == [generation]
 
 
 def test_chunk_in_flight_is_retried_when_its_owners_change() -> None:
     pending = PendingRangeRead()
-    one = pending.one
-    partition = one.ring.partition_of_engine_key(one.key(KEY))
-    topology = with_entry(one.node.ring.topology, partition, owners=(1, *pending.contacted))
-    one.learn(topology)
-    one.advance(1_000)
-    assert len(one.asked(pending.peer)) == 2
-    one.answers(pending.peer, (RANGE_CHUNK, b""))
-    one.answers(pending.peer, OK)
+    harness = pending.harness
+    partition = harness.ring.partition_of_engine_key(harness.key(KEY))
+    topology = with_entry(harness.node.ring.topology, partition, owners=(1, *pending.contacted))
+    harness.learn(topology)
+    harness.advance(1_000)
+    assert len(harness.asked(pending.peer)) == 2
+    harness.answers(pending.peer, (RANGE_CHUNK, b""))
+    harness.answers(pending.peer, OK)
     assert sort_keys(pending.page()) == [b"m"]
 
 
 @pytest.mark.parametrize(("trouble", "code"), [("drop", UNKNOWN_TABLE), ("room", OVERLOADED)])
 def test_queued_page_is_rejected_after_table_drop_or_overload(trouble: str, code: int) -> None:
-    one = OneNode(count=1, n=1, config=NodeConfig(requests_in_flight_max=1))
+    harness = OneNode(count=1, n=1, config=NodeConfig(requests_in_flight_max=1))
     other = RecordingPort()
-    table = one.create("carts")
-    one.question(query(), other)
-    one.question(RangeQuery(5, table, KEY, b"", None, False, 9, True, 0))
-    assert one.client.take() == [], "one slice in a turn"
+    table = harness.create("carts")
+    harness.question(query(), other)
+    harness.question(RangeQuery(5, table, KEY, b"", None, False, 9, True, 0))
+    assert harness.client.take() == [], "one slice in a turn"
     if trouble == "drop":
-        one.question(TableDrop(2, "carts"), other)
+        harness.question(TableDrop(2, "carts"), other)
     else:
-        one.put(w=1, durability=1, client=other)
-    one.advance(1_000)
-    refused = one.client.message(ControlRefused)
+        harness.put(w=1, durability=1, client=other)
+    harness.advance(1_000)
+    refused = harness.client.message(ControlRefused)
     assert refused.code == code

@@ -243,39 +243,39 @@ def test_recovery_is_rejected_while_a_voter_majority_is_available(
     cluster = Cluster(count=4)
     if decided:
         agree_on_first_topology(cluster)
-    one = cluster[asked]
-    one.question(RecoverQuery(2, []))
-    run_until(cluster, lambda: bool(one.client.payloads))
-    refused = one.client.message(ControlRefused)
+    harness = cluster[asked]
+    harness.question(RecoverQuery(2, []))
+    run_until(cluster, lambda: bool(harness.client.payloads))
+    refused = harness.client.message(ControlRefused)
     assert "a majority of the voters is available (a, b, c)" in refused.text
 
 
-def rejection_text(one: OneNode, request: JoinQuery | MemberChange) -> str:
-    refused = one.answer_to(request, ControlRefused)
-    assert one.client.in_flight == 0
+def rejection_text(harness: OneNode, request: JoinQuery | MemberChange) -> str:
+    refused = harness.answer_to(request, ControlRefused)
+    assert harness.client.in_flight == 0
     return refused.text
 
 
 def test_invalid_join_or_member_change_is_rejected_immediately() -> None:
-    one = OneNode(count=4)
-    ahead = JoinQuery(1, "z", "127.0.0.1", 7500, wall=one.env.wall + 100 * SECOND)
-    assert "the clock of z is 100 s ahead of that of a" in rejection_text(one, ahead)
-    one.node.tables.learn([TableSettings("carts", b"a table!", 1, 1, Resolution.MAP)])
+    harness = OneNode(count=4)
+    ahead = JoinQuery(1, "z", "127.0.0.1", 7500, wall=harness.env.wall + 100 * SECOND)
+    assert "the clock of z is 100 s ahead of that of a" in rejection_text(harness, ahead)
+    harness.node.tables.learn([TableSettings("carts", b"a table!", 1, 1, Resolution.MAP)])
     # A joining node sends its request through a client of its own release.
-    one.client.resolutions = FIRST_RESOLUTIONS
+    harness.client.resolutions = FIRST_RESOLUTIONS
     older = JoinQuery(1, "z", "127.0.0.1", 7500)
     text = "z runs an older kvorum that does not support the resolution map of table 'carts'"
-    assert text in rejection_text(one, older)
-    assert "no member 'z'" in rejection_text(one, MemberChange(1, "z", "stay"))
-    one.node.peer_features.formats[2] = 1
-    assert "b runs an older version" in rejection_text(one, MemberChange(1, "d", "leave"))
+    assert text in rejection_text(harness, older)
+    assert "no member 'z'" in rejection_text(harness, MemberChange(1, "z", "stay"))
+    harness.node.peer_features.formats[2] = 1
+    assert "b runs an older version" in rejection_text(harness, MemberChange(1, "d", "leave"))
 
 
 def test_no_moves_are_planned_while_a_member_runs_an_older_version() -> None:
     cluster = Cluster(count=4)
     agree_on_first_topology(cluster)
-    for one in cluster.nodes.values():
-        one.node.peer_features.formats[1] = 1
+    for harness in cluster.nodes.values():
+        harness.node.peer_features.formats[1] = 1
     before = topology_at(cluster).epoch
     cluster[1].node.peer_features.formats[2] = 1
     assert not cluster[1].node.feature(Rebalancing).controller.may_plan()
@@ -289,15 +289,15 @@ def test_no_moves_are_planned_while_a_member_runs_an_older_version() -> None:
 
 def test_plan_that_fails_validation_is_not_executed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(next_topology, "check_plan", lambda *_: "it moves too much")
-    one = OneNode(count=4)
-    present = next_epoch(one.topology)
+    harness = OneNode(count=4)
+    present = next_epoch(harness.topology)
     targets = next_topology.Targets(present, ())
     assert [entry.owners for entry in targets.placed] == [
         entry.owners for entry in present.partitions
     ]
     assert targets.open == []
-    one.node.feature(Rebalancing).controller._planner.plan()
-    assert ("plan_refused", {"reason": "it moves too much"}) in one.env.reported
+    harness.node.feature(Rebalancing).controller._planner.plan()
+    assert ("plan_refused", {"reason": "it moves too much"}) in harness.env.reported
 
 
 def test_leaving_member_waits_while_too_few_other_members_are_alive() -> None:

@@ -15,10 +15,12 @@ from kvorum.model.cluster.topology import Topology, Word, decode_topology, encod
 from tests.support.members import some_topology
 
 EU, US = (1, 3, 5), (2, 4, 6)
-LOGS = 8  # In a progress report, this number means that the member has received all Raft logs.
+HAS_ALL_LOGS = (
+    8  # In a progress report, this number means that the member has received all Raft logs.
+)
 
 
-def decided(before: Topology, after: Topology) -> Topology:
+def checked_transition(before: Topology, after: Topology) -> Topology:
     """Check that the transition is valid, and return the new topology after an
     encoding round trip.
     """
@@ -26,71 +28,78 @@ def decided(before: Topology, after: Topology) -> Topology:
     return decode_topology(encode_topology(after))
 
 
-def begun() -> Topology:
+def promotion_started() -> Topology:
     """Return a topology in which the promotion of region us has just started."""
     named = tuple(
-        msgspec.structs.replace(each, disk=f"{each.id:02}")
-        for each in some_topology(6, 3, regions=("eu", "us")).members
+        msgspec.structs.replace(member, disk=f"{member.id:02}")
+        for member in some_topology(6, 3, regions=("eu", "us")).members
     )
     founded = successor_of(some_topology(6, 3, regions=("eu", "us")), 1, members=named)
-    return decided(founded, start_promotion(founded, 1, "us"))
+    return checked_transition(founded, start_promotion(founded, 1, "us"))
 
 
-def said(topology: Topology, *members: int) -> dict[int, Word]:
+def reports(topology: Topology, *members: int) -> dict[int, Word]:
     """Return progress reports for this epoch, in which only ``members`` have all Raft logs."""
-    return {each: Word(topology.epoch, [LOGS] if each in members else []) for each in (*EU, *US)}
+    return {
+        member: Word(topology.epoch, [HAS_ALL_LOGS] if member in members else [])
+        for member in (*EU, *US)
+    }
 
 
-def home(topology: Topology) -> str:
+def primary_region(topology: Topology) -> str:
     return primary_region_of(topology.members, topology.voters)
 
 
-def test_another_region_is_home_once_its_owners_have_all_logs_in_both_steps() -> None:
-    copying = begun()
-    assert next_step(copying, 1, said(copying, 2, 4), ()) is None
-    step = next_step(copying, 1, said(copying, *US), ())
+def test_region_becomes_primary_once_its_owners_have_all_logs_in_both_steps() -> None:
+    copying = promotion_started()
+    assert next_step(copying, 1, reports(copying, 2, 4), ()) is None
+    step = next_step(copying, 1, reports(copying, *US), ())
     assert step is not None
-    joint = decided(copying, step)
-    assert (home(joint), target_primary_region(joint)) == ("eu", "us")
-    assert next_step(joint, 1, said(copying, *US), ()) is None, "words of the epoch before"
-    step = next_step(joint, 1, said(joint, *US), ())
+    joint = checked_transition(copying, step)
+    assert (primary_region(joint), target_primary_region(joint)) == ("eu", "us")
+    assert next_step(joint, 1, reports(copying, *US), ()) is None, "words of the epoch before"
+    step = next_step(joint, 1, reports(joint, *US), ())
     assert step is not None
-    moved = decided(joint, step)
-    assert (home(moved), moved.voters, is_promoting(moved)) == ("us", US, False)
+    moved = checked_transition(joint, step)
+    assert (primary_region(moved), moved.voters, is_promoting(moved)) == ("us", US, False)
 
 
-def test_one_dead_owner_there_does_not_hold_the_change_up_and_most_of_them_do() -> None:
-    copying = begun()
-    assert next_step(copying, 1, said(copying, 2, 4), (6,)) is not None
-    assert next_step(copying, 1, said(copying, 2), (4, 6)) is None
+def test_promotion_tolerates_one_dead_owner_but_not_a_dead_majority() -> None:
+    copying = promotion_started()
+    assert next_step(copying, 1, reports(copying, 2, 4), (6,)) is not None
+    assert next_step(copying, 1, reports(copying, 2), (4, 6)) is None
 
 
 @pytest.mark.parametrize(
     ("gone", "doubted", "goes_back"),
     [(US, (), True), ((2,), (4,), True), ((), (2, 6), True), ((), (2,), False)],
 )
-def test_home_goes_on_alone_if_most_of_the_next_one_do_not_answer_in_the_last_step(
+def test_joint_phase_is_reverted_if_most_of_the_target_region_is_unavailable(
     gone: tuple[int, ...], doubted: tuple[int, ...], goes_back: bool
 ) -> None:
-    copying = begun()
-    joint = next_step(copying, 1, said(copying, *US), ())
+    copying = promotion_started()
+    joint = next_step(copying, 1, reports(copying, *US), ())
     assert joint is not None
-    back = next_step(joint, 1, {}, gone, doubted)
-    assert (back is not None) == goes_back
-    if back is not None:
-        assert back.home_change is not None
-        assert not back.home_change.joint
+    reverted = next_step(joint, 1, {}, gone, doubted)
+    assert (reverted is not None) == goes_back
+    if reverted is not None:
+        assert reverted.home_change is not None
+        assert not reverted.home_change.joint
 
 
-def test_a_change_can_be_taken_back() -> None:
-    copying = begun()
-    back = decided(copying, start_promotion(copying, 1, None))
-    assert (home(back), target_primary_region(back), is_promoting(back)) == ("eu", "eu", False)
+def test_promotion_can_be_canceled() -> None:
+    copying = promotion_started()
+    reverted = checked_transition(copying, start_promotion(copying, 1, None))
+    assert (primary_region(reverted), target_primary_region(reverted), is_promoting(reverted)) == (
+        "eu",
+        "eu",
+        False,
+    )
 
 
 @pytest.mark.parametrize("region", ["us", "eu"])
-def test_voters_refuse_a_home_without_logs(region: str) -> None:
-    copying = begun()
+def test_voters_reject_a_primary_region_without_the_raft_logs(region: str) -> None:
+    copying = promotion_started()
     voters = US if region == "us" else EU
     after = msgspec.structs.replace(successor_of(copying, 1), voters=voters)
     assert ("has not received the Raft logs" in transition_error(copying, after)) == (
@@ -98,9 +107,9 @@ def test_voters_refuse_a_home_without_logs(region: str) -> None:
     )
 
 
-def test_home_stays_where_it_is_when_its_first_member_goes() -> None:
+def test_primary_region_is_unchanged_when_its_first_member_leaves_or_is_lost() -> None:
     """This holds even for the first topology, and when the member is removed by a recovery."""
     founded = some_topology(6, 3, regions=("eu", "us"))
     for state, after in (("leaving", successor_of), ("lost", recovered)):
         members = [msgspec.structs.replace(founded.members[0], state=state), *founded.members[1:]]
-        assert home(after(founded, 3, members)) == "eu"
+        assert primary_region(after(founded, 3, members)) == "eu"

@@ -34,14 +34,14 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("topology", "regions", "answering", "text"), REFUSED)
-def test_what_cannot_be_given_up_is_refused_with_the_reason(
+def test_invalid_region_removal_is_rejected_with_the_reason(
     topology: Topology, regions: list[str], answering: tuple[int, ...], text: str
 ) -> None:
     with pytest.raises(BadRequest, match=text):
         check_removal(topology, regions, 1, answering)
 
 
-def test_regions_of_which_nobody_answers_are_given_up() -> None:
+def test_region_without_responding_nodes_can_be_declared_lost() -> None:
     check_removal(TWO, ["us"], 1, (3, 5))
     check_removal(THREE, ["us"], 1, (3, 4))
     check_removal(THREE, ["us", "asia"], 1, (4,))
@@ -51,7 +51,7 @@ def recovery(*regions: str) -> Recovery:
     return Recovery(RecordingPort(), RecoverQuery(7, [], list(regions)), 0)
 
 
-def test_voters_decide_it_where_they_can() -> None:
+def test_region_removal_is_proposed_to_the_voters_as_a_valid_transition() -> None:
     edit = recovery("us")
     after = edit.proposal(TWO, 1)
     assert not edit.is_applied(TWO)
@@ -65,18 +65,18 @@ def test_voters_decide_it_where_they_can() -> None:
     )
 
 
-def test_asking_twice_does_not_give_up_who_has_joined_meanwhile() -> None:
+def test_repeated_removal_spares_a_member_that_is_still_joining() -> None:
     edit = recovery("us")
-    named = [replace(each, disk=f"{each.id:02}") for each in TWO.members]
+    named = [replace(member, disk=f"{member.id:02}") for member in TWO.members]
     topology = edit.proposal(successor_of(TWO, 1, named), 1)
     assert edit.is_applied(topology)
-    for disk, is_made in (("", True), ("7d", False)):
+    for disk, is_applied in (("", True), ("7d", False)):
         joined = Member(7, "g", "10.0.0.7", 7401, region="us", disk=disk)
         after = successor_of(topology, 1, members=(*topology.members, joined))
-        assert edit.is_applied(after) == is_made
+        assert edit.is_applied(after) == is_applied
 
 
-def test_each_side_has_a_list_of_its_own_and_neither_succeeds_the_other() -> None:
+def test_regions_that_declare_each_other_lost_get_incomparable_topologies() -> None:
     eu, us = recovery("us").proposal(TWO, 1), recovery("eu").apply(TWO, 2)
     assert (us.epoch, us.regions, us.removals) == (1 + RECOVERY_EPOCH_JUMP + 2, ("us",), ("eu",))
     assert not is_newer(us, eu)
@@ -87,21 +87,21 @@ def test_each_side_has_a_list_of_its_own_and_neither_succeeds_the_other() -> Non
     assert lineage_id(us) == TWO.cluster_id + b"eu/"
 
 
-def test_a_region_whose_name_begins_with_anothers_is_another_one() -> None:
+def test_lineage_distinguishes_region_names_with_a_common_prefix() -> None:
     assert not extends_removals(("us-east",), ("us",))
     east = some_topology(4, partitions=1, regions=("eu", "us-east"))
     gone = recovery("us-east").proposal(east, 1)
     assert not lineage_id(gone).startswith(lineage_id(recovery("us").proposal(TWO, 1)))
 
 
-def test_the_list_stays_when_other_regions_come_and_go() -> None:
+def test_successive_region_removals_accumulate() -> None:
     first = recovery("us").proposal(THREE, 1)
     second = recovery("asia").proposal(first, 1)
     assert second.removals == ("us", "asia")
     assert transition_error(first, second) == ""
 
 
-def test_people_are_told_when_that_was_and_by_whom() -> None:
+def test_removal_text_names_the_time_and_the_surviving_region() -> None:
     after = with_note(TWO, recovery("us").proposal(TWO, 1), WALL)
     assert [note.why for note in after.history] == ["the region us is given up as lost"]
     assert removal_text(after, "us") == "given up as lost by eu at 2023-11-14 22:13 UTC"

@@ -10,92 +10,96 @@ from tests.support.fakes.recording import OneNode
 from tests.support.members import next_epoch
 
 
-def edited(topology: Topology, *places: int) -> Topology:
+def edited(topology: Topology, *indexes: int) -> Topology:
     """Return the topology with a new port and zone for the members at these indexes."""
     members = [
         msgspec.structs.replace(member, port=member.port + 100, zone="east")
-        if place in places
+        if index in indexes
         else member
-        for place, member in enumerate(topology.members)
+        for index, member in enumerate(topology.members)
     ]
     return msgspec.structs.replace(topology, members=tuple(members))
 
 
-def test_each_node_moves_itself_and_whoever_answers_where_the_file_has_it() -> None:
-    one = OneNode()
-    one.learn(next_epoch(one.topology))
-    present = one.node.ring.topology
-    assert moved_members(one.store, one.topology, present, 1) == {}, "the file is as it was"
-    given = edited(one.topology, 0, 1, 2)
-    assert [*moved_members(one.store, given, present, 1)] == [1, 2, 3]
-    file = EditedFile(one.node, given)
-    one.connect(2)
+def test_node_proposes_its_own_new_address_and_those_of_reachable_peers() -> None:
+    harness = OneNode()
+    harness.learn(next_epoch(harness.topology))
+    present = harness.node.ring.topology
+    assert moved_members(harness.store, harness.topology, present, 1) == {}, "the file is as it was"
+    from_file = edited(harness.topology, 0, 1, 2)
+    assert [*moved_members(harness.store, from_file, present, 1)] == [1, 2, 3]
+    file = EditedFile(harness.node, from_file)
+    harness.connect(2)
     moved = file.successor()
-    ports = [member.port for member in one.topology.members]
-    assert [each.port for each in moved.members] == [ports[0] + 100, ports[1] + 100, ports[2]]
-    assert [each.zone for each in moved.members] == [
+    ports = [member.port for member in harness.topology.members]
+    assert [peer.port for peer in moved.members] == [ports[0] + 100, ports[1] + 100, ports[2]]
+    assert [peer.zone for peer in moved.members] == [
         "east",
-        *(each.zone for each in present.members[1:]),
+        *(peer.zone for peer in present.members[1:]),
     ]
-    one.learn(moved)
+    harness.learn(moved)
     assert file.successor() is None
     assert file.moved, "the third has not answered yet"
-    one.connect(3)
+    harness.connect(3)
     last = file.successor()
-    one.learn(last)
+    harness.learn(last)
     assert file.successor() is None
     assert not file.moved
-    assert moved_members(one.store, given, one.node.ring.topology, 1) == {}
+    assert moved_members(harness.store, from_file, harness.node.ring.topology, 1) == {}
 
 
-def test_an_address_that_the_cluster_has_changed_later_wins_against_the_same_old_file() -> None:
-    one = OneNode()
-    one.learn(next_epoch(one.topology))
-    one.learn(next_epoch(one.node.ring.topology, members=edited(one.topology, 0, 1).members))
-    assert moved_members(one.store, one.topology, one.node.ring.topology, 1) == {}
+def test_unchanged_file_does_not_revert_a_later_address_change() -> None:
+    harness = OneNode()
+    harness.learn(next_epoch(harness.topology))
+    harness.learn(
+        next_epoch(harness.node.ring.topology, members=edited(harness.topology, 0, 1).members)
+    )
+    assert moved_members(harness.store, harness.topology, harness.node.ring.topology, 1) == {}
 
 
-def test_who_begins_with_an_empty_disk_and_a_new_address_tells_it() -> None:
-    one = OneNode(topology=edited(OneNode().topology, 0))
-    one.learn(next_epoch(edited(one.topology)))
-    assert not one.node.feature(Rebalancing).edited_file.moved
+def test_node_with_empty_disk_proposes_its_new_address() -> None:
+    harness = OneNode(topology=edited(OneNode().topology, 0))
+    harness.learn(next_epoch(edited(harness.topology)))
+    assert not harness.node.feature(Rebalancing).edited_file.moved
     other = OneNode(topology=edited(OneNode().topology, 0))
     other.learn(next_epoch(OneNode().topology))
     moved = other.node.feature(Rebalancing).edited_file.successor()
     assert moved.members[0].address == other.topology.members[0].address
 
 
-def test_an_edit_that_gives_two_members_one_address_is_refused_once_and_kept_out() -> None:
-    one = OneNode()
-    one.learn(next_epoch(one.topology))
-    first, second, third = one.topology.members
+def test_edit_with_duplicate_address_is_rejected_and_reported_once() -> None:
+    harness = OneNode()
+    harness.learn(next_epoch(harness.topology))
+    first, second, third = harness.topology.members
     same = msgspec.structs.replace(first, port=second.port)
     file = EditedFile(
-        one.node, msgspec.structs.replace(one.topology, members=(same, second, third))
+        harness.node, msgspec.structs.replace(harness.topology, members=(same, second, third))
     )
-    one.env.reported.clear()
+    harness.env.reported.clear()
     assert file.successor() is file.successor() is None
-    assert one.env.events == ["topology_refused"]
+    assert harness.env.events == ["topology_refused"]
 
 
-def test_a_start_with_the_file_as_the_cluster_has_it_makes_the_next_edit_known() -> None:
-    one = OneNode()
-    one.learn(next_epoch(one.topology))
-    one.store.delete(KEY_FILE)
-    present = one.node.ring.topology
+def test_start_with_unedited_file_records_it_so_that_later_edits_are_detected() -> None:
+    harness = OneNode()
+    harness.learn(next_epoch(harness.topology))
+    harness.store.delete(KEY_FILE)
+    present = harness.node.ring.topology
     for _ in range(2):
-        assert not EditedFile(one.node, one.topology).moved
-    assert [*moved_members(one.store, edited(one.topology, 1), present, 1)] == [2]
-    one.learn(next_epoch(present, members=edited(one.topology, 1).members))
-    moved = moved_members(one.store, edited(one.topology, 1), one.node.ring.topology, 1)
+        assert not EditedFile(harness.node, harness.topology).moved
+    assert [*moved_members(harness.store, edited(harness.topology, 1), present, 1)] == [2]
+    harness.learn(next_epoch(present, members=edited(harness.topology, 1).members))
+    moved = moved_members(harness.store, edited(harness.topology, 1), harness.node.ring.topology, 1)
     assert moved == {}, "the cluster has it there by now"
 
 
-def test_nothing_is_proposed_before_the_moved_member_answers_there() -> None:
-    one = OneNode()
-    one.learn(next_epoch(one.topology))
-    one.node.feature(Rebalancing).edited_file = EditedFile(one.node, edited(one.topology, 1))
-    one.env.sent.clear()
-    one.node.feature(Rebalancing).controller._try_edits()
-    assert one.node.feature(Rebalancing).edited_file.moved
-    assert one.env.sent == []
+def test_new_address_is_not_proposed_until_the_member_responds_there() -> None:
+    harness = OneNode()
+    harness.learn(next_epoch(harness.topology))
+    harness.node.feature(Rebalancing).edited_file = EditedFile(
+        harness.node, edited(harness.topology, 1)
+    )
+    harness.env.sent.clear()
+    harness.node.feature(Rebalancing).controller._try_edits()
+    assert harness.node.feature(Rebalancing).edited_file.moved
+    assert harness.env.sent == []

@@ -35,52 +35,54 @@ def fill(
     cluster.sync()
 
 
-def held(cluster: Cluster) -> list[int]:
+def record_counts(cluster: Cluster) -> list[int]:
     """Return the number of records on each node."""
-    return [len(one.store.scan(b"\x01", b"\x02", 10 * MANY)) for one in cluster.nodes.values()]
+    return [
+        len(harness.store.scan(b"\x01", b"\x02", 10 * MANY)) for harness in cluster.nodes.values()
+    ]
 
 
-def waiting(cluster: Cluster) -> list[tuple[int, int]]:
+def reap_backlog(cluster: Cluster) -> list[tuple[int, int]]:
     """Return each node's number of reap candidates, and of partitions whose list overflowed."""
-    answers = [one.node.status(1) for one in cluster.nodes.values()]
-    return [(answer.deletes_noted, answer.partitions_unlisted) for answer in answers]
+    statuses = [harness.node.status(1) for harness in cluster.nodes.values()]
+    return [(status.deletes_noted, status.partitions_unlisted) for status in statuses]
 
 
 def scanned(cluster: Cluster) -> list[int]:
-    return [one.env.counters.records_scanned for one in cluster.nodes.values()]
+    return [harness.env.counters.records_scanned for harness in cluster.nodes.values()]
 
 
-def test_deletes_of_a_long_absence_all_go_and_nothing_is_read_meanwhile() -> None:
+def test_tombstone_backlog_is_not_scanned_during_an_outage_and_reaped_after_it() -> None:
     cluster = Cluster()
     cluster.stop(3)
     fill(cluster, MANY)
     cluster.live(20)
-    assert held(cluster)[:2] == [MANY] * 2
-    assert waiting(cluster)[:2] == [(REAP_CANDIDATES_MAX, 1)] * 2
+    assert record_counts(cluster)[:2] == [MANY] * 2
+    assert reap_backlog(cluster)[:2] == [(REAP_CANDIDATES_MAX, 1)] * 2
     assert scanned(cluster) == [0] * 3, "there is no room for what would be found"
     for other in (1, 2):
         cluster.join(other, 3)
         cluster.join(3, other)
     for _ in range(24):
         cluster.live(5)
-        if held(cluster) == [0] * 3:
+        if record_counts(cluster) == [0] * 3:
             break
-    assert held(cluster) == [0] * 3
-    assert waiting(cluster) == [(0, 0)] * 3
+    assert record_counts(cluster) == [0] * 3
+    assert reap_backlog(cluster) == [(0, 0)] * 3
 
 
-def test_all_that_expires_goes() -> None:
+def test_all_expired_records_are_reaped() -> None:
     cluster = Cluster(config=QUICK)
     fill(cluster, MANY, flags=0, ttl=2 * SECOND)
-    assert waiting(cluster) == [(0, 0)] * 3
+    assert reap_backlog(cluster) == [(0, 0)] * 3
     cluster.live(1)
     assert scanned(cluster) == [0] * 3
     cluster.live(30)
-    assert held(cluster) == [0] * 3
-    assert not any(one.node.records.due for one in cluster.nodes.values())
+    assert record_counts(cluster) == [0] * 3
+    assert not any(harness.node.records.due for harness in cluster.nodes.values())
 
 
-def test_data_of_all_that_has_expired_goes_while_another_region_is_away(
+def test_data_of_expired_values_is_dropped_while_a_region_is_unavailable(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Twice, more records expire than the candidate list can hold."""
@@ -90,93 +92,93 @@ def test_data_of_all_that_has_expired_goes_while_another_region_is_away(
     for first in (0, MANY):
         fill(cluster, MANY, flags=0, ttl=2 * SECOND, first=first, w=1)
         cluster.live(12)
-        kept = cluster[1].store.scan(b"\x01", b"\x02", 10 * MANY)
-        assert len(kept) == first + MANY
-        assert not any(holds_value(copy, record_offset(copy), 0) for _, copy in kept)
+        rows = cluster[1].store.scan(b"\x01", b"\x02", 10 * MANY)
+        assert len(rows) == first + MANY
+        assert not any(holds_value(stored, record_offset(stored), 0) for _, stored in rows)
     before = scanned(cluster)
     cluster.live(20)
     assert scanned(cluster) == before, "there is nothing left to drop"
 
 
-def test_walks_for_expiry_rest_between() -> None:
+def test_expiry_scans_pause_between_runs() -> None:
     """When records expire continuously, each scan collects a batch of them."""
     cluster = Cluster(config=QUICK)
     for number in range(40):
         fill(cluster, 1, flags=0, ttl=SECOND, first=number)
         cluster.live(0.5)
-    walks = 20 * SECOND // SCAN_PAUSE_MIN_US + 1
-    assert all(each <= walks * 40 // 2 for each in scanned(cluster))
+    scans = 20 * SECOND // SCAN_PAUSE_MIN_US + 1
+    assert all(count <= scans * 40 // 2 for count in scanned(cluster))
     cluster.live(20)
-    assert held(cluster) == [0] * 3
+    assert record_counts(cluster) == [0] * 3
 
 
-def test_what_is_due_is_known_after_a_clean_stop() -> None:
-    one = OneNode(count=1, n=1)
+def test_scan_schedule_survives_a_clean_restart() -> None:
+    harness = OneNode(count=1, n=1)
     for number in range(MANY):
-        one.put(b"alice", b"", sort_key=sort_key(number), flags=TOMBSTONE)
-    one.put(b"bob", b"", ttl=50 * SECOND)
-    one.sync()
-    due = dict(one.node.records.due)
+        harness.put(b"alice", b"", sort_key=sort_key(number), flags=TOMBSTONE)
+    harness.put(b"bob", b"", ttl=50 * SECOND)
+    harness.sync()
+    due = dict(harness.node.records.due)
     assert sorted(due.values())[0] == NOW
     assert len(due) == 2
-    one.restart()
-    assert one.node.records.due == due
+    harness.restart()
+    assert harness.node.records.due == due
     for _ in range(200):
-        one.advance(SECOND // 2)
-        one.sync()
-    assert one.store.scan(b"\x01", b"\x02", MANY) == []
+        harness.advance(SECOND // 2)
+        harness.sync()
+    assert harness.store.scan(b"\x01", b"\x02", MANY) == []
 
 
-def walking() -> tuple[OneNode, int]:
+def node_with_paused_scan() -> tuple[OneNode, int]:
     """Return a node whose scan is paused because its candidate list is full, and the partition."""
-    one = OneNode()  # The peers are not connected.
+    harness = OneNode()  # The peers are not connected.
     for number in range(MANY + REAP_CANDIDATES_MAX):
-        one.put(b"alice", b"", sort_key=sort_key(number), flags=TOMBSTONE, w=1)
-    (partition,) = one.node.records.due
-    noted = one.node.records.unreaped[partition]
-    for key in list(noted)[: FREE_CANDIDATES_MIN + 1]:
-        del noted[key]
-    one.advance(5 * SECOND)
-    assert list(one.node.feature(TombstoneReaper).scan.scanners) == [partition]
-    assert one.node.records.candidate_capacity(partition) < FREE_CANDIDATES_MIN
-    return one, partition
+        harness.put(b"alice", b"", sort_key=sort_key(number), flags=TOMBSTONE, w=1)
+    (partition,) = harness.node.records.due
+    candidates = harness.node.records.unreaped[partition]
+    for key in list(candidates)[: FREE_CANDIDATES_MIN + 1]:
+        del candidates[key]
+    harness.advance(5 * SECOND)
+    assert list(harness.node.feature(TombstoneReaper).scan.scanners) == [partition]
+    assert harness.node.records.candidate_capacity(partition) < FREE_CANDIDATES_MIN
+    return harness, partition
 
 
-def make_room(one: OneNode, partition: int) -> None:
-    del one.node.records.unreaped[partition]
-    one.advance(2 * SECOND)
+def make_room(harness: OneNode, partition: int) -> None:
+    del harness.node.records.unreaped[partition]
+    harness.advance(2 * SECOND)
 
 
-def test_a_walk_goes_on_where_it_stood() -> None:
-    one, partition = walking()
-    at = one.node.feature(TombstoneReaper).scan.scanners[partition].at
-    make_room(one, partition)
-    assert one.node.feature(TombstoneReaper).scan.scanners[partition].at > at
+def test_paused_scan_resumes_from_its_position() -> None:
+    harness, partition = node_with_paused_scan()
+    position = harness.node.feature(TombstoneReaper).scan.scanners[partition].at
+    make_room(harness, partition)
+    assert harness.node.feature(TombstoneReaper).scan.scanners[partition].at > position
 
 
-def broken(*_: object) -> list[tuple[bytes, bytes]]:
+def failing_scan(*_: object) -> list[tuple[bytes, bytes]]:
     raise EngineFailed("found by a test")
 
 
-def break_engine(one: OneNode, partition: int) -> None:
-    one.store.scan = broken
+def break_engine(harness: OneNode, partition: int) -> None:
+    harness.store.scan = failing_scan
 
 
-def lose_copy(one: OneNode, partition: int) -> None:
-    one.node.partitions.owned[partition] = -1
+def lose_partition(harness: OneNode, partition: int) -> None:
+    harness.node.partitions.owned[partition] = -1
 
 
-@pytest.mark.parametrize("trouble", [break_engine, lose_copy])
-def test_a_walk_that_meets_trouble_is_begun_anew_later(
+@pytest.mark.parametrize("trouble", [break_engine, lose_partition])
+def test_failed_scan_is_restarted_later(
     trouble: Callable[[OneNode, int], None],
 ) -> None:
-    one, partition = walking()
-    scan, owned = one.store.scan, one.node.partitions.owned[partition]
-    trouble(one, partition)
-    make_room(one, partition)
-    assert one.node.feature(TombstoneReaper).scan.scanners == {}
-    assert one.node.records.due == {partition: NOW}
-    one.store.scan = scan
-    one.node.partitions.owned[partition] = owned
-    one.advance(2 * SECOND)
-    assert one.node.records.unreaped[partition]
+    harness, partition = node_with_paused_scan()
+    scan, owned = harness.store.scan, harness.node.partitions.owned[partition]
+    trouble(harness, partition)
+    make_room(harness, partition)
+    assert harness.node.feature(TombstoneReaper).scan.scanners == {}
+    assert harness.node.records.due == {partition: NOW}
+    harness.store.scan = scan
+    harness.node.partitions.owned[partition] = owned
+    harness.advance(2 * SECOND)
+    assert harness.node.records.unreaped[partition]

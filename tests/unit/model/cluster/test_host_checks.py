@@ -22,13 +22,13 @@ from kvorum.model.cluster.host_checks import (
         ],
     ],
 )
-def test_each_kind_is_known_by_its_text(
+def test_wildcard_loopback_and_multicast_addresses_are_recognized(
     host: str, wildcard: bool, loopback: bool, group: bool
 ) -> None:
     assert (is_wildcard(host), is_loopback(host), is_multicast(host)) == (wildcard, loopback, group)
 
 
-def test_a_new_member_may_be_on_loopback_unless_the_others_are_on_several_machines() -> None:
+def test_loopback_address_is_rejected_if_members_run_on_other_machines() -> None:
     assert "reach this one" in advertised_host_error("0.0.0.0", ["127.0.0.1"])
     assert advertised_host_error("127.0.0.1", ["127.0.0.1", "10.0.0.1"]) == ""
     assert "other members run on other machines" in advertised_host_error(

@@ -11,18 +11,18 @@ from kvorum.model.cluster.member_status import (
 ALIVE = MemberStatus(2, MemberState.ALIVE, 5, b"store 02", 3, b"nonce 02")
 
 
-def test_what_a_former_start_said_under_the_same_incarnation_is_refuted_too() -> None:
+def test_status_from_earlier_start_with_same_incarnation_is_refuted() -> None:
     former = MemberStatus(2, MemberState.ALIVE, 5, b"store 02", 2, b"nonce 01")
     assert make_refutation(ALIVE, former) is not None
     assert make_refutation(ALIVE, ALIVE) is None
 
 
-def test_a_member_that_leaves_refutes_nothing_about_its_death() -> None:
+def test_member_that_has_left_does_not_refute_being_declared_dead() -> None:
     left = accusation(ALIVE, MemberState.LEFT, 0)
     assert make_refutation(left, accusation(ALIVE, MemberState.DEAD, 1)) is None
 
 
-def test_members_are_believed_alive_until_something_is_heard() -> None:
+def test_members_are_assumed_alive_until_a_status_says_otherwise() -> None:
     members = MemberStatusTable([2, 3], 70)
     assert len(members) == 2
     assert members.of(2) == MemberStatus(2)
@@ -34,6 +34,6 @@ def test_members_are_believed_alive_until_something_is_heard() -> None:
     assert members.since(2) == 90
     assert not members.merge_status(ALIVE, 95)
     assert list(members.gone) == [2]
-    assert [belief.state for belief in members.statuses()] == [MemberState.DEAD, MemberState.ALIVE]
+    assert [status.state for status in members.statuses()] == [MemberState.DEAD, MemberState.ALIVE]
     assert members.merge_status(MemberStatus(2, MemberState.ALIVE, 6), 99)
     assert not members.gone

@@ -5,34 +5,34 @@ from kvorum.model.cluster.topology import Topology
 from tests.support.members import some_topology
 
 
-def neighbours(topology: Topology, most: int = 1) -> dict[int, set[int]]:
-    everybody = {member.id for member in topology.members}
+def neighbors(topology: Topology, limit: int = 1) -> dict[int, set[int]]:
+    member_ids = {member.id for member in topology.members}
     return {
-        member: everybody - {member, *on_demand_members(topology, member, most)}
-        for member in everybody
+        member: member_ids - {member, *on_demand_members(topology, member, limit)}
+        for member in member_ids
     }
 
 
-def test_everybody_is_a_neighbour_up_to_the_limit() -> None:
+def test_cluster_is_fully_connected_up_to_the_size_limit() -> None:
     topology = some_topology(count=20, partitions=1)
     assert not on_demand_members(topology, 1, 20)
     assert on_demand_members(topology, 1, 19)
 
 
-def test_holders_of_a_partition_are_neighbours_and_so_is_whoever_has_one() -> None:
+def test_nodes_of_a_partition_are_neighbors_and_the_relation_is_symmetric() -> None:
     topology = some_topology(count=200, partitions=32)
-    found = neighbours(topology)
+    graph = neighbors(topology)
     for entry in topology.partitions:
         holders = {*entry.owners, *(entry.fallbacks or ())}
-        assert all(holders - {each} <= found[each] for each in holders)
-    assert all(member in found[other] for member in found for other in found[member])
+        assert all(holders - {peer} <= graph[peer] for peer in holders)
+    assert all(member in graph[other] for member in graph for other in graph[member])
 
 
-def test_news_reaches_all_in_few_steps_though_most_hold_nothing() -> None:
+def test_gossip_reaches_all_members_in_few_hops_even_if_most_own_nothing() -> None:
     topology = some_topology(count=1000, partitions=1)
-    found = neighbours(topology)
-    assert max(map(len, found.values())) < 20
+    graph = neighbors(topology)
+    assert max(map(len, graph.values())) < 20
     reached = {1}
     for _ in range(8):
-        reached |= {each for member in reached for each in found[member]}
+        reached |= {peer for member in reached for peer in graph[member]}
     assert len(reached) == 1000

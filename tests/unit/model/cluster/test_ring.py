@@ -13,7 +13,7 @@ def ring() -> Ring:
     return Ring(some_topology(6, n=3, partitions=16, zones=("x", "y", "z")))
 
 
-def test_what_the_document_says_of_a_partition_can_be_asked() -> None:
+def test_ring_exposes_the_owners_and_epochs_of_the_topology() -> None:
     topology: Topology = replace(
         some_topology(4, n=2, partitions=2),
         epoch=7,
@@ -32,14 +32,14 @@ def test_what_the_document_says_of_a_partition_can_be_asked() -> None:
 
 def test_members_are_found_by_id_and_by_name(ring: Ring) -> None:
     assert ring.member_ids == (1, 2, 3, 4, 5, 6)
-    found = ring.member(2)
-    assert found.name == "b"
-    assert ring.topology.named("b") is found
+    member = ring.member(2)
+    assert member.name == "b"
+    assert ring.topology.named("b") is member
     assert ring.member(99) is None
     assert ring.topology.named("nobody") is None
 
 
-def test_a_ring_that_follows_a_topology_says_the_same_as_a_new_one() -> None:
+def test_incrementally_updated_ring_matches_a_newly_built_ring() -> None:
     topology = some_topology(5, partitions=4)
     ring = Ring(topology)
     steps: list[tuple[dict[str, tuple[int, ...]], list[int]]] = [

@@ -33,17 +33,17 @@ def edited(edit: Edit) -> bytes:
     return json.dumps(document).encode()
 
 
-def test_a_topology_survives_the_file() -> None:
+def test_topology_encoding_round_trips() -> None:
     topology = some_topology(5, zones=("east", "west"))
     assert decode_topology(encode_topology(topology)) == topology
 
 
-def test_nodes_of_one_process_share_a_topology() -> None:
+def test_decoding_equal_documents_returns_the_same_object() -> None:
     document = encode_topology(some_topology())
     assert decode_topology(document) is decode_topology(bytes(bytearray(document)))
 
 
-def test_moves_and_epochs_survive_the_file() -> None:
+def test_next_owners_and_epochs_round_trip() -> None:
     document = edited(
         lambda d: d.update(
             epoch=4, partitions=[{"owners": [1, 2], "next_owners": [3, 2], "epoch": 4}]
@@ -54,13 +54,13 @@ def test_moves_and_epochs_survive_the_file() -> None:
     assert decode_topology(encode_topology(topology)) == topology
 
 
-def decided() -> Topology:
+def topology_with_moves() -> Topology:
     """Return a topology with partitions that are transferring, in cutover, draining and stable."""
     topology = some_topology(5)
     moving = PartitionEntry((1, 2, 3), (1, 2, 4), 3, fallbacks=(5,))
-    turned = PartitionEntry((1, 2, 4), (), 3, last_owners=(1, 2, 3), fallbacks=())
+    cutover = PartitionEntry((1, 2, 4), (), 3, last_owners=(1, 2, 3), fallbacks=())
     left = PartitionEntry((1, 2, 3), (), 2, fallbacks=(5,), keepers=(4,))
-    still = PartitionEntry((3, 2, 1), fallbacks=(4, 5))
+    stable = PartitionEntry((3, 2, 1), fallbacks=(4, 5))
     return msgspec.structs.replace(
         topology,
         format=2,
@@ -68,27 +68,27 @@ def decided() -> Topology:
         previous=bytes(16),
         voters=(1, 2, 3),
         next_member=9,
-        partitions=(moving, turned, left, still, *(still for _ in range(4))),
+        partitions=(moving, cutover, left, stable, *(stable for _ in range(4))),
     )
 
 
-def test_what_the_cluster_writes_survives_the_file_and_has_a_hash_of_its_own() -> None:
-    topology = decided()
+def test_format_2_topology_round_trips_and_its_hash_reflects_its_content() -> None:
+    topology = topology_with_moves()
     assert decode_topology(encode_topology(topology)) == topology
     other = msgspec.structs.replace(topology, next_member=10)
-    assert topology_hash(topology) == topology_hash(decided()) != topology_hash(other)
+    assert topology_hash(topology) == topology_hash(topology_with_moves()) != topology_hash(other)
 
 
-def test_programs_that_know_format_1_are_told_members_and_owners() -> None:
+def test_format_1_view_keeps_members_and_owners() -> None:
     assert founding_view(founding_view(some_topology())) == founding_view(some_topology())
-    seen = decode_topology(encode_topology(founding_view(decided())))
-    assert (seen.format, seen.epoch, seen.previous) == (1, 3, b"")
-    assert [entry.owners for entry in seen.partitions[:3]] == [(1, 2, 3), (1, 2, 4), (1, 2, 3)]
-    assert seen.members == some_members(5)
+    view = decode_topology(encode_topology(founding_view(topology_with_moves())))
+    assert (view.format, view.epoch, view.previous) == (1, 3, b"")
+    assert [entry.owners for entry in view.partitions[:3]] == [(1, 2, 3), (1, 2, 4), (1, 2, 3)]
+    assert view.members == some_members(5)
     young = make_topology(some_members(1), 3, 4, ENTROPY)
     assert (young.n, young.default_r, young.format) == (3, 2, 2)
-    seen = decode_topology(encode_topology(founding_view(young)))
-    assert (seen.n, seen.default_r, seen.default_w) == (1, 1, 1)
+    view = decode_topology(encode_topology(founding_view(young)))
+    assert (view.n, view.default_r, view.default_w) == (1, 1, 1)
 
 
 @pytest.mark.parametrize(
@@ -103,20 +103,22 @@ def test_programs_that_know_format_1_are_told_members_and_owners() -> None:
         ({"passed": 5}, "skipped owner 5 is in neither last_owners nor keepers"),
     ],
 )
-def test_lists_of_holders_that_contradict_each_other_are_refused(entry: dict, cause: str) -> None:
-    document = json.loads(encode_topology(decided()))
+def test_partition_entry_with_contradictory_member_lists_is_rejected(
+    entry: dict, cause: str
+) -> None:
+    document = json.loads(encode_topology(topology_with_moves()))
     document["partitions"][0].update(entry)
     with pytest.raises(TopologyInvalid, match=cause):
         decode_topology(json.dumps(document).encode())
 
 
-def test_a_file_has_one_line_for_each_member_and_partition() -> None:
+def test_topology_file_has_one_line_per_member_and_partition() -> None:
     lines = encode_topology(some_topology()).decode().splitlines()
     assert '    {"id":1,"name":"a","host":"127.0.0.1","port":7401},' in lines
     assert sum('"owners"' in line for line in lines) == 8
 
 
-def test_what_a_file_looks_like_never_changes() -> None:
+def test_topology_file_matches_the_golden_sample() -> None:
     topology = founding_view(some_topology(2, n=1, partitions=2))
     assert encode_topology(topology).decode() == GOLDEN
 
@@ -183,7 +185,7 @@ GOLDEN = """{
         (lambda d: d["partitions"][3].update(epoch="x"), "Expected `int`"),
     ],
 )
-def test_a_wrong_document_is_refused_with_its_cause(edit: Edit, cause: str) -> None:
+def test_invalid_topology_is_rejected_with_the_cause(edit: Edit, cause: str) -> None:
     with pytest.raises(TopologyInvalid) as refusal:
         decode_topology(edited(edit))
     assert cause in str(refusal.value)
@@ -200,7 +202,7 @@ def test_a_wrong_document_is_refused_with_its_cause(edit: Edit, cause: str) -> N
         (b"[]", "not a topology"),
     ],
 )
-def test_what_is_no_topology_at_all_is_refused(document: bytes, cause: str) -> None:
+def test_file_that_is_not_a_json_object_is_rejected(document: bytes, cause: str) -> None:
     with pytest.raises(SettingsInvalid, match=cause):
         decode_topology(document)
 
@@ -214,26 +216,28 @@ def test_what_is_no_topology_at_all_is_refused(document: bytes, cause: str) -> N
         (3, 3, 131_072, "131072 partitions"),
     ],
 )
-def test_an_impossible_cluster_is_not_made(count: int, n: int, partitions: int, cause: str) -> None:
+def test_make_topology_rejects_invalid_parameters(
+    count: int, n: int, partitions: int, cause: str
+) -> None:
     with pytest.raises(TopologyInvalid, match=cause):
         make_topology(some_members(count), n, partitions, ENTROPY)
 
 
-def test_defaults_are_counted_down_to_n() -> None:
+def test_default_r_and_w_are_capped_at_n() -> None:
     topology = make_topology(some_members(1), 1, 4, ENTROPY, default_durability=Durability.QUORUM)
     check_topology(topology)
     assert (topology.default_r, topology.default_w) == (1, 1)
     assert topology.default_durability is Durability.QUORUM
 
 
-def test_a_member_is_read_from_the_command_line() -> None:
+def test_member_is_parsed_from_command_line_text() -> None:
     assert member_from_text("a=127.0.0.1:7401", 1) == Member(1, "a", "127.0.0.1", 7401)
     assert member_from_text("b-2=db.example:80,zone=eu/r1,weight=10", 7) == Member(
         7, "b-2", "db.example", 80, "eu/r1", 10
     )
 
 
-def test_an_ipv6_address_stands_in_brackets() -> None:
+def test_ipv6_address_is_written_in_brackets() -> None:
     member = member_from_text("a=[::1]:7401", 1)
     assert (member.host, member.port, member.address) == ("::1", 7401, "[::1]:7401")
     assert member_from_text("a=localhost:1", 1).address == "localhost:1"
@@ -259,19 +263,19 @@ def test_an_ipv6_address_stands_in_brackets() -> None:
         ("a=localhost:1,zone=x,zone=y", "zone is given twice"),
     ],
 )
-def test_a_member_that_cannot_be_read_is_refused_with_its_cause(text: str, cause: str) -> None:
+def test_malformed_member_text_is_rejected_with_the_cause(text: str, cause: str) -> None:
     with pytest.raises(TopologyInvalid) as refusal:
         member_from_text(text, 1)
     assert cause in str(refusal.value)
 
 
-def test_format_1_has_no_lists_of_later_ones_and_voters_are_members() -> None:
+def test_format_2_fields_in_format_1_and_unknown_voters_are_rejected() -> None:
     entry = PartitionEntry((1, 2, 3), keepers=(4,))
     early = founding_view(some_topology(4, partitions=1))
     early = msgspec.structs.replace(early, partitions=(entry,))
     for topology, cause in (
         (early, "need format 2"),
-        (msgspec.structs.replace(decided(), voters=(1, 9)), "unknown voter 9"),
+        (msgspec.structs.replace(topology_with_moves(), voters=(1, 9)), "unknown voter 9"),
     ):
         with pytest.raises(TopologyInvalid, match=cause):
             check_topology(topology)

@@ -12,7 +12,7 @@ from kvorum.model.cluster.topology import (
 )
 from kvorum.model.cluster.topology_history import NOTES_MAX, is_step, with_note
 from tests.support.members import some_topology
-from tests.unit.features.rebalancing.test_transitions import FILL, SETTLED, TURN
+from tests.unit.features.rebalancing.test_transitions import CUTOVER, SETTLED, TRANSFERRING
 
 change = msgspec.structs.replace
 
@@ -21,7 +21,7 @@ def reason(before: Topology, after: Topology) -> str:
     return with_note(before, after, 7).history[-1].why
 
 
-def test_each_change_of_the_members_is_told() -> None:
+def test_history_describes_each_membership_change() -> None:
     first = some_topology(3)
     a, b, c = first.members
     new = Member(4, "d", "127.0.0.1", 7404)
@@ -33,44 +33,44 @@ def test_each_change_of_the_members_is_told() -> None:
     assert reason(first, lost) == "recovered without most voters; c is given up as lost"
 
 
-def test_what_carries_out_a_change_shares_its_line_which_survives_the_document() -> None:
-    assert with_note(SETTLED, FILL, 4).history == (), "nobody has asked for anything"
+def test_rebalancing_steps_extend_the_history_item_of_their_change() -> None:
+    assert with_note(SETTLED, TRANSFERRING, 4).history == (), "nobody has asked for anything"
     joined = EpochNote(SETTLED.epoch, 5, "a", "d joins at 127.0.0.1:7404")
-    told = with_note(change(SETTLED, history=(joined,)), FILL, 6)
-    told = with_note(told, TURN, 7)
-    assert decode_topology(encode_topology(told)).history == (
-        change(joined, last_epoch=TURN.epoch, until=7),
+    topology = with_note(change(SETTLED, history=(joined,)), TRANSFERRING, 6)
+    topology = with_note(topology, CUTOVER, 7)
+    assert decode_topology(encode_topology(topology)).history == (
+        change(joined, last_epoch=CUTOVER.epoch, until=7),
     )
 
 
-def test_a_member_that_is_gone_ends_the_line_of_its_leave() -> None:
+def test_removal_of_a_member_completes_the_history_item_of_its_leave() -> None:
     first = some_topology(3)
     leaving = successor_of(
         first, 1, (*first.members[:2], change(first.members[2], state="leaving"))
     )
-    told = with_note(first, leaving, 5)
-    [left] = with_note(told, successor_of(told, 2, told.members[:2]), 6).history
+    topology = with_note(first, leaving, 5)
+    [left] = with_note(topology, successor_of(topology, 2, topology.members[:2]), 6).history
     assert (left.why, left.until) == ("c leaves", 6)
 
 
-def test_the_steps_that_older_nodes_tell_are_known() -> None:
+def test_step_items_written_by_older_versions_are_recognized() -> None:
     steps = ("copies move to d from c", "copies go on moving", "the disks of members are noted")
     for why in (*steps, "c is gone"):
         assert is_step(EpochNote(2, 0, "a", why))
     assert not is_step(EpochNote(2, 0, "a", "c leaves"))
 
 
-def test_the_oldest_lines_go() -> None:
+def test_history_drops_its_oldest_items_at_the_limit() -> None:
     first = some_topology(3)
-    told = first
+    topology = first
     for weight in range(1, NOTES_MAX + 20):
         members = (change(first.members[0], weight=weight % 2 + 1), *first.members[1:])
-        told = with_note(told, successor_of(told, 1, members), weight)
-    assert len(told.history) == NOTES_MAX
-    assert told.history[-1].epoch == told.epoch
+        topology = with_note(topology, successor_of(topology, 1, members), weight)
+    assert len(topology.history) == NOTES_MAX
+    assert topology.history[-1].epoch == topology.epoch
 
 
-def test_a_new_place_is_told() -> None:
+def test_history_describes_address_and_zone_changes() -> None:
     first = some_topology(3)
     moved = (change(first.members[0], port=7999, zone="east"), *first.members[1:])
     assert reason(first, successor_of(first, 1, moved)) == (

@@ -3,11 +3,11 @@
 from kvorum.model.placement.legacy_fallbacks import walk_fallbacks
 
 
-def test_fallbacks_come_from_zones_the_owners_are_not_in() -> None:
+def test_fallbacks_prefer_zones_without_an_owner() -> None:
     zone_of = {1: "x", 2: "x", 3: "y", 4: "z"}
     assert walk_fallbacks([(1, 3), (2, 4), (4, 2)], zone_of, 0, 2) == [4, 2]
 
 
-def test_who_owns_nothing_is_found_at_last() -> None:
+def test_members_without_partitions_are_the_last_fallbacks() -> None:
     zone_of = {1: "", 2: "", 3: "", 4: ""}
     assert walk_fallbacks([(1,), (2,)], zone_of, 0, 9) == [2, 3, 4]

@@ -29,7 +29,7 @@ def moves(before: Sequence[PartitionPlacement], after: Sequence[PartitionPlaceme
     ("count", "zones", "after_loss"),
     [(5, ("",), 0.93), (30, ("",), 0.96), (30, THREE, 0.93), (30, ("x", "y"), 0.93)],
 )
-def test_a_new_cluster_is_balanced_also_after_any_one_loss(
+def test_new_cluster_is_balanced_even_after_losing_any_one_node(
     count: int, zones: Sequence[str], after_loss: float
 ) -> None:
     members = some_members(count, zones)
@@ -40,14 +40,14 @@ def test_a_new_cluster_is_balanced_also_after_any_one_loss(
     assert report.zone_violations == 0
 
 
-def test_a_member_too_heavy_to_be_fair_to_holds_everything_once() -> None:
+def test_member_with_excessive_weight_gets_one_replica_of_every_partition() -> None:
     members = some_members(4, weights=(1000, 1, 1, 1))
     report = evaluate_placement(members, first_placement(members, 2, 64), 2)
     assert report.shares[0].replicas == 64
     assert sorted(share.replicas for share in report.shares[1:]) == [21, 21, 22]
 
 
-def test_a_bad_placement_is_judged_bad() -> None:
+def test_evaluation_detects_imbalance_and_zone_violations() -> None:
     members = some_members(4, zones=("x", "x", "y", "y"))
     report = evaluate_placement(members, [PartitionPlacement((1, 2), (3, 4))] * 4, 2)
     assert report.zone_violations == 4
@@ -57,7 +57,7 @@ def test_a_bad_placement_is_judged_bad() -> None:
     assert report.shares[2].peers == 0
 
 
-def test_each_join_from_3_to_31_members_moves_exactly_the_share_of_the_newcomer() -> None:
+def test_each_join_from_3_to_31_members_moves_only_the_share_of_the_new_member() -> None:
     members = some_members(31)
     present = first_placement(members[:3], 3, PARTITIONS)
     for before, after in pairwise(range(3, 32)):
@@ -71,7 +71,7 @@ def test_each_join_from_3_to_31_members_moves_exactly_the_share_of_the_newcomer(
 
 
 @pytest.mark.parametrize("zones", [("x", "y", "z"), ("x", "y", "z", "w")])
-def test_a_leaver_and_a_newcomer_at_once_move_no_more_than_the_replicas_of_both(
+def test_simultaneous_leave_and_join_move_the_minimum_number_of_replicas(
     zones: Sequence[str],
 ) -> None:
     members = some_members(25, zones)
@@ -82,11 +82,11 @@ def test_a_leaver_and_a_newcomer_at_once_move_no_more_than_the_replicas_of_both(
     assert evaluate_placement(members[1:], planned, 3).zone_violations == 0
 
 
-def test_a_copy_that_is_still_there_is_used_again() -> None:
+def test_planner_reuses_replicas_that_former_owners_still_have() -> None:
     members = some_members(4)
     present = first_placement(members[:3], 3, PARTITIONS)
     joining = rebalance(members, 3, present)
-    copies = [each.owners for each in present]
+    copies = [placement.owners for placement in present]
     back = rebalance(members, 3, joining, gone=(4,), copies=copies)
     assert moves(present, back) == 0
 
@@ -111,20 +111,20 @@ def change_first(owners: tuple[int, ...], fallbacks: tuple[int, ...]) -> Mistake
         (lambda planned: [planned[0]] * PARTITIONS, "would own"),
     ],
 )
-def test_the_judge_convicts_every_mistake(mistake: Mistake, found: str) -> None:
+def test_check_plan_catches_invalid_plans(mistake: Mistake, found: str) -> None:
     members = some_members(7, ("x", "y", "z"))
     present = first_placement(members, 3, PARTITIONS)
     planned = rebalance(members, 3, present, gone=(5,))
     assert found in check_plan(members, 3, present, mistake(planned), gone=(5,))
 
 
-def test_the_judge_convicts_moves_that_nobody_needs() -> None:
+def test_check_plan_catches_unnecessary_moves() -> None:
     members = some_members(7)
     present = first_placement(members, 3, PARTITIONS)
     assert "replicas would move, but 0 moves" in check_plan(members, 3, present, present[::-1])
 
 
-def test_a_copy_that_is_still_there_is_not_used_where_its_zone_would_get_too_much() -> None:
+def test_planner_does_not_reuse_a_replica_if_that_overloads_its_zone() -> None:
     members = some_members(5, zones=("x", "w", "w", "y", "x"), weights=(2, 1000, 2, 1, 2))
     present = [PartitionPlacement(owners) for owners in ((3, 2), (1, 2), (3, 1), (3, 1))]
     copies = [(3, 2), (1, 2, 3), (3, 1, 2), (3, 1, 2)]
@@ -133,14 +133,14 @@ def test_a_copy_that_is_still_there_is_not_used_where_its_zone_would_get_too_muc
     assert moves(present, planned) == least_moves(members, 2, present)
 
 
-def test_a_single_node_that_others_join_does_not_stay_first_everywhere() -> None:
+def test_first_owners_are_spread_when_a_single_node_cluster_grows() -> None:
     """The first owner matters because it coordinates most requests."""
     present = first_placement(some_members(1), 3, 64)
     for count in (2, 3, 4, 5):
         members = some_members(count)
         planned = rebalance(members, 3, present)
         assert check_plan(members, 3, present, planned) == ""
-        firsts = [sum(placed.owners[0] == each.id for placed in planned) for each in members]
+        firsts = [sum(placed.owners[0] == member.id for placed in planned) for member in members]
         assert max(firsts) <= 64 * 5 // (4 * count) + 1
         assert rebalance(members, 3, planned) == planned
         present = planned

@@ -22,12 +22,12 @@ RECORD = record_of_dots(SEEN, [dot(2, 1)])
 CONTEXT = context_of_record(KEY, RECORD, 77)
 
 
-def summed(body: bytes) -> bytes:
+def with_checksum(body: bytes) -> bytes:
     """Append a valid checksum to ``body``, as a forged context would have."""
     return body + crc32(body).to_bytes(4, "little")
 
 
-def test_an_lww_context_is_its_clock() -> None:
+def test_lww_context_contains_only_a_timestamp() -> None:
     context = context_of_record(KEY, lww_record(value(dot(1, 1), clock=5)), 5)
     check_context(KEY, context)
     assert context_dots(context).runs == {}
@@ -35,7 +35,7 @@ def test_an_lww_context_is_its_clock() -> None:
 
 
 @pytest.mark.parametrize("extra", [b"\0", b"\0\0\0\0"])
-def test_bytes_behind_a_context_are_refused(extra: bytes) -> None:
+def test_context_with_trailing_bytes_is_rejected(extra: bytes) -> None:
     with pytest.raises(ContextInvalid, match="damaged"):
         check_context(KEY, CONTEXT + extra)
 
@@ -43,14 +43,14 @@ def test_bytes_behind_a_context_are_refused(extra: bytes) -> None:
 @pytest.mark.parametrize(
     "forged",
     [
-        summed(b"\x02" + CONTEXT[1:-4]),
-        summed(CONTEXT[:1] + b"\1" + CONTEXT[2:-4]),
-        summed(CONTEXT[:6] + b"\1\0" + CONTEXT[8:-4]),
-        summed(CONTEXT[:28] + CONTEXT[44:60] + CONTEXT[28:44] + CONTEXT[60:-4]),
-        summed(context_of_dots(KEY, seen_of_dots([dot(1, 1)]), 0)[:-8] + b"\0\0\0\0"),
+        with_checksum(b"\x02" + CONTEXT[1:-4]),
+        with_checksum(CONTEXT[:1] + b"\1" + CONTEXT[2:-4]),
+        with_checksum(CONTEXT[:6] + b"\1\0" + CONTEXT[8:-4]),
+        with_checksum(CONTEXT[:28] + CONTEXT[44:60] + CONTEXT[28:44] + CONTEXT[60:-4]),
+        with_checksum(context_of_dots(KEY, seen_of_dots([dot(1, 1)]), 0)[:-8] + b"\0\0\0\0"),
     ],
     ids=["newer format", "second byte", "seventh byte", "not sorted", "counter 0"],
 )
-def test_a_context_that_no_node_gave_out_is_refused_whatever_its_checksum(forged: bytes) -> None:
+def test_malformed_context_is_rejected_despite_a_valid_checksum(forged: bytes) -> None:
     with pytest.raises(ContextInvalid):
         check_context(KEY, forged)

@@ -23,14 +23,14 @@ def hint(record: bytes, *owners: int, own: bytes = NO_LOCAL_DOT, key: bytes = b"
     return Hint(2, 1, 1_000, owners, encode_stored_record(own, key, record))
 
 
-def test_the_largest_promise_the_oldest_age_and_all_owners_are_kept() -> None:
-    one = Hint(3, 1, 500, (2, 7), encode_stored_record(NO_LOCAL_DOT, b"alice", FIRST))
-    other = Hint(1, 2, 400, (3,), encode_stored_record(NO_LOCAL_DOT, b"alice", FIRST))
-    both = merge_hints(one, other)
-    assert (both.w, both.disks, both.created, both.owners) == (3, 2, 400, (2, 3, 7))
+def test_merge_keeps_strictest_quorum_oldest_creation_time_and_all_owners() -> None:
+    first = Hint(3, 1, 500, (2, 7), encode_stored_record(NO_LOCAL_DOT, b"alice", FIRST))
+    second = Hint(1, 2, 400, (3,), encode_stored_record(NO_LOCAL_DOT, b"alice", FIRST))
+    merged = merge_hints(first, second)
+    assert (merged.w, merged.disks, merged.created, merged.owners) == (3, 2, 400, (2, 3, 7))
 
 
 @pytest.mark.parametrize("key", [b"alicf", b"alic", b"alice2"])
-def test_copies_of_different_keys_are_never_merged(key: bytes) -> None:
+def test_hints_for_different_partition_keys_are_never_merged(key: bytes) -> None:
     with pytest.raises(PartitionKeyMismatch):
         merge_hints(hint(FIRST, 2), hint(SECOND, 2, key=key))

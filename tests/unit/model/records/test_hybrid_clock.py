@@ -5,13 +5,13 @@ from kvorum.model.records.hybrid_clock import HybridClock, is_skewed, median_off
 SECOND = 1_000_000
 
 
-def test_clocks_too_far_ahead_are_told_apart() -> None:
+def test_timestamp_beyond_the_maximum_skew_is_detected() -> None:
     clock = HybridClock(floor=0, max_clock_skew=SECOND)
     assert not clock.is_ahead(5 * SECOND, 4 * SECOND)
     assert clock.is_ahead(5 * SECOND + 1, 4 * SECOND)
 
 
-def test_nothing_is_covered_before_the_first_lease_is_on_disk() -> None:
+def test_no_tick_is_covered_before_the_first_lease_is_on_disk() -> None:
     clock = HybridClock(floor=1000, max_clock_skew=SECOND)
     assert clock.tick(500) > clock.lease
     assert clock.needs_lease(500) == 500 + clock.lease_span
@@ -26,7 +26,7 @@ def test_a_lease_covers_ticks_up_to_its_end_and_no_further() -> None:
     assert clock.tick(5) > clock.lease
 
 
-def test_a_new_lease_is_wanted_when_half_of_the_last_is_used() -> None:
+def test_lease_is_renewed_when_half_of_it_is_used() -> None:
     clock = HybridClock(floor=0, max_clock_skew=SECOND, lease_span=100)
     clock.extend_lease(100)
     assert clock.needs_lease(49) == 0
@@ -35,7 +35,7 @@ def test_a_new_lease_is_wanted_when_half_of_the_last_is_used() -> None:
     assert clock.needs_lease(0) == 101
 
 
-def test_starts_after_crashes_do_not_each_go_a_whole_lease_further_ahead() -> None:
+def test_repeated_crashes_do_not_push_the_clock_further_ahead() -> None:
     floor = wall = 1000 * SECOND
     for _ in range(10):
         clock = HybridClock(floor, max_clock_skew=SECOND)
@@ -46,14 +46,14 @@ def test_starts_after_crashes_do_not_each_go_a_whole_lease_further_ahead() -> No
         floor = clock.lease
 
 
-def test_no_lease_that_is_on_disk_late_takes_a_later_one_back() -> None:
+def test_extend_lease_never_shortens_the_lease() -> None:
     clock = HybridClock(floor=0, max_clock_skew=SECOND)
     clock.extend_lease(100)
     clock.extend_lease(50)
     assert clock.lease == 100
 
 
-def test_a_lease_of_a_wall_clock_that_was_far_ahead_is_taken_back_unless_it_was_used() -> None:
+def test_lease_from_a_wall_clock_far_ahead_is_lowered_unless_it_was_used() -> None:
     clock = HybridClock(floor=0, max_clock_skew=SECOND, lease_span=100)
     clock.extend_lease(9_100)
     assert clock.needs_lease(8_900) == 0
@@ -67,18 +67,18 @@ def test_a_lease_of_a_wall_clock_that_was_far_ahead_is_taken_back_unless_it_was_
     assert clock.needs_lease(1_000) == 0, "it has been used"
 
 
-def test_an_even_median_gives_the_benefit_of_the_doubt() -> None:
+def test_median_of_an_even_count_is_the_value_closest_to_zero() -> None:
     assert median_offset([10, 20]) == 10
     assert median_offset([-20, -10]) == -10
     assert median_offset([-20, 10]) == 0
 
 
-def test_nobody_to_ask_means_not_off() -> None:
+def test_clock_is_not_skewed_without_peer_readings() -> None:
     assert median_offset([]) == 0
     assert not is_skewed([], 0)
 
 
-def test_more_than_the_allowed_skew_is_off() -> None:
+def test_clock_is_skewed_beyond_the_limit_in_either_direction() -> None:
     assert not is_skewed([SECOND], SECOND)
     assert is_skewed([SECOND + 1], SECOND)
     assert is_skewed([-SECOND - 1], SECOND)

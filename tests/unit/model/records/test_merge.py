@@ -30,7 +30,7 @@ def test_concurrent_writes_become_siblings() -> None:
     assert merge(first_record(PEN), first_record(BOOK)) == BOTH
 
 
-def test_an_lww_record_knows_of_every_write_that_would_lose_against_it() -> None:
+def test_lww_record_counts_every_losing_write_as_seen() -> None:
     """The record holds no trace of losing writes, but delivering them would change nothing."""
     record = lww_record(value(dot(2, 1), clock=5))
     assert has_seen_write(record, dot(9, 9), 4)
@@ -40,19 +40,19 @@ def test_an_lww_record_knows_of_every_write_that_would_lose_against_it() -> None
     assert not has_seen_write(record, dot(1, 1), 6)
 
 
-def test_a_record_that_changed_tables_by_hand_still_merges_one_way() -> None:
+def test_merge_of_lww_record_with_sibling_record_is_commutative() -> None:
     lww = lww_record(value(dot(3, 1), clock=5))
     assert merge(lww, BOTH) == merge(BOTH, lww) == lww
 
 
-def test_an_expired_lww_value_is_shown_as_deleted() -> None:
+def test_expired_lww_value_is_returned_as_deleted() -> None:
     record = lww_record(value(dot(1, 1), b"secret", expiry=100))
     check_record(encode_visible(record, 100))
     assert visible_values(encode_visible(record, 100), 0)[0].data == b""
     assert merge(record, record) == record, "but stays what it is in the store"
 
 
-def test_two_writes_that_were_given_one_put_id_are_both_shown() -> None:
+def test_different_writes_with_the_same_put_id_are_all_visible() -> None:
     """If one value were hidden, the next put would replace it although no client had seen it."""
     put_id = b"a client" + b"\1" * 8
     written = [
@@ -63,42 +63,42 @@ def test_two_writes_that_were_given_one_put_id_are_both_shown() -> None:
         value(dot(5, 1), b"", content_type=b"text/plain", put_id=put_id, expiry=50),
     ]
     record = first_record(written[0])
-    for each in written[1:]:
-        record = merge(record, first_record(each))
+    for version in written[1:]:
+        record = merge(record, first_record(version))
     assert len(visible_values(record, 0)) == 5
     assert len(split_values(encode_visible(record, 100))) == 5
 
 
-def test_a_value_that_is_alone_is_compared_with_none(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_single_value_is_not_checked_for_duplicates(monkeypatch: pytest.MonkeyPatch) -> None:
     """Comparing would hash all bytes of an expiring value on every get."""
     monkeypatch.setattr(Value, "write", property(lambda value: pytest.fail("looked at")))
     record = first_record(value(dot(1, 1), b"book", expiry=100))
-    assert [each.data for each in visible_values(record, 50)] == [b"book"]
+    assert [version.data for version in visible_values(record, 50)] == [b"book"]
 
 
-def test_values_without_a_put_id_are_each_shown() -> None:
-    nobody = b"\0" * PUT_ID_BYTES
+def test_values_without_a_put_id_are_not_deduplicated() -> None:
+    no_put_id = b"\0" * PUT_ID_BYTES
     record = merge(
-        first_record(pack_value(dot(1, 1), 1, 0, nobody, False, b"", b"a")),
-        first_record(pack_value(dot(2, 1), 1, 0, nobody, False, b"", b"a")),
+        first_record(pack_value(dot(1, 1), 1, 0, no_put_id, False, b"", b"a")),
+        first_record(pack_value(dot(2, 1), 1, 0, no_put_id, False, b"", b"a")),
     )
     assert len(visible_values(record, 0)) == 2
 
 
 @pytest.mark.parametrize("other", [BOTH, record_of_dots([], [])])
-def test_an_empty_record_takes_nothing_away(other: bytes) -> None:
+def test_merge_with_an_empty_record_changes_nothing(other: bytes) -> None:
     empty = record_of_dots([], [])
     assert merge(empty, other) == merge(other, empty) == other
     assert dot_set_of(empty).runs == DotSet().runs
 
 
 @pytest.mark.parametrize("ends", [(100, 200), (200, 100), (100, 0), (0, 100)])
-def test_a_write_that_was_sent_twice_is_shown_for_as_long_as_either_value_lives(
+def test_duplicated_write_is_visible_until_both_values_expire(
     ends: tuple[int, int],
 ) -> None:
     put_id = b"a client" + b"\1" * 8
-    one, two = (
+    first, second = (
         first_record(value(dot(number, 1), b"book", put_id=put_id, expiry=expiry))
         for number, expiry in enumerate(ends, 1)
     )
-    assert [each.data for each in visible_values(merge(one, two), 150)] == [b"book"]
+    assert [version.data for version in visible_values(merge(first, second), 150)] == [b"book"]

@@ -25,7 +25,9 @@ def value(tombstone: bool = False, expiry: int = 0) -> bytes:
     [(value(tombstone=True), 0), (value(), NEVER), (value(expiry=70_000), 70_000)],
     ids=["deleted", "alive", "expires"],
 )
-def test_siblings_go_when_none_is_alive_whatever_clocks_say(encoded: bytes, at: int) -> None:
+def test_sibling_record_is_reapable_once_no_value_is_live_regardless_of_skew(
+    encoded: bytes, at: int
+) -> None:
     assert reapable_at(first_record(encoded), SKEW) == at
 
 
@@ -39,12 +41,14 @@ def test_siblings_go_when_none_is_alive_whatever_clocks_say(encoded: bytes, at: 
     ],
     ids=["deleted", "alive", "expires", "expires soon"],
 )
-def test_a_winner_goes_when_no_clock_is_before_its_time(encoded: bytes, at: int) -> None:
+def test_lww_record_is_reapable_once_all_clocks_have_passed_its_timestamp(
+    encoded: bytes, at: int
+) -> None:
     """Otherwise a put on a node with a slow clock would get an earlier timestamp, and lose."""
     assert reapable_at(lww_record(encoded), SKEW) == at
 
 
-def test_a_winner_waits_for_clocks_that_are_off_either_way() -> None:
+def test_lww_reaping_allows_for_clock_skew_in_both_directions() -> None:
     """A node with a fast clock must allow for a node with a slow clock, twice the
     skew behind it.
     """
@@ -55,13 +59,13 @@ def test_a_winner_waits_for_clocks_that_are_off_either_way() -> None:
     assert not is_reapable(record, fast - 1 - SKEW, SKEW)
 
 
-def test_a_winner_has_no_actors_to_be_forgotten() -> None:
+def test_lww_record_has_no_actors_to_retire() -> None:
     """An LWW record holds a single write, regardless of which actors wrote the key before."""
     assert retired_actors(lww_record(value()), {}) == []
 
 
-def test_an_actor_that_a_value_rests_on_stays_whoever_asks() -> None:
+def test_actor_with_a_live_value_is_never_removed() -> None:
     """A peer's message must not be able to crash a node."""
     record = record_of_dots([dot(1, 1), dot(2, 1)], [dot(2, 1)])
-    kept = without_actors(record, [dot(1, 1)[:12], dot(2, 1)[:12]])
-    assert kept == record_of_dots([dot(2, 1)], [dot(2, 1)])
+    remaining = without_actors(record, [dot(1, 1)[:12], dot(2, 1)[:12]])
+    assert remaining == record_of_dots([dot(2, 1)], [dot(2, 1)])

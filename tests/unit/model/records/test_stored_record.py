@@ -21,24 +21,24 @@ from kvorum.model.records.version_vector import make_actor, make_dot
 from tests.support.records import dot, record_of_dots
 
 RECORD = record_of_dots([], [dot(1, 1)])
-COPY = encode_stored_record(dot(1, 1), b"alice", RECORD)
+STORED = encode_stored_record(dot(1, 1), b"alice", RECORD)
 
 
-def test_a_copy_gives_back_its_parts() -> None:
-    assert local_dot_of(COPY) == dot(1, 1)
-    assert partition_key_of(COPY) == b"alice"
-    assert record_of(COPY) == RECORD
-    assert COPY[record_offset(COPY) :] == RECORD
+def test_stored_record_fields_round_trip() -> None:
+    assert local_dot_of(STORED) == dot(1, 1)
+    assert partition_key_of(STORED) == b"alice"
+    assert record_of(STORED) == RECORD
+    assert STORED[record_offset(STORED) :] == RECORD
 
 
-def test_the_own_dot_changes_alone() -> None:
-    sent = with_local_dot(COPY, NO_LOCAL_DOT)
+def test_with_local_dot_changes_only_the_local_dot() -> None:
+    sent = with_local_dot(STORED, NO_LOCAL_DOT)
     assert sent == encode_stored_record(NO_LOCAL_DOT, b"alice", RECORD)
-    assert with_local_dot(sent, dot(1, 1)) == COPY
+    assert with_local_dot(sent, dot(1, 1)) == STORED
 
 
-def test_a_sound_copy_passes() -> None:
-    assert checked_record_offset(COPY) == HEAD_BYTES + 5
+def test_valid_stored_record_is_accepted() -> None:
+    assert checked_record_offset(STORED) == HEAD_BYTES + 5
     assert checked_record_offset(encode_stored_record(NO_LOCAL_DOT, b"", RECORD)) == HEAD_BYTES
 
 
@@ -46,14 +46,14 @@ def test_a_sound_copy_passes() -> None:
     ("mangled", "problem"),
     [
         (b"", "a stored record is truncated"),
-        (COPY[: HEAD_BYTES - 1], "a stored record is truncated"),
-        (b"\x02" + COPY[1:], "stored record format 2 is unknown"),
-        (COPY[: HEAD_BYTES + 4], "a record is truncated"),
-        (COPY[:2] + b"\xff\xff" + COPY[4:], "a record is truncated"),
-        (COPY + b"!", "do not match its size"),
+        (STORED[: HEAD_BYTES - 1], "a stored record is truncated"),
+        (b"\x02" + STORED[1:], "stored record format 2 is unknown"),
+        (STORED[: HEAD_BYTES + 4], "a record is truncated"),
+        (STORED[:2] + b"\xff\xff" + STORED[4:], "a record is truncated"),
+        (STORED + b"!", "do not match its size"),
     ],
 )
-def test_what_cannot_be_a_copy_is_told_why(mangled: bytes, problem: str) -> None:
+def test_malformed_stored_record_is_rejected_with_a_reason(mangled: bytes, problem: str) -> None:
     with pytest.raises(RecordInvalid, match=problem):
         checked_record_offset(mangled)
 
@@ -96,7 +96,7 @@ def last_two_swapped(record: bytes) -> bytes:
     return record[:24] + record[40:56] + record[24:40] + record[56:]
 
 
-def said_to_hold_two(record: bytes) -> bytes:
+def with_value_count_of_two(record: bytes) -> bytes:
     """Change the header to declare two values, although the record has only one."""
     return record[:6] + b"\2" + record[7:]
 
@@ -108,43 +108,43 @@ def expires(actor: bytes) -> bytes:
 EXPIRING = first_record(expires(ONE))
 
 
-def never_written(record: bytes) -> bytes:
+def with_zero_counter(record: bytes) -> bytes:
     """Set the counters of the last vector entry and of the value's dot to zero."""
     return record[:52] + bytes(4) + record[56:68] + bytes(4) + record[72:]
 
 
-def longer_than_all(record: bytes) -> bytes:
+def with_overflowing_length(record: bytes) -> bytes:
     """Change the value's header to declare 2^32 - 5 bytes of data and a 9-byte content type."""
     return record[:88] + b"\xfb\xff\xff\xff\0\x09" + record[94:]
 
 
-def travelling(record: bytes) -> bytes:
+def as_replicated(record: bytes) -> bytes:
     return encode_stored_record(NO_LOCAL_DOT, KEY_BYTES, record)
 
 
 class TestPlainSuccessor:
-    def test_the_next_write_of_the_same_actors_is_kept_as_it_came(self):
-        received = travelling(by_both(3))
-        assert plain_successor(travelling(by_both(2)), received) == received
+    def test_next_write_by_known_actor_is_stored_unchanged(self):
+        received = as_replicated(by_both(3))
+        assert plain_successor(as_replicated(by_both(2)), received) == received
 
-    def test_the_own_dot_stays(self):
-        own = make_dot(TWO, 1)
-        held = encode_stored_record(own, KEY_BYTES, by_both(2))
-        kept = encode_stored_record(own, KEY_BYTES, by_both(3))
-        assert plain_successor(held, travelling(by_both(3))) == kept
+    def test_local_dot_is_preserved(self):
+        local_dot = make_dot(TWO, 1)
+        stored = encode_stored_record(local_dot, KEY_BYTES, by_both(2))
+        expected = encode_stored_record(local_dot, KEY_BYTES, by_both(3))
+        assert plain_successor(stored, as_replicated(by_both(3))) == expected
 
-    def test_a_later_write_under_the_own_actor_is_looked_at_closely(self):
-        held = encode_stored_record(make_dot(ONE, 2), KEY_BYTES, by_both(2))
-        assert plain_successor(held, travelling(by_both(3))) is None
+    def test_newer_write_by_the_local_actor_takes_the_slow_path(self):
+        stored = encode_stored_record(make_dot(ONE, 2), KEY_BYTES, by_both(2))
+        assert plain_successor(stored, as_replicated(by_both(3))) is None
 
     @pytest.mark.parametrize("joins", [FIRST, BETWEEN, LAST], ids=["first", "between", "last"])
     @pytest.mark.parametrize("counter", [1, 2])
-    def test_the_first_write_of_one_more_actor_is_kept_as_it_came(self, joins: bytes, counter: int):
-        received = travelling(by_one_more(joins, counter))
-        assert plain_successor(travelling(by_both(2)), received) == received
-        own = make_dot(TWO, 1)
-        held = encode_stored_record(own, KEY_BYTES, by_both(2))
-        assert plain_successor(held, received) == with_local_dot(received, own)
+    def test_write_by_one_new_actor_is_stored_unchanged(self, joins: bytes, counter: int):
+        received = as_replicated(by_one_more(joins, counter))
+        assert plain_successor(as_replicated(by_both(2)), received) == received
+        local_dot = make_dot(TWO, 1)
+        stored = encode_stored_record(local_dot, KEY_BYTES, by_both(2))
+        assert plain_successor(stored, received) == with_local_dot(received, local_dot)
 
     @pytest.mark.parametrize(
         ("held", "received"),
@@ -165,8 +165,8 @@ class TestPlainSuccessor:
             (EXPIRING, update(EXPIRING, dot_set_of(EXPIRING), expires(LAST))),
             (update(by_both(2), None, written(ONE, 4)), by_one_more(LAST, 1)),
             (by_both(2), by_one_more(LAST, 1)[:2] + b"\4" + by_one_more(LAST, 1)[3:]),
-            (by_both(2), said_to_hold_two(by_one_more(LAST, 1))),
-            (by_both(2), never_written(by_one_more(LAST, 1))),
+            (by_both(2), with_value_count_of_two(by_one_more(LAST, 1))),
+            (by_both(2), with_zero_counter(by_one_more(LAST, 1))),
         ],
         ids=[
             "a byte short", "a byte over", "half a vector", "no value", "half a value",
@@ -176,33 +176,33 @@ class TestPlainSuccessor:
             "a counter of nought",
         ],
     )  # fmt: skip
-    def test_whatever_else_joins_is_looked_at_closely(self, held: bytes, received: bytes):
-        assert plain_successor(travelling(held), travelling(received)) is None
+    def test_irregular_write_by_a_new_actor_takes_the_slow_path(self, held: bytes, received: bytes):
+        assert plain_successor(as_replicated(held), as_replicated(received)) is None
 
-    def test_another_key_is_looked_at_closely(self):
+    def test_different_partition_key_takes_the_slow_path(self):
         received = encode_stored_record(NO_LOCAL_DOT, b"bobby", by_one_more(LAST, 1))
-        assert plain_successor(travelling(by_both(2)), received) is None
+        assert plain_successor(as_replicated(by_both(2)), received) is None
 
-    def test_another_actor_of_the_own_store_is_looked_at_closely(self):
-        held = encode_stored_record(make_dot(ONE, 2), KEY_BYTES, by_both(2))
+    def test_other_actor_of_the_local_store_takes_the_slow_path(self):
+        stored = encode_stored_record(make_dot(ONE, 2), KEY_BYTES, by_both(2))
         other = make_actor(b"node-one", 8)
-        assert plain_successor(held, travelling(by_one_more(other, 1))) is None
+        assert plain_successor(stored, as_replicated(by_one_more(other, 1))) is None
 
     @pytest.mark.parametrize(
         "received",
         [
-            travelling(by_both(2)),
-            travelling(by_both(1)),
-            travelling(first_record(written(ONE, 3))),
-            travelling(update(by_both(2), None, written(ONE, 3))),
-            travelling(lww_record(written(ONE, 3))),
+            as_replicated(by_both(2)),
+            as_replicated(by_both(1)),
+            as_replicated(first_record(written(ONE, 3))),
+            as_replicated(update(by_both(2), None, written(ONE, 3))),
+            as_replicated(lww_record(written(ONE, 3))),
             encode_stored_record(NO_LOCAL_DOT, b"bobby", by_both(3)),
             encode_stored_record(make_dot(ONE, 3), KEY_BYTES, by_both(3)),
-            travelling(by_both(3))[:-1],
-            travelling(by_both(3))[:70],
-            travelling(by_both(3))[:90],
-            travelling(by_both(3)) + b"?",
-            travelling(longer_than_all(by_both(3))),
+            as_replicated(by_both(3))[:-1],
+            as_replicated(by_both(3))[:70],
+            as_replicated(by_both(3))[:90],
+            as_replicated(by_both(3)) + b"?",
+            as_replicated(with_overflowing_length(by_both(3))),
             b"",
         ],
         ids=[
@@ -211,38 +211,38 @@ class TestPlainSuccessor:
             "a length beyond its end", "nothing",
         ],
     )  # fmt: skip
-    def test_whatever_else_comes_is_looked_at_closely(self, received: bytes):
-        assert plain_successor(travelling(by_both(2)), received) is None
+    def test_record_that_is_not_a_plain_successor_takes_the_slow_path(self, received: bytes):
+        assert plain_successor(as_replicated(by_both(2)), received) is None
 
-    def test_a_delete_is_looked_at_closely_whatever_it_follows(self):
+    def test_tombstone_on_either_side_takes_the_slow_path(self):
         by_delete = update(by_both(2), dot_set_of(by_both(2)), deleted(ONE, 3))
-        assert plain_successor(travelling(by_both(2)), travelling(by_delete)) is None
-        again = update(by_delete, dot_set_of(by_delete), deleted(ONE, 4))
-        assert plain_successor(travelling(by_delete), travelling(again)) is None
-        back = update(by_delete, dot_set_of(by_delete), written(ONE, 4))
-        assert plain_successor(travelling(by_delete), travelling(back)) is None
+        assert plain_successor(as_replicated(by_both(2)), as_replicated(by_delete)) is None
+        deleted_again = update(by_delete, dot_set_of(by_delete), deleted(ONE, 4))
+        assert plain_successor(as_replicated(by_delete), as_replicated(deleted_again)) is None
+        rewritten = update(by_delete, dot_set_of(by_delete), written(ONE, 4))
+        assert plain_successor(as_replicated(by_delete), as_replicated(rewritten)) is None
 
-    def test_a_key_of_siblings_or_of_lww_is_looked_at_closely(self):
+    def test_stored_siblings_and_lww_records_take_the_slow_path(self):
         siblings = update(by_both(2), None, written(TWO, 2))
-        assert plain_successor(travelling(siblings), travelling(by_both(3))) is None
-        winner = travelling(lww_record(written(ONE, 2)))
-        assert plain_successor(winner, travelling(lww_record(written(ONE, 3)))) is None
+        assert plain_successor(as_replicated(siblings), as_replicated(by_both(3))) is None
+        winner = as_replicated(lww_record(written(ONE, 2)))
+        assert plain_successor(winner, as_replicated(lww_record(written(ONE, 3)))) is None
 
 
-class TestExtended:
-    def test_the_first_write_of_a_store_makes_what_a_close_look_makes(self):
-        held, value = by_both(2), written(LAST, 1)
-        vector = held[8:40]
-        made = fast_overwrite_with_new_actor(travelling(held), KEY_BYTES, vector, 0, value)
-        assert made == encode_stored_record(
-            value[:16], KEY_BYTES, update(held, dot_set_of(held), value)
+class TestFastOverwriteWithNewActor:
+    def test_first_write_by_a_store_matches_the_slow_path(self):
+        stored, value = by_both(2), written(LAST, 1)
+        vector = stored[8:40]
+        result = fast_overwrite_with_new_actor(as_replicated(stored), KEY_BYTES, vector, 0, value)
+        assert result == encode_stored_record(
+            value[:16], KEY_BYTES, update(stored, dot_set_of(stored), value)
         )
 
-    def test_an_actor_that_has_written_the_key_before_is_looked_at_closely(self):
-        held = by_both(2)
+    def test_actor_that_already_wrote_the_key_takes_the_slow_path(self):
+        stored = by_both(2)
         assert (
             fast_overwrite_with_new_actor(
-                travelling(held), KEY_BYTES, held[8:40], 0, written(ONE, 3)
+                as_replicated(stored), KEY_BYTES, stored[8:40], 0, written(ONE, 3)
             )
             is None
         )

@@ -11,17 +11,17 @@ from kvorum.storage.engine import EngineFull
 from kvorum.storage.engines.error_classification import COMMIT, OPEN, READ, failure
 
 
-def system(number: int) -> OSError:
+def os_error(number: int) -> OSError:
     return OSError(number, os.strerror(number))
 
 
 @pytest.mark.parametrize(
     ("error", "passes"),
     [  # Whether the error is transient on open, on read and on commit.
-        (system(errno.ENOSPC), "yes yes yes"),
-        (system(errno.EMFILE), "yes yes yes"),
-        (system(errno.EIO), "yes no no"),
-        (system(errno.EACCES), "no yes no"),
+        (os_error(errno.ENOSPC), "yes yes yes"),
+        (os_error(errno.EMFILE), "yes yes yes"),
+        (os_error(errno.EIO), "yes no no"),
+        (os_error(errno.EACCES), "no yes no"),
         (lmdb.MemoryError("mdb_env_open"), "yes yes yes"),
         (lmdb.Error(f"mdb_txn_commit: {os.strerror(errno.EDQUOT)}"), "yes yes yes"),
         (lmdb.Error(f"mdb_txn_commit: {os.strerror(errno.EIO)}"), "yes no no"),
@@ -37,18 +37,22 @@ def system(number: int) -> OSError:
         (pymysql.OperationalError(1877, "Table is corrupt"), "no no no"),
     ],
 )
-def test_a_failure_passes_unless_it_proves_something(error: Exception, passes: str) -> None:
-    found = [
-        "yes" if isinstance(failure("it", doing, error), EngineFull) else "no"
-        for doing in (OPEN, READ, COMMIT)
+def test_error_is_transient_unless_it_proves_corruption_or_misconfiguration(
+    error: Exception, passes: str
+) -> None:
+    transient = [
+        "yes" if isinstance(failure("it", operation, error), EngineFull) else "no"
+        for operation in (OPEN, READ, COMMIT)
     ]
-    assert found == passes.split()
+    assert transient == passes.split()
 
 
-def test_what_a_full_disk_may_have_caused_counts_as_that(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_io_error_on_a_full_disk_is_reported_as_out_of_space(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     disk = os.statvfs_result((4096, 4096, 1000, 1, 1, 0, 0, 0, 0, 255))  # One block is free.
     monkeypatch.setattr(os, "statvfs", lambda folder: disk)
-    full = failure("it", COMMIT, system(errno.EIO), "folder")
+    full = failure("it", COMMIT, os_error(errno.EIO), "folder")
     assert isinstance(full, EngineFull)
     assert str(full).startswith("it is out of disk space: ")
     damaged = failure("it", COMMIT, lmdb.CorruptedError("mdb_get"), "folder")

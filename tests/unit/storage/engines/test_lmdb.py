@@ -22,7 +22,7 @@ def rows(first: int, count: int, size: int = 1000) -> list[tuple[bytes, bytes]]:
     return [(b"\x01%06d" % number, bytes(size)) for number in range(first, first + count)]
 
 
-def test_the_map_grows_while_commits_go_on(tmp_path: Path) -> None:
+def test_map_grows_as_commits_fill_it(tmp_path: Path) -> None:
     engine = LmdbEngine(str(tmp_path), map_bytes=1 << 18)
     for first in range(0, 4000, 500):
         engine.commit([], [], rows(first, 500))
@@ -36,7 +36,7 @@ def test_the_map_grows_while_commits_go_on(tmp_path: Path) -> None:
     engine.close()
 
 
-def test_the_last_size_of_the_map_is_full_and_survived(tmp_path: Path) -> None:
+def test_map_size_limit_raises_engine_full_and_the_engine_stays_usable(tmp_path: Path) -> None:
     engine = LmdbEngine(str(tmp_path), map_bytes=1 << 18, last_map_bytes=1 << 20)
     engine.commit([], [], rows(0, 100))
     for _ in range(2):
@@ -48,7 +48,7 @@ def test_the_last_size_of_the_map_is_full_and_survived(tmp_path: Path) -> None:
     engine.close()
 
 
-def test_every_cut_of_the_data_file_is_a_clear_error(tmp_path: Path) -> None:
+def test_truncated_data_file_raises_a_clear_error(tmp_path: Path) -> None:
     folder = tmp_path / "engine"
     engine = LmdbEngine(str(folder))
     engine.commit([], [], rows(0, 500))
@@ -65,18 +65,18 @@ def test_every_cut_of_the_data_file_is_a_clear_error(tmp_path: Path) -> None:
     engine.close()
 
 
-def test_a_file_of_mostly_free_pages_is_compact_after_the_next_start(tmp_path: Path) -> None:
+def test_file_with_mostly_free_pages_is_compacted_on_open(tmp_path: Path) -> None:
     """Compaction tolerates a partial copy left by a killed process, and is skipped
     on a full disk.
     """
-    kept = [(b"\x01%03d" % number, Random(number).randbytes(900)) for number in range(500)]
+    retained = [(b"\x01%03d" % number, Random(number).randbytes(900)) for number in range(500)]
     dropped = [(b"\x02%03d" % number, bytes(1_000_000)) for number in range(80)]
     long = [(b"\x01" + bytes(600), b"x")]
     file = tmp_path / "data.mdb"
     (tmp_path / COMPACT_FOLDER).mkdir()
     (tmp_path / COMPACT_FOLDER / "data.mdb").write_bytes(b"half")
     engine = LmdbEngine(str(tmp_path))
-    engine.commit([], [], sorted(kept + long))
+    engine.commit([], [], sorted(retained + long))
     engine.commit([], [], dropped)
     engine.close()
     engine = LmdbEngine(str(tmp_path))
@@ -86,13 +86,13 @@ def test_a_file_of_mostly_free_pages_is_compact_after_the_next_start(tmp_path: P
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("kvorum.storage.engines.lmdb.sync_path", no_space)
         engine = LmdbEngine(str(tmp_path))
-    assert engine.scan(b"", b"\xff", 1000) == sorted(kept + long)
+    assert engine.scan(b"", b"\xff", 1000) == sorted(retained + long)
     engine.close()
     assert file.stat().st_size > 80_000_000
     engine = LmdbEngine(str(tmp_path))
     assert engine.stats().used_bytes < 2_000_000
     assert file.stat().st_mode & 0o777 == 0o600
-    assert engine.scan(b"", b"\xff", 1000) == sorted(kept + long)
+    assert engine.scan(b"", b"\xff", 1000) == sorted(retained + long)
     engine.commit([], [], dropped[:1])
     assert engine.get(dropped[0][0]) == dropped[0][1]
     engine.close()
@@ -103,19 +103,19 @@ def no_space(path: str) -> None:
     raise OSError("no space")
 
 
-def test_a_file_that_is_no_lmdb_file_is_refused(tmp_path: Path) -> None:
+def test_non_lmdb_file_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "data.mdb").write_bytes(b"#!/bin/sh\n" * 2000)
     with pytest.raises(EngineFailed, match="not an LMDB file"):
         LmdbEngine(str(tmp_path))
 
 
-def test_a_folder_that_cannot_be_made_is_refused(tmp_path: Path) -> None:
+def test_open_fails_if_the_directory_cannot_be_created(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(b"")
     with pytest.raises(EngineFailed, match="cannot be opened"):
         LmdbEngine(str(tmp_path / "file" / "engine"))
 
 
-def test_a_commit_that_lmdb_refuses_is_a_failure(tmp_path: Path) -> None:
+def test_commit_rejected_by_lmdb_raises_engine_failed(tmp_path: Path) -> None:
     engine = LmdbEngine(str(tmp_path))
     with pytest.raises(EngineFailed, match="cannot commit"):
         engine.commit([], [], [(b"", b"x")])
@@ -124,7 +124,7 @@ def test_a_commit_that_lmdb_refuses_is_a_failure(tmp_path: Path) -> None:
         engine.get(b"k")
 
 
-def open_there(path: Path) -> tuple[DiskFolder, LmdbEngine, Store]:
+def open_store_at(path: Path) -> tuple[DiskFolder, LmdbEngine, Store]:
     files = DiskFolder(str(path))
     files.lock()
     engine = LmdbEngine(str(path / "engine"))
@@ -133,7 +133,7 @@ def open_there(path: Path) -> tuple[DiskFolder, LmdbEngine, Store]:
 
 def test_a_flipped_bit_in_the_file_is_never_served(tmp_path: Path) -> None:
     """The corrupted record is quarantined, and all other records stay readable."""
-    files, engine, store = open_there(tmp_path)
+    files, engine, store = open_store_at(tmp_path)
     values = {b"\x01%04d" % number: Random(number).randbytes(300) for number in range(200)}
     for key, value in values.items():
         store.put(key, value)
@@ -150,7 +150,7 @@ def test_a_flipped_bit_in_the_file_is_never_served(tmp_path: Path) -> None:
         flipped[random.randrange(300)] ^= 1 << random.randrange(8)
         # LMDB is copy-on-write, so the file may contain older copies of this page.
         data.write_bytes(content.replace(values[key], flipped))
-        files, engine, store = open_there(tmp_path)
+        files, engine, store = open_store_at(tmp_path)
         assert store.get(key) == b""
         assert store.buffer.quarantined_since(0) == [key]
         assert {other: store.get(other) for other in values if other != key} == {
@@ -172,7 +172,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 
 @requires("tmpfs-mounts")
 @pytest.mark.parametrize("value_bytes", [1_000, 5_000, 100_000])
-def test_a_disk_that_ends_in_the_middle_of_a_write_is_full_and_not_broken(
+def test_disk_filling_during_a_write_raises_engine_full_without_corruption(
     small_disk: Path, value_bytes: int
 ) -> None:
     engine = LmdbEngine(str(small_disk))
@@ -194,7 +194,7 @@ def test_a_disk_that_ends_in_the_middle_of_a_write_is_full_and_not_broken(
 
 
 @requires("linux")
-def test_a_map_that_cannot_grow_is_full_until_there_is_address_space(tmp_path: Path) -> None:
+def test_exhausted_address_space_raises_engine_full_until_it_is_available(tmp_path: Path) -> None:
     engine = LmdbEngine(str(tmp_path), map_bytes=1 << 20)
     engine.commit([], [], rows(0, 100))
     used = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()
@@ -214,16 +214,16 @@ def test_a_map_that_cannot_grow_is_full_until_there_is_address_space(tmp_path: P
     engine.close()
 
 
-def test_an_environment_that_was_lost_while_it_grew_is_opened_again(
+def test_environment_is_reopened_after_a_failed_map_resize(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Another allocation may take the address space just before the map is recreated."""
     engine = LmdbEngine(str(tmp_path), map_bytes=1 << 20)
     engine.commit([], [], rows(0, 100))
-    promises = [True]
+    fake_results = [True]
     monkeypatch.setattr(
         "kvorum.storage.engines.lmdb.can_map",
-        lambda size: promises.pop() if promises else can_map(size),
+        lambda size: fake_results.pop() if fake_results else can_map(size),
     )
     engine._last_map_bytes = 1 << 62
     engine._map_bytes = 1 << 60  # No process can map this much.
@@ -235,7 +235,7 @@ def test_an_environment_that_was_lost_while_it_grew_is_opened_again(
 
 
 @requires("linux")
-def test_a_failed_write_of_the_meta_page_ends_neither_reads_nor_later_commits(
+def test_reads_and_commits_work_after_a_failed_meta_page_write(
     tmp_path: Path,
 ) -> None:
     """After such a failure, LMDB returns MDB_PANIC until it is reopened."""
@@ -256,7 +256,7 @@ def synced_descriptor(file: Path) -> int:
     """Return the file descriptor through which LMDB writes its meta pages."""
     for link in Path("/proc/self/fd").iterdir():
         if link.is_symlink() and link.readlink() == file:
-            told = Path("/proc/self/fdinfo", link.name).read_text()
-            if int(told.split("flags:")[1].split()[0], 8) & os.O_DSYNC:
+            fdinfo = Path("/proc/self/fdinfo", link.name).read_text()
+            if int(fdinfo.split("flags:")[1].split()[0], 8) & os.O_DSYNC:
                 return int(link.name)
     raise AssertionError("LMDB has no such descriptor")
