@@ -58,6 +58,7 @@ nav:
   - Internals:
       - Tour of the source: internals/tour/README.md
       - Architecture: internals/architecture.md
+      - The Dynamo paper: internals/dynamo-paper.md
       - Replication: internals/replication.md
       - How kvorum is tested: internals/testing.md
       - Releases: internals/releases.md
