@@ -1,7 +1,8 @@
-"""The tour of the source names code that exists, and shows what nodes really do.
+"""The pages in ``docs/internals`` refer to code that exists, and quote real traces.
 
-Code is named in one form, `wire/batch_client.py:Link.take_frames`, below src/kvorum. Later on a page or the
-next ones `Link.take_frames` is enough.
+A *full reference* has the form `wire/batch_client.py:Link.take_frames`, with a path relative to
+``src/kvorum``. After a full reference, the same page of the tour and all later pages may use the
+*short reference* `Link.take_frames`.
 """
 
 import ast
@@ -12,98 +13,129 @@ from pathlib import Path
 
 import pytest
 
+from kvorum.features.registry import FEATURES
 from kvorum.protocol.feature import Feature
 
 ROOT = Path(__file__).resolve().parent.parent.parent
-TOUR = ROOT / "docs" / "internals" / "tour"
-FIRST = (TOUR / "README.md").read_text(encoding="utf-8")
-ORDER = re.findall(r"^\| \[\d+\. .*?\]\((\w+\.md)\)", FIRST, re.M)  # as the first page has it
-PAGES = ["README.md", *ORDER]
+SOURCE = ROOT / "src" / "kvorum"
+INTERNALS = ROOT / "docs" / "internals"
+TOUR = INTERNALS / "tour"
+TOUR_INDEX = (TOUR / "README.md").read_text(encoding="utf-8")
+# The pages of the tour, in the order of the table on its first page.
+PAGES = ["README.md", *re.findall(r"^\| \[\d+\. .*?\]\(([\w-]+\.md)\)", TOUR_INDEX, re.M)]
+OVERVIEW_PAGES = ["architecture.md", "dynamo-paper.md", "replication.md", "testing.md"]
 
-CODE = re.compile(r"`([^`\n]+)`")
-FULL = re.compile(r"([\w/]+\.py):([\w.]+)")
-SHORT = re.compile(r"[A-Z]\w*\.\w+")
-TRACE = re.compile(r"^```text\n(.*?)^```$", re.M | re.S)
+INLINE_CODE = re.compile(r"`([^`\n]+)`")
+FULL_REFERENCE = re.compile(r"([\w/]+\.py):([\w.]+)")
+SHORT_REFERENCE = re.compile(r"[A-Z]\w*\.\w+")
+PATH = re.compile(r"tests/[\w/.]+|[\w/]+(\.py|/)")
+TRACE_BLOCK = re.compile(r"^```text\n(.*?)^```$", re.M | re.S)
 
 
 def text_of(page: str) -> str:
     return (TOUR / page).read_text(encoding="utf-8")
 
 
-def named_on(page: str) -> list[tuple[str, str]]:
-    """Return the files and names of all code that a page names in full."""
-    found = [FULL.fullmatch(code) for code in CODE.findall(text_of(page))]
-    return [(match[1], match[2]) for match in found if match]
-
-
-@cache
-def defined_in(file: str) -> frozenset[str]:
-    """Return the functions, classes, methods and constants that a file defines."""
-    path = ROOT / "src" / "kvorum" / file
-    return frozenset(_names(ast.parse(path.read_text()).body)) if path.exists() else frozenset()
-
-
-def _names(body: list[ast.stmt], within: str = "") -> list[str]:
-    names = []
-    for each in body:
-        if isinstance(each, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
-            names.append(within + each.name)
-        elif isinstance(each, ast.AnnAssign) and isinstance(each.target, ast.Name):
-            names.append(within + each.target.id)
-        if isinstance(each, ast.ClassDef):
-            names += _names(each.body, f"{within}{each.name}.")
-    return names
-
-
-@pytest.mark.parametrize("page", PAGES)
-def test_a_page_names_code_that_is_there(page: str) -> None:
-    named = named_on(page)
-    assert named, "it names no code"
-    assert [f"{file}:{name}" for file, name in named if name not in defined_in(file)] == []
-
-
-@pytest.mark.parametrize("page", PAGES)
-def test_code_is_named_in_full_once_before_it_is_in_short(page: str) -> None:
-    codes = CODE.findall(text_of(page))
-    assert [code for code in codes if ".py" in code and not FULL.fullmatch(code)] == []
-    before = PAGES[: PAGES.index(page) + 1]
-    known = {name for each in before for _, name in named_on(each)}
-    assert [code for code in codes if SHORT.fullmatch(code) and code not in known] == []
-
-
-def test_each_page_leads_to_the_next_one_and_back() -> None:
-    assert {page.name for page in TOUR.glob("*.md")} == set(PAGES)
-    for page, following in pairwise(PAGES):
-        assert f"[Next: {title_of(following)}]({following})" in text_of(page)
-        back = "the tour" if page == "README.md" else title_of(page)
-        assert f"[Back: {back}]({page})" in text_of(following)
-
-
 def title_of(page: str) -> str:
-    """Return the title of a page as it stands within a sentence."""
+    """Return the title of a tour page, without its number and starting in lower case."""
     title = text_of(page).partition("\n")[0].partition(". ")[2]
     return title[0].lower() + title[1:]
 
 
-def test_the_traces_are_those_of_golden_scripts() -> None:
-    scripts = [path.read_text() for path in (ROOT / "tests" / "scripts").rglob("*.script")]
-    traces = [trace for page in PAGES for trace in TRACE.findall(text_of(page))]
+def full_references(text: str) -> list[tuple[str, str]]:
+    """Return the file and the symbol of each full reference in a text."""
+    matches = [FULL_REFERENCE.fullmatch(code) for code in INLINE_CODE.findall(text)]
+    return [(match[1], match[2]) for match in matches if match]
+
+
+def broken_references(text: str) -> list[str]:
+    """Return the full references in a text whose file or symbol does not exist."""
+    return [
+        f"{file}:{symbol}"
+        for file, symbol in full_references(text)
+        if symbol not in symbols_in(file)
+    ]
+
+
+@cache
+def symbols_in(file: str) -> frozenset[str]:
+    """Return the functions, classes, methods and annotated constants that a file defines."""
+    path = SOURCE / file
+    if not path.exists():
+        return frozenset()
+    return frozenset(_defined_names(ast.parse(path.read_text(encoding="utf-8")).body))
+
+
+def _defined_names(body: list[ast.stmt], prefix: str = "") -> list[str]:
+    names = []
+    for statement in body:
+        if isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
+            names.append(prefix + statement.name)
+        elif isinstance(statement, ast.AnnAssign) and isinstance(statement.target, ast.Name):
+            names.append(prefix + statement.target.id)
+        if isinstance(statement, ast.ClassDef):
+            names += _defined_names(statement.body, f"{prefix}{statement.name}.")
+    return names
+
+
+@pytest.mark.parametrize("page", PAGES)
+def test_tour_page_refers_to_existing_symbols(page: str) -> None:
+    assert full_references(text_of(page)), "the page does not refer to any code"
+    assert broken_references(text_of(page)) == []
+
+
+@pytest.mark.parametrize("page", PAGES)
+def test_short_reference_requires_a_full_reference_on_the_same_or_an_earlier_page(
+    page: str,
+) -> None:
+    spans = INLINE_CODE.findall(text_of(page))
+    assert [code for code in spans if ".py" in code and not FULL_REFERENCE.fullmatch(code)] == []
+    pages_so_far = PAGES[: PAGES.index(page) + 1]
+    known = {symbol for name in pages_so_far for _, symbol in full_references(text_of(name))}
+    assert [code for code in spans if SHORT_REFERENCE.fullmatch(code) and code not in known] == []
+
+
+def test_tour_pages_link_to_the_next_and_the_previous_page() -> None:
+    assert {page.name for page in TOUR.glob("*.md")} == set(PAGES)
+    for page, next_page in pairwise(PAGES):
+        assert f"[Next: {title_of(next_page)}]({next_page})" in text_of(page)
+        title = "the tour" if page == "README.md" else title_of(page)
+        assert f"[Back: {title}]({page})" in text_of(next_page)
+
+
+def test_quoted_traces_appear_in_the_golden_scripts() -> None:
+    paths = (ROOT / "tests" / "scripts").rglob("*.script")
+    scripts = [path.read_text(encoding="utf-8") for path in paths]
+    traces = [trace for page in PAGES for trace in TRACE_BLOCK.findall(text_of(page))]
     assert len(traces) >= 3
     assert [trace for trace in traces if not any(trace in script for script in scripts)] == []
 
 
-def test_the_last_page_has_all_that_a_part_answers() -> None:
-    listed = re.findall(r"^\| `(\w+)` \|", text_of(PAGES[-1]), re.M)
+def test_feature_page_lists_every_method_of_the_feature_interface() -> None:
+    listed = re.findall(r"^\| `(\w+)` \|", text_of("feature.md"), re.M)
     assert listed == [name for name in vars(Feature) if not name.startswith("_")]
 
 
-def test_the_architecture_has_every_part() -> None:
-    page = (TOUR.parent / "architecture.md").read_text(encoding="utf-8")
-    parts = {path.parent.name for path in (ROOT / "src/kvorum/parts").glob("*/__init__.py")}
-    assert set(re.findall(r"^\| `(\w+)/` \|", page, re.M)) == parts
+def test_architecture_page_lists_every_feature() -> None:
+    text = (INTERNALS / "architecture.md").read_text(encoding="utf-8")
+    listed = set(re.findall(r"^\| `(\w+)(?:/|\.py)` \|", text, re.M))
+    packages = {path.parent.name for path in (SOURCE / "features").glob("*/__init__.py")}
+    # A feature can also be a single module. Its name follows "kvorum.features.".
+    registered = {feature.__module__.split(".")[2] for feature in FEATURES}
+    assert listed == packages | registered
 
 
-def test_code_that_is_gone_is_noticed() -> None:
-    assert "Link.take_frames" in defined_in("wire/batch_client.py")
-    assert "Link.gone" not in defined_in("wire/batch_client.py")
-    assert not defined_in("wire/gone.py")
+@pytest.mark.parametrize("page", OVERVIEW_PAGES)
+def test_overview_page_refers_to_existing_paths_and_symbols(page: str) -> None:
+    text = (INTERNALS / page).read_text(encoding="utf-8")
+    paths = [code for code in INLINE_CODE.findall(text) if PATH.fullmatch(code)]
+    assert paths, "the page does not refer to any path"
+    bases = (ROOT, SOURCE, SOURCE / "features")
+    assert [path for path in paths if not any((base / path).exists() for base in bases)] == []
+    assert broken_references(text) == []
+
+
+def test_reference_to_a_missing_symbol_or_file_is_detected() -> None:
+    assert broken_references("`wire/batch_client.py:Link.take_frames`") == []
+    for reference in ("wire/batch_client.py:Link.missing", "wire/missing.py:Link"):
+        assert broken_references(f"`{reference}`") == [reference]
