@@ -401,23 +401,23 @@ class IdleExchange(HttpExchange):
 
 
 @pytest.mark.parametrize(
-    ("answer", "asked"),
+    ("response", "message"),
     [
         (refused_frame(1, 0, ""), "unexpected response to a get or put"),
         (encode(TableAnswer(1, [], [])), "unexpected TableAnswer"),
     ],
 )
 def test_unexpected_response_from_node_closes_only_its_connection(
-    answer: bytes, asked: str
+    response: bytes, message: str
 ) -> None:
     http = HttpNode()
     client, other = http.client(), http.client()
     assert client.connection.number_request(IdleExchange(client.connection)) == 1
     with capture_logs() as logged:
-        client.connection.send(answer)
+        client.connection.send(response)
         http.turns.end()
     assert client.transport.closed
-    assert asked in repr(logged[0]["exc_info"])
+    assert message in repr(logged[0]["exc_info"])
     assert other.ask("GET", "/").status == 200
 
 

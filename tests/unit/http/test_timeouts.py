@@ -119,7 +119,7 @@ def test_slow_reader_receives_complete_final_response(client: Client, half_close
         assert not client.transport.closed
         client.transport.unread -= 10
     http.pass_time(1_000_000)
-    assert not client.transport.closed, "the peer has had no time yet to read what left last"
+    assert not client.transport.closed, "the peer needs time to read the last bytes"
     http.pass_time(LINGER_MICROSECONDS + 1)
     assert client.transport.closed
 

@@ -40,7 +40,7 @@ def test_change_feed_resumes_from_last_event_id() -> None:
     http, client = node_with_atomic_table()
     put(http, client, "12A", b"ann")
     changes, last = events_of(client.ask("GET", CHANGES))
-    assert changes == [], "it begins now"
+    assert changes == [], "a new feed starts at the current position"
     for value in (b"ben", b"cleo"):
         put(http, client, "12A", value)
     changes, later = events_of(client.ask("GET", CHANGES, Last_Event_ID=last))
@@ -116,7 +116,9 @@ def test_event_source_gets_empty_responses_until_missing_table_is_recreated() ->
     _, last = events_of(client.ask("GET", CHANGES))
     reconnect_headers = {"Last_Event_ID": last, "Accept": "text/event-stream"}
     assert client.ask("DELETE", "/tables/seats").status == 204
-    assert client.ask("GET", CHANGES, Last_Event_ID=last).status == 404, "a program wants to know"
+    assert client.ask("GET", CHANGES, Last_Event_ID=last).status == 404, (
+        "other clients get an error"
+    )
     assert events_of(client.ask("GET", CHANGES, **reconnect_headers)) == ([], last)
     client.ask("PUT", "/tables/seats", SEATS, Content_Type="application/json")
     put(http, client, "12A", b"ben")

@@ -290,7 +290,7 @@ def test_if_none_match_returns_304_while_record_is_unchanged(client: Client) -> 
     put(client, b"pen")
     for condition in (etag, "*"):
         reply = client.ask("GET", KEY, If_None_Match=condition)
-        assert reply.status == 300, "conditions count only where the answer were a success"
+        assert reply.status == 300, "If-None-Match applies only to successful responses"
 
 
 def test_etag_does_not_depend_on_encoding_or_read_quorum(client: Client) -> None:

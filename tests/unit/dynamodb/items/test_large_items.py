@@ -31,12 +31,12 @@ def node(monkeypatch: pytest.MonkeyPatch) -> DynamoNode:
     return node
 
 
-@pytest.mark.parametrize("leaving", [0, 1, 2])
+@pytest.mark.parametrize("disconnecting", [0, 1, 2])
 def test_disconnect_of_queued_client_does_not_affect_other_large_writes(
-    node: DynamoNode, leaving: int
+    node: DynamoNode, disconnecting: int
 ) -> None:
     clients = [node.sent("UpdateItem", ADD) for _ in range(3)]
-    clients.pop(leaving).connection.connection_lost(ConnectionResetError())
+    clients.pop(disconnecting).connection.connection_lost(ConnectionResetError())
     assert [node.answer_to(client).status for client in clients] == [200, 200]
     assert node.call("UpdateItem", ADD).status == 200
 

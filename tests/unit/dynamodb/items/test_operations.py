@@ -40,14 +40,14 @@ def client(node: DynamoNode) -> Any:
 
 
 @pytest.fixture(params=[False, True], ids=["short", "long"])
-def either_way(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
+def write_path(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
     """Run the test twice: with writes evaluated by the leader, and by the receiving node."""
     monkeypatch.setattr(leader_functions, "has_many_values", lambda *_: request.param)
     return str(request.param)
 
 
-@pytest.mark.usefixtures("either_way")
-def test_writes_return_what_they_are_asked_for(client: Any) -> None:
+@pytest.mark.usefixtures("write_path")
+def test_writes_return_attributes_selected_by_return_values(client: Any) -> None:
     target = {"TableName": "tab", "Key": key(1, "b")}
     written = client.put_item(TableName="tab", Item=key(1, "b") | {"x": {"S": "old"}})
     assert "Attributes" not in written
@@ -65,7 +65,7 @@ def test_writes_return_what_they_are_asked_for(client: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    ("update", "is_made"),
+    ("update", "is_created"),
     [
         ({}, True),
         ({"AttributeUpdates": {}}, True),
@@ -75,13 +75,13 @@ def test_writes_return_what_they_are_asked_for(client: Any) -> None:
     ],
 )
 def test_update_creates_missing_item_unless_it_only_removes_attributes(
-    client: Any, update: dict[str, Any], is_made: bool
+    client: Any, update: dict[str, Any], is_created: bool
 ) -> None:
     target = {"TableName": "tab", "Key": key(1, "made")}
     response = client.update_item(**target, **update, ReturnValues="ALL_NEW")
-    assert response.get("Attributes") == (key(1, "made") if is_made else None)
+    assert response.get("Attributes") == (key(1, "made") if is_created else None)
     assert client.delete_item(**target, ReturnValues="ALL_OLD").get("Attributes") == (
-        key(1, "made") if is_made else None
+        key(1, "made") if is_created else None
     )
 
 
@@ -99,14 +99,14 @@ def test_failed_condition_check_returns_the_item_on_request(client: Any) -> None
 
 
 def test_sdk_retry_of_update_is_applied_once(
-    node: DynamoNode, client: Any, either_way: str
+    node: DynamoNode, client: Any, write_path: str
 ) -> None:
     body = (
         b'{"TableName": "tab", "Key": {"p": {"S": "c"}, "s": {"N": "1"}},'
         b' "ReturnValues": "ALL_OLD", "UpdateExpression": "ADD n :o",'
         b' "ExpressionAttributeValues": {":o": {"N": "1"}}}'
     )
-    first, second = f"8865bdaf-0001-{either_way}", f"8865bdaf-0002-{either_way}"
+    first, second = f"8865bdaf-0001-{write_path}", f"8865bdaf-0002-{write_path}"
     bodies = [
         node.call(
             "UpdateItem", body, Amz_Sdk_Invocation_Id=call, Amz_Sdk_Request=f"attempt={attempt}"
@@ -208,9 +208,11 @@ def test_large_gzip_request_is_accepted_unless_truncated(node: DynamoNode, clien
     assert node.call("PutItem", body[:-9], Content_Encoding="gzip").status == 400
 
 
-@pytest.mark.usefixtures("either_way")
+@pytest.mark.usefixtures("write_path")
 @pytest.mark.parametrize("operation", ["Scan", "UpdateItem"])
-def test_a_client_that_goes_takes_its_requests_along(node: DynamoNode, operation: str) -> None:
+def test_node_keeps_serving_after_client_disconnects_with_pending_requests(
+    node: DynamoNode, operation: str
+) -> None:
     client = node.client()
     body = b'{"TableName": "tab", "Key": {"p": {"S": "left"}, "s": {"N": "1"}}}'
     target = {"X_Amz_Target": f"DynamoDB_20120810.{operation}"}
@@ -220,7 +222,7 @@ def test_a_client_that_goes_takes_its_requests_along(node: DynamoNode, operation
 
 
 @pytest.mark.parametrize(
-    ("condition", "values", "forward", "found"),
+    ("condition", "values", "forward", "expected"),
     [
         ("p = :p", {}, True, range(-5, 5)),
         ("p = :p AND s < :b", {":b": {"N": "-2"}}, True, range(-5, -2)),
@@ -230,7 +232,7 @@ def test_a_client_that_goes_takes_its_requests_along(node: DynamoNode, operation
     ],
 )
 def test_query_paginates_over_sort_key_range(
-    client: Any, condition: str, values: dict[str, Any], forward: bool, found: Any
+    client: Any, condition: str, values: dict[str, Any], forward: bool, expected: Any
 ) -> None:
     pages = client.get_paginator("query").paginate(
         TableName="tab",
@@ -239,7 +241,7 @@ def test_query_paginates_over_sort_key_range(
         ExpressionAttributeValues=PARTITION | values,
         PaginationConfig={"PageSize": 3},
     )
-    assert [int(item["s"]["N"]) for page in pages for item in page["Items"]] == list(found)
+    assert [int(item["s"]["N"]) for page in pages for item in page["Items"]] == list(expected)
 
 
 def test_large_query_does_not_block_other_requests(node: DynamoNode, client: Any) -> None:

@@ -288,19 +288,19 @@ class RandomScheduler:
         self.open.append(client)
         return client
 
-    def run(self, deaths: int) -> None:
+    def run(self, crashes: int) -> None:
         """Run the calls until the node is idle, dropping up to ``crashes`` of them on the way."""
         idle = 0
         while idle < 100:
             idle = 0 if self.waiting else idle + 1
             if self.waiting:
                 call = self.waiting.pop(self.random.randrange(len(self.waiting)))
-                if deaths and self.random.random() < 0.03:
-                    deaths -= 1
+                if crashes and self.random.random() < 0.03:
+                    crashes -= 1
                 else:
                     self.run_step(call)
             self.node.turns.end()
-            if deaths and self.random.random() < 0.01:
+            if crashes and self.random.random() < 0.01:
                 # Exceed the transaction timeout, so that slow transactions look abandoned.
                 self.node.pass_time(25_000_000)
             if not self.waiting or self.random.random() < 0.2:
@@ -352,7 +352,7 @@ def test_transfers_preserve_total_balance_under_random_interleaving_and_crashes(
 ) -> None:
     schedule = RandomScheduler(seed, monkeypatch)
     random = schedule.random
-    gets = [{"Get": {"TableName": "bank", "Key": account(each)}} for each in range(ACCOUNTS)]
+    gets = [{"Get": {"TableName": "bank", "Key": account(number)}} for number in range(ACCOUNTS)]
     readers = []
     for _ in range(10):
         payer, payee = random.sample(range(ACCOUNTS), 2)
@@ -361,17 +361,17 @@ def test_transfers_preserve_total_balance_under_random_interleaving_and_crashes(
             "TransactWriteItems", [balance_update(payer, -amount), balance_update(payee, amount)]
         )
         readers.append(schedule.send("TransactGetItems", gets))
-    schedule.run(deaths=3)
+    schedule.run(crashes=3)
     # Let abandoned transactions time out, so that other calls can resolve them.
     schedule.node.pass_time(60_000_000)
     readers.append(schedule.send("TransactGetItems", gets))
-    schedule.run(deaths=0)
+    schedule.run(crashes=0)
     sums = []
     for reader in readers:
         for reply in parse_replies(reader.transport.written)[0]:
             items = reply.json().get("Responses", [])
             if reply.status == 200:
-                sums.append(sum(int(each["Item"]["n"]["N"]) for each in items))
+                sums.append(sum(int(response["Item"]["n"]["N"]) for response in items))
     assert len(sums) > 1
     assert set(sums) == {ACCOUNTS * BALANCE}
     monkeypatch.undo()

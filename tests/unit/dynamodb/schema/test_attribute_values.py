@@ -171,15 +171,17 @@ def test_invalid_or_non_canonical_base64_is_rejected(text: str, expected: str) -
 
 
 @pytest.mark.parametrize(
-    ("kind", "given", "kept"),
+    ("kind", "members", "expected"),
     [
         ("SS", ["b", "\ufffd", "a", "\U0001f600"], ["a", "b", "\ufffd", "\U0001f600"]),
         ("NS", ["10", "9", "-2", "-1.5"], ["-2", "-1.5", "9", "10"]),
         ("BS", ["/w==", "AA=="], ["AA==", "/w=="]),
     ],
 )
-def test_set_members_are_sorted_by_value(kind: str, given: list[str], kept: list[str]) -> None:
-    assert checked({kind: given}) == {kind: kept}
+def test_set_members_are_sorted_by_value(
+    kind: str, members: list[str], expected: list[str]
+) -> None:
+    assert checked({kind: members}) == {kind: expected}
 
 
 def test_unknown_and_null_fields_of_attribute_value_are_ignored() -> None:

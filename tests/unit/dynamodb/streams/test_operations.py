@@ -80,11 +80,13 @@ def test_shard_iterator_type_selects_starting_position(table: StreamedTable) -> 
         table.node.pass_time(2_000_000)
     latest = table.iterators("LATEST")
     assert not list(table.follow(latest))
-    (shard,) = [each for each in table.shards if list(table.follow([table.iterator(each)]))]
+    (shard,) = [
+        candidate for candidate in table.shards if list(table.follow([table.iterator(candidate)]))
+    ]
 
     def values(kind: str, **position: Any) -> str:
         records = table.follow([table.iterator(shard, kind, **position)], Limit=2)
-        return "".join([each["dynamodb"]["NewImage"]["a"]["S"] for each in records])
+        return "".join([record["dynamodb"]["NewImage"]["a"]["S"] for record in records])
 
     assert values("TRIM_HORIZON") == "012345"
     third = list(table.follow([table.iterator(shard)]))[2]["dynamodb"]

@@ -31,7 +31,7 @@ FULL = os.strerror(errno.ENOSPC)
 
 
 @pytest.mark.parametrize(
-    ("error", "told"),
+    ("error", "expected"),
     [
         (OSError(errno.ENOSPC, FULL), NotNow),
         (EngineFailed(f"LMDB cannot be opened: mdb_txn_commit: {FULL}"), NotNow),
@@ -43,13 +43,13 @@ FULL = os.strerror(errno.ENOSPC)
     ],
 )
 def test_transient_open_errors_are_distinguished_from_invalid_settings(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, error: Exception, told: type[KvorumError]
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, error: Exception, expected: type[KvorumError]
 ) -> None:
     def open_engine(name: str, folder: str, url: str) -> None:
         raise error
 
     monkeypatch.setattr(datadir, "open_engine", open_engine)
-    with pytest.raises(told, match="cannot be used"):
+    with pytest.raises(expected, match="cannot be used"):
         open_data(TOPOLOGY, TOPOLOGY.members[0], tmp_path, "lmdb", CONFIG)
 
 
@@ -78,7 +78,7 @@ def test_node_refuses_to_start_if_engine_files_are_missing(tmp_path: Path, empti
         SettingsInvalid, match=r"data.mdb is missing.* back to entry 4\..*mount its disk"
     ):
         open_node(tmp_path)
-    assert engine.exists() == emptied, "what is put back must not end up beside something new"
+    assert engine.exists() == emptied, "a failed start must not create a new engine directory"
     assert not emptied or not list(engine.iterdir())
     elsewhere.replace(engine)
     assert open_node(tmp_path) == b"value"

@@ -51,7 +51,7 @@ def assert_data_intact(path: Path, engine: str, store_id: bytes) -> None:
     node = opened(path)
     assert node.engine.capabilities.name == engine
     assert {key: node.store.get(key) for key in RECORDS} == RECORDS
-    assert node.store.store_id == store_id, "as clean a start as in the engine before"
+    assert node.store.store_id == store_id, "migration must preserve the store id"
     assert node.close(1)
 
 

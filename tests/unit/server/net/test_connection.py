@@ -181,7 +181,7 @@ def test_request_processing_pauses_until_client_reads_its_responses(
     caller.transport.unread = OUTPUT_BYTES_MAX
     caller.turns.end()
     assert len(caller.take()) == 4
-    assert not caller.turns.deferred, "nothing goes on before something is read"
+    assert not caller.turns.deferred, "processing is paused until the client reads"
     assert not caller.transport.reading
 
     caller.transport.unread = 0
@@ -199,7 +199,7 @@ def test_client_that_stops_reading_is_disconnected_after_timeout(caller: Caller)
     timeout_seconds = caller.one.config.unread_timeout_ms / 1000
     caller.transport.unread = 50
     caller.turns.loop.ring(timeout_seconds)
-    assert not caller.connection.closed, "it reads, if slowly"
+    assert not caller.connection.closed, "the client is still reading, although slowly"
     caller.turns.loop.ring(timeout_seconds)
     assert caller.connection.closed
     assert caller.one.env.reported[-1][0] == "client_cut_off"
@@ -275,11 +275,11 @@ def test_stopping_node_starts_no_new_requests_and_notifies_client() -> None:
     caller.listener.closing = True
     caller.send(caller.put(2))
     caller.listener.close_finished()
-    assert not caller.connection.closed, "it is owed an answer"
+    assert not caller.connection.closed, "a response is still pending"
     for member in one.others:
         one.answers(member, OK)
     caller.listener.close_finished()
-    assert not caller.connection.closed, "that answer is not on its way yet"
+    assert not caller.connection.closed, "the response has not been written yet"
     caller.turns.end()
     caller.listener.close_finished()
     response, stop_notice = caller.take()

@@ -35,7 +35,7 @@ def wanted() -> Address:
 def resolve_all_names_to(monkeypatch: pytest.MonkeyPatch, *addresses: str) -> None:
     """Make every host name resolve to ``addresses``."""
 
-    def look_up(host: str, port: int, **how: object) -> list[tuple[object, ...]]:
+    def look_up(host: str, port: int, **kwargs: object) -> list[tuple[object, ...]]:
         families = [
             socket.AF_INET6 if ":" in host_address else socket.AF_INET for host_address in addresses
         ]
@@ -89,10 +89,10 @@ def test_port_taken_between_bind_and_listen_raises_in_use(
 
 @pytest.mark.parametrize("error", [socket.EAI_AGAIN, socket.EAI_NONAME])
 def test_dns_failure_is_a_transient_error(monkeypatch: pytest.MonkeyPatch, error: int) -> None:
-    def ask_in_vain(*asked: object, **how: object) -> None:
+    def failing_lookup(*args: object, **kwargs: object) -> None:
         raise socket.gaierror(error, "in vain")
 
-    monkeypatch.setattr(socket, "getaddrinfo", ask_in_vain)
+    monkeypatch.setattr(socket, "getaddrinfo", failing_lookup)
     with pytest.raises(NotNow, match="cannot listen on db-1:7401 yet: in vain"):
         listen(Address("db-1", 7401), "a")
 

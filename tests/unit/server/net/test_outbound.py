@@ -63,4 +63,4 @@ def test_unread_responses_are_processed_after_connection_reset() -> None:
         )
         connection.connection_lost(ConnectionResetError())
     one.client.stored()
-    assert one.env.forward_wanted[-1] != owner, "what it has not begun goes to the next"
+    assert one.env.forward_wanted[-1] != owner, "the unstarted put goes to the next owner"

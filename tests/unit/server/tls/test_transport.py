@@ -215,4 +215,4 @@ def test_corrupt_handshakes_deliver_no_data_and_do_not_block_event_loop(
         usual = sorted(spent)[len(spent) * 9 // 10]
         if max(spent) < max(LOOP_BLOCKED_MAX_NS, 4 * usual):
             return
-    pytest.fail(f"a call has kept the loop for {max(spent) / 1e6:.1f} ms")
+    pytest.fail(f"a call blocked the event loop for {max(spent) / 1e6:.1f} ms")
