@@ -1,7 +1,10 @@
 """The types that mypy must infer for tables. This file is type-checked, but never run."""
 
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, assert_type
+
+import msgspec
 
 import kvorum
 
@@ -27,3 +30,30 @@ async def of_asyncio_tables(client: kvorum.AsyncClient) -> None:
     assert_type(await notes["alice"], str)
     assert_type(await notes.get_many(["alice"]), list[kvorum.Found[str]])
     notes["alice"] = "book"  # type: ignore[index]
+
+
+@dataclass(frozen=True)
+class User:
+    name: str
+
+
+class Order(msgspec.Struct):
+    total: int
+
+
+def of_models(client: kvorum.Client) -> None:
+    users = client.table("users", values=User)
+    assert_type(users["alice"], User)
+    assert_type(client.table("orders", values=Order).get("alice").value, Order | None)
+    assert_type(client.maps("orders", values=Order)["alice"].read(), dict[str, Order])
+    assert_type(client.sets("friends", values=User)["alice"].read(), set[User])
+    users.set_many({("alice", "2024"): User("Alice")})
+    users.put_many([(("alice", b"2024"), User("Alice"), None)])
+    users["alice"] = Order(1)  # type: ignore[assignment]
+    client.table("users", values=User("Alice"))  # type: ignore[call-overload]
+
+
+async def of_asyncio_models() -> None:
+    client = await kvorum.aconnect()
+    assert_type(await client.table("users", values=User)["alice"], User)
+    assert_type(await client.ping(), float)

@@ -255,12 +255,13 @@ class AsyncClient(AsyncStoreCalls):
     @overload
     def table(self, name: str) -> AsyncTable: ...
     @overload
-    def table(self, name: str, *, values: Codec[V]) -> AsyncTable[V]: ...
-    def table(self, name: str, *, values: Codec[Any] = BYTES) -> AsyncTable[Any]:
+    def table(self, name: str, *, values: Codec[V] | type[V]) -> AsyncTable[V]: ...
+    def table(self, name: str, *, values: Codec[Any] | type[Any] = BYTES) -> AsyncTable[Any]:
         """Return the table with this name. The table ``default`` always exists.
 
         ``values`` is the codec for the table's values: ``kvorum.TEXT``, ``kvorum.JSON`` or your own
-        ``kvorum.Codec``. Without it, values are ``bytes``.
+        ``kvorum.Codec``. It can also be a dataclass, a ``msgspec.Struct`` or a pydantic model,
+        whose instances are then stored as JSON. Without it, values are ``bytes``.
 
         This call sends no request. If the table does not exist, its first use raises
         ``UnknownTable``.

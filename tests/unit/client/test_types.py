@@ -8,6 +8,8 @@ import pytest
 PROGRAM = """
 from typing import Any, assert_type
 
+import pydantic
+
 import kvorum
 
 client = kvorum.connect()
@@ -22,6 +24,13 @@ assert_type(next(table.changes()).value, str | None)
 assert_type(kvorum.Conflict("").found, kvorum.Found[Any])
 
 
+class User(pydantic.BaseModel):
+    name: str
+
+
+assert_type(client.table("users", values=User).get("alice").value, User | None)
+
+
 async def follow(client: kvorum.AsyncClient) -> None:
     await client.maps("carts")["alice"].update(book=2)
     async with client.table("notes", values=kvorum.TEXT).changes() as changes:
@@ -33,6 +42,7 @@ async def follow(client: kvorum.AsyncClient) -> None:
 kvorum.conect()  # type: ignore[attr-defined]
 names["alice"]["first"] = 2  # type: ignore[assignment]
 next(table.changes()).valeu  # type: ignore[attr-defined]
+client.table("users", values=User)["alice"].nmae  # type: ignore[attr-defined]
 table.set("alice", "text", ttl=3)  # type: ignore[arg-type]
 """
 

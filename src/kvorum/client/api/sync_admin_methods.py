@@ -6,7 +6,17 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Unpack, overload
 
 from kvorum.client.api.sync_table_methods import Calls
-from kvorum.client.arguments import JSON, Codec, Key, Lifetime, MemberAction, V
+from kvorum.client.arguments import (
+    JSON,
+    Codec,
+    Key,
+    Lifetime,
+    MemberAction,
+    V,
+    codec_of,
+    element_codec_of,
+    timeout_microseconds,
+)
 from kvorum.client.inspection_results import decode_aside, decode_copies, describe_tables
 from kvorum.client.ops import control_requests
 from kvorum.client.results import BaseClient
@@ -54,12 +64,12 @@ class StoreCalls(BaseClient, Calls):
     @overload
     def sets(self, name: str) -> ElementTable[Set[Any]]: ...
     @overload
-    def sets(self, name: str, *, values: Codec[V]) -> ElementTable[Set[V]]: ...
-    def sets(self, name: str, *, values: Codec[Any] = JSON) -> ElementTable[Set[Any]]:
+    def sets(self, name: str, *, values: Codec[V] | type[V]) -> ElementTable[Set[V]]: ...
+    def sets(self, name: str, *, values: Codec[Any] | type[Any] = JSON) -> ElementTable[Set[Any]]:
         """Return a table of sets, so that ``client.sets(name)[key]`` is the set under a key.
 
-        The table must have been created with ``resolution="set"``. ``values`` is the codec for the
-        elements, which are stored as JSON by default. This call sends no request.
+        The table must have been created with ``resolution="set"``. ``values`` is the codec or the
+        model class of the elements, which are stored as JSON by default. No request is sent.
         """
         # Imported here because few applications need them.
         from kvorum.client.api.crdt_types import (
@@ -67,21 +77,21 @@ class StoreCalls(BaseClient, Calls):
             Set,
         )
 
-        return ElementTable(Set, self, name, values)
+        return ElementTable(Set, self, name, element_codec_of(values))
 
     @overload
     def maps(self, name: str) -> ElementTable[Map[Any]]: ...
     @overload
-    def maps(self, name: str, *, values: Codec[V]) -> ElementTable[Map[V]]: ...
-    def maps(self, name: str, *, values: Codec[Any] = JSON) -> ElementTable[Map[Any]]:
+    def maps(self, name: str, *, values: Codec[V] | type[V]) -> ElementTable[Map[V]]: ...
+    def maps(self, name: str, *, values: Codec[Any] | type[Any] = JSON) -> ElementTable[Map[Any]]:
         """Return a table of maps, so that ``client.maps(name)[key]`` is the map under a key.
 
-        The table must have been created with ``resolution="map"``. ``values`` is the codec for the
-        values of the fields, which are stored as JSON by default. This call sends no request.
+        The table must have been created with ``resolution="map"``. ``values`` is the codec or the
+        model class of the fields' values, which are stored as JSON by default. No request is sent.
         """
         from kvorum.client.api.crdt_types import ElementTable, Map
 
-        return ElementTable(Map, self, name, values)
+        return ElementTable(Map, self, name, codec_of(values))
 
     def counters(self, name: str) -> ElementTable[Counter]:
         """Return a table of counters, so that ``client.counters(name)[key]`` is a counter.
@@ -177,6 +187,20 @@ class StoreCalls(BaseClient, Calls):
 
         if not (self._run(make_drop_request(table, name))).consumers:
             raise BadRequest(f"table {table!r} has no consumer {name!r}")
+
+    def ping(self, *, timeout_seconds: Lifetime | None = None) -> float:
+        """Check that a node responds, and return how many seconds the request took.
+
+        This needs no access right. It does not show that a quorum is available; to check that, read
+        a key. Raises ``NoNodeReachable`` if no node responds within ``timeout_seconds``, which
+        defaults to the client's timeout.
+        """
+        request = control_requests.make_topology_request()
+        if timeout_seconds is not None:
+            request.timeout = timeout_microseconds(timeout_seconds)
+        started_at = self._now()
+        self._run(request)
+        return max(1, self._now() - started_at) / 1_000_000
 
     def status(self, node: str | int) -> StatusAnswer:
         """Return the status that one node reports about itself.

@@ -492,8 +492,9 @@ class TableCalls(AnyTable[V]):
     ) -> list[Stored[V]] | list[Stored[V] | KvorumError]:
         """Run ``set`` for many keys in a pipeline, and return a list of ``Stored`` in order.
 
-        ``items`` is a dict, or an iterable of ``(key, value)`` pairs. If a key occurs twice, the
-        later value wins. The options are as in ``put``.
+        ``items`` is a dict, or an iterable of ``(key, value)`` pairs. Each key may be a
+        ``(key, sort_key)`` pair. If a key occurs twice, the later value wins. The options are as in
+        ``put``.
 
         The batch is not atomic. Every item is attempted, and the first failure is raised at the
         end. With ``return_exceptions``, the list contains the exception for each failed item
@@ -548,7 +549,8 @@ class TableCalls(AnyTable[V]):
         """Run ``put`` for many keys in a pipeline, and return a list of ``Stored`` in order.
 
         ``items`` is a dict, or an iterable of ``(key, value)`` or ``(key, value, context)`` tuples.
-        The writes may be applied in any order. The options are as in ``put``.
+        Each key may be a ``(key, sort_key)`` pair. The writes may be applied in any order. The
+        options are as in ``put``.
 
         The batch is not atomic. Every item is attempted, and the first failure is raised at the
         end. With ``return_exceptions``, the list contains the exception for each failed item

@@ -316,9 +316,10 @@ def puts_of(
                 raise BadRequest(
                     f"an item must be (key, value) or (key, value, context), not {item!r}"
                 )
-            key, value = item[0], item[1]
+            given, value = item[0], item[1]
+            key, sort_key = split_key(given) if isinstance(given, tuple) else (given, b"")
             context = item[2] if len(item) == 3 else None
-            put = make_put(table, key, value, context, b"", options, flags, codec)
+            put = make_put(table, key, value, context, sort_key, options, flags, codec)
             put.given = None  # Otherwise the list of results would keep all values in memory.
             yield put
         except KvorumError as error:

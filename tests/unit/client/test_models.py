@@ -1,0 +1,199 @@
+"""``values=`` with dataclasses, msgspec structs and pydantic models."""
+
+import pickle
+import subprocess
+import sys
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from decimal import Decimal
+from typing import Any, Generic, TypeVar
+
+import msgspec
+import pydantic
+import pytest
+
+import kvorum
+from kvorum.testing import Cluster
+
+T = TypeVar("T")
+NOON = datetime(2024, 5, 17, 12, tzinfo=UTC)
+
+
+@dataclass(frozen=True)
+class DataOrder:
+    total: Decimal
+    placed: datetime
+    count: int = 1
+
+
+class StructOrder(msgspec.Struct, frozen=True):
+    total: Decimal
+    placed: datetime
+    count: int = 1
+
+
+class PydanticOrder(pydantic.BaseModel, frozen=True):
+    total: Decimal
+    placed: datetime
+    count: int = 1
+
+
+@pydantic.dataclasses.dataclass(frozen=True)
+class PydanticDataOrder:
+    total: Decimal
+    placed: datetime
+    count: int = 1
+
+
+@dataclass
+class Page(Generic[T]):
+    items: list[T]
+
+
+each_model = pytest.mark.parametrize(
+    "model", [DataOrder, StructOrder, PydanticOrder, PydanticDataOrder]
+)
+
+
+@pytest.fixture(scope="module")
+def client() -> Iterator[kvorum.Client]:
+    with Cluster(), kvorum.connect() as client:
+        client.create_table("sets", resolution="set")
+        client.create_table("maps", resolution="map")
+        yield client
+
+
+@each_model
+def test_model_is_stored_as_json_and_read_back(client, model):
+    order = model(total=Decimal("9.50"), placed=NOON)
+    orders = client.table("default", values=model)
+    orders["a"] = order
+    found = orders.get("a")
+    assert (found.value, found.siblings[0].content_type) == (order, "application/json")
+    assert pickle.loads(pickle.dumps(found)) == found
+    stored = client.table("default", values=kvorum.JSON)["a"]
+    assert stored == {"total": "9.50", "placed": "2024-05-17T12:00:00Z", "count": 1}
+
+
+@each_model
+def test_sets_and_maps_hold_models(client, model):
+    order, key = model(total=Decimal(3), placed=NOON), model.__name__
+    client.sets("sets", values=model)[key].add(order)
+    client.maps("maps", values=model)[key]["last"] = order
+    assert client.sets("sets", values=model)[key].read() == {order}
+    assert client.maps("maps", values=model)[key].read() == {"last": order}
+
+
+@each_model
+def test_value_of_another_schema_version_is_read(client, model):
+    client.table("default")["a"] = b'{"total":"1","placed":"2024-05-17T12:00:00Z","gone":1}'
+    assert client.table("default", values=model)["a"] == model(total=Decimal(1), placed=NOON)
+
+
+@each_model
+@pytest.mark.parametrize(
+    "data", [b"\xff", b"null", b'{"total":"1"}', b'{"total":"1","placed":"yesterday"}']
+)
+def test_stored_value_that_does_not_fit_raises_undecodable_value(client, model, data):
+    client.table("default")["bad"] = data
+    found = client.table("default", values=model).get("bad")
+    with pytest.raises(kvorum.UndecodableValue) as caught:
+        _ = found.value
+    assert (caught.value.key, caught.value.data) == ("bad", data)
+
+
+@pytest.mark.parametrize(
+    ("model", "value", "text"),
+    [
+        (DataOrder, {"total": 1}, "must be an instance of DataOrder, not dict"),
+        (DataOrder, DataOrder(Decimal(1), NOON, "two"), r"could not be read back.*\$\.count"),
+        (StructOrder, StructOrder(Decimal(1), None), r"could not be read back.*\$\.placed"),
+        (PydanticOrder, PydanticOrder.model_construct(total=1), "could not be read back"),
+        (Page[int], Page([object()]), "cannot be encoded"),
+    ],
+)
+def test_invalid_instance_is_not_written(client, model, value, text):
+    with pytest.raises(kvorum.BadRequest, match=text):
+        client.table("default", values=model)["never"] = value
+    assert "never" not in client.table("default")
+
+
+def test_generic_model_decodes_nested_models(client):
+    pages = client.table("default", values=Page[DataOrder])
+    pages["a"] = page = Page([DataOrder(Decimal(1), NOON)])
+    assert pages["a"] == page
+
+
+def test_pydantic_aliases_and_computed_fields_survive_a_round_trip(client):
+    class User(pydantic.BaseModel, extra="forbid"):
+        first_name: str = pydantic.Field(alias="firstName")
+        city: str = pydantic.Field("", serialization_alias="town")
+
+        @pydantic.computed_field
+        def initial(self) -> str:
+            return self.first_name[0]
+
+    users = client.table("default", values=User)
+    users["a"] = User(firstName="Ann", city="Bern")
+    assert (users["a"].first_name, users["a"].city) == ("Ann", "Bern")
+    client.table("default")["a"] = b'{"firstName":"Ben"}'
+    assert users["a"].first_name == "Ben"
+
+
+def test_pydantic_secret_is_not_silently_replaced_by_its_mask(client):
+    class Masked(pydantic.BaseModel):
+        token: pydantic.SecretStr
+        note: str = "**********"
+
+    class Revealed(Masked):
+        @pydantic.field_serializer("token", when_used="json")
+        def reveal(self, token: pydantic.SecretStr) -> str:
+            return token.get_secret_value()
+
+    with pytest.raises(kvorum.BadRequest, match="field_serializer"):
+        client.table("default", values=Masked)["a"] = Masked(token="abc")
+    logins = client.table("default", values=Revealed)
+    logins["a"] = Revealed(token="abc")
+    assert logins["a"].token.get_secret_value() == "abc"
+
+
+@dataclass
+class Undefined:
+    field: "Missing"  # noqa: F821
+
+
+@dataclass
+class Ambiguous:
+    field: DataOrder | Page[int]
+
+
+@pytest.mark.parametrize(
+    ("values", "text"),
+    [
+        (dict, "values=dict: must be kvorum.TEXT"),
+        (list[DataOrder], "values=list: must be kvorum.TEXT"),
+        (Page([]), "not an instance of Page"),
+        (Undefined, "cannot be stored as JSON.*Missing"),
+        (Ambiguous, "cannot be stored as JSON"),
+    ],
+)
+def test_unusable_class_is_refused_when_the_table_is_opened(client, values: Any, text):
+    with pytest.raises(kvorum.BadRequest, match=text):
+        client.table("default", values=values)
+
+
+def test_set_refuses_an_unhashable_model(client):
+    with pytest.raises(kvorum.BadRequest, match="frozen=True"):
+        client.sets("sets", values=Page)
+
+
+def test_dataclasses_work_without_pydantic():
+    program = """
+import dataclasses, sys
+sys.modules["pydantic"] = None
+from kvorum.client.arguments import codec_of
+Point = dataclasses.make_dataclass("Point", [("x", int)])
+assert codec_of(Point).encoded(Point(1)) == b'{"x":1}'
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
