@@ -28,9 +28,9 @@ statuses = st.builds(
 
 
 @given(st.lists(statuses))
-def test_incarnation_never_decreases(heard: list[MemberStatus]) -> None:
+def test_incarnation_never_decreases(updates: list[MemberStatus]) -> None:
     members = MemberStatusTable([ME], 0)
-    for status in heard:
+    for status in updates:
         before = members.of(ME)
         members.merge_status(status, 5)
         after = members.of(ME)
@@ -41,34 +41,34 @@ def test_incarnation_never_decreases(heard: list[MemberStatus]) -> None:
 
 @given(st.lists(statuses), st.randoms())
 def test_member_status_is_independent_of_update_order(
-    heard: list[MemberStatus], random: Random
+    updates: list[MemberStatus], random: Random
 ) -> None:
     first, second = MemberStatusTable([ME], 0), MemberStatusTable([ME], 0)
-    for status in heard:
+    for status in updates:
         first.merge_status(status, 0)
-    random.shuffle(heard)
-    for status in heard:
+    random.shuffle(updates)
+    for status in updates:
         second.merge_status(status, 0)
     assert rank(first.of(ME)) == rank(second.of(ME))
 
 
 @given(statuses, st.lists(statuses))
 def test_refutation_overrides_all_earlier_statuses(
-    own: MemberStatus, heard: list[MemberStatus]
+    local: MemberStatus, updates: list[MemberStatus]
 ) -> None:
-    own = accusation(own, MemberState.ALIVE, 0)
-    for status in heard:
-        own = make_refutation(own, status) or own
+    local = accusation(local, MemberState.ALIVE, 0)
+    for status in updates:
+        local = make_refutation(local, status) or local
     members = MemberStatusTable([ME], 0)
-    for status in [*heard, own, *heard]:
+    for status in [*updates, local, *updates]:
         members.merge_status(status, 0)
     merged = members.of(ME)
-    assert (merged.state, merged.incarnation) == (MemberState.ALIVE, own.incarnation)
+    assert (merged.state, merged.incarnation) == (MemberState.ALIVE, local.incarnation)
 
 
 @given(statuses)
-def test_member_does_not_refute_its_own_or_an_older_status(own: MemberStatus) -> None:
-    own = accusation(own, MemberState.ALIVE, 0)
-    assert make_refutation(own, own) is None
-    older = MemberStatus(ME, MemberState.LEFT, own.incarnation - 1)
-    assert make_refutation(own, older) is None
+def test_member_does_not_refute_its_own_or_an_older_status(local: MemberStatus) -> None:
+    local = accusation(local, MemberState.ALIVE, 0)
+    assert make_refutation(local, local) is None
+    older = MemberStatus(ME, MemberState.LEFT, local.incarnation - 1)
+    assert make_refutation(local, older) is None

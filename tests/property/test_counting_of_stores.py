@@ -58,7 +58,9 @@ def _few_values(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @given(st.lists(ADDS | DELETES | MERGES | CRASHES, max_size=40))
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_a_counter_is_the_sum_of_what_no_delete_has_seen(steps: list[tuple[str, int, int]]) -> None:
+def test_counter_equals_the_sum_of_increments_that_no_delete_observed(
+    steps: list[tuple[str, int, int]],
+) -> None:
     replicas = [CounterReplica(store) for store in range(3)]
     for number, (action, store, other) in enumerate(steps):
         replica = replicas[store]
@@ -99,11 +101,11 @@ def test_counter_with_many_actors_stays_compact() -> None:
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(st.integers() | st.binary().map(bytes))
-def test_only_numbers_are_added(given: int | bytes) -> None:
-    change = b"%d" % given if isinstance(given, int) else given
+def test_increment_accepts_only_integers_within_the_limit(candidate: int | bytes) -> None:
+    change = b"%d" % candidate if isinstance(candidate, int) else candidate
     try:
         amount = amount_of(change)
     except ValueError:
-        assert not isinstance(given, int) or abs(given) > SUM_MAX
+        assert not isinstance(candidate, int) or abs(candidate) > SUM_MAX
     else:
         assert int(change) == amount

@@ -96,11 +96,11 @@ def decode_or_none(read: Callable[[bytes], Any], text: bytes) -> Any:
     st.sampled_from(["", " ", '"', "\\", "{", "]", ",", ":", "1", "\t", "\0", "é"]),
 )
 def test_incremental_json_parser_agrees_with_msgspec(
-    item: Any, indent: int | None, is_ascii: bool, place: int, typo: str
+    item: Any, indent: int | None, is_ascii: bool, offset: int, typo: str
 ) -> None:
     text = json.dumps(item, indent=indent, ensure_ascii=is_ascii)
     assert incremental_json.read(text.encode()) == item
-    mutated = (text[:place] + typo + text[place + 1 :]).encode()
+    mutated = (text[:offset] + typo + text[offset + 1 :]).encode()
     assert decode_or_none(incremental_json.read, mutated) == decode_or_none(
         msgspec.json.decode, mutated
     )

@@ -67,10 +67,10 @@ def context_of(kind: str, replica: OneReplica, saved_contexts: list[bytes]) -> b
 
 
 @given(steps)
-def test_fast_path_writes_the_same_record_as_slow_path(story: list[tuple]) -> None:
+def test_fast_path_writes_the_same_record_as_slow_path(history: list[tuple]) -> None:
     fast, slow = OneReplica([]), OneReplica([], SlowPathWriter)
     saved_contexts: list[bytes] = []
-    for number, step in enumerate(story):
+    for number, step in enumerate(history):
         for replica in (fast, slow):
             replica.environment.wall += 10
         if step[0] == "put":

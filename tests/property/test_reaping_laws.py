@@ -335,8 +335,10 @@ def disable_generation_check(patch: pytest.MonkeyPatch) -> None:
     original_on_put = ReplicaHandler.on_put
 
     def on_put(self: ReplicaHandler, key: bytes, copy: bytes, epoch: int, generation: int) -> int:
-        own = self._taken[(key[1] << 8 | key[2]) >> self._shift]
-        return original_on_put(self, key, copy, epoch, own if own >= 0 else generation)
+        local_generation = self._taken[(key[1] << 8 | key[2]) >> self._shift]
+        return original_on_put(
+            self, key, copy, epoch, local_generation if local_generation >= 0 else generation
+        )
 
     patch.setattr(ReplicaHandler, "on_put", on_put)
 

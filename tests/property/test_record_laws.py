@@ -80,8 +80,8 @@ def test_merge_is_commutative(left: bytes, right: bytes) -> None:
 
 
 @given(records, records, records)
-def test_merge_is_associative(one: bytes, two: bytes, three: bytes) -> None:
-    assert merge(merge(one, two), three) == merge(one, merge(two, three))
+def test_merge_is_associative(first: bytes, second: bytes, three: bytes) -> None:
+    assert merge(merge(first, second), three) == merge(first, merge(second, three))
 
 
 @given(records, records)
@@ -112,8 +112,8 @@ def test_merge_laws_hold_for_records_without_data(three: list[bytes]) -> None:
 
 
 @given(records_of_one_history(2))
-def test_merge_returns_the_superseding_record(two: list[bytes]) -> None:
-    left, right = two
+def test_merge_returns_the_superseding_record(second: list[bytes]) -> None:
+    left, right = second
     if supersedes(left, right):
         assert merge(left, right) == merge(right, left) == left
     if supersedes(left, right) and supersedes(right, left):
@@ -128,11 +128,13 @@ def test_record_supersedes_another_exactly_when_it_has_all_its_dots(
 
 
 @given(dot_lists, dot_lists)
-def test_encoded_dot_sets_compare_like_decoded_ones(one: list[bytes], two: list[bytes]) -> None:
-    newer, older = seen_of_dots(one), seen_of_dots(two)
+def test_encoded_dot_sets_compare_like_decoded_ones(
+    first: list[bytes], second: list[bytes]
+) -> None:
+    newer, older = seen_of_dots(first), seen_of_dots(second)
     newer_entries, newer_runs, newer_bytes = newer.encode()
     older_entries, older_runs, older_bytes = older.encode()
-    expected = set(two) <= set(one)
+    expected = set(second) <= set(first)
     assert newer.covers_all(older) == expected
     assert expected == descends(
         b"\0" * 5 + newer_bytes,
@@ -148,16 +150,16 @@ def test_encoded_dot_sets_compare_like_decoded_ones(one: list[bytes], two: list[
 
 @given(dot_lists, dot_lists, dots)
 def test_dot_set_behaves_like_a_python_set(
-    one: list[bytes], two: list[bytes], probe: bytes
+    first: list[bytes], second: list[bytes], probe: bytes
 ) -> None:
-    seen = seen_of_dots(one)
-    assert dots_of(seen) == set(one)
-    assert seen.covers(probe) == (probe in one)
-    assert dots_of(seen.without(two)) == set(one) - set(two)
-    other = seen_of_dots(two)
+    seen = seen_of_dots(first)
+    assert dots_of(seen) == set(first)
+    assert seen.covers(probe) == (probe in first)
+    assert dots_of(seen.without(second)) == set(first) - set(second)
+    other = seen_of_dots(second)
     other.merge(seen)
-    assert dots_of(other) == set(one) | set(two)
-    assert other.encode() == seen_of_dots(sorted({*one, *two})).encode()
+    assert dots_of(other) == set(first) | set(second)
+    assert other.encode() == seen_of_dots(sorted({*first, *second})).encode()
     entries, runs, body = other.encode()
     assert is_canonical(b"h" + body, 1, entries, runs)
     decoded = DotSet.decode(b"h" + body, 1, entries, runs)
@@ -298,10 +300,10 @@ def test_last_write_wins_in_any_merge_order(values: list[bytes]) -> None:
 
 @given(lww_values, lww_values, lww_values)
 def test_lww_merge_is_commutative_associative_and_idempotent(
-    one: bytes, two: bytes, three: bytes
+    first: bytes, second: bytes, three: bytes
 ) -> None:
-    by_dot = {encoded[:16]: lww_record(encoded) for encoded in (one, two, three)}
-    a, b, c = (by_dot[encoded[:16]] for encoded in (one, two, three))
+    by_dot = {encoded[:16]: lww_record(encoded) for encoded in (first, second, three)}
+    a, b, c = (by_dot[encoded[:16]] for encoded in (first, second, three))
     assert merge(a, b) == merge(b, a)
     assert merge(a, merge(b, c)) == merge(merge(a, b), c)
     assert merge(a, a) == a
@@ -358,14 +360,14 @@ def test_supersedes_at_an_offset_matches_supersedes(
 
 @given(records, dot_lists, st.integers(0, 1), st.binary(max_size=9))
 def test_fast_overwrite_matches_the_slow_path(
-    record: bytes, known: list[bytes], place: int, partition_key: bytes
+    record: bytes, known: list[bytes], start: int, partition_key: bytes
 ) -> None:
     """``fast_overwrite`` applies only if the context matches the record and the local dot is
     current.
     """
     all_dots = dot_set_of(record)
     for seen in (all_dots, seen_of_dots(known)):
-        for actor, runs in sorted(all_dots.runs.items())[place:]:
+        for actor, runs in sorted(all_dots.runs.items())[start:]:
             last = actor + runs[-1][1].to_bytes(4, "big")
             new = value(actor + (runs[-1][1] + 1).to_bytes(4, "big"), b"new")
             version = Value(new)
@@ -399,22 +401,24 @@ new_dots = st.builds(dot, st.integers(0, 4), st.just(1), st.sampled_from((0, 1, 
 
 @given(records, dot_lists, new_dots, st.binary(max_size=9))
 def test_fast_overwrite_with_new_actor_matches_the_slow_path(
-    record: bytes, known: list[bytes], under: bytes, partition_key: bytes
+    record: bytes, known: list[bytes], value_dot: bytes, partition_key: bytes
 ) -> None:
     """``fast_overwrite_with_new_actor`` applies only to a new actor whose context matches the
     record.
     """
     all_dots = dot_set_of(record)
-    new = value(under, b"new")
+    new = value(value_dot, b"new")
     stored = encode_stored_record(NO_LOCAL_DOT, partition_key, record)
     for seen in (all_dots, seen_of_dots(known)):
         encoded = seen.encode()[2]
         result = fast_overwrite_with_new_actor(stored, partition_key, encoded, 0, new)
         if result is None:
-            is_known = under[:ACTOR_BYTES] in all_dots.runs
+            is_known = value_dot[:ACTOR_BYTES] in all_dots.runs
             assert seen.runs != all_dots.runs or head_of(record)[3] or is_known
         else:
-            assert result == encode_stored_record(under, partition_key, update(record, seen, new))
+            assert result == encode_stored_record(
+                value_dot, partition_key, update(record, seen, new)
+            )
             assert (
                 fast_overwrite_with_new_actor(stored, partition_key + b"x", encoded, 0, new) is None
             )
@@ -422,12 +426,12 @@ def test_fast_overwrite_with_new_actor_matches_the_slow_path(
 
 @given(records, records, new_dots, st.integers(0, 3), st.binary(max_size=9))
 def test_plain_successor_matches_merge(
-    record: bytes, other: bytes, under: bytes, writes: int, partition_key: bytes
+    record: bytes, other: bytes, value_dot: bytes, writes: int, partition_key: bytes
 ) -> None:
     """``plain_successor`` accepts a received record only if a merge would give that same record."""
     received = record if writes else other
     for counter in range(1, writes + 1):
-        new = value(under[:ACTOR_BYTES] + counter.to_bytes(4, "big"))
+        new = value(value_dot[:ACTOR_BYTES] + counter.to_bytes(4, "big"))
         received = update(received, dot_set_of(received), new)
     successor = plain_successor(
         encode_stored_record(NO_LOCAL_DOT, partition_key, record),

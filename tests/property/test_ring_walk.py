@@ -82,7 +82,7 @@ crowds = st.dictionaries(
 
 @given(crowds, st.integers(0, 5), st.integers(1, 5), st.integers(1, 2000))
 def test_ring_scan_returns_each_record_once_and_in_order(
-    crowds: dict[int, tuple[int, int]], segment: int, segments: int, most: int
+    crowds: dict[int, tuple[int, int]], segment: int, segments: int, limit: int
 ) -> None:
     records = {
         position(partition, number): OTHER if number % every else OWN
@@ -92,9 +92,9 @@ def test_ring_scan_returns_each_record_once_and_in_order(
     low, high = (ring_segment_start(min(segment + more, segments), segments) for more in (0, 1))
     expected = [key for key in sorted(records) if low <= key < high and records[key] == OWN]
     nodes = FakeNodes(records)
-    keys = walk(nodes, low, high, most)
+    keys = walk(nodes, low, high, limit)
     assert keys == expected[: len(keys)]
-    assert len(keys) >= min(most, len(expected))
+    assert len(keys) >= min(limit, len(expected))
     assert nodes.read <= len(records)
 
 

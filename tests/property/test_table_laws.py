@@ -33,19 +33,19 @@ def observable_state(registry: TableRegistry) -> tuple[object, ...]:
 
 @given(update_lists, st.randoms(use_true_random=False))
 def test_registry_is_independent_of_update_order_and_duplicates(
-    first: list[TableSettings], dice: Random
+    first: list[TableSettings], random: Random
 ) -> None:
     shuffled = first + first[::2]
-    dice.shuffle(shuffled)
+    random.shuffle(shuffled)
     assert observable_state(TableRegistry(first)) == observable_state(TableRegistry(shuffled))
 
 
 @given(update_lists, update_lists, update_lists)
 def test_registry_merge_is_associative(
-    one: list[TableSettings], two: list[TableSettings], three: list[TableSettings]
+    first: list[TableSettings], second: list[TableSettings], three: list[TableSettings]
 ) -> None:
-    left = TableRegistry([*TableRegistry([*one, *two]).all_settings(), *three])
-    right = TableRegistry([*one, *TableRegistry([*two, *three]).all_settings()])
+    left = TableRegistry([*TableRegistry([*first, *second]).all_settings(), *three])
+    right = TableRegistry([*first, *TableRegistry([*second, *three]).all_settings()])
     assert observable_state(left) == observable_state(right)
 
 

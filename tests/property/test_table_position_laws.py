@@ -135,9 +135,9 @@ KEY = SPACE_RECORDS + bytes(16) + TABLES[0] + bytes(8)
 )
 @given(st.sampled_from(((4, 2), (8192, 4096))), st.sampled_from((0, 8)), steps)
 def test_table_scan_and_statistics_match_the_model(
-    kept: tuple[int, int], seek_rows: int, steps: list[tuple[str, Any]]
+    limits: tuple[int, int], seek_rows: int, steps: list[tuple[str, Any]]
 ) -> None:
-    with thresholds(UNSORTED_MAX=kept[0], DISTINCT_MAX=kept[1], SEEK_ROWS=seek_rows):
+    with thresholds(UNSORTED_MAX=limits[0], DISTINCT_MAX=limits[1], SEEK_ROWS=seek_rows):
         state = StoreWithModel()
         for step, argument in [*steps, ("scan", 1000)]:
             if step != "read":

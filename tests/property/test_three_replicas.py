@@ -68,11 +68,13 @@ class ThreeReplicas(RuleBasedStateMachine):
 
     # Each write is also replicated to ``to``. If ``to`` equals ``at``, no other replica receives
     # it.
-    @rule(at=replica_numbers, to=replica_numbers, client=client_numbers, goes_on=st.booleans())
-    def put_with_client_context(self, at: int, to: int, client: int, goes_on: bool) -> None:
+    @rule(
+        at=replica_numbers, to=replica_numbers, client=client_numbers, keeps_context=st.booleans()
+    )
+    def put_with_client_context(self, at: int, to: int, client: int, keeps_context: bool) -> None:
         self.write(at, self.contexts[client], False)
         self.send(at, to)
-        if goes_on:
+        if keeps_context:
             self.contexts[client] = self.last
 
     @rule(at=replica_numbers, to=replica_numbers)

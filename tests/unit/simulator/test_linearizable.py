@@ -74,8 +74,8 @@ CASES = {
 }  # fmt: skip
 
 
-@pytest.mark.parametrize("story", CASES)
-def test_checker_accepts_only_linearizable_histories(story: str) -> None:
-    written, history, expected = CASES[story]
+@pytest.mark.parametrize("case", CASES)
+def test_checker_accepts_only_linearizable_histories(case: str) -> None:
+    written, history, expected = CASES[case]
     writes = [(state[0] if state else b"gone", state) for state in written]
     assert (linearizability_error(writes, history) == "") is expected

@@ -31,7 +31,7 @@ def test_every_task_runs_exactly_once(fresh: bool, processes: int) -> None:
 
 @pytest.mark.usefixtures("deaf_to_sigterm")
 @pytest.mark.parametrize("fresh", [False, True])
-def test_closing_ends_workers_in_the_middle_of_endless_work(fresh: bool) -> None:
+def test_closing_the_pool_terminates_busy_workers(fresh: bool) -> None:
     before = multiprocessing.active_children()
     with closing(run_in_workers(time.sleep, count(0, 1000), 2, "{} seconds", fresh)) as outcomes:
         next(outcomes)

@@ -234,16 +234,16 @@ def test_voter_can_be_declared_lost_and_replaced(decided: bool) -> None:
     assert_fully_replicated(cluster)
 
 
-@pytest.mark.parametrize("asked", [1, 4])
+@pytest.mark.parametrize("contact", [1, 4])
 @pytest.mark.parametrize("decided", [True, False])
 def test_recovery_is_rejected_while_a_voter_majority_is_available(
-    asked: int, decided: bool
+    contact: int, decided: bool
 ) -> None:
     """The node that receives the request checks with the voters, whether or not it is a voter."""
     cluster = Cluster(count=4)
     if decided:
         agree_on_first_topology(cluster)
-    harness = cluster[asked]
+    harness = cluster[contact]
     harness.question(RecoverQuery(2, []))
     run_until(cluster, lambda: bool(harness.client.payloads))
     refused = harness.client.message(ControlRefused)

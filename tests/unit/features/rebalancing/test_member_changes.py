@@ -95,7 +95,7 @@ def test_declaring_lost_needs_no_fewer_copies_option_if_no_other_member_is_leavi
 
 
 @pytest.mark.parametrize(
-    ("edit", "topology", "told"),
+    ("edit", "topology", "message"),
     [
         (join("a"), THREE, "Choose another name"),
         (join("z", port=7401), THREE, "member a already has the address .* give z another address"),
@@ -129,9 +129,9 @@ def test_declaring_lost_needs_no_fewer_copies_option_if_no_other_member_is_leavi
     ],
 )
 def test_invalid_member_change_is_rejected_with_an_explanation(
-    edit: RequestedChange, topology: Topology, told: str
+    edit: RequestedChange, topology: Topology, message: str
 ) -> None:
-    with pytest.raises(BadRequest, match=told):
+    with pytest.raises(BadRequest, match=message):
         edit.apply(topology, 1)
 
 

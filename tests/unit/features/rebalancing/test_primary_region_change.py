@@ -71,17 +71,17 @@ def test_promotion_tolerates_one_dead_owner_but_not_a_dead_majority() -> None:
 
 
 @pytest.mark.parametrize(
-    ("gone", "doubted", "goes_back"),
+    ("gone", "suspected", "reverts"),
     [(US, (), True), ((2,), (4,), True), ((), (2, 6), True), ((), (2,), False)],
 )
 def test_joint_phase_is_reverted_if_most_of_the_target_region_is_unavailable(
-    gone: tuple[int, ...], doubted: tuple[int, ...], goes_back: bool
+    gone: tuple[int, ...], suspected: tuple[int, ...], reverts: bool
 ) -> None:
     copying = promotion_started()
     joint = next_step(copying, 1, reports(copying, *US), ())
     assert joint is not None
-    reverted = next_step(joint, 1, {}, gone, doubted)
-    assert (reverted is not None) == goes_back
+    reverted = next_step(joint, 1, {}, gone, suspected)
+    assert (reverted is not None) == reverts
     if reverted is not None:
         assert reverted.home_change is not None
         assert not reverted.home_change.joint

@@ -41,7 +41,7 @@ CUTOVER = after(TRANSFERRING, owners=(1, 2, 4), next_owners=(), last_owners=(1, 
 
 
 @pytest.mark.parametrize(
-    ("before", "made", "reason"),
+    ("before", "proposed", "reason"),
     [
         (SETTLED, change(TRANSFERRING, epoch=9), "does not follow"),
         (SETTLED, change(TRANSFERRING, previous=bytes(16)), "does not follow"),
@@ -74,9 +74,9 @@ CUTOVER = after(TRANSFERRING, owners=(1, 2, 4), next_owners=(), last_owners=(1, 
     ],
 )
 def test_transition_that_could_lose_writes_is_rejected(
-    before: Topology, made: Topology, reason: str
+    before: Topology, proposed: Topology, reason: str
 ) -> None:
-    assert reason in transition_error(before, made)
+    assert reason in transition_error(before, proposed)
 
 
 def test_partition_entry_cannot_change_without_a_new_epoch() -> None:

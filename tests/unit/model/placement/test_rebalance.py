@@ -99,7 +99,7 @@ def change_first(owners: tuple[int, ...], fallbacks: tuple[int, ...]) -> Mistake
 
 
 @pytest.mark.parametrize(
-    ("mistake", "found"),
+    ("mistake", "error"),
     [
         (change_first((1, 2), (3, 4, 6)), "partition 0: has 2 owners instead of 3"),
         (change_first((1, 2, 2), (3, 4, 6)), "partition 0: names a member twice"),
@@ -111,11 +111,11 @@ def change_first(owners: tuple[int, ...], fallbacks: tuple[int, ...]) -> Mistake
         (lambda planned: [planned[0]] * PARTITIONS, "would own"),
     ],
 )
-def test_check_plan_catches_invalid_plans(mistake: Mistake, found: str) -> None:
+def test_check_plan_catches_invalid_plans(mistake: Mistake, error: str) -> None:
     members = some_members(7, ("x", "y", "z"))
     present = first_placement(members, 3, PARTITIONS)
     planned = rebalance(members, 3, present, gone=(5,))
-    assert found in check_plan(members, 3, present, mistake(planned), gone=(5,))
+    assert error in check_plan(members, 3, present, mistake(planned), gone=(5,))
 
 
 def test_check_plan_catches_unnecessary_moves() -> None:

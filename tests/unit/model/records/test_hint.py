@@ -19,8 +19,10 @@ FIRST = first_record(value(ALICE, 1))
 SECOND = update(FIRST, dot_set_of(FIRST), value(ALICE, 2, b"pen"))
 
 
-def hint(record: bytes, *owners: int, own: bytes = NO_LOCAL_DOT, key: bytes = b"alice") -> Hint:
-    return Hint(2, 1, 1_000, owners, encode_stored_record(own, key, record))
+def hint(
+    record: bytes, *owners: int, local_dot: bytes = NO_LOCAL_DOT, key: bytes = b"alice"
+) -> Hint:
+    return Hint(2, 1, 1_000, owners, encode_stored_record(local_dot, key, record))
 
 
 def test_merge_keeps_strictest_quorum_oldest_creation_time_and_all_owners() -> None:

@@ -147,7 +147,7 @@ class TestPlainSuccessor:
         assert plain_successor(stored, received) == with_local_dot(received, local_dot)
 
     @pytest.mark.parametrize(
-        ("held", "received"),
+        ("stored", "received"),
         [
             (by_both(2), by_one_more(LAST, 1)[:-1]),
             (by_both(2), by_one_more(LAST, 1) + b"?"),
@@ -176,8 +176,10 @@ class TestPlainSuccessor:
             "a counter of nought",
         ],
     )  # fmt: skip
-    def test_irregular_write_by_a_new_actor_takes_the_slow_path(self, held: bytes, received: bytes):
-        assert plain_successor(as_replicated(held), as_replicated(received)) is None
+    def test_irregular_write_by_a_new_actor_takes_the_slow_path(
+        self, stored: bytes, received: bytes
+    ):
+        assert plain_successor(as_replicated(stored), as_replicated(received)) is None
 
     def test_different_partition_key_takes_the_slow_path(self):
         received = encode_stored_record(NO_LOCAL_DOT, b"bobby", by_one_more(LAST, 1))
