@@ -40,7 +40,7 @@ class Put:
 
     def collect_outcome(self) -> None:
         for payload in self.harness.client.outcomes():
-            assert self.outcome is None, "answered twice"
+            assert self.outcome is None, "the put responded twice"
             self.outcome = payload[1]
 
     @property
@@ -86,18 +86,20 @@ def test_put_responds_exactly_when_the_write_quorum_is_reached(
     put.collect_outcome()
     if put.outcome is not None and not isinstance(put.outcome, Stored):
         eligible = [m for m in put.members if sloppy or m in put.owners]
-        assert 1 + len(eligible) < w, "refused though enough nodes are believed alive"
+        assert 1 + len(eligible) < w, "rejected although enough nodes are alive"
         sent = [entry.op for member in put.members for entry in put.harness.asked(member)]
-        assert set(sent) <= {OP_GET}, "refused, and sent"  # The coordinator may read the key first.
+        assert set(sent) <= {OP_GET}, (
+            "a rejected put was replicated"
+        )  # The coordinator may read the key first.
         return
     for choice, action in steps:
         put.step(choice, action)
         put.collect_outcome()
         for member in put.harness.others:
             entries = put.harness.asked(member)
-            assert len(entries) <= 1, "one node is asked twice at a time"
+            assert len(entries) <= 1, "a node has two pending requests"
             if member not in put.owners:
-                assert sloppy or not entries, "a strict put asked a fallback"
+                assert sloppy or not entries, "a strict put contacted a fallback node"
                 assert all(entry.op == OP_HINT for entry in entries)
         if isinstance(put.outcome, Stored):
             members = [ack.member for ack in put.outcome.acks]
@@ -107,7 +109,7 @@ def test_put_responds_exactly_when_the_write_quorum_is_reached(
             assert put.outcome.primaries_acked == len(set(members) & set(put.owners))
             assert put.outcome.on_disk >= put.needed
             return
-        assert not put.has_quorum, "enough hold it, and there is no answer"
+        assert not put.has_quorum, "no response although the quorum was reached"
         if put.outcome is not None:
             assert isinstance(put.outcome, Unknown)
             return

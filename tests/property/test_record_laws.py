@@ -245,7 +245,7 @@ def test_first_record_matches_update_of_a_missing_record(
 def test_context_after_put_excludes_unread_siblings(record: bytes, known: list[bytes]) -> None:
     updated = update(record, seen_of_dots(known), value(NEW_DOT))
     claimed = dots_of(context_after_put(updated, NEW_DOT))
-    assert not claimed & (set(values_by_dot(updated)) - {NEW_DOT}), "the siblings it did not read"
+    assert not claimed & (set(values_by_dot(updated)) - {NEW_DOT}), "covers unread siblings"
     assert claimed >= set(known) - (set(values_by_dot(updated)) - {NEW_DOT})
     assert claimed == dots_of(dot_set_of(updated)) - (set(values_by_dot(updated)) - {NEW_DOT})
 
@@ -325,7 +325,7 @@ def test_reader_sees_all_values_and_expired_values_as_tombstones(record: bytes, 
     ]
     assert dot_set_of(response).runs == dot_set_of(record).runs
     if len(visible) == 1 and not record[1] & EXPIRES:
-        assert response == record, "so a get need not ask how to show it"
+        assert response == record, "a get can return such a record unchanged"
 
 
 @given(st.lists(st.tuples(dots, st.integers(0, 2)), max_size=6))

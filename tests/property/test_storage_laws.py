@@ -85,7 +85,7 @@ def test_bit_flip_drops_the_last_frame_or_raises_wal_corrupt(frames: list[list[E
         try:
             replayed = replay_bytes(bytes(flipped))
         except WalCorrupt:
-            assert bit // 8 < sizes[-2], "the last frame alone may pass for torn"
+            assert bit // 8 < sizes[-2], "a flip in the last frame counts as a torn write"
         else:
             assert bit // 8 >= sizes[-2]
             assert replayed == without_last

@@ -148,7 +148,7 @@ class ThreeReplicas(RuleBasedStateMachine):
             for there in range(COUNT):
                 self.send(here, there)
         first = self.replicas[0].record
-        assert all(replica.record == first for replica in self.replicas), "equal, byte by byte"
+        assert all(replica.record == first for replica in self.replicas), "replicas have diverged"
 
     @invariant()
     def replicas_match_the_model(self) -> None:

@@ -71,7 +71,7 @@ def test_get_finds_a_write_that_only_one_other_owner_has() -> None:
     assert not cluster[1].client.found().known
     read(cluster, 1, query(context))
     assert cluster[1].client.found().values == (b"book",)
-    assert cluster.values(1) == [b"book"], "and is repaired here"
+    assert cluster.values(1) == [b"book"], "read repair updates the local replica"
 
 
 def test_non_owner_coordinates_the_read() -> None:
@@ -133,7 +133,7 @@ def test_get_fails_at_the_request_timeout_if_the_write_is_unreachable() -> None:
     assert "; b may have it. Retry" in refused.text
     assert cluster[1].client.in_flight == 0
     get_count = cluster[1].env.counters.gets
-    assert get_count == 1, "rounds are no gets of their own"
+    assert get_count == 1, "retry rounds are not counted as gets"
 
 
 def test_waiting_get_ends_on_client_disconnect_or_node_shutdown() -> None:
@@ -162,11 +162,11 @@ def test_get_waits_for_a_reaped_write_only_while_an_owner_is_unavailable() -> No
     harness.put(KEY, b"", context, w=3, durability=0, flags=TOMBSTONE)
     cluster.live(60)
     harness.client.take()
-    assert harness.store.get(harness.key()) is None, "it is reaped"
+    assert harness.store.get(harness.key()) is None, "the tombstone is reaped"
     cluster.stop(3)
     read(cluster, 1, query(context))
     cluster.advance(SECOND)
-    assert harness.client.take() == [], "member 3 may have it"
+    assert harness.client.take() == [], "member 3 may have the write"
     reconnect(cluster, 3)
     cluster.advance(SECOND)
     result = harness.client.found()

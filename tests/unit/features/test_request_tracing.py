@@ -58,7 +58,7 @@ def test_put_trace_covers_every_owner_and_disk_sync() -> None:
     harness.env.now += 1_000
     harness.answers(3, OK)
     harness.marks(3)
-    assert harness.client.take() == [], "one disk is still to come"
+    assert harness.client.take() == [], "one sync acknowledgment is still pending"
     harness.env.now += 4_000
     harness.marks(2)
     trace = finished_trace(harness)
@@ -166,7 +166,7 @@ def test_get_trace_shows_hedged_and_late_replicas() -> None:
     harness.end_turn()
     harness.advance(200_000)
     harness.answers(other, OK)
-    assert harness.client.take() == [], "the slow one has a moment still"
+    assert harness.client.take() == [], "the trace waits for the slow replica"
     harness.advance(LATE_REPLICA_TIMEOUT_US + 1_000)
     trace = finished_trace(harness)
     assert trace.answer[0] == GET_OK

@@ -68,7 +68,7 @@ def test_higher_variance_gives_a_longer_timeout() -> None:
 
 def test_first_sample_outweighs_the_initial_estimate() -> None:
     assert estimator_after(1_000).timeout == TIMEOUT_MIN_US
-    assert estimator_after(60_000).timeout > 60_000, "a slow one may have been held up"
+    assert estimator_after(60_000).timeout > 60_000, "the timeout exceeds a slow first sample"
 
 
 def test_outlier_at_most_doubles_the_timeout() -> None:

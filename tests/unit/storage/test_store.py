@@ -112,7 +112,7 @@ def test_clean_stop_marker_is_durably_removed_on_open(disk: Directory) -> None:
     second = disk.open()
     assert CLEAN_STOP_FILE not in disk.files.names()
     disk.files.crash(Random(0))
-    assert CLEAN_STOP_FILE not in disk.files.names(), "and durably so"
+    assert CLEAN_STOP_FILE not in disk.files.names(), "the removal is durable"
     assert disk.open().store_id != second.store_id
 
 
@@ -214,7 +214,7 @@ def test_directory_of_another_cluster_or_node_is_rejected(disk: Directory) -> No
     with pytest.raises(DirectoryRefused, match=r"node 'a' \(id 1\), but this is node 'b' \(id 2\)"):
         disk.open(member_id=2, member_name="b")
     renamed = disk.open(member_name="alpha")
-    assert renamed.clean_start, "a refusal changes nothing, and names are for people"
+    assert renamed.clean_start, "neither a rejection nor a rename changes the store"
     assert renamed.identity.name == "alpha"
 
 

@@ -58,7 +58,7 @@ def test_entries_written_during_a_sync_need_the_next_sync() -> None:
     write(log, (PUT, b"a", b"1"))
     ticket = log.begin_sync()
     write(log, (PUT, b"b", b"2"))
-    assert log.begin_sync() is None, "one at a time"
+    assert log.begin_sync() is None, "only one may be in progress"
     ticket.run()
     log.finish_sync(ticket, "")
     assert log.durable_position == 1
@@ -91,7 +91,7 @@ def test_full_disk_keeps_entries_pending_and_the_log_intact() -> None:
     before = files.read(segment_name(0))
     assert not write(log, (PUT, b"b", bytes(1000)))
     assert "No space left" in log.refused
-    assert files.read(segment_name(0)) == before, "the torn frame is cut off again"
+    assert files.read(segment_name(0)) == before, "the torn frame is truncated"
     assert not log.write_pending(2), "still full"
     files.free_bytes = 10_000
     assert log.write_pending(2)
@@ -106,7 +106,7 @@ def test_segments_are_removed_only_after_they_are_retired() -> None:
     for name in (b"a", b"b", b"c"):
         write(log, (PUT, name, b""))
         assert log.rotate()
-        assert not log.rotate(), "the one before is not synced yet"
+        assert not log.rotate(), "the previous segment is not synced yet"
         sync(log)
     assert files.names() == [segment_name(number) for number in range(4)]
     log.retire_before(2)
@@ -155,7 +155,7 @@ def test_sync_started_before_rotation_does_not_count_for_the_rotation() -> None:
     ticket.run()
     log.finish_sync(ticket, "")
     assert log.durable_position == 1
-    assert not log.rotate(), "the closed segment's end has not been covered"
+    assert not log.rotate(), "the closed segment has not been synced yet"
     sync(log)
     assert log.rotate()
 

@@ -116,10 +116,10 @@ def test_a_scan_is_bounded_in_bytes() -> None:
 def test_the_engine_is_never_ahead_of_the_synced_log() -> None:
     buffer = durable_buffer()
     buffer.put(b"a", b"1")
-    assert not buffer.freeze(), "not before the turn's write"
+    assert not buffer.freeze(), "the entry is not in the write-ahead log yet"
     buffer.end_turn()
     assert buffer.freeze()
-    assert not buffer.freeze(), "one at a time"
+    assert not buffer.freeze(), "only one may be in progress"
     assert buffer.flushable is None
     assert sync_now(buffer)
     assert buffer.flushable is buffer.frozen
@@ -208,7 +208,7 @@ def test_quarantined_record_is_reported_once_and_repaired_by_the_next_put() -> N
     assert drain(buffer)  # This flush clears the cache of recent reads.
     damage(buffer, b"k")
     assert buffer.get(b"k") == b""
-    assert buffer.quarantine_count == 2, "it may rot again"
+    assert buffer.quarantine_count == 2, "a record can be quarantined again"
 
 
 def test_the_quarantine_is_bounded() -> None:

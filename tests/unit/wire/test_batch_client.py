@@ -96,7 +96,7 @@ def test_bytes_of_unanswered_requests_are_limited(ask: Callable[..., bool]) -> N
     refused = RecordingHandler()
     assert not sender.put(refused)
     sender.take()
-    assert not sender.put(refused), "sent is owed until it is answered"
+    assert not sender.put(refused), "sent requests count until their response arrives"
     sender.link.on_responses(answers_payload(1, [OK, OK]), 10)
     assert sender.put(refused)
     assert refused.calls == []
@@ -139,7 +139,7 @@ def test_slow_overdue_and_unresponsive_timeouts_fire_in_order_and_once() -> None
     link.on_responses(answers_payload(1, [OK]), UNRESPONSIVE_AFTER_US)
     assert not link.silent
     assert link.alive
-    assert handler.calls[-1] == ("ok", PEER), "a late answer is an answer"
+    assert handler.calls[-1] == ("ok", PEER), "a late response is still delivered"
     link.on_responses(answers_payload(2, [OK]), UNRESPONSIVE_AFTER_US)
     link.sweep(10 * UNRESPONSIVE_AFTER_US)
 
@@ -149,7 +149,7 @@ def test_link_is_stalled_after_a_long_wait_until_a_response_arrives() -> None:
     link = sender.link
     sender.get(RecordingHandler())
     sender.take(0)
-    assert not link.is_stalled(STALLED_AFTER_US), "nobody has noticed a silence"
+    assert not link.is_stalled(STALLED_AFTER_US), "no sweep has run yet"
     link.sweep(STALLED_AFTER_US - 1)
     assert not link.is_stalled(STALLED_AFTER_US - 1)
     assert link.is_stalled(STALLED_AFTER_US)
@@ -168,7 +168,7 @@ def test_waiting_handler_is_notified_once_on_reconnect_or_timeout() -> None:
     assert sender.take() == []
     link.sweep(PEER_WAIT_US - 1)
     assert early.calls == []
-    assert link in sender.dirty, "and goes on"
+    assert link in sender.dirty, "the driver keeps trying to connect"
     link.sweep(PEER_WAIT_US)
     assert (early.calls, late.calls) == ([("lost", PEER)], [])
     link.open(PEER_WAIT_US)
@@ -182,12 +182,12 @@ def test_link_is_idle_only_without_pending_requests_or_waiters() -> None:
     link = sender.link
     sender.get(RecordingHandler())
     assert sender.in_use == {PEER: None}
-    assert not link.is_idle, "it is yet to be sent"
+    assert not link.is_idle, "the get has not been sent"
     sender.take()
-    assert not link.is_idle, "it has no answer"
+    assert not link.is_idle, "the get has no response"
     assert not sender.put(RecordingHandler(), b"too long")
     link.on_responses(answers_payload(1, [LATER]), 10)
-    assert not link.is_idle, "it is to be asked again"
+    assert not link.is_idle, "the get must be retried"
     link.sweep(10)
     assert not link.is_idle, "the put may be sent now"
     assert link.check_recovered()
@@ -319,7 +319,7 @@ def test_gets_that_do_not_fit_into_the_response_frame_are_deferred() -> None:
                 sender.get(handler)
     assert len(frames) == 3
     assert max(frames) < RESPONSE_BYTES_MAX + (3 << 20) + 1000
-    assert len(responder.requests) == 8, "what is put off is not read before its time"
+    assert len(responder.requests) == 8, "deferred gets are read only once"
     assert {handler.calls[0][0] for handler in handlers} == {"record"}
 
 
@@ -332,7 +332,7 @@ def test_out_of_order_batch_is_rejected(numbers: tuple[int, ...]) -> None:
     text = f"received batch {numbers[-1]}, but expected batch {len(numbers)}"
     with pytest.raises(FrameInvalid, match=text):
         server.on_batch(batch_payload(entry(), number=numbers[-1]))
-    assert len(responder.requests) == len(numbers) - 1, "nothing of it was done"
+    assert len(responder.requests) == len(numbers) - 1, "the failed batch had no effect"
 
 
 @pytest.mark.parametrize(("status", "durable"), [(UNWRITABLE, True), (OK, False)])

@@ -72,7 +72,7 @@ def test_only_requested_leaves_are_read() -> None:
     leaves = sorted({leaf_of(key) for key, _ in read_page(harness, ALL_LEAVES).rows})[::5]
     spent = harness.node.background.spent
     assert {leaf_of(key) for key, _ in read_page(harness, leaves).rows} == {*leaves}
-    assert harness.node.background.spent > spent, "it is background work"
+    assert harness.node.background.spent > spent, "reading counts as background work"
 
 
 @pytest.mark.parametrize("leaves", [[], [5, 4], [LEAVES], [-1]])

@@ -385,7 +385,7 @@ def test_queued_page_is_rejected_after_table_drop_or_overload(trouble: str, code
     table = harness.create("carts")
     harness.question(query(), other)
     harness.question(RangeQuery(5, table, KEY, b"", None, False, 9, True, 0))
-    assert harness.client.take() == [], "one slice in a turn"
+    assert harness.client.take() == [], "only one chunk is read per loop iteration"
     if trouble == "drop":
         harness.question(TableDrop(2, "carts"), other)
     else:

@@ -45,7 +45,7 @@ def test_watch_times_out_when_the_key_does_not_change() -> None:
         assert not harness.client.payloads
         harness.advance(watch.POLL_INTERVAL_US)
         assert response_mark(harness) == mark
-    assert not harness.node.feature(KeyWatches)._open, "nobody is looked after"
+    assert not harness.node.feature(KeyWatches)._open, "no watch remains open"
 
 
 def test_non_owner_ends_a_watch_after_one_second() -> None:

@@ -282,7 +282,7 @@ def test_no_moves_are_planned_while_a_member_runs_an_older_version() -> None:
     cluster[1].node.feature(Rebalancing).controller._planner.on_timer()
     cluster[2].env.sent.clear()
     cluster[2].node.feature(Rebalancing).controller.send_report(1, Word(before))
-    assert cluster[2].env.sent == [], "it would not understand"
+    assert cluster[2].env.sent == [], "an older version cannot decode the report"
     cluster.settle()
     assert topology_at(cluster).epoch == before
 

@@ -138,7 +138,7 @@ def test_invalid_member_change_is_rejected_with_an_explanation(
 def test_recovery_declares_members_lost_and_removes_them_as_voters() -> None:
     edit = recover("a", "b")
     topology = edit.apply(FOUR, 3)
-    assert not edit.is_applied(topology), "it is made at once, or not at all"
+    assert not edit.is_applied(topology), "a recovery never counts as already applied"
     assert states(topology) == {"a": "lost", "b": "lost", "c": "", "d": ""}
     assert topology.voters == (3,)
     assert topology.epoch == FOUR.epoch + RECOVERY_EPOCH_JUMP + 3

@@ -57,7 +57,7 @@ def test_region_becomes_primary_once_its_owners_have_all_logs_in_both_steps() ->
     assert step is not None
     joint = checked_transition(copying, step)
     assert (primary_region(joint), target_primary_region(joint)) == ("eu", "us")
-    assert next_step(joint, 1, reports(copying, *US), ()) is None, "words of the epoch before"
+    assert next_step(joint, 1, reports(copying, *US), ()) is None, "reports are outdated"
     step = next_step(joint, 1, reports(joint, *US), ())
     assert step is not None
     moved = checked_transition(joint, step)

@@ -105,4 +105,4 @@ def test_removal_text_names_the_time_and_the_surviving_region() -> None:
     after = with_note(TWO, recovery("us").proposal(TWO, 1), WALL)
     assert [note.why for note in after.history] == ["the region us is given up as lost"]
     assert removal_text(after, "us") == "given up as lost by eu at 2023-11-14 22:13 UTC"
-    assert removal_text(after, "asia") == "given up as lost by eu", "that was long ago"
+    assert removal_text(after, "asia") == "given up as lost by eu", "no history item"

@@ -25,7 +25,7 @@ def test_node_proposes_its_own_new_address_and_those_of_reachable_peers() -> Non
     harness = OneNode()
     harness.learn(next_epoch(harness.topology))
     present = harness.node.ring.topology
-    assert moved_members(harness.store, harness.topology, present, 1) == {}, "the file is as it was"
+    assert moved_members(harness.store, harness.topology, present, 1) == {}, "the file is unedited"
     from_file = edited(harness.topology, 0, 1, 2)
     assert [*moved_members(harness.store, from_file, present, 1)] == [1, 2, 3]
     file = EditedFile(harness.node, from_file)
@@ -39,7 +39,7 @@ def test_node_proposes_its_own_new_address_and_those_of_reachable_peers() -> Non
     ]
     harness.learn(moved)
     assert file.successor() is None
-    assert file.moved, "the third has not answered yet"
+    assert file.moved, "member 3 has not responded yet"
     harness.connect(3)
     last = file.successor()
     harness.learn(last)
@@ -90,7 +90,7 @@ def test_start_with_unedited_file_records_it_so_that_later_edits_are_detected() 
     assert [*moved_members(harness.store, edited(harness.topology, 1), present, 1)] == [2]
     harness.learn(next_epoch(present, members=edited(harness.topology, 1).members))
     moved = moved_members(harness.store, edited(harness.topology, 1), harness.node.ring.topology, 1)
-    assert moved == {}, "the cluster has it there by now"
+    assert moved == {}, "the cluster already has the new address"
 
 
 def test_new_address_is_not_proposed_until_the_member_responds_there() -> None:

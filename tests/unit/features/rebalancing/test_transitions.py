@@ -318,6 +318,6 @@ def test_recovery_jumps_past_any_epoch_that_lost_voters_may_have_chosen() -> Non
     members = [change(member, state="lost" if member.id < 3 else "") for member in SETTLED.members]
     proposed = recovered(SETTLED, 3, members)
     assert proposed.epoch == SETTLED.epoch + RECOVERY_EPOCH_JUMP + 3
-    assert proposed.epoch != recovered(SETTLED, 4, members).epoch, "two nodes may do it at once"
+    assert proposed.epoch != recovered(SETTLED, 4, members).epoch, "concurrent recoveries differ"
     assert proposed.voters == (3, 4, 5)
     assert proposed.partitions == SETTLED.partitions

@@ -170,7 +170,7 @@ def test_reap_candidates_survive_a_clean_restart() -> None:
     assert list(harness.node.records.unreaped) == [partition]
     harness.restart()
     assert harness.node.records.unreaped == {partition: {harness.key(): None}}
-    assert harness.node.scrub.trees.stale_count == 0, "nothing is read for it"
+    assert harness.node.scrub.trees.stale_count == 0, "no scan is needed"
 
 
 def test_checkpoint_limits_candidates_and_marks_the_rest_for_a_scan() -> None:

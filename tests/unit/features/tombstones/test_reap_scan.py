@@ -59,7 +59,7 @@ def test_tombstone_backlog_is_not_scanned_during_an_outage_and_reaped_after_it()
     cluster.live(20)
     assert record_counts(cluster)[:2] == [MANY] * 2
     assert reap_backlog(cluster)[:2] == [(REAP_CANDIDATES_MAX, 1)] * 2
-    assert scanned(cluster) == [0] * 3, "there is no room for what would be found"
+    assert scanned(cluster) == [0] * 3, "no scan runs while the candidate list is full"
     for other in (1, 2):
         cluster.join(other, 3)
         cluster.join(3, other)

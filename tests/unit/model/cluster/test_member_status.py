@@ -29,7 +29,7 @@ def test_members_are_assumed_alive_until_a_status_says_otherwise() -> None:
     assert members.of(9) is None
     assert members.since(2) == 70
     assert members.merge_status(ALIVE, 80)
-    assert members.since(2) == 70, "it was believed alive before"
+    assert members.since(2) == 70, "the state did not change"
     assert members.merge_status(accusation(ALIVE, MemberState.DEAD, 3), 90)
     assert members.since(2) == 90
     assert not members.merge_status(ALIVE, 95)

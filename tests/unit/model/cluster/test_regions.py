@@ -111,7 +111,7 @@ def test_region_is_added_and_removed_with_its_members() -> None:
     assert lost.regions == ("",)
     assert [member.id for member in forgotten.members] == [1, 2, 3, 4]
     assert {entry.keepers for entry in forgotten.partitions} == {(4,)}
-    assert alone.removals == ("africa",), "its nodes may come back"
+    assert alone.removals == ("africa",), "the lost region's nodes may return"
     assert alone.format == REGIONS_FORMAT
     assert [member.id for member in alone.members] == [1, 2, 3]
 

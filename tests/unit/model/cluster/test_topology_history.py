@@ -34,7 +34,7 @@ def test_history_describes_each_membership_change() -> None:
 
 
 def test_rebalancing_steps_extend_the_history_item_of_their_change() -> None:
-    assert with_note(SETTLED, TRANSFERRING, 4).history == (), "nobody has asked for anything"
+    assert with_note(SETTLED, TRANSFERRING, 4).history == (), "no change was requested"
     joined = EpochNote(SETTLED.epoch, 5, "a", "d joins at 127.0.0.1:7404")
     topology = with_note(change(SETTLED, history=(joined,)), TRANSFERRING, 6)
     topology = with_note(topology, CUTOVER, 7)

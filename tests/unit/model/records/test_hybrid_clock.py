@@ -59,12 +59,12 @@ def test_lease_from_a_wall_clock_far_ahead_is_lowered_unless_it_was_used() -> No
     assert clock.needs_lease(8_900) == 0
     assert clock.needs_lease(1_000) == 1_100
     clock.lower_lease(1_100)
-    assert clock.lease == 1_100, "before it is on disk: nothing may be issued beyond it"
+    assert clock.lease == 1_100, "a lowered lease applies before it is on disk"
     clock.lower_lease(1_200)
     assert clock.lease == 1_100
     clock.extend_lease(9_100)
     clock.tick(9_000)
-    assert clock.needs_lease(1_000) == 0, "it has been used"
+    assert clock.needs_lease(1_000) == 0, "the lease has been used"
 
 
 def test_median_of_an_even_count_is_the_value_closest_to_zero() -> None:

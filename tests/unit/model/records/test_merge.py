@@ -49,7 +49,7 @@ def test_expired_lww_value_is_returned_as_deleted() -> None:
     record = lww_record(value(dot(1, 1), b"secret", expiry=100))
     check_record(encode_visible(record, 100))
     assert visible_values(encode_visible(record, 100), 0)[0].data == b""
-    assert merge(record, record) == record, "but stays what it is in the store"
+    assert merge(record, record) == record, "the stored record keeps its data"
 
 
 def test_different_writes_with_the_same_put_id_are_all_visible() -> None:

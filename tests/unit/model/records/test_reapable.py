@@ -55,7 +55,7 @@ def test_lww_reaping_allows_for_clock_skew_in_both_directions() -> None:
     record = lww_record(value(tombstone=True))
     slow = CLOCK + 1
     fast = slow + 2 * SKEW
-    assert is_reapable(record, fast - SKEW, SKEW), "the slow one has passed it as well"
+    assert is_reapable(record, fast - SKEW, SKEW), "the slow clock has also passed it"
     assert not is_reapable(record, fast - 1 - SKEW, SKEW)
 
 

@@ -42,7 +42,7 @@ def test_map_size_limit_raises_engine_full_and_the_engine_stays_usable(tmp_path:
     for _ in range(2):
         with pytest.raises(EngineFull, match="limit of 1048576 bytes"):
             engine.commit([], [b"\x01000001"], rows(100, 2000))
-    assert engine.get(b"\x01000001") == bytes(1000), "nothing of it was done"
+    assert engine.get(b"\x01000001") == bytes(1000), "the failed batch had no effect"
     engine.commit([], [b"\x01000001"], [])
     assert engine.stats().records == 99
     engine.close()
