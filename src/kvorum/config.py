@@ -147,9 +147,13 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
             "Time after which a client that does not read its responses is disconnected."
         ),
         "remembered_puts_max": (
-            "Maximum number of put ids that the node remembers in order to recognize retries."
+            "Maximum number of recent puts that the node remembers, so that it does not apply a "
+            "retried put twice."
         ),
-        "retry_window_ms": "Time during which a put can be retried with the same put id.",
+        "retry_window_ms": (
+            "Time during which the node recognizes a retried put, so that it does not apply "
+            "the put twice."
+        ),
         "stop_timeout_ms": "Time that a stopping node waits for requests in progress to finish.",
         "http_head_bytes_max": "Maximum combined size of the path and headers of an HTTP request.",
         "http_body_bytes_max": (
@@ -169,32 +173,33 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
             "Maximum total size of the hints that this node stores for unavailable nodes."
         ),
         "hint_bytes_per_peer_max": (
-            "Maximum size of the hints accepted for one unavailable node. Rebalancing can "
-            "reassign hints beyond this limit."
+            "Maximum size of the hints (writes held for later delivery) that this node accepts "
+            "for one unavailable node. Hints that rebalancing redirects to that node can exceed "
+            "this limit."
         ),
         "background_latency_limit_ms": (
-            "Limit for the 99th percentile of request latency. Background work slows down "
-            "once the latency reaches half of it."
+            "Target for the 99th percentile of request latency. The node slows down background "
+            "work when the latency reaches half of this value."
         ),
         "background_share_min_percent": (
             "Minimum share of the node's time for background work, such as anti-entropy."
         ),
         "background_share_max_percent": "Maximum share of the node's time for background work.",
         "exchange_interval_ms": (
-            "Interval between anti-entropy rounds with another owner while the replicas are "
-            "in sync."
+            "Interval at which the node compares its records with another replica "
+            "(anti-entropy), as long as no differences are found."
         ),
         "scrub_interval_s": "Period in which the node reads and verifies every stored record once.",
         "reap_interval_ms": "Interval between checks for tombstones that can be removed.",
         "flush_bytes": (
-            "Size of buffered writes at which they are flushed to the storage engine. At "
-            "most half of overlay_bytes_max is used."
+            "Amount of buffered writes that triggers a flush to the storage engine. Values "
+            "above half of overlay_bytes_max are treated as that half."
         ),
     },
     "Communication between nodes": {
         "max_clock_skew_ms": (
-            "Maximum clock skew. A node whose clock is further off refuses writes that "
-            "depend on the time."
+            "Maximum difference between this node's clock and the other nodes' clocks. Beyond "
+            "it, the node refuses writes that depend on the time."
         ),
         "peer_queue_bytes_max": "Maximum size of the data that is queued for one other node.",
         "batch_bytes_max": "Maximum size of a batch of requests to another node.",
@@ -211,12 +216,13 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         ),
         "indirect_probes": "Number of other nodes that are asked to probe an unresponsive node.",
         "suspicion_factor": (
-            "Time that a suspected node has to refute a suspicion that other nodes confirm, "
-            "in probe intervals times log10 of the number of nodes."
+            "How long a node that is suspected to be down has to respond before it is declared "
+            "down, if other nodes suspect it too. The time is this factor times "
+            "probe_interval_ms, and grows with the logarithm of the cluster size."
         ),
         "suspicion_max_factor": (
-            "Factor by which the time to refute a suspicion is longer if no other node "
-            "confirms the suspicion."
+            "If only one node suspects that another node is down, the timeout set by "
+            "suspicion_factor is multiplied by this factor."
         ),
         "push_pull_interval_ms": (
             "Interval between full exchanges of membership state with one other node."

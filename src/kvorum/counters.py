@@ -20,7 +20,8 @@ MEANINGS: Final[dict[str, str]] = {
     "gets_ok": "gets that succeeded",
     "gets_refused": "gets that were refused",
     "gets_that_may_miss": (
-        "gets that may have missed writes, because they used owners that were catching up"
+        "gets that may have missed writes, because they read from replicas that were still "
+        "catching up"
     ),
     "range_pages": "pages of range reads that succeeded",
     "range_pages_refused": "pages of range reads that were refused",
@@ -28,9 +29,12 @@ MEANINGS: Final[dict[str, str]] = {
     "forwarded_again": (
         "forwarded requests that were sent to a second owner because the first was slow"
     ),
-    "retries_known": "retried puts that were recognized by their put id",
-    "retries_found": "retried puts that were recognized by a version that another node had written",
-    "retries_expired": "retried puts that arrived after the retry window",
+    "retries_known": "retried puts that this node remembered, and so did not apply twice",
+    "retries_found": (
+        "retried puts that were not applied twice, because the key already held the value "
+        "that an earlier attempt wrote through another node"
+    ),
+    "retries_expired": "retried puts that arrived later than retry_window_ms after their first attempt",
     "siblings_seen": "gets that returned siblings",
     "siblings_made": "puts that created a sibling",
     "lww_dropped": (
@@ -39,7 +43,9 @@ MEANINGS: Final[dict[str, str]] = {
     "read_repairs": "records sent to stale replicas by read repair",
     "own_repairs": "records of this node that read repair updated",
     "hedged_gets": "gets that queried an additional replica because another one was slow",
-    "silences": "responses from peers that exceeded the adaptive timeout",
+    "silences": (
+        "times that a peer did not respond within the timeout derived from its usual response time"
+    ),
     "resent_puts": "puts that were resent to an owner after a lost connection",
     "hints_sent": "hinted writes sent to fallback nodes",
     "hint_refusals_met": (
@@ -54,7 +60,10 @@ MEANINGS: Final[dict[str, str]] = {
     "hints_offered": "attempts to deliver a hint to its owner, including retries",
     "hints_put_off": "hint deliveries that the owner temporarily refused",
     "hints_damaged": "hints that were lost to disk corruption",
-    "hints_shed": "hints that were dropped to make room, because enough owners had the write",
+    "hints_shed": (
+        "hints that were dropped to make room for new ones; enough replicas already had "
+        "these writes"
+    ),
     "hints_handed": "hints that were delivered and are on their owner's disk",
     "replica_puts": "records received from coordinators",
     "replica_merges": "records from coordinators that were merged with another version",
@@ -62,7 +71,8 @@ MEANINGS: Final[dict[str, str]] = {
     "replica_refusals": "requests from coordinators that this node refused",
     "quarantined": "corrupt records found",
     "incarnations_ended": (
-        "times that this node chose a new store id because it may have lost writes"
+        "times that this node may have lost writes, and so chose a new identifier for the "
+        "versions that it creates"
     ),
     "clock_refusals": "puts that were refused because this node's clock is skewed",
     "overloads": "requests and connections that were refused because a limit was reached",
@@ -76,9 +86,13 @@ MEANINGS: Final[dict[str, str]] = {
     "peer_losses": "connections to peers that were lost",
     "dropped_records": "records of dropped tables that were removed",
     "exchange_rounds": (
-        "anti-entropy rounds, in which a hash of all shared records is sent to another owner"
+        "anti-entropy rounds, in which this node sends another replica a hash of the records "
+        "that both should have"
     ),
-    "exchange_equal": "anti-entropy hashes received that matched this node's records",
+    "exchange_equal": (
+        "anti-entropy checks that found no difference between the records of this node and "
+        "another replica"
+    ),
     "exchange_narrowed": (
         "comparisons of Merkle trees to find the records that differ on another owner"
     ),
@@ -92,24 +106,33 @@ MEANINGS: Final[dict[str, str]] = {
         "errors corrected in Merkle trees and key statistics; report a bug if this is not 0"
     ),
     "stale_generations": (
-        "records that were refused because they predate a round of tombstone removal"
+        "records from other nodes that were refused because they were sent before a removal of "
+        "tombstones, and could have brought deleted data back"
     ),
     "reap_rounds": "rounds of tombstone removal that this node started",
-    "reap_rounds_void": "rounds of tombstone removal that ended without a result",
+    "reap_rounds_void": "rounds of tombstone removal that ended without removing anything",
     "reaped_records": "tombstones and expired records that were removed",
-    "retired_actors": "obsolete version vector entries that were removed from live records",
+    "retired_actors": (
+        "entries of former writers that were removed from the version vectors of records, to "
+        "keep them small"
+    ),
     "topologies_followed": "new topologies applied since the node started",
     "partitions_left": "partitions that were handed over to other nodes",
-    "partitions_set_aside": "stale partition replicas that were set aside",
-    "records_set_aside": "records and hints in the stale replicas that were set aside",
+    "partitions_set_aside": (
+        "partitions whose data this node stopped serving and set aside because it was too "
+        "stale; see `kvorum aside list`"
+    ),
+    "records_set_aside": (
+        "records and hints that this node stopped serving and set aside because they were too stale"
+    ),
     "log_claims": "elections that this node started in Raft groups",
     "log_leads": "elections that this node won in Raft groups",
     "probes": "probes sent by the failure detector",
     "probes_failed": "probes that got no response, either directly or through other nodes",
     "indirect_probes": "requests to other nodes to probe an unresponsive member",
     "suspicions": "times that this node began to suspect that another node is down",
-    "false_suspicions": "suspicions by this node that the suspected node refuted",
-    "refutations": "suspicions about this node that it refuted",
+    "false_suspicions": "times that this node suspected another node to be down, but that node was alive",
+    "refutations": "times that this node was suspected to be down and announced that it is alive",
     "deaths_declared": "times that this node declared another node down",
     "push_pulls": "full exchanges of membership state with another node",
 }

@@ -32,7 +32,10 @@ POINTS: Final[dict[str, str]] = {
     "handoff.send_again": "a hint that was already delivered is kept and sent again",
     "hint.before_ack": "a fallback node crashes after writing a hint but before acknowledging it",
     "hint.before_drop": "the node crashes before it records that a hint was delivered",
-    "hint.before_shed": "the node crashes before it evicts a hint whose write enough owners have",
+    "hint.before_shed": (
+        "the node crashes just before it evicts a hint that is no longer needed because "
+        "enough replicas have the write"
+    ),
     "log.sync_fails": "a successful sync of the write-ahead log is reported as failed",
     "log.write_refused": (
         "the disk refuses all writes to the write-ahead log in one event loop iteration"
@@ -40,9 +43,10 @@ POINTS: Final[dict[str, str]] = {
     "put.before_replicate": "the node crashes after creating a version but before replicating it",
     "reap.before_commit": "the node crashes before it commits a round of tombstone removal",
     "reap.before_state": (
-        "a replica crashes after entering a new reap generation but before reporting its records"
+        "a replica crashes during a round of tombstone removal, after it has joined the round "
+        "but before it reports its records"
     ),
-    "reap.drop_lost": "an owner is not told which tombstones a round has made removable",
+    "reap.drop_lost": "the message that tells a replica which tombstones it may remove is lost",
     "repair.drop": "a read repair is not sent",
     "replica.answer_later": "a replica responds to the puts of one batch by asking for a retry",
 }

@@ -184,7 +184,8 @@ async def change(api: "Api", request: Request) -> HttpResponse:
     found = await client.table(body.table).get(full_key[0], sort_key=full_key[1])
     if any(sibling.content_type for sibling in found.siblings if sibling.value is not None):
         raise BadRequest(
-            "the elements are not JSON, so only the application that wrote them can change them"
+            "this key's elements are not JSON, so they cannot be edited here; change them with "
+            "the application that wrote them"
         )
     changed: Stored[Any] | None = None
     if isinstance(before, dict) and isinstance(after, dict):

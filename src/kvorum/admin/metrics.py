@@ -52,7 +52,8 @@ GAUGES: Final = (
     Gauge(
         "writable",
         "writable",
-        "1 if the node accepts writes; 0 if its disk is full or has failed, or if it is fenced",
+        "1 if the node accepts writes; 0 if its disk is full or has failed, or if the node is "
+        "fenced because its region was declared lost",
     ),
     Gauge("clean_start", "clean_start", "1 if the node's last shutdown was clean"),
     Gauge(
@@ -103,7 +104,8 @@ GAUGES: Final = (
     Gauge(
         "partitions_unlisted",
         "partitions_unlisted",
-        "partitions that have more tombstones than fit in the removal queue",
+        "partitions that have more tombstones (delete markers) than fit in the queue for their "
+        "removal",
     ),
     Gauge(
         "partitions_not_ready",
@@ -123,15 +125,20 @@ GAUGES: Final = (
     Gauge(
         "logs_behind",
         "logs_behind",
-        "Raft groups in which this node cannot vote or cannot reach a majority",
+        "Raft groups (one per partition, for atomic and DynamoDB tables) in which this node "
+        "cannot vote or cannot reach a majority",
     ),
     Gauge(
-        "leaves_stale", "leaves_stale", "Merkle tree leaves that must be recomputed, out of 65,536"
+        "leaves_stale",
+        "leaves_stale",
+        "leaves of the node's Merkle trees whose hashes must be recomputed for "
+        "anti-entropy, out of 65,536 leaves",
     ),
     Gauge(
         "records_aside",
         "records_aside",
-        "records of stale replicas that were set aside; see `kvorum aside list`",
+        "records that this node keeps but does not serve, because its replica of them was too "
+        "stale; see `kvorum aside list`",
     ),
     Gauge(
         "clock_offset",
@@ -147,8 +154,8 @@ GAUGES: Final = (
     Gauge(
         "backup_due",
         "backup_due_seconds",
-        "Unix time at which the last complete backup becomes too old: after twice the "
-        "interval of `kvorum backup --every`, or after 8 days without that option",
+        "Unix time at which the next backup is overdue. This is twice the interval of `kvorum "
+        "backup --every` after the last complete backup, or 8 days after it without that option",
     ),
     Gauge(
         "backup_incomplete_ended",
@@ -158,7 +165,8 @@ GAUGES: Final = (
     Gauge(
         "incarnation",
         "incarnation",
-        "the node's SWIM incarnation number, which it raises to refute a suspicion that it is down",
+        "the node's incarnation number in the SWIM failure detector; the node increases it "
+        "whenever it refutes a suspicion that it is down",
     ),
     Gauge(
         "health",
@@ -188,7 +196,12 @@ PEER_GAUGES: Final = (
         "peer_queued_bytes",
         "bytes that are queued for the peer or are waiting for its response",
     ),
-    Gauge("incarnation", "peer_incarnation", "the peer's SWIM incarnation number"),
+    Gauge(
+        "incarnation",
+        "peer_incarnation",
+        "the peer's incarnation number in the SWIM failure detector; the peer increases it "
+        "whenever it refutes a suspicion that it is down",
+    ),
     Gauge(
         "believed_for",
         "peer_believed_seconds",
@@ -338,8 +351,8 @@ COMPUTED: Final = (
         "histogram",
         ("operation", "table"),
         "duration of successful requests, measured at the node that received them from the "
-        "client; if that node coordinates a write, a read that precedes the write is not "
-        "included",
+        "client. If that node coordinates a write that first reads the key, the time of the "
+        "read is not included",
         _durations,
     ),
     MetricDefinition(
@@ -391,15 +404,15 @@ COMPUTED: Final = (
         "background_share_ratio",
         "gauge",
         (),
-        "share of the node's time that background work may currently use",
+        "share of the node's time that background work, such as anti-entropy, may currently use",
         _unlabeled(lambda seen: seen.node.turns.node.background.share / FULL_SHARE),
     ),
     MetricDefinition(
         "background_latency_seconds",
         "gauge",
         (),
-        "99th percentile of client latency, which controls the share of background work; "
-        "absent if there are too few requests",
+        "99th percentile of the latency of client requests; the node slows down background work "
+        "when it rises. Absent if there are too few requests",
         _unlabeled(_background_latency),
     ),
     MetricDefinition(
@@ -463,16 +476,16 @@ COMPUTED: Final = (
         "peer_equal_seconds",
         "gauge",
         ("peer",),
-        "how long anti-entropy has found all records shared with the peer to be equal; absent "
-        "if they differ or were not compared",
+        "time for which anti-entropy has found no differences between this node's records and "
+        "the peer's; absent if the records differ or have not been compared",
         _equal,
     ),
     MetricDefinition(
         "region_behind_seconds",
         "gauge",
         ("region",),
-        "replication lag from this node's region to the other region, which has all writes that "
-        "are older than this; +Inf if unknown",
+        "replication lag from this node's region to the other region: writes older than this "
+        "have all arrived there; +Inf if unknown",
         _outgoing_lag,
     ),
     MetricDefinition(

@@ -256,7 +256,7 @@ ROUTES: Final[dict[str, dict[str, Operation]]] = {
     "/api/delete": {
         "POST": Operation(
             "delete",
-            "Delete the versions that a context covers",
+            "Delete the versions of a key that an earlier read returned",
             Stored,
             delete,
             (),
@@ -279,7 +279,7 @@ ROUTES: Final[dict[str, dict[str, Operation]]] = {
         "GET": Operation("key", "Read a key", Found, Api.key, _ONE_KEY, _READ_ERRORS),
         "POST": Operation(
             "put_key",
-            "Write a value, replacing the versions that a context covers",
+            "Write a value, replacing the versions that an earlier read returned",
             Stored,
             Api.put_key,
             (),

@@ -102,9 +102,10 @@ class Restore:
             if name in existing:
                 if self._temporary_name(name) in existing:
                     raise SettingsInvalid(
-                        f"table {name!r} was created while the restore was interrupted, and the "
-                        "backup has a table of the same name: drop it first, which deletes its "
-                        "data, and then run the same command again"
+                        f"cannot resume the restore: table {name!r} was created while the "
+                        "restore was interrupted, and the backup has a table of the same name. "
+                        "To continue, drop it first, which deletes its data, and then run the "
+                        "same command again"
                     )
                 continue  # An interrupted restore has already completed and renamed this table.
             temporary_name = targets[table["id"]] = self._create(table, name)

@@ -139,8 +139,9 @@ def _warnings(saved: SavedUsers | None, names: list[str], secret_id: str) -> lis
     if saved is None:
         return [
             "this backup contains no users, because an earlier release made it. If the old "
-            "cluster had users, add them again. With the same cluster.pem, this would reissue "
-            f"their first keys, even revoked ones, so run this first: {ROTATE}"
+            "cluster had users, add them again. Keys are derived from cluster.pem, so with the "
+            "old file each user would get their first key back, even if it was revoked. To "
+            f"prevent that, run this first: {ROTATE}"
         ]
     warnings = []
     if names and not secret_id:
@@ -161,6 +162,7 @@ def _warnings(saved: SavedUsers | None, names: list[str], secret_id: str) -> lis
     if not saved.has_removed:
         warnings.append(
             "this backup does not list removed users, because the nodes ran an earlier release. "
-            f"Before you add such a user again with the same cluster.pem, run: {ROTATE}"
+            "If you add a removed user again with the same cluster.pem, that user's old key can "
+            f"become valid again. To prevent that, first run: {ROTATE}"
         )
     return warnings

@@ -84,13 +84,22 @@ class AsyncTable(AsyncTableCalls[V]):
     if not TYPE_CHECKING:
 
         def __setitem__(self, key, value):
-            raise TypeError("an assignment cannot be awaited: write await table.set(key, value)")
+            raise TypeError(
+                "an assignment cannot be awaited, so table[key] = value does not work with "
+                "the async client: write await table.set(key, value)"
+            )
 
         def __delitem__(self, key):
-            raise TypeError("del cannot be awaited: write await table.delete(key)")
+            raise TypeError(
+                "del cannot be awaited, so del table[key] does not work with the async "
+                "client: write await table.delete(key)"
+            )
 
         def __contains__(self, key):
-            raise TypeError("'in' cannot be awaited: write if await table.get(key)")
+            raise TypeError(
+                "'in' cannot be awaited, so `key in table` does not work with the async "
+                "client: write if await table.get(key)"
+            )
 
 
 class AsyncClient(AsyncStoreCalls):

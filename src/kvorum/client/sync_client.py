@@ -38,9 +38,9 @@ from kvorum.overrides import override
 # must be stopped before it uses up the process's file descriptors.
 NESTING_MAX: Final = 16
 NESTED_TOO_DEEPLY: Final = (
-    f"{NESTING_MAX} calls of this client are in progress in this thread, each interrupting the "
-    "one before. Call it less often from signal handlers; with gevent or eventlet, patch "
-    "threading too"
+    f"calls of this client are nested too deeply: {NESTING_MAX} calls are in progress in this "
+    "thread, each interrupting the one before. If a signal handler uses the client, call it "
+    "less often. With gevent or eventlet, monkey-patch threading too"
 )
 SHARED_THREAD: Final = (
     "another greenlet is using this client in the same thread: let gevent or eventlet patch "

@@ -14,11 +14,14 @@ from kvorum.testing import Cluster
 def check_modules() -> None:
     """Exit with an error unless every compiled module is imported from a library."""
     if not ACTIVE.is_compiled:
-        sys.exit(f"The new libraries are not used, because {ACTIVE.problem}.")
+        sys.exit(f"The newly compiled extension modules are not used, because {ACTIVE.problem}.")
     for file in compiled_modules():
         module = import_module(".".join(file.with_suffix("").parts))
         if not (module.__file__ or "").endswith(SUFFIX):
-            sys.exit(f"{module.__name__} was imported from {module.__file__}, not from a library.")
+            sys.exit(
+                f"{module.__name__} was imported from {module.__file__}, not from a compiled "
+                "extension module."
+            )
 
 
 def check_cluster() -> None:

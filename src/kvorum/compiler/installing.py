@@ -37,7 +37,7 @@ def compile_installation(package: Path, progress: Progress, jobs: int | None = N
     try:
         with _locked(package), built_libraries(package, progress, jobs) as built:
             _require_same_source(built, package)
-            progress("Installing the libraries")
+            progress("Installing the compiled modules")
             add_to_record(built, find_record(package))
             copy_libraries(built, package)
     except OSError as error:

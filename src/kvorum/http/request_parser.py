@@ -191,7 +191,13 @@ class RequestReader:
                 text = f"the request line and headers are longer than the limit of {limit} bytes"
                 self.fail(HttpProblem("head_too_large", text))
         elif self._raw_bytes > FRAMING_BYTES + FRAMING_FACTOR * self.body_bytes:
-            self.fail(HttpProblem("malformed", "the body has more framing than content"))
+            self.fail(
+                HttpProblem(
+                    "malformed",
+                    "the chunked request body consists mostly of chunk headers or trailers; send "
+                    "larger chunks",
+                )
+            )
 
     def is_late(self, now: int) -> bool:
         """Return whether the partly received request has exceeded its deadline."""

@@ -177,8 +177,8 @@ def shortage_text(available: int, diskless: int, w: int, disk_needed: int) -> st
         )
     if (available & ~diskless).bit_count() < disk_needed:
         return (
-            f"{disk_needed} of w={w} replicas must reach a disk, but only "
-            f"{(available & ~diskless).bit_count()} of the {available.bit_count()} available "
-            "nodes store data on disk; nothing was written"
+            f"this write must reach the disks of {disk_needed} nodes (w={w}), but only "
+            f"{(available & ~diskless).bit_count()} of the available nodes store data on disk; "
+            "nothing was written"
         )
     return ""

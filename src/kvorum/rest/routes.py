@@ -93,8 +93,8 @@ _OPTION_DESCRIPTIONS: Final = {
         "to the table's setting."
     ),
     "sloppy": (
-        "Whether fallback nodes count toward the quorum in place of unreachable owners. "
-        "Defaults to the table's setting."
+        "Whether fallback nodes, which stand in for unreachable replicas, count toward the "
+        "quorum. Defaults to the table's setting."
     ),
     "timeout_ms": (
         "Timeout in milliseconds. The node's own timeout still applies. A write that times "
@@ -493,7 +493,7 @@ ROUTES: Final = {
                 KeyListing,
                 _described(
                     "list_keys",
-                    "List the keys of a table in ring order, or the records of one key",
+                    "List the keys of a table in hash order, or the records of one key",
                     {"200": answer(Keys)},
                     ("bad_path", "bad_request", "unknown_table", "throttled"),
                     _LISTING_PARAMETERS,
@@ -543,7 +543,8 @@ ROUTES: Final = {
                 KeyPut,
                 _described(
                     "delete",
-                    "Delete the values that the context covers, or else all current values",
+                    "Delete the values that an earlier read returned, or all current values if "
+                    "no context is sent",
                     _STORED,
                     (*_WRITE_CODES, "bad_body"),
                     (*_options(*DELETE_OPTIONS), *_CONDITIONS),

@@ -605,7 +605,7 @@ class Link:
         disk.
         """
         if len(payload) != HEAD_BYTES:
-            raise FrameInvalid("a sync ack has the wrong length")
+            raise FrameInvalid("a peer's confirmation that writes are on disk has the wrong length")
         number = int(unpack_head(payload, 0)[3])
         unmarked = self.awaiting_sync_ack
         peer = self.peer

@@ -39,5 +39,5 @@ def unpack_run(body: bytes) -> list[tuple[bytes, bytes]]:
         position = record_at + length
         rows.append((body[key_at:record_at], body[record_at:position]))
     if position != size:
-        raise FrameInvalid("a run of records is truncated")
+        raise FrameInvalid("a batch of records from another node is truncated")
     return rows

@@ -198,7 +198,8 @@ def ca(
     address: Annotated[
         str | None,
         "--address HOST:PORT,...",
-        "Instead, print a connection URL with these addresses and the CA, for KVORUM_NODES.",
+        "Print a connection URL for KVORUM_NODES, with these addresses and the CA, instead of "
+        "the CA certificate alone.",
         {"check": utf8},
     ] = None,
 ) -> None:

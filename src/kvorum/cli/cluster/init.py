@@ -68,8 +68,8 @@ def init(
         DurabilityName,
         "--durability",
         (
-            "How many replicas must sync a write to the default table to disk before it is "
-            "acknowledged."
+            "How many replicas must have a write on disk before it is acknowledged. Applies to "
+            "the default table."
         ),
     ] = "one",
     force: Annotated[bool, "--force", "Overwrite FILE if it exists."] = False,

@@ -67,8 +67,8 @@ FewerCopies = Annotated[
     bool,
     "--fewer-copies",
     (
-        "Proceed even if fewer nodes than the replication factor remain, or only nodes without a "
-        "disk."
+        "Proceed even if fewer nodes than the replication factor would remain, or if the "
+        "remaining nodes keep their data only in memory."
     ),
 ]
 
@@ -390,14 +390,19 @@ def topology(
     action: Annotated[
         str | None,
         "recover|home",
-        "recover: continue after losing most voters. home: change the primary region.",
+        "The action. 'recover' lets the cluster continue after most voters (the nodes that "
+        "agree on membership changes) are lost. 'home' changes the primary region.",
     ] = None,
-    region: Annotated[str | None, "REGION", "With home: the new primary region."] = None,
+    region: Annotated[
+        str | None, "REGION", "For the action 'home': the new primary region."
+    ] = None,
     without: Annotated[
-        str, "--without NAME,...", "With recover: declare these nodes permanently lost."
+        str, "--without NAME,...", "For the action 'recover': declare these nodes permanently lost."
     ] = "",
     without_region: Annotated[
-        str, "--without-region REGION,...", "With recover: declare these regions permanently lost."
+        str,
+        "--without-region REGION,...",
+        "For the action 'recover': declare these regions permanently lost.",
     ] = "",
     incomplete: Incomplete = False,
     yes: Yes = False,

@@ -277,7 +277,12 @@ def _finish_failover(client: Client, name: str, lost: list[str]) -> int | None:
 def remove(
     name: Annotated[str, "NAME", "The region to remove."],
     lost: Annotated[
-        bool, "--lost", "Only declare the region lost: refuse if any of its nodes responds."
+        bool,
+        "--lost",
+        (
+            "Remove the region only if it is lost. The command fails if any of the region's "
+            "nodes responds."
+        ),
     ] = False,
     incomplete: Incomplete = False,
     yes: Yes = False,

@@ -16,7 +16,9 @@ from kvorum.errors import SettingsInvalid
 def set_node(
     name: MemberName,
     zone: Annotated[
-        str | None, "--zone ZONE", 'The failure domain, such as a rack. "" removes the zone.'
+        str | None,
+        "--zone ZONE",
+        ('The node\'s zone: its failure domain, such as a rack. Pass "" to remove the zone.'),
     ] = None,
     weight: Annotated[
         int | None,

@@ -107,7 +107,9 @@ def restore(
     record: RecordName,
     node: Node = "",
     keep: Annotated[
-        bool, "--keep", "Keep the stale copies instead of discarding them afterward."
+        bool,
+        "--keep",
+        ("Keep the stale copies after their values are restored. By default, they are discarded."),
     ] = False,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:

@@ -36,13 +36,14 @@ class Rights(NamedTuple):
     write: Annotated[
         list[str] | None,
         "--write TABLE",
-        "Allow reading and writing this table or 'prefix*'. Can be repeated.",
+        "Allow reading and writing this table, or all tables that match 'prefix*'. Can be "
+        "repeated.",
     ] = None
     admin: Annotated[
         list[str] | None,
         "--admin TABLE",
-        "Also allow creating, changing and dropping this table or 'prefix*'. '*' includes "
-        "managing users and nodes. Can be repeated.",
+        "Allow reading, writing, creating, changing and dropping this table, or all tables that "
+        "match 'prefix*'. The pattern '*' also allows managing users and nodes. Can be repeated.",
     ] = None
     monitor: Annotated[
         bool, "--monitor", "Allow viewing the status, the metrics and the admin page."
@@ -72,7 +73,8 @@ def set_rights(
     none: Annotated[
         list[str] | None,
         "--none TABLE",
-        "Revoke the permission for this table, 'prefix*' or @monitor. Can be repeated.",
+        "Revoke the permission that was granted for this table or 'prefix*' pattern. Use "
+        "@monitor to revoke --monitor. Can be repeated.",
     ] = None,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:

@@ -202,9 +202,9 @@ def _back_up(
     _warn_if_incomplete(path, manifest)
     if manifest.hints:
         out.note(
-            f"{manifest.hints:,} writes were stored as hints for unreachable nodes. Those that "
-            "did not also reach an owner are missing from this backup. They will be in the next "
-            "backup after all nodes are back"
+            f"{manifest.hints:,} writes were stored as hints for unreachable nodes. A write that "
+            "exists only as a hint is missing from this backup. It will be in the first backup "
+            "after all nodes are back"
         )
     if manifest.partitions_moving:
         out.note(

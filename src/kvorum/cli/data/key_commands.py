@@ -49,7 +49,8 @@ OptionalValue = Annotated[
 Context = Annotated[
     str | None,
     "--context CONTEXT",
-    "Replace only the versions that this context covers. get --json prints the context.",
+    "Replace only the versions that an earlier read returned. CONTEXT is the token that get "
+    "--json printed for that read.",
 ]
 Blind = Annotated[
     bool, "--blind", "Write without reading the key first. An existing value is kept as a sibling."
@@ -89,13 +90,14 @@ def get(
     context: Annotated[
         str | None,
         "--context CONTEXT",
-        "With --wait, wait until the key changes from the version that this context describes. "
-        "get --json prints the context.",
+        "With --wait: wait until the key has changed since an earlier read. CONTEXT is the "
+        "token that get --json printed for that read.",
     ] = None,
     after: Annotated[
         str | None,
         "--after CONTEXT",
-        "Return a version at least as new as this context, which put --json and get --json print.",
+        "Return a version at least as new as an earlier write or read. CONTEXT is the token "
+        "that put --json or get --json printed for it.",
     ] = None,
     via: Via = False,
     timeout: Timeout = DEFAULT_TIMEOUT_SECONDS,

@@ -126,7 +126,14 @@ def _unwinding_on_sigterm() -> Iterator[None]:
 
 def watch(
     table: TableName = DEFAULT_TABLE,
-    name: Annotated[str, "--name TEXT", "Resume from the position saved under this name."] = "",
+    name: Annotated[
+        str,
+        "--name TEXT",
+        (
+            "The name of this consumer. Its position in the change feed is saved under this "
+            "name, so that a later run resumes there."
+        ),
+    ] = "",
     anew: Annotated[bool, "--anew", "Start with the oldest stored change."] = False,
     timeout: Annotated[
         float | None, "--timeout SECONDS", "Exit when no change has arrived for this long."

@@ -57,7 +57,12 @@ SortKey = Annotated[str, "--sort-key KEY", "The sort key of the record, if it ha
 HexKey = Annotated[bool, "--hex-key", "Read KEY and --sort-key as hexadecimal bytes."]
 Prefix = Annotated[str, "--prefix TEXT", "Include only keys that begin with this text."]
 Via = Annotated[
-    bool, "--via", "Use only the nodes in --nodes as coordinators, even if they do not own the key."
+    bool,
+    "--via",
+    (
+        "Send the request through the nodes in --nodes, even if they do not store the key. "
+        "By default, it goes directly to a node that does."
+    ),
 ]
 Timeout = Annotated[float, "--timeout SECONDS", "How long to wait for a response.", {"min": 0.1}]
 R = Annotated[
@@ -75,7 +80,8 @@ W = Annotated[
 Sloppy = Annotated[
     bool | None,
     "--sloppy/--strict",
-    "Whether fallback nodes count toward the quorum. Defaults to the table's setting.",
+    "Whether fallback nodes, which stand in for unreachable replicas, count toward the quorum. "
+    "Defaults to the table's setting.",
 ]
 
 

@@ -35,7 +35,8 @@ DYNAMODB_PARTITIONS: Final = 128
 Regions = Annotated[
     str,
     "--regions NAME,...",
-    "The regions of a new cluster. Each region has --nodes nodes and a replica of all data.",
+    "The regions of a new cluster. Each region gets the number of nodes given by --nodes, and "
+    "stores all data.",
     {"check": region_names},
 ]
 Cut = Annotated[
@@ -76,22 +77,23 @@ DynamodbPort = Annotated[
 HttpPort = Annotated[
     int | None,
     "--http-port PORT",
-    "The first node's HTTP port, or 0 to disable HTTP. The default is --port plus 80, or with "
-    "more than 80 nodes the port after the last native port.",
+    "The first node's HTTP port, or 0 to disable HTTP. The default is --port plus 80, or higher "
+    "if the cluster has more than 80 nodes.",
     {"min": 0, "max": 65535},
 ]
 AdminPort = Annotated[
     int | None,
     "--admin-port PORT",
-    "The first node's admin port, or 0 to disable it. The default is --port plus 90, or with "
-    "more than 10 nodes the port after the last HTTP port.",
+    "The first node's admin port, or 0 to disable it. The default is --port plus 90, or higher "
+    "if the HTTP ports of the nodes need that port.",
     {"min": 0, "max": 65535},
 ]
 Partitions = Annotated[
     int | None,
     "--partitions N",
-    "The number of partitions, a power of two that cannot be changed later. The default is "
-    "1024, or 128 with --dynamodb because a Scan reads every partition.",
+    "The number of partitions. It must be a power of two, and cannot be changed later. The "
+    "default is 1024. With --dynamodb it is 128, because fewer partitions make a DynamoDB Scan "
+    "faster.",
 ]
 POLL_INTERVAL_SECONDS: Final = 0.2
 # The exit codes of a node that was stopped or killed on purpose, as opposed to failing.

@@ -69,8 +69,8 @@ ListenAddress = Annotated[
 CoreCount = Annotated[
     int,
     "--cores N",
-    "Use this many CPU cores by running as many nodes in one zone. They are named NAME-1, "
-    "NAME-2 and so on, and use consecutive ports.",
+    "Use N CPU cores by running N nodes on this machine, all in the same zone. They are named "
+    "NAME-1, NAME-2 and so on, and use consecutive ports.",
     {"min": 1, "max": 256},
 ]
 HttpAddress = Annotated[
@@ -108,7 +108,8 @@ NodeKey = Annotated[Path | None, "--key FILE", "The private key for --certificat
 AuditLog = Annotated[
     Path | None,
     "--audit FILE",
-    "With --secure: append rejected access and requested changes to this audit log, as JSON.",
+    "With --secure: append an audit log to this file, as JSON. It records denied access, and "
+    "requests to change tables, users or members.",
 ]
 LogJson = Annotated[
     bool,
@@ -122,7 +123,11 @@ CutFile = Annotated[
     {"hidden": True},
 ]
 Founding = Annotated[
-    bool, "--founding", "This node has never run before, on any disk.", {"hidden": True}
+    bool,
+    "--founding",
+    "Declare that this is the node's first start in a new cluster, so it has no earlier "
+    "data to recover.",
+    {"hidden": True},
 ]
 ParentDescriptor = Annotated[
     int, "--parent-fd N", "Stop when this file descriptor reaches end of file.", {"hidden": True}

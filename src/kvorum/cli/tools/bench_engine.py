@@ -40,7 +40,9 @@ COLORS: Final = ("#4269d0", "#efb118", "#ff725c", "#6cc5b0", "#3ca951", "#a463f2
 
 def bench_engine(
     engines: Annotated[
-        str, "NAME,...", "The engines to compare, named as for kvorum serve --engine."
+        str,
+        "NAME,...",
+        "The storage engines to compare, separated by commas, for example lmdb,sqlite.",
     ] = "lmdb,rocksdb,sqlite",
     folder: Annotated[
         Path | None,

@@ -41,9 +41,9 @@ Minutes = Annotated[
 RequirePoints = Annotated[
     bool | None,
     "--require-points/--no-require-points",
-    "Fail if a fault injection point is never hit, or an expected counter stays at zero. By "
-    "default, fault points are required in runs of at least 1000 seeds, and counters in runs of "
-    "at least 10000.",
+    "Check coverage: fail if one of the simulator's fault injection points is never reached, or "
+    "if an expected event counter stays at zero. By default, injection points are checked from "
+    "1,000 seeds on, and counters from 10,000.",
 ]
 Regions = Annotated[
     bool,
@@ -63,7 +63,8 @@ def simulate(
     plan_file: Annotated[
         Path | None,
         "--plan FILE",
-        "Run the plan in this file instead of generating plans from seeds.",
+        "Run the simulation plan (cluster, workload and faults) in this file, instead of "
+        "generating plans from seeds.",
     ] = None,
     trace: Annotated[
         bool, "--trace", "With --seed or --plan, print every event of the simulation."
@@ -71,10 +72,16 @@ def simulate(
     shrink: Annotated[
         bool,
         "--shrink",
-        "With --seed or --plan, if the run fails, search for the smallest plan that still fails.",
+        "With --seed or --plan: if the run fails, search for the smallest simulation plan that "
+        "still fails.",
     ] = False,
     output: Annotated[
-        Path | None, "--output FILE", "With --seed or --plan, write the plan to this file."
+        Path | None,
+        "--output FILE",
+        (
+            "With --seed or --plan: save the simulation plan to this file, for a later run "
+            "with --plan."
+        ),
     ] = None,
     minutes: Minutes = None,
     processes: Annotated[

@@ -125,8 +125,9 @@ class Routes:
         if own.startswith(lineage):
             return f"the node has not yet learned that {lineage_text(own)} was declared lost"
         return (
-            f"the node has declared {lineage_text(lineage)} lost, but this client's nodes have "
-            f"declared {lineage_text(own)} lost: these are two clusters now"
+            f"the cluster has split: the node has declared {lineage_text(lineage)} lost, but "
+            f"this client's nodes have declared {lineage_text(own)} lost, so these are two "
+            "clusters now"
         )
 
     # The client's region.

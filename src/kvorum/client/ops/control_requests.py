@@ -174,7 +174,9 @@ def make_get_after(
 ) -> GetAfter:
     seen = context_bytes(after)
     if not seen:
-        raise BadContext("after is empty: pass the context of a get or write")
+        raise BadContext(
+            "the argument after is empty: pass the context that an earlier get or write returned"
+        )
     query = AfterQuery(
         0, b"", key_bytes(key), sort_key_bytes(sort_key), seen, quorum("r", r), sloppy_code(sloppy)
     )

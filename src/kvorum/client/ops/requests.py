@@ -504,7 +504,7 @@ def make_touch(
 def decode_failure(payload: bytes) -> tuple[int, str]:
     """Return the code and text of a response that reports a refusal or an unknown outcome."""
     if len(payload) < FAILURE_HEAD_BYTES:
-        raise MessageInvalid("a refusal is truncated")
+        raise MessageInvalid("an error response from the node is truncated")
     # In a ``CONFLICT``, the key's current state follows the zero byte.
     text = payload[FAILURE_HEAD_BYTES:].partition(b"\0")[0]
     return unpack_failure(payload, 0)[1], text.decode("utf-8", "replace")

@@ -291,8 +291,8 @@ class ChangeFeeds:
         if min(waiter.position) < 0 or waiter.owners_without_entries:
             if is_overdue:
                 text = (
-                    "the change feed is unavailable, because no owner that may have the next "
-                    "changes of some partitions is responding; try again later"
+                    "the change feed is unavailable, because for some partitions, none of the "
+                    "replicas that may have the next changes is responding; try again later"
                 )
                 self._finish(number, refused(waiter.query.request, QuorumNotMet(text)))
         elif waiter.verifying_partition != NO_ANSWER and not is_overdue:
@@ -363,8 +363,8 @@ class ChangeFeeds:
             client.send(get_ok_frame(number, FOUND, core.me, b"", b"", 1, value))
         elif owner in (NO_LEADER_ID, core.me) or flags & FORWARDED or not core.env.reaches(owner):
             text = (
-                f"owner {owner_rank} of the partition is unreachable, or does not have the "
-                "partition's Raft log"
+                f"the changes cannot be read from owner {owner_rank} of the partition, because "
+                "that node is unreachable or does not have the partition's Raft log"
             )
             client.send(refused_frame(number, QUORUM_NOT_MET, text))
         else:

@@ -80,7 +80,10 @@ class BackupReader(Task, Feature):
             return
         leaves = query.leaves
         if leaves != sorted(set(leaves)) or not leaves or not 0 <= leaves[0] <= leaves[-1] < LEAVES:
-            raise BadRequest(f"the list of leaves must be non-empty, ascending, and below {LEAVES}")
+            raise BadRequest(
+                "the list of leaves (Merkle tree ranges) in a backup request must be "
+                f"non-empty and ascending, with numbers below {LEAVES}"
+            )
         if len(self._pages) >= PAGES_MAX:
             raise Overloaded(f"this node is already reading {PAGES_MAX} backup pages; retry later")
         self._pages.append(self._read(client, query))

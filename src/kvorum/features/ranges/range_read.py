@@ -279,13 +279,19 @@ class RangeChunkCoordinator(RestartableRead):
         reverse = self.page.query.reverse
         overlaps = answer.start < self._last if reverse else answer.end > self._first
         if not overlaps or (answer.end < self._last if reverse else answer.start > self._first):
-            raise RangeChunkInvalid("the response does not cover the start of the chunk")
+            raise RangeChunkInvalid(
+                "a replica's response to a range read does not cover the start of the "
+                "requested range"
+            )
         rows: list[tuple[bytes, bytes]] = []
         for sort_key, record in answer.rows:
             key = self.page.prefix + sort_key
             check_layout(record, 0)
             if not self._first <= key < self._last:
-                raise RangeChunkInvalid("the response contains a record outside the chunk")
+                raise RangeChunkInvalid(
+                    "a replica's response to a range read contains a record outside the "
+                    "requested range"
+                )
             rows.append((key, record))
         for key, record in rows:
             current = self.merged_record(key)

@@ -290,9 +290,9 @@ def check_removal(
     if silent:
         all_silent = ",".join(map(region_name, [*regions, *silent]))
         raise BadRequest(
-            f"no node of {regions_text(silent)} responds either, so it could end up on both "
-            f"sides of a split cluster; declare {all_silent} lost together, or wait until it "
-            "responds"
+            f"no node of {regions_text(silent)} responds either. It may still be working with "
+            f"the lost region, and the cluster would then split in two; declare {all_silent} "
+            "lost together, or wait until it responds"
         )
 
 

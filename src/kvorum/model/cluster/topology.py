@@ -473,8 +473,8 @@ def check_topology(topology: Topology, checked: Topology | None = None) -> None:
     member_ids = {member.id: None for member in topology.members}
     if topology.format == FOUNDING_FORMAT and topology.n > len(member_ids):
         raise TopologyInvalid(
-            f"n={topology.n} copies need at least {topology.n} members in format 1, but there are "
-            f"{len(member_ids)}"
+            f"n={topology.n} copies need at least {topology.n} members, but the topology has "
+            f"only {len(member_ids)}"
         )
     for voter in topology.voters:
         if voter not in member_ids:
@@ -523,7 +523,7 @@ def check_topology(topology: Topology, checked: Topology | None = None) -> None:
         if not 1 <= entry.epoch <= topology.epoch:
             raise TopologyInvalid(
                 f"partition {number}: epoch {entry.epoch} does not lie between 1 and the "
-                f"topology's {topology.epoch}"
+                f"topology's own epoch, {topology.epoch}"
             )
 
 

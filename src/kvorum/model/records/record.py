@@ -208,11 +208,16 @@ def check_record(record: bytes) -> None:
         raise RecordInvalid(f"record format {format_version} is unknown here (known: {FORMAT})")
     position = HEAD_BYTES + ENTRY_BYTES * entry_count + RUN_BYTES * run_count
     if position > len(record):
-        raise RecordInvalid("a record's set of dots is truncated")
+        raise RecordInvalid("a record is malformed: its causal context is truncated")
     if not is_canonical(record, HEAD_BYTES, entry_count, run_count):
-        raise RecordInvalid("a record's set of dots is not canonical")
+        raise RecordInvalid(
+            "a record is malformed: its causal context is not canonical in order or encoding"
+        )
     if flags & LWW and (entry_count or run_count or value_count != 1):
-        raise RecordInvalid("an lww record has one value and no set of dots")
+        raise RecordInvalid(
+            "a record is malformed: a last-write-wins record must have one value and no "
+            "causal context"
+        )
     derived = flags & LWW
     seen = DotSet.decode(record, HEAD_BYTES, entry_count, run_count)
     last = b""
@@ -224,9 +229,14 @@ def check_record(record: bytes) -> None:
         if position > len(record):
             raise RecordInvalid("a record's value is truncated")
         if dot <= last or zero or value_flags & ~TOMBSTONE:
-            raise RecordInvalid("a record's values are not canonical")
+            raise RecordInvalid(
+                "a record is malformed: its values are not canonical in order or encoding"
+            )
         if not flags & LWW and not seen.covers(dot):
-            raise RecordInvalid("a record has a value whose dot is missing from its set of dots")
+            raise RecordInvalid(
+                "a record is malformed: the version of one of its values is missing from its "
+                "causal context"
+            )
         if value_flags & TOMBSTONE:
             derived |= HAS_TOMBSTONE
         if expiry:
@@ -259,7 +269,10 @@ def check_layout(data: bytes, offset: int) -> None:
     if format_version != FORMAT:
         raise RecordInvalid(f"record format {format_version} is unknown here (known: {FORMAT})")
     if not value_count or (flags & LWW and (entry_count or run_count or value_count != 1)):
-        raise RecordInvalid("a record's numbers of dots and values are invalid for its kind")
+        raise RecordInvalid(
+            "a record is malformed: its numbers of versions and values are invalid for its "
+            "kind of table"
+        )
     for _ in range(value_count):
         if position + VALUE_HEAD_BYTES > size:
             raise RecordInvalid("a record's value is truncated")

@@ -226,7 +226,10 @@ class Hints:
             self.refusal = str(error)
             return MALFORMED
         if local_dot_of(copy) != NO_LOCAL_DOT:
-            self.refusal = "a record must be sent without the sender's local actor"
+            self.refusal = (
+                "a record must be sent without the sender's local actor (a writer id that is "
+                "private to that node)"
+            )
             return MALFORMED
         stored = shared.store.get(SPACE_HINTS + key[1:])
         hint = Hint(w, disks, shared.env.wall, (owner,), copy)

@@ -553,7 +553,9 @@ class VersionWriter:
         # A wall clock beyond the lease may be wrong by hours, so it must not advance the clock yet.
         if wall > clock.lease or clock.tick_above(wall, floor) > clock.lease:
             raise NotWritten(
-                OVERLOADED, "this node is still saving its clock lease to disk; retry the request"
+                OVERLOADED,
+                "this node cannot timestamp the write until it has saved its clock state "
+                "to disk; retry the request",
             )
 
     def _next_dot(self, own: bytes, record: bytes, context: bytes, count: int = 1) -> bytes:

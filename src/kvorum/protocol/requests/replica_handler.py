@@ -224,7 +224,8 @@ class ReplicaHandler(BatchHandler):
         for key, copy in rows:
             if key <= last or len(key) < SORT_KEY_OFFSET or local_dot_of(copy) != NO_LOCAL_DOT:
                 return self._refuse_run(
-                    "the records of a run are out of order or have a local actor"
+                    "the records of a batch are out of order, or contain the sender's local "
+                    "actor (a writer id that is private to that node)"
                 )
             last = key
             if partition < 0:
@@ -245,7 +246,7 @@ class ReplicaHandler(BatchHandler):
             or not is_in_record_space(last)
             or self._ring.partition_of_engine_key(last) > partition
         ):
-            return self._refuse_run("the run is empty or spans several partitions")
+            return self._refuse_run("the batch of records is empty or spans several partitions")
         self._env.counters.replica_puts += len(rows)
         return OK
 

@@ -87,7 +87,9 @@ def apply_change(before: Topology, change: TopologyDelta) -> Topology:
             return result
     after = _changed(before, change)
     if topology_hash(after) != change.hash:
-        raise TopologyInvalid("the diff is based on a different topology than this node has")
+        raise TopologyInvalid(
+            "the received topology update is based on a different topology than this node has"
+        )
     check_topology(after, checked=before)
     _APPLIED.append((before, change.hash, after))
     return after

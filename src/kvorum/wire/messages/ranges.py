@@ -83,7 +83,9 @@ def decode_chunk_query(body: bytes) -> RangeChunkQuery:
     try:
         return _decode_query(body)
     except msgspec.DecodeError as error:
-        raise RangeChunkInvalid(f"a range chunk query is malformed: {error}") from error
+        raise RangeChunkInvalid(
+            f"a request to a replica for part of a range read is malformed: {error}"
+        ) from error
 
 
 def decode_chunk_response(payload: bytes) -> RangeChunkResponse:
@@ -91,4 +93,6 @@ def decode_chunk_response(payload: bytes) -> RangeChunkResponse:
     try:
         return _decode_response(payload)
     except msgspec.DecodeError as error:
-        raise RangeChunkInvalid(f"a range chunk response is malformed: {error}") from error
+        raise RangeChunkInvalid(
+            f"a replica's response to a range read is malformed: {error}"
+        ) from error

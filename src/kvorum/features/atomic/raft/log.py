@@ -266,7 +266,9 @@ class RaftLog:
 
     def save(self) -> None:
         """Write the persistent state to the store. Entries are written separately."""
-        assert self.compacted_index <= self.applied_index, "only applied entries are compacted"
+        assert self.compacted_index <= self.applied_index, (
+            "a Raft entry must be applied before it leaves the active log"
+        )
         self.is_uninitialized = False
         self._saved_applied_index = self.applied_index
         state = _state.pack(
@@ -516,7 +518,9 @@ class RaftLog:
 
     def skip_to(self, index: int) -> None:
         """Continue the log after a much higher index. All entries must have been applied."""
-        assert self.role is Role.CANDIDATE, "indexes are skipped only before a leader takes office"
+        assert self.role is Role.CANDIDATE, (
+            "only a candidate may skip log indexes, just before it becomes the leader"
+        )
         assert not self.unapplied, "skipping indexes must not discard entries"
         self.compacted_index = self.last_index = self.applied_index = index
         self.first_stored_index = index + 1
