@@ -67,9 +67,9 @@ def test_default_port_ranges_do_not_overlap_with_many_nodes(
 def test_help_explains_the_default_ports_for_many_nodes() -> None:
     output = " ".join(kvorum("up", "--help").out.split())
     assert (
-        "--port plus 80, or with more than 80 nodes the port after the last native port" in output
+        "--port plus 80, or higher if the cluster has more than 80 nodes" in output
     )
-    assert "--port plus 90, or with more than 10 nodes the port after the last HTTP port" in output
+    assert "--port plus 90, or higher if the HTTP ports of the nodes need that port" in output
 
 
 def test_dead_node_report_includes_the_restart_command(

@@ -160,7 +160,7 @@ GOLDEN = """{
         (lambda d: d.update(n=0), "n=0"),
         (
             lambda d: d.update(n=4),
-            "n=4 copies need at least 4 members in format 1, but there are 3",
+            "n=4 copies need at least 4 members, but the topology has only 3",
         ),
         (lambda d: d.update(default_r=0), "default_r=0"),
         (lambda d: d.update(default_w=4), "default_w=4"),

@@ -121,7 +121,7 @@ def test_put_is_refused_if_too_few_owners_have_a_disk_for_its_durability() -> No
     harness = cluster[1]
     harness.put(w=2, durability=QUORUM)
     outcome = harness.client.refused()
-    assert "2 of w=2 replicas must reach a disk, but only 1" in outcome.text
+    assert "must reach the disks of 2 nodes (w=2), but only 1" in outcome.text
     assert harness.store.get(harness.key()) is None
 
     harness.put(w=3, durability=ONE)
