@@ -234,16 +234,16 @@ def test_voter_can_be_declared_lost_and_replaced(decided: bool) -> None:
     assert_fully_replicated(cluster)
 
 
-@pytest.mark.parametrize("asked", [1, 4])
+@pytest.mark.parametrize("contact", [1, 4])
 @pytest.mark.parametrize("decided", [True, False])
 def test_recovery_is_rejected_while_a_voter_majority_is_available(
-    asked: int, decided: bool
+    contact: int, decided: bool
 ) -> None:
     """The node that receives the request checks with the voters, whether or not it is a voter."""
     cluster = Cluster(count=4)
     if decided:
         agree_on_first_topology(cluster)
-    harness = cluster[asked]
+    harness = cluster[contact]
     harness.question(RecoverQuery(2, []))
     run_until(cluster, lambda: bool(harness.client.payloads))
     refused = harness.client.message(ControlRefused)
@@ -282,7 +282,7 @@ def test_no_moves_are_planned_while_a_member_runs_an_older_version() -> None:
     cluster[1].node.feature(Rebalancing).controller._planner.on_timer()
     cluster[2].env.sent.clear()
     cluster[2].node.feature(Rebalancing).controller.send_report(1, Word(before))
-    assert cluster[2].env.sent == [], "it would not understand"
+    assert cluster[2].env.sent == [], "an older version cannot decode the report"
     cluster.settle()
     assert topology_at(cluster).epoch == before
 

@@ -95,7 +95,7 @@ def test_declaring_lost_needs_no_fewer_copies_option_if_no_other_member_is_leavi
 
 
 @pytest.mark.parametrize(
-    ("edit", "topology", "told"),
+    ("edit", "topology", "message"),
     [
         (join("a"), THREE, "Choose another name"),
         (join("z", port=7401), THREE, "member a already has the address .* give z another address"),
@@ -129,16 +129,16 @@ def test_declaring_lost_needs_no_fewer_copies_option_if_no_other_member_is_leavi
     ],
 )
 def test_invalid_member_change_is_rejected_with_an_explanation(
-    edit: RequestedChange, topology: Topology, told: str
+    edit: RequestedChange, topology: Topology, message: str
 ) -> None:
-    with pytest.raises(BadRequest, match=told):
+    with pytest.raises(BadRequest, match=message):
         edit.apply(topology, 1)
 
 
 def test_recovery_declares_members_lost_and_removes_them_as_voters() -> None:
     edit = recover("a", "b")
     topology = edit.apply(FOUR, 3)
-    assert not edit.is_applied(topology), "it is made at once, or not at all"
+    assert not edit.is_applied(topology), "a recovery never counts as already applied"
     assert states(topology) == {"a": "lost", "b": "lost", "c": "", "d": ""}
     assert topology.voters == (3,)
     assert topology.epoch == FOUR.epoch + RECOVERY_EPOCH_JUMP + 3

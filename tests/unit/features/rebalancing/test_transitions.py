@@ -41,7 +41,7 @@ CUTOVER = after(TRANSFERRING, owners=(1, 2, 4), next_owners=(), last_owners=(1, 
 
 
 @pytest.mark.parametrize(
-    ("before", "made", "reason"),
+    ("before", "proposed", "reason"),
     [
         (SETTLED, change(TRANSFERRING, epoch=9), "does not follow"),
         (SETTLED, change(TRANSFERRING, previous=bytes(16)), "does not follow"),
@@ -74,9 +74,9 @@ CUTOVER = after(TRANSFERRING, owners=(1, 2, 4), next_owners=(), last_owners=(1, 
     ],
 )
 def test_transition_that_could_lose_writes_is_rejected(
-    before: Topology, made: Topology, reason: str
+    before: Topology, proposed: Topology, reason: str
 ) -> None:
-    assert reason in transition_error(before, made)
+    assert reason in transition_error(before, proposed)
 
 
 def test_partition_entry_cannot_change_without_a_new_epoch() -> None:
@@ -318,6 +318,6 @@ def test_recovery_jumps_past_any_epoch_that_lost_voters_may_have_chosen() -> Non
     members = [change(member, state="lost" if member.id < 3 else "") for member in SETTLED.members]
     proposed = recovered(SETTLED, 3, members)
     assert proposed.epoch == SETTLED.epoch + RECOVERY_EPOCH_JUMP + 3
-    assert proposed.epoch != recovered(SETTLED, 4, members).epoch, "two nodes may do it at once"
+    assert proposed.epoch != recovered(SETTLED, 4, members).epoch, "concurrent recoveries differ"
     assert proposed.voters == (3, 4, 5)
     assert proposed.partitions == SETTLED.partitions
