@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from functools import partial
+from typing import Final
 
 import msgspec
 
@@ -9,6 +10,7 @@ from kvorum.dynamodb import tool_operations
 from kvorum.dynamodb.api_call import ApiCall, Operation
 from kvorum.dynamodb.routes import OPERATIONS
 from kvorum.dynamodb.service import DynamoApi
+from kvorum.dynamodb.streams import operations as streams
 from kvorum.errors import BadRequest, Overloaded, QuorumNotMet, Refused
 from kvorum.http.connection import HttpConnection
 from kvorum.overrides import override
@@ -22,6 +24,7 @@ from kvorum.wire.codec import encode
 from kvorum.wire.messages import TableDrop
 from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
 
+NATIVE_OPERATIONS: Final = OPERATIONS | streams.OPERATIONS | tool_operations.OPERATIONS
 # A callback that receives the HTTP status and the body of a response.
 OnResponse = Callable[[int, bytes], None]
 
@@ -73,7 +76,7 @@ class NativeCalls:
     def answer(self, client: ClientChannel, query: DynamoQuery) -> None:
         """Run the operation that ``query`` names and send the response. Raises ``Refused``."""
         name = query.operation.encode()
-        operation = OPERATIONS.get(name) or tool_operations.OPERATIONS.get(name)
+        operation = NATIVE_OPERATIONS.get(name)
         if operation is None:
             raise BadRequest(f"this node has no DynamoDB operation {query.operation!r}")
         caller = _caller_of(client)

@@ -191,6 +191,19 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
             "kvorum.cli.data.list_commands:watch",
             "Print the changes of an atomic table as they happen, one per line, until Ctrl-C.",
         ),
+        "trigger": Command(
+            "kvorum.cli.data.trigger:trigger",
+            "Call a function, a Lambda handler or a webhook for the changes of a table, until "
+            "Ctrl-C.",
+        ),
+        "dead-letters": Group(
+            {
+                "list": "kvorum.cli.data.dead_letters:list_letters",
+                "retry": "kvorum.cli.data.dead_letters:retry",
+                "discard": "kvorum.cli.data.dead_letters:discard",
+            },
+            "Manage the changes that a trigger has failed to handle",
+        ),
         "export": Command(
             "kvorum.cli.data.export:export",
             "Write the records of a table to a file, as JSON lines or CSV.",

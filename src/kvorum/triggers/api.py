@@ -1,0 +1,85 @@
+"""``run_trigger``, which runs a trigger inside a test or an application."""
+
+import asyncio
+import threading
+from collections.abc import Callable
+from typing import Any, Literal
+
+from kvorum.client.sync_client import Client, Table
+from kvorum.errors import BadRequest
+from kvorum.triggers.delivery import TriggerResult
+from kvorum.triggers.pacing import Pacing
+from kvorum.triggers.runner import BATCH_SIZE, TIMEOUT_SECONDS, Runner
+from kvorum.triggers.sources.selection import source_for
+from kvorum.triggers.state_tables import check_name
+from kvorum.triggers.targets.function import FunctionTarget, check_handler
+from kvorum.triggers.targets.lambda_handler import LambdaTarget
+from kvorum.triggers.targets.target import Target
+
+
+def run_trigger(
+    table: Table[Any],
+    name: str,
+    function: Callable[..., object],
+    *,
+    until_idle: bool = False,
+    batch: bool = False,
+    batch_size: int = BATCH_SIZE,
+    format: Literal["change", "lambda"] = "change",
+    anew: bool = False,
+    stop: threading.Event | None = None,
+) -> TriggerResult:
+    """Run the trigger ``name`` in this thread, as ``kvorum trigger`` does.
+
+    ``table`` comes from the blocking client, and its codec decodes the values. For a DynamoDB
+    table, pass ``client.table("dynamodb.NAME")``. ``function`` may be a coroutine function.
+
+    - ``until_idle``: return as soon as no change is left, which is what a test needs.
+    - ``batch``: call the function with lists of up to ``batch_size`` changes.
+    - ``format``: with ``"lambda"``, call ``function(event, context)`` as AWS Lambda does.
+    - ``anew``: ignore the saved position, and start again with the oldest available change.
+    - ``stop``: an event that makes the call return after the current call of the function.
+
+    An exception of the function is not raised here. It leads to retries and to a dead letter, which
+    the result counts. Raises ``TriggerFailed`` after 20 dead letters in a row.
+    """
+    client = getattr(table, "_client", None)
+    if not isinstance(client, Client):
+        raise BadRequest(
+            "run_trigger needs a table of the blocking client, such as "
+            f"kvorum.connect().table(NAME), not a {type(table).__name__}"
+        )
+    check_name(name)
+    if format not in ("change", "lambda"):
+        raise BadRequest(f'format={format!r}: must be "change" or "lambda"')
+    if type(batch_size) is not int or batch_size < 1:
+        raise BadRequest(f"batch_size={batch_size!r}: must be a positive integer")
+    check_handler(function, parameters_of(format, batch))
+    if _is_in_event_loop():
+        raise BadRequest(
+            "run_trigger would block this event loop; write await "
+            "asyncio.to_thread(run_trigger, ...)"
+        )
+    source = source_for(client, table.name, name, table._values, anew)
+    target: Target
+    if format == "lambda":
+        target = LambdaTarget(function, source, TIMEOUT_SECONDS)
+    else:
+        target = FunctionTarget(function, source, batch)
+    pacing = Pacing(client, stop or threading.Event())
+    runner = Runner(source, target, pacing, batch_size if batch or format == "lambda" else 1)
+    runner.prepare()
+    return runner.run(until_idle)
+
+
+def parameters_of(format: str, batch: bool) -> tuple[str, ...]:
+    """Return the names of the arguments with which a handler is called."""
+    return ("event", "context") if format == "lambda" else ("changes" if batch else "change",)
+
+
+def _is_in_event_loop() -> bool:
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True

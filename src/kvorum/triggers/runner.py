@@ -1,0 +1,84 @@
+"""The main loop of a trigger: stand by, become the active process, and deliver changes."""
+
+import logging
+from contextlib import closing, suppress
+from functools import partial
+from typing import Final
+
+from kvorum.errors import LockLost
+from kvorum.model.tables import DEAD_LETTERS
+from kvorum.triggers.dead_letters import DeadLetters
+from kvorum.triggers.delivery import Delivery, TriggerResult
+from kvorum.triggers.pacing import Pacing, Stopped
+from kvorum.triggers.sources.source import Source
+from kvorum.triggers.state_tables import prepare_table
+from kvorum.triggers.targets.target import Target
+
+RETRY_CHECK_INTERVAL_US: Final = 2_000_000  # How often to look for dead letters to retry.
+BATCH_SIZE: Final = 100
+TIMEOUT_SECONDS: Final = 60.0
+
+logger: Final = logging.getLogger("kvorum.triggers")
+
+
+class Runner:
+    """Runs one trigger in the calling thread."""
+
+    def __init__(
+        self, source: Source, target: Target, pacing: Pacing, batch_size: int, description: str = ""
+    ) -> None:
+        """``description`` names this process in the messages of its standbys."""
+        self._source = source
+        self._target = target
+        self._pacing = pacing
+        self._batch_size = batch_size
+        self._description = description
+        self._letters = DeadLetters(source.client, source.table, source.name)
+        self._delivery = Delivery(source, target, self._letters, pacing)
+
+    def prepare(self) -> None:
+        """Check the preconditions, and create the tables for the trigger's state."""
+        self._source.prepare()
+        prepare_table(self._source.client, DEAD_LETTERS, "its dead letters", is_atomic=True)
+        self._letters.register()
+
+    def run(self, until_idle: bool) -> TriggerResult:
+        """Deliver changes until the trigger is stopped or, with ``until_idle``, none is left."""
+        with closing(self._target), suppress(Stopped):
+            while True:
+                try:
+                    self._stand_by()
+                    self._work(until_idle)
+                    break
+                except LockLost:
+                    logger.warning("this process has lost its lease, and stands by to regain it")
+                finally:
+                    self._source.release()
+        return self._delivery.result
+
+    def _stand_by(self) -> None:
+        has_told = False
+        while not self._pacing.despite_outages(partial(self._source.acquire, self._description)):
+            self._pacing.raise_if_stopped()
+            if not has_told:
+                other = self._source.active_process or "another process"
+                logger.info("standing by, because %s is running this trigger", other)
+                has_told = True
+        logger.info("active: this process delivers the changes")
+        self._delivery.on_activated()
+
+    def _work(self, until_idle: bool) -> None:
+        client = self._source.client
+        retries_due_at = 0
+        while True:
+            self._pacing.raise_if_stopped()
+            if client._now() >= retries_due_at:
+                for letter in self._pacing.despite_outages(self._letters.queued):
+                    self._delivery.retry(letter)
+                retries_due_at = client._now() + RETRY_CHECK_INTERVAL_US
+            self._source.check()
+            events = self._pacing.despite_outages(partial(self._source.read, self._batch_size))
+            if events:
+                self._delivery.deliver(events)
+            elif until_idle:
+                return

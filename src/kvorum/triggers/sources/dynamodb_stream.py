@@ -1,0 +1,248 @@
+"""The source for a DynamoDB table, which reads the table's stream through the native port.
+
+The position is the payload of the trigger's lease, so a former holder cannot overwrite it.
+"""
+
+import logging
+import time
+from collections import deque
+from contextlib import suppress
+from typing import Any, Final
+
+import msgspec
+
+from kvorum.client.arguments import JSON
+from kvorum.client.dynamodb import DynamoRequest, ItemTable, error_of
+from kvorum.client.sync_client import Client
+from kvorum.errors import BadRequest, KvorumError
+from kvorum.model.dynamodb_names import PREFIX
+from kvorum.overrides import override
+from kvorum.triggers.event import Event
+from kvorum.triggers.sources.source import EVERY_CHANGE, WAIT_US, LeasedSource
+
+POLL_INTERVAL_US: Final = 100_000
+SAVE_INTERVAL_US: Final = 1_000_000  # Time between saves while a page is being handled.
+IDLE_SAVE_SECONDS: Final = 600  # How often an idle trigger records that it is still up to date.
+RETENTION_SECONDS: Final = 86_400
+START_OVER: Final = (
+    "To restart from the oldest available change, start the trigger once with --anew (in Python, "
+    "anew=True)"
+)
+
+logger: Final = logging.getLogger("kvorum.triggers")
+
+
+class ShardPosition(msgspec.Struct):
+    """How far one shard has been handled."""
+
+    sequence_number: str = ""  # That of the last handled record.
+    # A Unix time up to which all changes have been handled, or 0 if nothing has been read yet.
+    complete_until: int = 0
+
+
+class StreamPosition(msgspec.Struct):
+    """The payload of the lease."""
+
+    stream_arn: str
+    shards: dict[str, ShardPosition]
+
+
+class _IteratorExpired(Exception):
+    """A shard iterator was not used for 15 minutes, for example while the target was down."""
+
+
+class DynamoDBStreamSource(LeasedSource):
+    """Every change of a DynamoDB table that has a stream."""
+
+    promise = EVERY_CHANGE
+
+    def __init__(self, client: Client, table: ItemTable, name: str, anew: bool) -> None:
+        super().__init__(client, PREFIX + table.name, name, JSON)
+        self._items = table
+        self._anew = anew
+        self._position: StreamPosition | None = None  # Loaded by the first read under a lease.
+        # The shards that have not ended, in the order in which they are polled, with their
+        # iterators. An iterator is empty until it has been requested.
+        self._iterators: dict[str, str] = {}
+        # The unacknowledged events, each with its shard and its Unix time.
+        self._pending: deque[tuple[str, int, Event]] = deque()
+        self._save_due_at = 0
+
+    def _call(self, operation: str, **request: Any) -> dict[str, Any]:
+        try:
+            answer = self.client._run(DynamoRequest(operation, request))
+        except BadRequest as error:
+            if "has no DynamoDB operation" not in str(error):
+                raise
+            raise BadRequest(
+                "a node is too old to serve DynamoDB streams to a trigger; upgrade all nodes"
+            ) from None
+        document: dict[str, Any] = msgspec.json.decode(answer.body)
+        if answer.status == 200:
+            return document
+        kind = document.get("__type", "").rpartition("#")[2]
+        if kind == "ExpiredIteratorException":
+            raise _IteratorExpired
+        if kind == "TrimmedDataAccessException":
+            raise BadRequest(
+                f"changes of {self.table} were removed from its stream before the trigger had "
+                f"handled them. {START_OVER}"
+            )
+        raise error_of(document, self._items.name)
+
+    def _enabled_stream(self) -> str:
+        """Return the ARN of the table's current stream. Raises ``BadRequest`` if it has none."""
+        table = self._call("DescribeTable", TableName=self._items.name)["Table"]
+        if not table.get("StreamSpecification", {}).get("StreamEnabled"):
+            raise BadRequest(
+                f"{self.table} has no enabled stream, which a trigger needs. Enable one with: aws "
+                f"dynamodb update-table --table-name {self._items.name} --stream-specification "
+                "StreamEnabled=true,StreamViewType=NEW_AND_OLD_IMAGES"
+            )
+        return str(table["LatestStreamArn"])
+
+    def _streams(self) -> list[str]:
+        """Return the ARNs of the table's readable streams, oldest first."""
+        streams = self._call("ListStreams", TableName=self._items.name)["Streams"]
+        return [stream["StreamArn"] for stream in streams]
+
+    @override
+    def prepare(self) -> None:
+        if not self._streams():  # A disabled stream may still have unhandled changes.
+            self._enabled_stream()
+        super().prepare()
+
+    # The position.
+
+    def _load(self) -> StreamPosition:
+        if self._anew or not self.lease.payload:
+            return self._open(StreamPosition(self._enabled_stream(), {}))
+        position = msgspec.json.decode(self.lease.payload, type=StreamPosition)
+        if position.stream_arn not in self._streams():
+            raise BadRequest(
+                f"the stream of {self.table} that this trigger was reading no longer exists, "
+                f"because it was disabled or the table was deleted or restored. {START_OVER}"
+            )
+        return self._open(position)
+
+    def _open(self, position: StreamPosition) -> StreamPosition:
+        stream = self._call("DescribeStream", StreamArn=position.stream_arn)["StreamDescription"]
+        self._iterators = {shard["ShardId"]: "" for shard in stream["Shards"]}
+        for shard in self._iterators:
+            position.shards.setdefault(shard, ShardPosition())
+        self._position = position
+        return position
+
+    def _open_next_stream(self, ended: StreamPosition) -> StreamPosition:
+        self._enabled_stream()
+        later = [arn for arn in self._streams() if arn > ended.stream_arn]
+        position = self._open(StreamPosition(later[0] if later else self._enabled_stream(), {}))
+        logger.warning(
+            "the stream of %s has ended, and the trigger continues with the next one; changes that "
+            "were made while no stream was enabled are not delivered",
+            self.table,
+        )
+        return position
+
+    def _save(self) -> None:
+        payload = msgspec.json.encode(self._position)
+        if payload != self.lease.payload:
+            self.lease.write(payload)
+        self._anew = False
+        self._save_due_at = self.client._now() + SAVE_INTERVAL_US
+
+    # Reading.
+
+    @override
+    def read(self, limit: int) -> list[Event]:
+        position = self._position or self._load()
+        if not self._pending or self.client._now() >= self._save_due_at:
+            self._save()
+        deadline = self.client._now() + WAIT_US
+        while not self._pending:
+            if not self._iterators:
+                position = self._open_next_stream(position)
+            is_last_round = self.client._now() >= deadline
+            if any(self._poll(position, shard) for shard in list(self._iterators)):
+                break
+            if is_last_round:
+                return []
+            self.client._idle(POLL_INTERVAL_US)
+        return [self._pending[at][2] for at in range(min(limit, len(self._pending)))]
+
+    def _poll(self, position: StreamPosition, shard: str) -> bool:
+        """Fetch the next records of a shard, and return whether there were any."""
+        progress, now = position.shards[shard], int(time.time())
+        try:
+            iterator = self._iterators[shard] or self._new_iterator(position, shard)
+            page = self._call("GetRecords", ShardIterator=iterator)
+        except _IteratorExpired:
+            iterator = self._new_iterator(position, shard)
+            page = self._call("GetRecords", ShardIterator=iterator)
+        del self._iterators[shard]  # A busy shard goes to the end, so that the others get a turn.
+        if "NextShardIterator" in page:
+            self._iterators[shard] = page["NextShardIterator"]
+        for record in page["Records"]:
+            written_at = record["dynamodb"]["ApproximateCreationDateTime"]
+            self._pending.append((shard, written_at, self._event_of(record, position.stream_arn)))
+        if not page["Records"] and now - progress.complete_until >= IDLE_SAVE_SECONDS:
+            progress.complete_until = now
+        return bool(page["Records"])
+
+    def _new_iterator(self, position: StreamPosition, shard: str) -> str:
+        progress = position.shards[shard]
+        # GetShardIterator would silently skip the changes that the stream no longer has.
+        if progress.complete_until and time.time() - progress.complete_until > RETENTION_SECONDS:
+            raise BadRequest(
+                f"the trigger is more than a day behind, so the stream of {self.table} may no "
+                f"longer have all the changes that it has not handled. {START_OVER}"
+            )
+        start = {"ShardIteratorType": "TRIM_HORIZON"}
+        if progress.sequence_number:
+            start = {
+                "ShardIteratorType": "AFTER_SEQUENCE_NUMBER",
+                "SequenceNumber": progress.sequence_number,
+            }
+        response = self._call(
+            "GetShardIterator", StreamArn=position.stream_arn, ShardId=shard, **start
+        )
+        return str(response["ShardIterator"])
+
+    def _event_of(self, record: dict[str, Any], stream_arn: str) -> Event:
+        change = record["dynamodb"]
+        record["eventSourceARN"] = stream_arn
+        if "userIdentity" in record:  # Lambda spells these fields differently from GetRecords.
+            identity = record["userIdentity"]
+            record["userIdentity"] = {
+                "type": identity["Type"],
+                "principalId": identity["PrincipalId"],
+            }
+        return Event(
+            self._items.key_bytes(0, change["Keys"]),
+            self._items.key_bytes(1, change["Keys"]),
+            change["SequenceNumber"],
+            (msgspec.json.encode(change["NewImage"]),) if "NewImage" in change else (),
+            deleted=record["eventName"] == "REMOVE",
+            expired="userIdentity" in record,
+            is_new=record["eventName"] == "INSERT",
+            old_value=msgspec.json.encode(change["OldImage"]) if "OldImage" in change else None,
+            stream_record=msgspec.json.encode(record),
+        )
+
+    @override
+    def acknowledge(self, count: int) -> None:
+        assert self._position is not None
+        for _ in range(count):
+            shard, written_at, event = self._pending.popleft()
+            self._position.shards[shard] = ShardPosition(event.index, written_at)
+
+    @override
+    def release(self) -> None:
+        try:
+            if self._position is not None:
+                with suppress(KvorumError):  # The next holder then repeats the last changes.
+                    self._save()
+        finally:
+            self._position = None
+            self._pending.clear()
+            super().release()

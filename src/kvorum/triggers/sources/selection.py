@@ -1,0 +1,43 @@
+"""Chooses the source that fits a table."""
+
+from typing import Any
+
+import msgspec
+
+from kvorum.client.arguments import Codec
+from kvorum.client.dynamodb import DynamoRequest, ItemTable, body_of
+from kvorum.client.inspection_results import describe_tables
+from kvorum.client.ops.control_requests import make_table_request
+from kvorum.client.sync_client import Client
+from kvorum.errors import BadRequest, UnknownTable
+from kvorum.model.dynamodb_names import PREFIX, parse_storage_name
+from kvorum.model.tables import TABLE_NAME
+from kvorum.triggers.sources.change_feed import ChangeFeedSource
+from kvorum.triggers.sources.dynamodb_stream import DynamoDBStreamSource
+from kvorum.triggers.sources.source import Source
+
+
+def source_for(client: Client, table: str, name: str, codec: Codec[Any], anew: bool) -> Source:
+    """Return the source for a native or DynamoDB table. Raises ``UnknownTable``."""
+    resolution = _resolution_of(client, table)
+    if resolution is None:
+        items = table.removeprefix(PREFIX)
+        body = body_of(client._run(DynamoRequest("DescribeKeys", {"TableName": items})), items)
+        return DynamoDBStreamSource(client, msgspec.json.decode(body, type=ItemTable), name, anew)
+    if resolution != "atomic":
+        raise BadRequest(f"a trigger needs an atomic or DynamoDB table, which {table} is not")
+    if (storage := parse_storage_name(table)) is not None:
+        raise BadRequest(f"{table} is internal to the DynamoDB API: use {PREFIX}{storage.table}")
+    return ChangeFeedSource(client, table, name, codec, anew)
+
+
+def _resolution_of(client: Client, table: str) -> str | None:
+    """Return the type of a native table, or None if the name can only mean a DynamoDB table."""
+    if table.startswith(PREFIX) and TABLE_NAME.fullmatch(table) is None:
+        return None  # DynamoDB allows longer names.
+    try:
+        return describe_tables(client._run(make_table_request(table)))[0].resolution
+    except UnknownTable:
+        if table.startswith(PREFIX):
+            return None
+        raise

@@ -1,0 +1,124 @@
+"""What the runner needs from a source, and the parts that several sources share."""
+
+from abc import ABC, abstractmethod
+from typing import Any, Final
+
+from kvorum.client.arguments import BYTES, Codec
+from kvorum.client.changes import Change
+from kvorum.client.listing import key_of
+from kvorum.client.locks.lease import Lease
+from kvorum.client.sync_client import Client
+from kvorum.model.tables import LEASES
+from kvorum.overrides import override
+from kvorum.triggers.event import Event
+from kvorum.triggers.state_tables import prepare_table
+
+LEASE_TTL_US: Final = 10_000_000  # How long a standby waits after the active process has crashed.
+# The longest wait for a change or for the lease. A trigger that sees no change for this long is
+# idle; it is several times the delay with which nodes report a change.
+WAIT_US: Final = 500_000
+EVERY_CHANGE: Final = "every change is delivered at least once, in order for each key"
+
+
+class Source(ABC):
+    """Reads the changes of one table for one trigger, in only one process at a time.
+
+    The runner calls ``prepare`` once. It then calls ``acquire`` until that succeeds, ``read`` and
+    ``acknowledge`` in turns, and ``release``. If the lease was lost, it starts over at ``acquire``.
+    A method that has raised a transient error can be called again.
+    """
+
+    promise: str  # The delivery guarantee, for the first line of output.
+    has_siblings = False  # Whether an event can have several concurrent values.
+
+    def __init__(self, client: Client, table: str, name: str, codec: Codec[Any]) -> None:
+        self.client = client
+        self.table = table
+        self.name = name
+        self.codec = codec
+
+    @abstractmethod
+    def prepare(self) -> None:
+        """Check rights and other preconditions. A standby must find its mistakes at once too."""
+
+    @abstractmethod
+    def acquire(self, description: str) -> bool:
+        """Try for a short time to become the active process, which ``description`` names."""
+
+    @property
+    @abstractmethod
+    def active_process(self) -> str:
+        """The description of the process for which ``acquire`` has waited, if it is known."""
+
+    @abstractmethod
+    def check(self) -> None:
+        """Raise ``LockLost`` if another process may have become the active one."""
+
+    @abstractmethod
+    def read(self, limit: int) -> list[Event]:
+        """Return the first unacknowledged events, or none if none arrives within ``WAIT_US``."""
+
+    @abstractmethod
+    def acknowledge(self, count: int) -> None:
+        """Mark the next ``count`` events as done. This sends no request."""
+
+    @abstractmethod
+    def release(self) -> None:
+        """Save the position if possible, and let another process take over."""
+
+    def event_to_retry(self, event: Event) -> Event | None:
+        """Return the event to deliver for a dead letter, or None if ``read`` will return it."""
+        return event
+
+    def change_of(self, event: Event) -> Any:
+        """Return the object that a Python function receives for an event."""
+        as_text = self.codec is not BYTES
+        change: Change[Any] = Change.__new__(Change)
+        change._assign(
+            key=key_of(event.key, as_text),
+            sort_key=key_of(event.sort_key, as_text),
+            index=int(event.index),
+            expired=event.expired,
+            _codec=self.codec,
+            _data=event.values[0] if event.values else None,
+            _deleted=event.deleted,
+            _old_data=event.old_value,
+        )
+        return change
+
+
+class LeasedSource(Source):
+    """A source whose feed does not exclude other readers, so that it needs a lease of its own."""
+
+    _lease: Lease | None = None
+
+    @override
+    def prepare(self) -> None:
+        prepare_table(self.client, LEASES, "its lease", is_atomic=True)
+
+    @override
+    def acquire(self, description: str) -> bool:
+        if self._lease is None:
+            key = f"trigger/{self.table}/{self.name}"
+            self._lease = Lease(self.client, LEASES, key, LEASE_TTL_US, description=description)
+        return self._lease.acquire(WAIT_US)
+
+    @property
+    def lease(self) -> Lease:
+        assert self._lease is not None
+        return self._lease
+
+    @property
+    @override
+    def active_process(self) -> str:
+        return self.lease.other_holder
+
+    @override
+    def check(self) -> None:
+        self.lease.check()
+
+    @override
+    def release(self) -> None:
+        lease, self._lease = self._lease, None
+        if lease is not None:
+            lease.release()

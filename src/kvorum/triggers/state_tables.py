@@ -1,0 +1,45 @@
+"""Start-up checks for the tables in which a trigger keeps its state."""
+
+import re
+from typing import Final
+
+from kvorum.client.sync_client import Client
+from kvorum.errors import BadRequest, NotAllowed, UnknownTable
+from kvorum.model.quorum import Resolution
+
+# Names become parts of keys, in which "/" and "#" are separators.
+TRIGGER_NAME: Final = re.compile(r"[A-Za-z0-9_.-]{1,128}")
+PROBE_KEY: Final = "#probe"  # A key that never has a value.
+
+
+def check_name(name: str) -> None:
+    """Raise ``BadRequest`` unless this is a valid name for a trigger."""
+    if not isinstance(name, str) or TRIGGER_NAME.fullmatch(name) is None:
+        raise BadRequest(
+            f"the name of a trigger must be 1 to 128 of A-Z a-z 0-9 _ . -, which {name!r} is not"
+        )
+
+
+def prepare_table(client: Client, name: str, purpose: str, *, is_atomic: bool) -> None:
+    """Create a table if it is missing, and check that the user may write to it.
+
+    Without this check, a missing right would be noticed only at the first failure or failover.
+    """
+    table = client.table(name)
+    try:
+        try:
+            found = table.get(PROBE_KEY)
+        except UnknownTable:
+            if is_atomic:
+                client.create_table(name, resolution="atomic", ttl_seconds=0)
+            else:
+                client.create_table(name)
+            found = table.get(PROBE_KEY)
+        if is_atomic and found.resolution is not Resolution.ATOMIC:
+            raise BadRequest(
+                f"a trigger stores {purpose} in an atomic table named {name}, but an ordinary "
+                "table has that name; move its records to another table, and drop it"
+            )
+        table.touch(PROBE_KEY, 1)  # This needs write access, and writes nothing.
+    except NotAllowed as error:
+        raise NotAllowed(f"a trigger stores {purpose} in the table {name}, but {error}") from None

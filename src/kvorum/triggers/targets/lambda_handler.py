@@ -1,0 +1,155 @@
+"""Calls an AWS Lambda handler with the event that Lambda builds from a DynamoDB stream."""
+
+import json
+import os
+import time
+import uuid
+from base64 import b64encode
+from collections.abc import Callable, Sequence
+from decimal import Decimal
+from typing import Any, Final
+
+from kvorum.errors import BadRequest
+from kvorum.overrides import override
+from kvorum.triggers.event import Event
+from kvorum.triggers.sources.source import Source
+from kvorum.triggers.targets.function import Handler
+from kvorum.triggers.targets.target import PartialFailure, Rejected, Target
+
+ACCOUNT: Final = "000000000000"
+EXPIRY_IDENTITY: Final = {"type": "Service", "principalId": "dynamodb.amazonaws.com"}
+
+
+def _region() -> str:
+    return os.environ.get("AWS_REGION") or os.environ.get("AWS_DEFAULT_REGION") or "us-east-1"
+
+
+class LambdaContext:
+    """The second argument of a handler, with the attributes that AWS documents for Python."""
+
+    function_version = "$LATEST"
+    memory_limit_in_mb = "128"  # Nothing enforces this. The Lambda runtime also passes a string.
+    identity = None
+    client_context = None
+    tenant_id = None
+
+    def __init__(self, name: str, timeout_seconds: float) -> None:
+        self.function_name = name
+        self.invoked_function_arn = f"arn:aws:lambda:{_region()}:{ACCOUNT}:function:{name}"
+        self.aws_request_id = str(uuid.uuid4())
+        self.log_group_name = f"/aws/lambda/{name}"
+        self.log_stream_name = str(os.getpid())
+        self._deadline = time.monotonic() + timeout_seconds
+
+    def get_remaining_time_in_millis(self) -> int:
+        return max(0, int((self._deadline - time.monotonic()) * 1000))
+
+
+class LambdaTarget(Target):
+    """Calls ``handler({"Records": [...]}, context)``, and honors ``batchItemFailures``."""
+
+    def __init__(
+        self, function: Callable[..., object], source: Source, timeout_seconds: float
+    ) -> None:
+        if source.has_siblings:
+            raise BadRequest(
+                f"the format lambda cannot express the siblings that the table {source.table} can "
+                "have; use a plain function or a webhook"
+            )
+        self._handler = Handler(function)
+        self._source = source
+        self._timeout_seconds = timeout_seconds
+
+    @override
+    def deliver(self, events: Sequence[Event]) -> None:
+        records = [
+            json.loads(event.stream_record) if event.stream_record else self._record_of(event)
+            for event in events
+        ]
+        numbers = [record["dynamodb"]["SequenceNumber"] for record in records]
+        context = LambdaContext(self._source.name, self._timeout_seconds)
+        _raise_failures(self._handler({"Records": records}, context), numbers)
+
+    def _record_of(self, event: Event) -> dict[str, Any]:
+        """Build a stream record for a change of a native table."""
+        keys = {"key": _key_attribute(event.key)}
+        if event.sort_key:
+            keys["sort_key"] = _key_attribute(event.sort_key)
+        change: dict[str, Any] = {
+            "Keys": keys,
+            # Different keys can have the same index, but a handler reports failures by this number.
+            "SequenceNumber": f"{int(event.index):020}{int(event.id, 16):020}",
+            "SizeBytes": len(event.key) + len(event.sort_key) + sum(map(len, event.values)),
+            "StreamViewType": "NEW_IMAGE",
+        }
+        decoded = self._source.change_of(event)
+        if not event.deleted:
+            change["NewImage"] = keys | _image(decoded.value)
+        if event.old_value is not None:
+            change["OldImage"] = keys | _image(decoded.old_value)
+        table_arn = f"arn:aws:dynamodb:{_region()}:{ACCOUNT}:table/{self._source.table}"
+        record = {
+            "eventID": event.id,
+            "eventName": "REMOVE" if event.deleted else "INSERT" if event.is_new else "MODIFY",
+            "eventVersion": "1.1",
+            "eventSource": "aws:dynamodb",
+            "eventSourceARN": f"{table_arn}/stream/{self._source.name}",
+            "awsRegion": _region(),
+            "dynamodb": change,
+        }
+        return record | ({"userIdentity": dict(EXPIRY_IDENTITY)} if event.expired else {})
+
+    @override
+    def close(self) -> None:
+        self._handler.close()
+
+
+def _raise_failures(response: object, numbers: list[str]) -> None:
+    """Interpret a handler's response as Lambda does with ``ReportBatchItemFailures``.
+
+    All records from the first failed one on are retried, because a handler may stop at its first
+    failure. A malformed list of failures fails the whole batch.
+    """
+    failures = response.get("batchItemFailures") if isinstance(response, dict) else None
+    if not failures:
+        return
+    try:
+        first = min(numbers.index(failure["itemIdentifier"]) for failure in failures)
+    except (KeyError, TypeError, ValueError):
+        raise Rejected(
+            "each entry of batchItemFailures must have an itemIdentifier that is the "
+            f"SequenceNumber of a record, but the handler returned {failures!r:.200}"
+        ) from None
+    raise PartialFailure("the handler reported the record in batchItemFailures", first)
+
+
+def _key_attribute(key: bytes) -> dict[str, Any]:
+    try:
+        return {"S": key.decode()}
+    except UnicodeDecodeError:
+        return _attribute(key)
+
+
+def _image(value: object) -> dict[str, Any]:
+    fields = value if isinstance(value, dict) else {"value": value}
+    return {str(name): _attribute(field) for name, field in fields.items()}
+
+
+def _attribute(value: object) -> dict[str, Any]:
+    """Convert a decoded value to DynamoDB JSON."""
+    match value:
+        case None:
+            return {"NULL": True}
+        case bool():
+            return {"BOOL": value}
+        case int() | float() | Decimal():
+            return {"N": str(value)}
+        case str():
+            return {"S": value}
+        case bytes():
+            return {"B": b64encode(value).decode()}
+        case dict():
+            return {"M": _image(value)}
+        case list() | tuple() | set() | frozenset():
+            return {"L": [_attribute(element) for element in value]}
+    raise TypeError(f"a {type(value).__name__} cannot be converted to a DynamoDB attribute")

@@ -1,0 +1,82 @@
+"""``kvorum trigger`` and ``kvorum dead-letters`` with a simulated cluster."""
+
+import json
+import sys
+
+import pytest
+
+import kvorum
+from tests.support.command_line import kvorum as command
+
+HANDLERS = """
+import kvorum
+UPPER = kvorum.Codec(str.encode, lambda data: data.decode().upper())
+def show(change):
+    print(change.key, change.value)
+def fail(change):
+    raise ValueError("broken")
+"""
+
+
+@pytest.fixture(autouse=True)
+def _modules(tmp_path, monkeypatch):
+    (tmp_path / "trigger_handlers.py").write_text(HANDLERS)
+    (tmp_path / "trigger_broken.py").write_text("import os\nos.environ['NO_SUCH_VARIABLE']\n")
+    (tmp_path / "short.key").write_text("short\n")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", sys.path[:])
+    yield
+    sys.modules.pop("trigger_handlers", None)
+
+
+def test_dead_letters_are_listed_retried_and_discarded(cluster):
+    with kvorum.connect() as client:
+        client.create_table("mails", resolution="atomic")
+        client.table("mails").set_many({"ann": b"hi", "ben": b"ho"})
+    trigger = ["trigger", "send", "--table", "mails", "--until-idle", "--call"]
+    which = ["--table", "mails", "--name", "send"]
+
+    failed = command(*trigger, "trigger_handlers:fail")
+    assert failed.out.splitlines() == [
+        "trigger send on mails: every change is delivered at least once, in order for each key",
+        "changes handled: 0; dead letters: 2",
+    ]
+    assert 'raise ValueError("broken")' in failed.err
+    lines = command("dead-letters", "list", *which, "--json").out.splitlines()
+    ids = {letter["key"]["text"]: letter["id"] for letter in map(json.loads, lines)}
+
+    assert "no dead letter with" in command("dead-letters", "retry", *which, "--id", "x").err
+    command("dead-letters", "retry", *which, "--id", ids["ann"])
+    assert "\tann\t\tqueued\tValueError: broken" in command("dead-letters", "list", *which).out
+    retried = command(*trigger, "trigger_handlers:show", "--values", "trigger_handlers:UPPER")
+    assert retried.out.splitlines()[1:] == ["ann HI", "changes handled: 1; dead letters: 0"]
+
+    assert "nothing was discarded" in command("dead-letters", "discard", *which).err
+    assert command("dead-letters", "discard", *which, "--yes").out == "discarded 1 dead letter\n"
+    assert "has no dead letters" in command("dead-letters", "list", *which).err
+    assert "no trigger named sned" in command("dead-letters", "list", *which[:3], "sned").err
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ("t", "--call MODULE:FUNCTION or --url URL"),
+        ("a/b --call trigger_handlers:show", "the name of a trigger"),
+        ("t --call trigger_handlers.py:show", "such as shop.search:index"),
+        ("t --call trigger_handlers", "such as shop.search:index"),
+        ("t --call trigger_missing:show", "set PYTHONPATH"),
+        ("t --call trigger_broken:show", 'trigger_broken.py", line 2'),
+        ("t --call trigger_handlers:shwo", "does not define shwo"),
+        ("t --call trigger_handlers:UPPER", "must be a function"),
+        ("t --call trigger_handlers:show --format lambda", "show(event, context)"),
+        ("t --call trigger_handlers:show --values yaml", "json, text, bytes"),
+        ("t --url http://127.0.0.1/", "needs --secret-file"),
+        ("t --url 127.0.0.1/hook --secret-file short.key", "must begin with http"),
+        ("t --url http://127.0.0.1/ --secret-file no.key", "No such file"),
+        ("t --url http://127.0.0.1/ --secret-file short.key", "at least 16 bytes"),
+    ],
+)
+def test_bad_input_is_reported_before_connecting(arguments, message):
+    result = command("trigger", "--table", "mails", *arguments.split())
+    assert result.code == 2
+    assert message in result.err
