@@ -27,6 +27,7 @@ nav:
       - Glossary: glossary.md
   - Write an application:
       - Data modeling: data.md
+      - Triggers: triggers.md
       - DynamoDB API: dynamodb.md
       - Import and export: import.md
       - Testing with failures: testing.md

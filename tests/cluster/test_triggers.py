@@ -18,7 +18,11 @@ from aws_lambda_powertools.utilities.batch import (
 )
 
 import kvorum
+from kvorum.cli.node.child_processes import LocalCluster
+from kvorum.client.net.credentials import format_connection_url, read_ca
+from kvorum.server.tls.certificates import new_cluster
 from kvorum.testing.dynamodb import dynamodb_node
+from kvorum.testing.processes import running
 from kvorum.triggers import DeadLetters, TriggerResult, run_trigger, verify_webhook
 from kvorum.triggers.sources import dynamodb_stream
 from tests.support.command_line import kvorum as command
@@ -118,7 +122,7 @@ def test_function_follows_a_table_to_its_next_stream_and_notices_a_long_absence(
     carts.put_item(Item={"id": "b"})
     while "continues with the next one" not in caplog.text:
         run()
-    # The old stream ends with a delay, so both streams may have the second change.
+    # Nodes cache a table's description, so the old stream may still deliver the second change.
     assert [(change.key, change.value) for change in seen[:2]] == [
         ("a", {"id": {"S": "a"}}),
         ("b", {"id": {"S": "b"}}),
@@ -237,3 +241,28 @@ def test_standby_takes_over_from_a_process_whose_handler_hangs(node, client):
             second.send_signal(signal.SIGTERM)
             assert second.wait() == 0
     assert run_trigger(client.table("jobs"), "t", print, until_idle=True).handled == 0
+
+
+def test_each_missing_right_is_reported_at_the_start(tmp_path):
+    file = tmp_path / "cluster.pem"
+    file.touch(0o600)
+    file.write_bytes(new_cluster().encode())
+    with (
+        running(LocalCluster, 1, "memory", n=1, partitions=4, secure=str(file)) as cluster,
+        kvorum.connect(cluster.addresses, secure=str(file)) as admin,
+    ):
+        admin.create_table("jobs", resolution="atomic")
+        admin.table("jobs")["job"] = b"1"
+        user = admin.change_user("worker", "add", rights={"kvorum.*": "read"})
+        ca = b"".join(read_ca(str(file)))
+        url = format_connection_url(cluster.addresses[0], ca, "worker.1", user.key)
+        with kvorum.connect(url) as client:
+            for table in ("jobs", "kvorum.leases", "kvorum.consumers", "kvorum.dead-letters"):
+                with pytest.raises(kvorum.NotAllowed, match=table):
+                    run_trigger(client.table("jobs"), "t", print, until_idle=True)
+                level = "read" if table == "jobs" else "write"
+                admin.change_user("worker", "set", rights={table: level})
+            assert run_trigger(client.table("jobs"), "t", print, until_idle=True).handled == 1
+            admin.change_user("worker", "set", rights={"kvorum.dead-letters": "read"})
+            with pytest.raises(kvorum.NotAllowed, match="stores its dead letters"):
+                run_trigger(client.table("jobs"), "t", print, until_idle=True)

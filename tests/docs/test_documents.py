@@ -213,6 +213,7 @@ class Shell:
         ("docs/tutorial.md", 15),
         ("docs/concepts.md", 6),
         ("docs/data.md", 11),
+        ("docs/triggers.md", 8),
         ("docs/import.md", 5),
         ("docs/testing.md", 8),
         ("docs/operate/backup.md", 5),

@@ -5,12 +5,14 @@ import threading
 from collections.abc import Callable
 from typing import Any, Literal
 
+from kvorum.client.api.crdt_types import ElementTable
 from kvorum.client.sync_client import Client, Table
 from kvorum.errors import BadRequest
 from kvorum.triggers.delivery import TriggerResult
 from kvorum.triggers.pacing import Pacing
 from kvorum.triggers.runner import BATCH_SIZE, TIMEOUT_SECONDS, Runner
 from kvorum.triggers.sources.selection import source_for
+from kvorum.triggers.sources.source import Start
 from kvorum.triggers.state_tables import check_name
 from kvorum.triggers.targets.function import FunctionTarget, check_handler
 from kvorum.triggers.targets.lambda_handler import LambdaTarget
@@ -18,7 +20,7 @@ from kvorum.triggers.targets.target import Target
 
 
 def run_trigger(
-    table: Table[Any],
+    table: Table[Any] | ElementTable[Any],
     name: str,
     function: Callable[..., object],
     *,
@@ -27,6 +29,7 @@ def run_trigger(
     batch_size: int = BATCH_SIZE,
     format: Literal["change", "lambda"] = "change",
     anew: bool = False,
+    skip_existing: bool = False,
     stop: threading.Event | None = None,
 ) -> TriggerResult:
     """Run the trigger ``name`` in this thread, as ``kvorum trigger`` does.
@@ -37,7 +40,8 @@ def run_trigger(
     - ``until_idle``: return as soon as no change is left, which is what a test needs.
     - ``batch``: call the function with lists of up to ``batch_size`` changes.
     - ``format``: with ``"lambda"``, call ``function(event, context)`` as AWS Lambda does.
-    - ``anew``: ignore the saved position, and start again with the oldest available change.
+    - ``anew``: ignore the saved position, and start again as a new trigger would.
+    - ``skip_existing``: leave out the keys that exist at the first start, as ``follow`` does.
     - ``stop``: an event that makes the call return after the current call of the function.
 
     An exception of the function is not raised here. It leads to retries and to a dead letter, which
@@ -60,7 +64,8 @@ def run_trigger(
             "run_trigger would block this event loop; write await "
             "asyncio.to_thread(run_trigger, ...)"
         )
-    source = source_for(client, table.name, name, table._values, anew)
+    table_name = table._name if isinstance(table, ElementTable) else table.name
+    source = source_for(client, table_name, name, table._values, Start(anew, skip_existing))
     target: Target
     if format == "lambda":
         target = LambdaTarget(function, source, TIMEOUT_SECONDS)

@@ -26,7 +26,7 @@ from kvorum.triggers.api import parameters_of
 from kvorum.triggers.pacing import Pacing
 from kvorum.triggers.runner import BATCH_SIZE, TIMEOUT_SECONDS, Runner
 from kvorum.triggers.sources.selection import source_for
-from kvorum.triggers.sources.source import Source
+from kvorum.triggers.sources.source import Source, Start
 from kvorum.triggers.state_tables import check_name
 from kvorum.triggers.targets.function import FunctionTarget, check_handler
 from kvorum.triggers.targets.lambda_handler import LambdaTarget
@@ -80,7 +80,12 @@ def trigger(
         "How to decode values: json, text, bytes, or the MODULE:NAME of a codec.",
     ] = "json",
     anew: Annotated[
-        bool, "--anew", "Ignore the saved progress, and start with the oldest stored change."
+        bool, "--anew", "Ignore the saved progress, and start as a new trigger would."
+    ] = False,
+    skip_existing: Annotated[
+        bool,
+        "--skip-existing",
+        "Leave out the keys that exist at the first start. Not for atomic or DynamoDB tables.",
     ] = False,
     until_idle: Annotated[bool, "--until-idle", "Exit when no change is left."] = False,
     nodes: Nodes = DEFAULT_NODES,
@@ -102,7 +107,7 @@ def trigger(
     is_batched = target.batch or target.url or target.format == "lambda"
     stop = threading.Event()
     with connect_to(nodes) as client:
-        source = source_for(client, table, name, codec, anew)
+        source = source_for(client, table, name, codec, Start(anew, skip_existing))
         runner = Runner(
             source,
             make_target(source),

@@ -222,6 +222,11 @@ class AsyncWorker(Generic[V]):
         """Whether a third of the lease has passed, so that ``renew`` should be called."""
         return self.is_active and self.client._now() >= self._renewed_at + self._lease_us // 3
 
+    @property
+    def has_valid_lease(self) -> bool:
+        """Whether the lease was renewed so recently that no other worker can have taken it."""
+        return self.is_active and self.client._now() < self._renewed_at + self._lease_us * 9 // 10
+
     async def renew(self) -> bool:
         """Extend the lease. Return False if another worker has taken it."""
         return self.is_active and await self._write_lease(self._id)

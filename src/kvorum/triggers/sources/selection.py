@@ -14,21 +14,28 @@ from kvorum.model.dynamodb_names import PREFIX, parse_storage_name
 from kvorum.model.tables import TABLE_NAME
 from kvorum.triggers.sources.change_feed import ChangeFeedSource
 from kvorum.triggers.sources.dynamodb_stream import DynamoDBStreamSource
-from kvorum.triggers.sources.source import Source
+from kvorum.triggers.sources.latest_state import LatestStateSource
+from kvorum.triggers.sources.source import Source, Start
 
 
-def source_for(client: Client, table: str, name: str, codec: Codec[Any], anew: bool) -> Source:
+def source_for(client: Client, table: str, name: str, codec: Codec[Any], start: Start) -> Source:
     """Return the source for a native or DynamoDB table. Raises ``UnknownTable``."""
     resolution = _resolution_of(client, table)
+    if resolution not in (None, "atomic"):
+        return LatestStateSource(client, table, name, codec, start, resolution == "siblings")
+    if start.skip_existing:
+        raise BadRequest(
+            "existing keys cannot be skipped in an atomic or DynamoDB table, whose trigger reads "
+            "the stored changes and not the keys"
+        )
     if resolution is None:
         items = table.removeprefix(PREFIX)
         body = body_of(client._run(DynamoRequest("DescribeKeys", {"TableName": items})), items)
-        return DynamoDBStreamSource(client, msgspec.json.decode(body, type=ItemTable), name, anew)
-    if resolution != "atomic":
-        raise BadRequest(f"a trigger needs an atomic or DynamoDB table, which {table} is not")
+        described = msgspec.json.decode(body, type=ItemTable)
+        return DynamoDBStreamSource(client, described, name, start.anew)
     if (storage := parse_storage_name(table)) is not None:
         raise BadRequest(f"{table} is internal to the DynamoDB API: use {PREFIX}{storage.table}")
-    return ChangeFeedSource(client, table, name, codec, anew)
+    return ChangeFeedSource(client, table, name, codec, start.anew)
 
 
 def _resolution_of(client: Client, table: str) -> str | None:

@@ -1,7 +1,7 @@
 """What the runner needs from a source, and the parts that several sources share."""
 
 from abc import ABC, abstractmethod
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from kvorum.client.arguments import BYTES, Codec
 from kvorum.client.changes import Change
@@ -18,6 +18,13 @@ LEASE_TTL_US: Final = 10_000_000  # How long a standby waits after the active pr
 # idle; it is several times the delay with which nodes report a change.
 WAIT_US: Final = 500_000
 EVERY_CHANGE: Final = "every change is delivered at least once, in order for each key"
+
+
+class Start(NamedTuple):
+    """Where a trigger starts, if not at its saved position."""
+
+    anew: bool = False  # Ignore the saved position.
+    skip_existing: bool = False  # On the first start, leave out the keys that exist already.
 
 
 class Source(ABC):
