@@ -34,7 +34,9 @@ MEANINGS: Final[dict[str, str]] = {
         "retried puts that were not applied twice, because the key already held the value "
         "that an earlier attempt wrote through another node"
     ),
-    "retries_expired": "retried puts that arrived later than retry_window_ms after their first attempt",
+    "retries_expired": (
+        "retried puts that arrived later than retry_window_ms after their first attempt"
+    ),
     "siblings_seen": "gets that returned siblings",
     "siblings_made": "puts that created a sibling",
     "lww_dropped": (
@@ -131,7 +133,9 @@ MEANINGS: Final[dict[str, str]] = {
     "probes_failed": "probes that got no response, either directly or through other nodes",
     "indirect_probes": "requests to other nodes to probe an unresponsive member",
     "suspicions": "times that this node began to suspect that another node is down",
-    "false_suspicions": "times that this node suspected another node to be down, but that node was alive",
+    "false_suspicions": (
+        "times that this node suspected another node to be down, but that node was alive"
+    ),
     "refutations": "times that this node was suspected to be down and announced that it is alive",
     "deaths_declared": "times that this node declared another node down",
     "push_pulls": "full exchanges of membership state with another node",

@@ -281,7 +281,7 @@ def test_endless_nesting_is_refused(node, monkeypatch):
             client.table("default").get("alice")
 
         monkeypatch.setattr(ClientSession, "submit", nest)
-        with pytest.raises(kvorum.Refused, match=f"{NESTING_MAX} calls of this client"):
+        with pytest.raises(kvorum.Refused, match=f"{NESTING_MAX} calls are in progress"):
             client.table("default").get("alice")
         monkeypatch.setattr(ClientSession, "submit", submit)
         assert not client.table("default").get("alice")

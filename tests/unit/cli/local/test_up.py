@@ -66,9 +66,7 @@ def test_default_port_ranges_do_not_overlap_with_many_nodes(
 
 def test_help_explains_the_default_ports_for_many_nodes() -> None:
     output = " ".join(kvorum("up", "--help").out.split())
-    assert (
-        "--port plus 80, or higher if the cluster has more than 80 nodes" in output
-    )
+    assert "--port plus 80, or higher if the cluster has more than 80 nodes" in output
     assert "--port plus 90, or higher if the HTTP ports of the nodes need that port" in output
 
 

@@ -107,7 +107,7 @@ def test_client_keeps_the_first_lineage_it_learned_after_a_split_brain() -> None
     routes.learn(us)
     assert routes.removals == ("us",)
     assert routes.problem_with(lineage_id(eu)) == ""
-    assert "declared us lost: these are two clusters now" in routes.problem_with(lineage_id(us))
+    assert "declared us lost, so these are two clusters now" in routes.problem_with(lineage_id(us))
     assert "has not yet learned that us was declared lost" in routes.problem_with(
         lineage_id(TWO_REGIONS)
     )

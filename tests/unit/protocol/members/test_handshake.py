@@ -123,7 +123,7 @@ def test_welcome_with_wrong_cluster_member_or_start_is_rejected() -> None:
     for changes, text in (
         ({"cluster_id": b"another!"}, "another cluster"),
         ({"member": 3}, "belongs to node c, not node b"),
-        ({"start": start(0)}, "did not report a valid start"),
+        ({"start": start(0)}, "did not report a valid id and start count"),
     ):
         bad = msgspec.structs.replace(welcome, **changes)
         assert text in welcome_error(harness, 2, bad)
