@@ -16,7 +16,8 @@ import os
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
-# This import selects the pure or the compiled build, so it must come first.
+# This import decides whether the other modules load as pure Python or as compiled extension
+# modules, so it must come first.
 from kvorum import libraries as libraries
 from kvorum.errors import (
     BadContext,
@@ -59,8 +60,9 @@ if TYPE_CHECKING:
     from kvorum.client.results import Ack, Found, Sibling, Stored
     from kvorum.client.sync_client import Client, Table
 
-# The module of each public name that is imported on first use. A program that uses one client then
-# does not load the libraries of the other client, and a command that uses neither starts faster.
+# Maps each lazily imported public name to its module. Lazy imports keep a program that uses one
+# client from loading the dependencies of the other, and let commands that need no client start
+# faster.
 _LAZY_IMPORTS: Final = {
     "AsyncTable": "kvorum.client.async_client",
     "AsyncClient": "kvorum.client.async_client",
@@ -87,7 +89,8 @@ _LAZY_IMPORTS: Final = {
 made_by: dict[type, Any] = {}
 
 
-if not TYPE_CHECKING:  # Type checkers would otherwise accept every misspelled name.
+# Hide ``__getattr__`` from type checkers, which would otherwise accept every misspelled name.
+if not TYPE_CHECKING:
 
     def __getattr__(name):
         if name not in _LAZY_IMPORTS:

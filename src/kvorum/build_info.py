@@ -17,7 +17,7 @@ COMPILE_ADVICE: Final = (
 
 
 def is_pure(software: str) -> bool:
-    """Return whether a node's ``SOFTWARE`` says that it is not compiled."""
+    """Return whether a node's version string (``SOFTWARE``) names the pure Python build."""
     return software.endswith(f"({PURE})")
 
 

@@ -163,7 +163,8 @@ def bucket_of(duration: int) -> int:
 
 
 BUCKETS: Final = bytes(bucket_of(steps << _STEP_BITS) for steps in range(4096))
-# Durations from here on are not in ``BUCKETS``, and need a call of ``bucket_of``.
+# The lookup table ``BUCKETS`` covers durations below this limit. For longer ones, call
+# ``bucket_of``.
 BUCKETS_END: Final = len(BUCKETS) << _STEP_BITS
 
 
@@ -176,8 +177,10 @@ class OperationCounts:
         self.durations = [0] * (_OVERFLOW + 1)  # The number of successful requests in each bucket.
         self.refused = 0
         self.unknown = 0
-        self.conflicts = 0  # The condition of an atomic write did not hold.
-        self.denied = 0  # The user lacked a right, or a rate limit was exceeded.
+        # The number of writes to an atomic table that failed because their condition did not hold.
+        self.conflicts = 0
+        # The number of requests that were denied because of a missing access right or a rate limit.
+        self.denied = 0
 
     def by_outcome(self) -> dict[str, int]:
         """Return the number of requests for each value of the metric label ``outcome``."""

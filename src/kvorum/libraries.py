@@ -1,7 +1,8 @@
-"""Loads the compiled build's libraries, if this installation has them and they match its source.
+"""Loads the compiled extension modules, if this installation has them and they are current.
 
-The libraries are in the directory ``_compiled``, where Python does not find them by itself. Each
-process decides once, while it imports kvorum, whether it uses all of them or none. Therefore:
+This module calls them *libraries*. They are in the directory ``_compiled``, where Python does not
+find them by itself. Each process decides once, while it imports kvorum, whether it uses all of them
+or none. Therefore:
 
 - A running process is not affected when ``kvorum compile`` adds libraries. It would crash if it
   imported a compiled module after the pure versions of others.
@@ -29,43 +30,49 @@ from kvorum.overrides import override
 
 DIRECTORY: Final = "_compiled"
 MANIFEST: Final = "manifest.json"
-# This library contains all compiled code. The other libraries only call into it.
+# This shared library contains all compiled code. The extension module of each compiled module only
+# calls into it.
 SHARED_LIBRARY: Final = "kvorum__mypyc"
 SUFFIX: Final = EXTENSION_SUFFIXES[0]  # The suffix identifies the Python version and the platform.
 
 
 class Manifest(NamedTuple):
-    """Describes a set of libraries.
+    """Lists the compiled extension modules, and the source files that they were built from.
 
-    The manifest is written last, so it proves that they are complete.
+    The manifest is written last, so its existence proves that the compilation finished.
     """
 
     suffix: str
-    # The file name of the library for each compiled module.
+    # Maps the name of each compiled module to the file name of its extension module.
     modules: dict[str, str]
-    # The checksum of each source file that the libraries depend on, by its path in the package.
+    # The checksum of each source file that the compiled code depends on, by its path in the
+    # package.
     sources: dict[str, int]
 
 
 class Build(NamedTuple):
-    """The build that this process runs."""
+    """Whether this process runs compiled code or pure Python, and why."""
 
     is_compiled: bool
-    problem: str = ""  # The reason why existing libraries are not used.
+    problem: str = ""  # If compiled extension modules exist but are not used, this is the reason.
 
 
 class UnusableLibraries(Exception):
-    """A package has libraries, but they must not be loaded."""
+    """A package has compiled extension modules, but they are incomplete or out of date."""
 
 
 def checksum(path: str) -> int:
-    """Return the checksum of a source file. Timestamps would not survive a wheel or an image."""
+    """Return the checksum of a source file.
+
+    Timestamps cannot be used to detect changes, because wheels and container images do not preserve
+    them.
+    """
     with open(path, "rb", buffering=0) as file:
         return crc32(file.read())
 
 
 def parse_manifest(directory: str) -> Manifest:
-    """Return the manifest in a directory of libraries, without verifying it."""
+    """Read the manifest in a directory of compiled extension modules, without verifying it."""
     import json  # Imported here, so that the pure build starts without it.
 
     with open(os.path.join(directory, MANIFEST), "rb") as file:
@@ -73,7 +80,7 @@ def parse_manifest(directory: str) -> Manifest:
 
 
 def read_manifest(package: str) -> Manifest | None:
-    """Return the manifest of a package directory, or None if it has no libraries.
+    """Return the manifest of a package's compiled extension modules, or None if it has none.
 
     Raises ``UnusableLibraries`` if they are incomplete, or do not match the source or this Python.
     """
@@ -95,7 +102,7 @@ def read_manifest(package: str) -> Manifest | None:
 
 
 def activate(package: str) -> Build:
-    """Make later imports use the package's libraries, if there are any that can be used."""
+    """Make later imports load the package's compiled extension modules, if they are usable."""
     directory = os.path.join(package, DIRECTORY)
     try:
         manifest = read_manifest(package)
@@ -126,7 +133,10 @@ def activate(package: str) -> Build:
 
 
 def _load_shared_library(directory: str) -> None:
-    """Load the library now, while falling back to pure Python is still possible."""
+    """Load the shared library with the compiled code before any compiled module is imported.
+
+    If loading fails at this point, the process can still fall back to pure Python.
+    """
     from importlib.util import module_from_spec
 
     spec = _spec(SHARED_LIBRARY, os.path.join(directory, SHARED_LIBRARY + SUFFIX))

@@ -73,8 +73,9 @@ def sync_file(descriptor: int) -> None:
             fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
             return
         except OSError as error:
-            # Some network file systems offer only fsync. Any other error may mean lost data, and
-            # a second attempt could hide it.
+            # Fall back to fsync only if the file system does not support the full sync, like some
+            # network file systems. Any other error may mean that data was lost, and a successful
+            # fsync could hide that.
             if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):
                 raise
     os.fsync(descriptor)
@@ -93,7 +94,9 @@ def sync_directory(path: str | os.PathLike[str]) -> None:
     if sys.platform != "win32" and IS_POSIX:
         try:
             descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-        except PermissionError:  # A user may be allowed to create files here, but not to list them.
+        except PermissionError:
+            # The user may be allowed to create files in the directory but not to open it, in which
+            # case it cannot be synced.
             os.sync()
             return
         try:
@@ -103,9 +106,10 @@ def sync_directory(path: str | os.PathLike[str]) -> None:
 
 
 def flush_drive_cache(descriptor: int) -> None:
-    """Make everything durable that a library has written to this file's drive with ``fsync``.
+    """Flush the write cache of the drive that holds this file.
 
-    Only macOS needs this step. Elsewhere ``fsync`` flushes the drive's cache itself.
+    Only macOS needs this step to make the plain ``fsync`` of a library durable. Elsewhere ``fsync``
+    flushes the drive's cache itself.
     """
     if sys.platform == "darwin":
         sync_file(descriptor)
@@ -328,7 +332,9 @@ def has_file_open(pid: int, path: str | os.PathLike[str]) -> bool:
     """Return whether a process exists, may be inspected by this user, and has a file open."""
     try:
         if sys.platform == "darwin":
-            os.kill(pid, 0)  # Starting lsof is slow, and usually the process no longer exists.
+            # Check first whether the process exists. Usually it does not, which saves the slow
+            # start of lsof.
+            os.kill(pid, 0)
             listed = _output_of("lsof", "-w", "-t", "-a", "-p", str(pid), "--", os.fspath(path))
             return str(pid) in listed.split()
         else:

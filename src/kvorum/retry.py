@@ -12,8 +12,8 @@ from kvorum.operating_system import busy_seconds
 
 RETRY_DELAY_SECONDS: Final = 0.2
 T = TypeVar("T")
-# The CPU time, including waits for a core, that counts as one step of progress. An idle node takes
-# a long time to use this much.
+# A process counts as making progress each time it has used this much CPU time, including time spent
+# waiting for a core. An idle node takes a long time to use this much.
 WORK_STEP_SECONDS: Final = 0.5
 
 

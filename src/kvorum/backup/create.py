@@ -58,7 +58,8 @@ def make_backup(
         snapshots = [snapshot for copy in copies for snapshot in copy.contents]
         used = sorted({snapshot.file for snapshot in snapshots})
         if file.number not in used:
-            file.path.unlink()  # Nothing has changed since the previous backup.
+            # Nothing has changed since the previous backup, so the new data file is not needed.
+            file.path.unlink()
         topology = client.topology
         # Read the tables last, so that the backup includes tables that were created while it ran,
         # and omits those that were dropped.
@@ -88,7 +89,8 @@ def make_backup(
                 for table in tables
             ],
             files=[names[number] for number in used],
-            index="",  # Set by ``BackupRepository.finish``.
+            # ``BackupRepository.finish`` fills in this checksum when it writes the index file.
+            index="",
             missing_regions=sorted(lacking) if has_regions else [],
             table_limits={table.table_id.hex(): table.limits for table in tables if table.limits},
             users=users,
@@ -98,7 +100,7 @@ def make_backup(
 
 
 def notify_nodes(client: Client, manifest: Manifest, every: timedelta | None) -> None:
-    """Notify all nodes that a backup has finished, and of the backup interval if it is known.
+    """Tell all nodes that a backup has finished, and how often backups run (if known).
 
     If no node accepts the notification, raises the error of the first node.
     """
@@ -154,7 +156,11 @@ def _copy_all(
     progress: Progress,
     min_w: int,
 ) -> list[PartitionBackup]:
-    """Copy the leaves that the previous backup lacks into ``file``, and then close both."""
+    """Copy the records that the previous backup lacks into ``file``.
+
+    Records are compared and copied by Merkle tree leaf. Both the file and the previous backup are
+    closed afterward.
+    """
 
     def read(snapshot: LeafSnapshot) -> Iterator[BackupRow]:
         if previous is None or snapshot.file == file.number:

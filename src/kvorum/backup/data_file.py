@@ -51,13 +51,14 @@ class BackupDamaged(KvorumError):
 class BackupRow(NamedTuple):
     """One record in a backup, including all of its version metadata."""
 
-    engine_key: bytes  # The record's key in the cluster that was backed up.
+    # The key under which the record was stored in the cluster that was backed up.
+    engine_key: bytes
     partition_key: bytes
     record: bytes
 
 
 class LeafSnapshot(NamedTuple):
-    """The location and hash of one leaf's records in a data file."""
+    """The location and hash of a leaf snapshot: the saved records of one Merkle tree leaf."""
 
     leaf: int
     file: int  # Index into the backup's list of data files.
@@ -91,7 +92,8 @@ class DataFile:
         self._stream = open_private(path, mode)
         # Whether a read has moved the file position, so that the next write must seek first.
         self._needs_seek = True
-        # State of the leaf snapshot that is being written.
+        # The Merkle tree leaf whose records are being written. The attributes below track that
+        # snapshot.
         self._leaf = NO_LEAF
         self._leaf_offset = 0
         self._count = 0
@@ -171,7 +173,8 @@ class DataFile:
         """Return the leaf snapshots of an interrupted backup, and prepare to append after them."""
         snapshots: list[LeafSnapshot] = []
         start = count = 0
-        # A corrupt frame marks the point of interruption, or data that never reached the disk.
+        # Stop at the first corrupt frame. The backup was interrupted there, or the frame never
+        # reached the disk.
         with suppress(BackupDamaged):
             while (frame := self._frame(self.size)) is not None:
                 if frame.flags & FIRST:
@@ -216,7 +219,7 @@ class DataFile:
         """
         size = self._stream.seek(0, os.SEEK_END)
         offset = previous_offset = start = count = 0
-        leaf = NO_LEAF  # The leaf whose first frame was seen most recently.
+        leaf = NO_LEAF  # The Merkle tree leaf of the snapshot that the scan is currently in.
         while offset < size:
             self._needs_seek = True
             self._stream.seek(offset)
@@ -227,7 +230,8 @@ class DataFile:
             )
             end = offset + HEAD_BYTES + length
             if end > size:
-                # Search from the previous header, because its length field may be the corrupt one.
+                # Search for an intact frame from just after the previous header. That header's
+                # length field may be corrupt, in which case the current offset is wrong.
                 offset = previous_offset = self._next_intact_frame(previous_offset + 1, size)
                 leaf = NO_LEAF
                 continue

@@ -29,19 +29,28 @@ _entry = Struct("<HHIQQQ")
 
 
 class LeafLocation(NamedTuple):
-    """A leaf snapshot and the name of its data file. The file number in the snapshot is unused."""
+    """Where the records of one Merkle tree leaf are stored: a data file and a position.
+
+    The file is identified by its name, so the file number in the snapshot is unused.
+    """
 
     file: str
     content: LeafSnapshot
 
 
-LeafLocations = dict[int, LeafLocation]  # Keyed by leaf.
+# Maps the number of each Merkle tree leaf to the location of its records.
+LeafLocations = dict[int, LeafLocation]
 
 
 class IndexDelta(msgspec.Struct, array_like=True):
-    """The contents of a file in ``older``. It is stored compressed, with a checksum."""
+    """The difference between the index of a backup and the index of the next backup.
 
-    next: str  # Name of the backup to which this delta applies. Empty if the file lists every leaf.
+    Each delta is a compressed and checksummed file in the subfolder ``older``.
+    """
+
+    # The name of the next backup, from whose index this delta is computed. Empty if this file is a
+    # full index that lists every leaf.
+    next: str
     files: list[str]  # Names of the data files, indexed by the file numbers in ``changed``.
     changed: bytes  # Index entries for the leaves that are absent or different in the next backup.
     gone: list[int]  # Leaves that exist only in the next backup.
@@ -88,7 +97,8 @@ def read_locations(path: Path, manifest: Manifest) -> LeafLocations:
         except FileNotFoundError:
             if read_manifest(path).format == FORMAT:
                 raise BackupDamaged(f"{index}: missing") from None
-            # Otherwise the backup was thinned after its manifest was read, so use the deltas below.
+            # The index file is gone because it was replaced by a delta after the manifest was read.
+            # The code below reads the deltas.
         else:
             if xxh3_128_hexdigest(entries) != manifest.index:
                 raise BackupDamaged(f"{index}: damaged")
@@ -105,7 +115,7 @@ def read_locations(path: Path, manifest: Manifest) -> LeafLocations:
 
 
 def read_delta(path: Path) -> IndexDelta:
-    """Read a file in ``older``. Raises ``BackupDamaged``."""
+    """Read an index delta from the subfolder ``older``. Raises ``BackupDamaged``."""
     return msgspec.msgpack.decode(read_checked(path), type=IndexDelta)
 
 
@@ -127,7 +137,7 @@ def compress_with_checksum(data: bytes) -> bytes:
 
 
 def pack_delta(locations: LeafLocations, following: LeafLocations, name: str) -> bytes:
-    """Encode the delta between a backup and the following backup, which is called ``name``."""
+    """Encode how a backup's index differs from that of the next backup, called ``name``."""
     hashes = {leaf: location.content.hash for leaf, location in following.items()}
     changed = [
         location

@@ -41,9 +41,9 @@ def try_lock(file: BinaryIO, *, shared: bool = False) -> Locked:
 
 
 class LockFile:
-    """An exclusive lock that consists of the existence of a file.
+    """An exclusive lock that is held for as long as a lock file exists.
 
-    The holder touches the file regularly, so that the lock of a killed process expires.
+    The holder updates the file's timestamp regularly, so that the lock of a killed process expires.
     """
 
     def __init__(self, path: Path) -> None:
@@ -65,7 +65,9 @@ class LockFile:
 
     def _refresh(self) -> None:
         while not self._released.wait(REFRESH_SECONDS):
-            with suppress(OSError):  # If the share is unavailable, the backup itself reports that.
+            # Ignore errors here. If the network share is unavailable, the backup's own writes fail
+            # and report it.
+            with suppress(OSError):
                 self._path.touch()
 
     def close(self) -> None:

@@ -13,7 +13,9 @@ from kvorum.model.users import AclRegister
 
 FORMAT: Final = 1  # The format of a newly created backup.
 FORMAT_THINNED: Final = (
-    2  # The format of a backup whose index was replaced by a delta (see ``index_file.py``).
+    # The format of an older backup whose index is stored as a difference from the next backup's
+    # index (see ``index_file.py``).
+    2
 )
 
 
@@ -25,7 +27,9 @@ class SavedUsers(msgspec.Struct):
     """The users of a cluster, with their rights and limits (``users.py``)."""
 
     registers: list[AclRegister]
-    has_removed: bool  # Nodes of earlier releases do not report removed users.
+    # False if removed users are missing from the list, because the nodes ran an earlier release
+    # that does not report them.
+    has_removed: bool
     secret_id: str  # Fingerprint of the secret in cluster.pem; empty if unknown or without TLS.
 
 
@@ -40,24 +44,28 @@ class Manifest(msgspec.Struct):
     n: int
     partitions: int
     records: int  # Number of records, including tombstones.
-    bytes: int  # Total size of all leaf snapshots.
-    copied_bytes: int  # Size of the leaf snapshots that this backup added to the folder.
+    # The total size of the backup's data, including the data that it shares with earlier backups.
+    bytes: int
+    copied_bytes: int  # The size of the data that this backup added to the folder.
     # The next three fields describe data that may be missing or not from a single point in time.
     hints: int  # Hinted writes that were waiting for unavailable owners when the backup started.
-    # Partitions with so many unavailable owners that an acknowledged write may be missing.
+    # The number of partitions that may lack an acknowledged write, because too many of their owners
+    # were unavailable.
     partitions_short: int
-    # Partitions that were written too often to be captured at a single point in time.
+    # The number of partitions that changed too often to be captured at a single point in time.
     partitions_moving: int
     tables: list[BackupTable]
     # Names of the data files, indexed by the file numbers in the index. Empty in format 2.
     files: list[str]
     index: str  # Checksum of the index file. Empty in format 2.
-    # Checksum of the fields above, which are the only fields that earlier releases know.
+    # Checksum of only the fields above, so that earlier releases, which know no other fields, can
+    # verify it.
     checksum: str = ""
     # The regions that could not be read. Their partitions also count in ``partitions_short``.
     missing_regions: list[str] = []
     table_limits: dict[str, dict[str, int]] = {}  # Rate limits, keyed by table id.
-    users: SavedUsers | None = None  # None in the backups of earlier releases.
+    # None if the backup was made by an earlier release, which did not save users.
+    users: SavedUsers | None = None
     full_checksum: str = ""  # Checksum of all other fields, including those of future releases.
 
     def sum(self) -> str:

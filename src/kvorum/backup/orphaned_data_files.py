@@ -22,18 +22,22 @@ OPEN_MAX: Final = 4
 
 
 class OrphanedDataFiles:
-    """The orphaned data files of a folder. Few are kept open, because there can be thousands."""
+    """The data files left by removed backups, whose records later backups still need.
+
+    Only a few files are kept open at a time, because there can be thousands.
+    """
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self.paths: list[Path] = []  # Indexed by ``LeafSnapshot.file``, oldest first.
+        # The paths of the files, oldest first. ``LeafSnapshot.file`` is an index into this list.
+        self.paths: list[Path] = []
         self._known: set[Path] = set()
         self._open: dict[int, DataFile] = {}  # The least recently used file comes first.
         # Keyed by leaf and hash. If several files contain a snapshot, the newest file is used.
         self.contents: dict[tuple[int, int], LeafSnapshot] = {}
 
     def find(self, snapshot: LeafSnapshot) -> tuple[DataFile, LeafSnapshot] | None:
-        """Return the file that contains the same leaf snapshot, and the location in that file."""
+        """Find a leaf snapshot by its leaf and hash, and return its file and its location there."""
         snapshot_id = snapshot.leaf, snapshot.hash
         while True:
             if snapshot_id not in self.contents:
@@ -44,11 +48,12 @@ class OrphanedDataFiles:
             try:
                 return self.file(location.file), location
             except FileNotFoundError:
-                # Pruning has removed the file, after copying the needed snapshots into a new file.
+                # The file was deleted when old backups were removed. Any data that is still needed
+                # was first copied into a new file.
                 del self.contents[snapshot_id]
 
     def file(self, number: int) -> DataFile:
-        """Return an open file. Later calls may close it."""
+        """Return the open data file with this number. A later call may close it to open another."""
         file = self._open.pop(number, None)
         if file is None:
             if len(self._open) >= OPEN_MAX:

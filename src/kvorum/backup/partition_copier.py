@@ -48,7 +48,8 @@ SKIP_UNRESPONSIVE_SECONDS: Final = 30.0  # How long a node that did not respond 
 
 # The packed hashes of all leaves, keyed by partition and then by owner.
 Hashes = dict[int, dict[int, bytes]]
-# The most recently read snapshot, keyed by leaf and then by member.
+# The most recently copied records of each Merkle tree leaf, keyed by leaf and then by the member
+# that they were read from.
 LatestSnapshots = dict[int, dict[int, LeafSnapshot]]
 # Called with the percentage of partitions finished and the number of records copied.
 Progress = Callable[[int, int], None]
@@ -63,7 +64,7 @@ class PartitionBackup(NamedTuple):
 
 
 class PartitionCopier:
-    """Copies partitions into one data file, skipping the leaves that earlier files contain."""
+    """Copies partitions into one data file, skipping data that earlier backups contain."""
 
     def __init__(
         self,
@@ -85,7 +86,7 @@ class PartitionCopier:
         self._region = client._entered().routes.region or ""
         self._skipped_regions: set[str] = (
             set()
-        )  # Remote regions that the backup no longer waits for.
+        )  # Remote regions that did not respond, and that the backup no longer waits for.
         self._client = client
         self._file = file
         self._known = {(snapshot.leaf, snapshot.hash): snapshot for snapshot in known}
@@ -94,7 +95,8 @@ class PartitionCopier:
         self._leaves = LEAVES // client.topology.ring_size  # Number of leaves per partition.
         # For each unresponsive member, the monotonic time until which it is skipped.
         self._skip_until: dict[int, float] = {}
-        # The reason to report on failure; replaced by the most recent error.
+        # The reason that is reported if the backup fails. Each error from a node replaces this
+        # default.
         self._last_error = "they are catching up"
         self._progress = progress
         self._percent = 0  # Percentage of the partitions that are finished.
@@ -117,7 +119,8 @@ class PartitionCopier:
         remaining = dict.fromkeys(partitions)
         previous_hashes: Hashes = {}
         latest: LatestSnapshots = {}
-        failed: set[int] = set()  # Members whose records could not be read in the last round.
+        # Members whose records could not be read in the previous pass over these partitions.
+        failed: set[int] = set()
         for rounds_left in reversed(range(ROUNDS_MAX)):
             hashes, current = self._hashes(remaining)
             missing: dict[int, list[int]] = {}
@@ -157,7 +160,11 @@ class PartitionCopier:
         }
 
     def _incomplete_regions(self, partition: int, current: set[int]) -> list[str]:
-        """Return the regions where a write may exist only on owners that are not in ``current``."""
+        """Return the regions for which the backup may miss an acknowledged write.
+
+        ``current`` are the owners that responded and have up-to-date data. A write can be missed if
+        only the other owners have it.
+        """
         return [
             region
             for region, owners in self._owners(partition).items()
@@ -178,9 +185,11 @@ class PartitionCopier:
         return sorted(regions - set(topology.regions))
 
     def _hashes(self, partitions: Iterable[int]) -> tuple[Hashes, dict[int, set[int]]]:
-        """Return the hashes of all responding owners, and the owners that are not catching up.
+        """Fetch the Merkle leaf hashes of these partitions from all owners that respond.
 
-        Raises ``CommandFailed`` if no majority responds in the client's region.
+        Also returns the owners whose data is up to date, which excludes those that are still
+        catching up on missed writes. Raises ``CommandFailed`` if no majority responds in the
+        client's region.
         """
         timeout = ProgressTimeout(MAJORITY_TIMEOUT_SECONDS)
         attempts = 0
@@ -222,7 +231,10 @@ class PartitionCopier:
     def _query_owners(
         self, partitions: Iterable[int], is_retry: bool
     ) -> tuple[Hashes, dict[int, set[int]]]:
-        """Request the hashes once. Recently unresponsive owners are included only in a retry."""
+        """Send one round of hash requests to the owners.
+
+        Owners that recently failed to respond are skipped, unless this is a retry.
+        """
         now = monotonic()
         partitions_by_member: dict[int, list[int]] = {}
         for partition in partitions:
@@ -268,7 +280,10 @@ class PartitionCopier:
     def _collect_missing(
         self, partition: int, owners: dict[int, bytes], missing: dict[int, list[int]]
     ) -> bool:
-        """Add the leaves to read from each member to ``missing``; return True if there are none."""
+        """Work out which Merkle tree leaves must still be read, and from which member.
+
+        Adds those leaves to ``missing``, and returns True if there are none.
+        """
         complete = True
         first = partition * self._leaves
         assigned: dict[tuple[int, int], None] = {}
@@ -302,7 +317,8 @@ class PartitionCopier:
         while True:
             request = ControlRequest(CopyQuery(0, leaves, start), CopyAnswer, target=member)
             request.repeatable = (
-                False  # Resending a slow request would only add to the node's load.
+                # Do not resend a slow request, because that would only add to the node's load.
+                False
             )
             try:
                 response: CopyAnswer = self._client._run(request)

@@ -32,9 +32,11 @@ from kvorum.model.records.record import RecordInvalid, check_record
 from kvorum.operating_system import sync_file
 
 MARKER: Final = "kvorum-backup.json"
-# Locked by the scheduler that writes backups to this folder, if there is one.
+# A backup scheduler locks this file, so that no second scheduler uses the same folder.
 CLAIM: Final = "kvorum-backup.service"
-LOCK: Final = "kvorum-backup.lock"  # Replaces the lock on the marker where flock is unsupported.
+# On file systems without flock, a writer creates this lock file instead of locking
+# kvorum-backup.json.
+LOCK: Final = "kvorum-backup.lock"
 # Names that file servers and desktop systems create in otherwise empty folders. Names that begin
 # with one of the prefixes are also ignored, such as .snapshot, @eaDir and #recycle.
 SYSTEM_NAMES: Final = ("lost+found", "system volume information", "thumbs.db", "desktop.ini")
@@ -72,7 +74,8 @@ class Backup:
         self.path = path
         self._lock = path.open("rb")
         try:
-            # If the lock cannot be taken, read the backup anyway.
+            # The shared lock keeps the backup from being removed while it is read. If the lock
+            # cannot be taken, read the backup anyway.
             try_lock(self._lock, shared=True)
             self.manifest = read_manifest(path)
             locations = read_locations(path, self.manifest)
@@ -109,9 +112,11 @@ class Backup:
         return file
 
     def reusable_snapshots(self) -> list[LeafSnapshot]:
-        """Return the leaf snapshots whose data files are readable and not truncated.
+        """Return the leaf snapshots of this backup that a new backup can reuse.
 
-        If a snapshot has moved to an orphaned file, the name of that file is appended to ``files``.
+        A snapshot is reusable if its data file is readable and not truncated. If the snapshot is
+        now in a file that a removed backup left behind, the name of that file is appended to
+        ``files``.
         """
         paths = [self.path.with_name(name) for name in self.files]
         sizes = [path.stat().st_size if os.access(path, os.R_OK) else -1 for path in paths]
@@ -134,7 +139,8 @@ class Backup:
         try:
             return self._orphans.find(snapshot)
         except PermissionError:
-            return None  # The new backup will copy the leaf again.
+            # The data is unusable, so the new backup will copy this leaf from the cluster again.
+            return None
 
     def close(self) -> None:
         for file in self._open.values():
@@ -232,8 +238,9 @@ class BackupRepository:
     """A backup folder that is open for writing, and locked against other writers."""
 
     def __init__(self, path: Path, cluster: str, now: Clock = now_in_utc) -> None:
-        """Create or open the folder. Raises ``SettingsInvalid`` if it is in use for
-        something else.
+        """Create or open the folder.
+
+        Raises ``SettingsInvalid`` if the folder is in use for something else.
         """
         self.path = path
         self.now = now
@@ -254,8 +261,9 @@ class BackupRepository:
             raise
 
     def _check_cluster(self, cluster: str) -> None:
-        """Reject a folder that belongs to another cluster, and write the marker if
-        it is missing.
+        """Reject a folder that belongs to another cluster.
+
+        If the folder does not name its cluster yet, write the marker file that does.
         """
         self._marker.seek(0)
         if marker_bytes := self._marker.read():
@@ -288,8 +296,9 @@ class BackupRepository:
         return None
 
     def begin(self) -> Path:
-        """Return the data file path for a new backup, reusing an interrupted
-        backup's file if any.
+        """Return the path of a new backup's data file.
+
+        If an earlier backup was interrupted, its data file is reused.
         """
         finished = max((path.stem for path in _manifests(self.path)), default="")
         unfinished = [
@@ -346,7 +355,8 @@ class VerificationResult(NamedTuple):
     """The result of verifying a backup."""
 
     records: int  # Number of records that can be restored.
-    damaged: int  # Number of leaves, out of 65,536, that contain unreadable records.
+    # The number of Merkle tree leaves, out of 65,536, that contain unreadable records.
+    damaged: int
     problems: list[str]  # The first ``PROBLEMS_MAX`` error messages.
 
 

@@ -65,8 +65,8 @@ class Restore:
         # Users are restored only with the whole backup, not with a single table.
         self.users = RestoredUsers([], [])
         self._damaged: list[str] = []
-        # If all nodes run in memory, a table that requires disk durability would reject every
-        # write.
+        # If no node has a disk, a table that requires writes to reach the disk would reject every
+        # write, so its settings must be adjusted.
         statuses = answers_in(client.statuses()).values()
         self._is_volatile = bool(statuses) and all(status.volatile for status in statuses)
 
@@ -82,7 +82,8 @@ class Restore:
                     "restore one table next to the existing tables with --table NAME --as "
                     "NEW_NAME"
                 )
-            # This empty table exists for as long as the restore is unfinished.
+            # This empty table marks the restore as unfinished. It is dropped when the restore
+            # completes.
             client.create_table(marker)
         # Maps each table id in the backup to the name of the table that receives its records.
         targets: dict[str, str] = {}
@@ -158,8 +159,9 @@ class Restore:
     # Tables.
 
     def _temporary_name(self, name: str) -> str:
-        """Return the temporary name of a table, which is the same in every attempt
-        to restore it.
+        """Return the name that a table has while it is being restored.
+
+        The name is the same in every attempt, so an interrupted restore finds the table again.
         """
         named = f"{self._backup.manifest.checksum} {name}".encode()
         return f"{name[:90]}.restoring-{blake2b(named, digest_size=8).hexdigest()}".lstrip(".")
@@ -258,8 +260,9 @@ class Restore:
                 self._damaged.append(str(error))
 
     def _write_batch(self, batch: list[tuple[str, BackupRow]]) -> None:
-        """Write a batch of records, retrying transient failures for as long as
-        there is progress.
+        """Write a batch of records.
+
+        Transient failures are retried for as long as the restore makes progress.
         """
         timeout = ProgressTimeout(PROGRESS_TIMEOUT_SECONDS)
         remaining = [

@@ -40,7 +40,8 @@ from kvorum.backup.repository import BackupRepository, backups_in
 from kvorum.operating_system import IS_POSIX
 
 ORPHANED_FILES_MAX: Final = 32
-# An orphaned file is compacted if less than this fraction of it is still needed.
+# A data file left by a removed backup is compacted when the remaining backups need less than this
+# fraction of it.
 MIN_LIVE_FRACTION: Final = 0.75
 
 
@@ -98,7 +99,10 @@ def _expired(backups: list[_ListedBackup], now: datetime, keep: timedelta) -> li
 
 
 def _remove_unless_read(manifest: Path) -> bool:
-    """Remove a manifest and return True, unless a restore or a check is reading its backup."""
+    """Remove a backup's manifest, unless a restore or a verification is reading the backup.
+
+    Returns whether the manifest was removed.
+    """
     file: BinaryIO
     try:
         file = manifest.open("r+b")  # NFS needs write access for an exclusive lock.
@@ -127,7 +131,10 @@ def _orphan_data_files(repository: BackupRepository, kept: list[_ListedBackup]) 
 
 
 def _thin(repository: BackupRepository, kept: list[_ListedBackup]) -> None:
-    """Replace the index of each backup but the newest by a delta against the next backup."""
+    """Shrink the indexes of all backups but the newest.
+
+    Each index is replaced by its difference from the index of the next backup.
+    """
     older = repository.path / OLDER
     newest = kept[-1]
     following: LeafLocations | None = read_locations(*newest)
@@ -170,7 +177,7 @@ def _remove_leftovers(folder: Path, kept: list[_ListedBackup]) -> None:
 def _needed(
     orphans: OrphanedDataFiles, folder: Path, kept: list[_ListedBackup]
 ) -> list[list[LeafSnapshot]]:
-    """Return, for each orphaned file, the leaf snapshots that the kept backups still need."""
+    """For each data file of a removed backup, return the parts that other backups still need."""
     names: set[tuple[int, int]] = set()
     for path in own_files(folder / OLDER, ""):
         names |= orphans.contents.keys() & read_delta(path).snapshot_ids()
@@ -190,7 +197,11 @@ def _needed(
 def _compact(
     repository: BackupRepository, orphans: OrphanedDataFiles, needed: list[list[LeafSnapshot]]
 ) -> None:
-    """Remove sparsely used orphaned files, after copying their needed snapshots to a new file."""
+    """Free the space in the data files of removed backups that are mostly no longer needed.
+
+    The parts that other backups still need are copied to a new file, and the old files are then
+    deleted.
+    """
     to_remove: list[int] = []
     to_keep: list[tuple[int, int]] = []
     for number, path in enumerate(orphans.paths):
@@ -210,7 +221,10 @@ def _compact(
 
 
 def _write_orphan_indexes(repository: BackupRepository, orphans: OrphanedDataFiles) -> None:
-    """Write the missing indexes of orphaned files, so that readers need not scan the files."""
+    """Write an index for each data file of a removed backup that has none yet.
+
+    Without an index, readers have to scan the file.
+    """
     for number, file in enumerate(orphans.paths):
         path = file.with_suffix(INDEX_SUFFIX)
         if file.exists() and not path.exists():
@@ -226,7 +240,10 @@ def _copy(
     numbers: list[int],
     needed: list[list[LeafSnapshot]],
 ) -> list[int]:
-    """Copy the needed snapshots of orphaned files to a new file; return the fully copied files."""
+    """Copy the data that is still needed from the files ``numbers`` into one new file.
+
+    Returns the numbers of the files that were copied without errors, and so can be deleted.
+    """
     path = repository.path / f"{repository.new_name()}{SUFFIX}"
     part = path.with_name(f"{path.name}.part")
     # Files with a corrupt snapshot are kept, because no other file contains that data.

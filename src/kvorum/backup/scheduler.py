@@ -31,9 +31,9 @@ class BackupScheduler:
     def __init__(
         self, folder: Path, every: timedelta, now: Clock, pause: Callable[[float], None]
     ) -> None:
-        """Claim the folder. ``pause`` sleeps for a given number of seconds.
+        """Reserve the folder for this scheduler. ``pause`` sleeps for a given number of seconds.
 
-        Raises ``InUse`` if another scheduler has claimed the folder, and ``SettingsInvalid`` if it
+        Raises ``InUse`` if another scheduler has reserved the folder, and ``SettingsInvalid`` if it
         cannot be used for backups.
         """
         self._folder = folder
@@ -45,8 +45,10 @@ class BackupScheduler:
         self._claim = self._take_claim()
 
     def _take_claim(self) -> BinaryIO:
-        """Lock the claim file. Without ``flock``, ``BackupRepository`` still excludes other
-        writers.
+        """Lock the file that reserves the folder for this scheduler.
+
+        If the file system does not support ``flock``, ``BackupRepository`` still prevents
+        concurrent writers.
         """
         claim = open_private(self._folder / CLAIM, "ab")
         if try_lock(claim) is Locked.BY_ANOTHER:
@@ -57,7 +59,10 @@ class BackupScheduler:
         return claim
 
     def _check_folder(self) -> None:
-        """Refuse to write to an unmounted disk, but recreate a claim file that was deleted."""
+        """Refuse to write to the folder if its disk has been unmounted.
+
+        If only the scheduler's lock file was deleted, create it again.
+        """
         if os.path.exists(self._folder / CLAIM):
             return
         try:
@@ -110,13 +115,15 @@ class BackupScheduler:
     def _first_due(self) -> datetime:
         """Return when the first backup is due. A backup dated in the future does not delay it."""
         now = self._now()
-        with suppress(SettingsInvalid, OSError):  # The first attempt reports such a problem.
+        # Ignore an unusable folder here, because the first backup attempt will report it.
+        with suppress(SettingsInvalid, OSError):
             for _, manifest in readable_manifests(reversed(self._backups())):
                 return manifest.began + self._every if manifest.began <= now else now
         return now
 
     def _wait_until(self, due: datetime) -> None:
         while (left := due - self._now()) > timedelta():
-            if left > self._every:  # The clock was set back.
+            # The wait can be longer than the interval only if the clock was set back.
+            if left > self._every:
                 due = self._now() + self._every
             self._pause(min(left, CLOCK_CHECK_INTERVAL).total_seconds())

@@ -34,9 +34,10 @@ class RestoredUsers(NamedTuple):
 
 
 def read_users(client: Client, members: Sequence[int]) -> SavedUsers | None:
-    """Read and merge the users of several members, because one may have missed a revocation.
+    """Read the users from several members, and merge the results.
 
-    Returns None if the nodes run an earlier release without TLS.
+    A single member is not enough, because it may have missed the revocation of a key. Returns None
+    if the nodes run an earlier release without TLS.
     """
     targets = members or [member.id for member in client.topology.members]
     requests = [
@@ -58,7 +59,8 @@ def read_users(client: Client, members: Sequence[int]) -> SavedUsers | None:
     registry = UserRegistry()
     for response in responses:
         for register in response.users:
-            if not table_of(register.user):  # The limits of a table are saved with the table.
+            # Skip the rate limits of tables, which are saved with the table settings.
+            if not table_of(register.user):
                 registry.merge(register)
     return SavedUsers(
         registry.all(),
@@ -113,10 +115,11 @@ def _saved_since(backup: Backup) -> list[tuple[Path, SavedUsers]]:
 
 
 def _with_later_revocations(history: list[SavedUsers]) -> UserRegistry:
-    """Return the users of the first backup, without the keys that later backups show as revoked.
+    """Return the users to restore, leaving out keys that were revoked after the backup.
 
-    A user whose key was rotated later gets the later key. A user who was removed later, or added
-    only later, is restored as removed, so that adding that name again issues a new key.
+    ``history`` has the users of the restored backup, followed by those of all later backups. A user
+    whose key was rotated later gets the later key. A user who was removed later, or added only
+    later, is restored as removed, so that adding that name again issues a new key.
     """
     registry = UserRegistry()
     for register in history[0].registers if history else ():

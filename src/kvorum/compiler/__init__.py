@@ -1,6 +1,7 @@
 """Builds the compiled version of kvorum with mypyc, for ``kvorum compile`` and for wheels.
 
-``modules`` lists what is compiled. ``building`` copies the source to a temporary directory, and
-runs ``translation`` and ``check`` there as separate processes. ``installing`` moves the result into
-a package, where ``kvorum.libraries`` finds it.
+``modules.py`` lists what is compiled. ``building.py`` copies the source to a temporary directory,
+where it runs ``translation.py`` to compile the extension modules and ``check.py`` to test them.
+``installing.py`` moves the result into the installed package, from which ``kvorum.libraries`` loads
+it.
 """

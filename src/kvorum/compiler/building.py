@@ -1,4 +1,7 @@
-"""Builds and checks the libraries in a temporary directory, without changing the package."""
+"""Compiles and tests the extension modules in a temporary directory.
+
+The installed package is not changed.
+"""
 
 import os
 import shlex
@@ -53,9 +56,10 @@ def _version_of(distribution: str) -> str:
 
 @contextmanager
 def built_libraries(package: Path, progress: Progress, jobs: int | None = None) -> Iterator[Path]:
-    """Compile a copy of a package, and yield a temporary directory with the checked libraries.
+    """Compile a copy of a package, and test the resulting extension modules.
 
-    Raises ``CommandFailed``, with the compiler's messages if there are any.
+    Yields a temporary directory that contains them. Raises ``CommandFailed``, with the compiler's
+    messages if there are any.
     """
     require_posix("Compiling kvorum")
     if missing := missing_tools():
@@ -74,7 +78,8 @@ def built_libraries(package: Path, progress: Progress, jobs: int | None = None) 
 
 def _run(arguments: list[str], workspace: Path, progress: Progress, failure: str) -> None:
     """Run Python on the copy of the package, and pass each line of its output to ``progress``."""
-    # Killed compilers leave their temporary files in the workspace, which is removed.
+    # A compiler that is killed leaves temporary files behind. Put them in the workspace, so that
+    # they are removed with it.
     environment = os.environ | {"TMPDIR": str(workspace)}
     # Either variable could keep Python or mypy from finding the copy of the package.
     for name in ("PYTHONSAFEPATH", "MYPYPATH"):
@@ -98,7 +103,8 @@ def _run(arguments: list[str], workspace: Path, progress: Progress, failure: str
                 progress(line.decode(errors="replace").rstrip())
             code = process.wait()
         except BaseException:
-            with suppress(ProcessLookupError, PermissionError):  # The group has already exited.
+            # These errors mean that the process group has already exited.
+            with suppress(ProcessLookupError, PermissionError):
                 os.killpg(process.pid, signal.SIGKILL)
             raise
     if code != 0:

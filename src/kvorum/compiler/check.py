@@ -1,6 +1,7 @@
-"""The process that tests new libraries before they are installed.
+"""Tests newly compiled extension modules before they are installed.
 
-``building`` starts it in the directory with the compiled copy of the package.
+``building.py`` runs this module as a separate process, in the directory that contains the compiled
+copy of the package.
 """
 
 import sys
@@ -12,7 +13,7 @@ from kvorum.testing import Cluster
 
 
 def check_modules() -> None:
-    """Exit with an error unless every compiled module is imported from a library."""
+    """Exit with an error if any module that should be compiled is loaded as pure Python."""
     if not ACTIVE.is_compiled:
         sys.exit(f"The newly compiled extension modules are not used, because {ACTIVE.problem}.")
     for file in compiled_modules():

@@ -1,8 +1,10 @@
-"""Adds libraries to an installed package, so that pip and uv remove them with the package.
+"""Adds compiled extension modules to an installed package.
+
+The files are registered with the installer, so that pip and uv remove them with the package.
 
 The order of the steps makes an interruption harmless at any point. The files are listed in the
-installation's ``RECORD`` before they exist, and the manifest, without which no library is loaded,
-is written last.
+installation's ``RECORD`` before they exist. The manifest is written last, and no extension module
+is loaded without it.
 """
 
 import csv
@@ -60,7 +62,7 @@ def find_record(package: Path) -> Path:
 
 
 def add_to_record(built: Path, record: Path) -> None:
-    """List the libraries in ``RECORD``, which tells installers what to remove."""
+    """Add the compiled files to ``RECORD``, the list of files that an uninstall removes."""
     rows = {row[0]: row for row in _rows_of(record)}
     for file in sorted(built.iterdir()):
         data = file.read_bytes()
@@ -76,10 +78,10 @@ def add_to_record(built: Path, record: Path) -> None:
 
 
 def copy_libraries(built: Path, package: Path) -> None:
-    """Replace the libraries of a package.
+    """Replace the compiled extension modules of a package with those in ``built``.
 
-    The files get the permissions of the package, whatever the umask is, because nodes often run
-    as another user.
+    The files get the permissions of the package, whatever the umask is, because nodes often run as
+    another user.
     """
     directory = package / DIRECTORY
     directory.mkdir(exist_ok=True)
@@ -116,14 +118,19 @@ def _locked(package: Path) -> Iterator[None]:
                 f"another kvorum compile is working on {package}. Wait until it has finished."
             ) from None
         except OSError:
-            pass  # NFS cannot lock a directory. Compiling twice there only wastes time.
+            # NFS cannot lock a directory. Continue without the lock, because two concurrent
+            # compilations only waste time.
+            pass
         yield
     finally:
         os.close(descriptor)
 
 
 def _write_new(file: Path, data: bytes, mode: int) -> None:
-    """Write a file with a new inode, because the old file may be mapped or hard-linked by uv."""
+    """Replace a file with a new one instead of overwriting it in place.
+
+    A running process may have the old file mapped, or uv may have hard-linked it.
+    """
     file.unlink(missing_ok=True)
     with file.open("xb") as stream:
         file.chmod(mode)

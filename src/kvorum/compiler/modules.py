@@ -45,7 +45,7 @@ COMPILED: Final = {
     "wire": "batch_client batch_server client_frames framing record_runs",
 }
 
-# No compiled module imports these packages, so changing them does not make the libraries stale.
+# No compiled module imports these packages, so they can change without requiring a recompilation.
 INDEPENDENT: Final = ("admin", "cli", "evaluate", "rest", "sessions", "testing")
 
 

@@ -1,8 +1,8 @@
-"""The process that translates modules to C with mypyc, and compiles and links the result.
+"""Translates modules to C with mypyc, and compiles and links the result.
 
-``building`` starts it in a directory with a copy of the package, and passes the number of compilers
-to run at once. It writes a line of progress to standard output for each step. The messages of mypyc
-and of the C compiler go to standard error.
+``building.py`` runs this module as a separate process, in a directory with a copy of the package,
+and passes the number of compilers to run at once. The process writes a line of progress to standard
+output for each step. The messages of mypyc and of the C compiler go to standard error.
 """
 
 import json
@@ -29,8 +29,9 @@ GENERATED: Final = Path("c")
 # The number of C files, about two megabytes each, into which the generated files are combined.
 UNITS: Final = 12
 
-# Types are checked during development. On a user's machine, other versions of libraries must not
-# stop the build with type errors in modules that are not compiled. mypyc cannot use mypy's cache.
+# Ignore type errors in modules that are not compiled. They are checked during development, and on a
+# user's machine, different versions of dependencies could cause errors that would stop the build.
+# The cache is disabled because mypyc cannot use it.
 MYPY_OPTIONS: Final = (
     "--config-file=",
     f"--cache-dir={os.devnull}",
@@ -163,7 +164,7 @@ def build_shims(toolchain: Toolchain, shims: list[Any]) -> dict[str, str]:
 
 
 def build(jobs: int) -> None:
-    """Write the libraries and their manifest into the package in the current directory."""
+    """Compile the package in the current directory, and write the manifest of the results."""
     GENERATED.mkdir()
     (PACKAGE / DIRECTORY).mkdir()
     toolchain = Toolchain()
@@ -175,7 +176,7 @@ def build(jobs: int) -> None:
         shared, *shims = mypycify(
             [*MYPY_OPTIONS, *map(str, modules)],
             target_dir=str(GENERATED),
-            opt_level="1",  # Higher levels take twice as long to compile.
+            opt_level="1",  # Higher optimization levels take twice as long to compile.
             debug_level="0",
             multi_file=True,
             group_name="kvorum",

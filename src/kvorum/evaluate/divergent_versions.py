@@ -16,9 +16,10 @@ NODES: Final = 3
 CLIENTS: Final = 4
 PEOPLE: Final = 100
 ROBOTS: Final = 3
-PERSON_PAUSE: Final = 30.0  # mean time between two changes, in seconds
+PERSON_PAUSE: Final = 30.0  # The mean time between two changes by one simulated person, in seconds.
 ROBOT_PAUSES: Final = (0.02, 0.06, 0.2, 0.6, 2.0)
-SECONDS: Final = (8.0, 20.0, 60.0, 200.0, 400.0)  # virtual time to simulate for each robot pause
+# The seconds of virtual time to simulate for each of the tested pauses between a robot's writes.
+SECONDS: Final = (8.0, 20.0, 60.0, 200.0, 400.0)
 PAPER: Final = {1: "99.94 %", 2: "0.00057 %", 3: "0.00047 %", 4: "0.00009 %"}
 WORDS: Final = ("", "one", "two", "three", "four")
 
@@ -26,7 +27,10 @@ WORDS: Final = ("", "one", "two", "three", "four")
 def count_versions(
     seed: int, pause: float, seconds: float, robots: int = ROBOTS, carts: int = 1
 ) -> Mapping[int, int]:
-    """Return the number of gets by how many versions they returned. The robots share ``carts``."""
+    """Run the shopping cart workload, and count the gets by how many versions they returned.
+
+    The robots, which are automated clients that write constantly, share ``carts``.
+    """
     cluster, stats = ExperimentCluster(NODES, seed), WorkloadStats()
     clients = [cluster.client() for _ in range(CLIENTS)]
     for number in range(PEOPLE):

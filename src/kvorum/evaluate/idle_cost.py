@@ -14,18 +14,19 @@ from kvorum.simulator.faults.membership_changes import add_member, decommission
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.simulation import World
 
-SETTLING: Final = 12.0  # seconds for a new cluster to agree on its first topology
+SETTLING: Final = 12.0  # The seconds that a new cluster is given to agree on its first topology.
 IDLE_SECONDS: Final = 3.0
-STEP: Final = SECOND // 50  # polling interval
+# The interval at which the experiment checks whether a change has reached all nodes.
+STEP: Final = SECOND // 50
 TIMEOUT: Final = 60 * SECOND
 
 
 class Idle(NamedTuple):
     """The cost of a node without client requests."""
 
-    cpu: float  # CPU seconds per second
-    sent_bytes: float  # per second
-    connections: float  # outgoing and incoming
+    cpu: float  # The CPU seconds that the node uses per second.
+    sent_bytes: float  # The bytes that the node sends per second.
+    connections: float  # The number of outgoing and incoming connections.
 
 
 class PropagationTimes(NamedTuple):
@@ -81,7 +82,10 @@ def _all_believe(cluster: ExperimentCluster, dead: int) -> bool:
 
 
 def _until_named(cluster: ExperimentCluster, name: str, is_named: bool) -> float:
-    """Return the seconds until every node's topology contains the member, or until none does."""
+    """Return the seconds until all nodes have learned that a member joined or left.
+
+    ``is_named`` says whether to wait for the member to appear in their topologies or to disappear.
+    """
 
     def all_know() -> bool:
         topologies = [process.node.ring.topology for process in cluster.world.running]

@@ -12,12 +12,13 @@ from kvorum.evaluate.plot import Axis, Panel, draw, log_axis
 from kvorum.evaluate.report import MACHINE, Section, milliseconds
 from kvorum.model.tables import DEFAULT_TABLE
 
-NODES: Final = 5  # more than n, so that not every node owns every key
+NODES: Final = 5  # More nodes than the replication factor, so that not every node owns every key.
 HOURS: Final = 24
-NIGHT: Final = 0.06  # the lowest load, as a fraction of the peak
-CALM: Final = 1 / 8  # a fraction of the peak load at which requests do not queue
+NIGHT: Final = 0.06  # The load at night, as a fraction of the peak load.
+# A load that is low enough for requests not to queue, as a fraction of the peak load.
+CALM: Final = 1 / 8
 DAY_SECONDS: Final = 48.0
-SECONDS: Final = 8.0  # duration of each of the other measurements
+SECONDS: Final = 8.0  # The duration of each measurement that is not part of the simulated day.
 CONNECTIONS: Final = 4
 PIPELINE: Final = 8
 KEYS: Final = 500

@@ -20,10 +20,11 @@ from kvorum.model.placement.rebalance import PartitionPlacement, rebalance
 NODES: Final = 30
 PARTITIONS: Final = 1024
 KEYS: Final = 20_000
-EXPONENT: Final = 0.7  # exponent of the Zipf distribution
+# The exponent of the Zipf distribution that determines how popular each key is.
+EXPONENT: Final = 0.7
 PEAK: Final = 30_000  # requests per half-hour window at peak load
 LOADS: Final = (1 / 8, 1 / 4, 1 / 2, 3 / 4, 1.0)  # fractions of the peak load
-WINDOWS: Final = 12  # windows to simulate at each load
+WINDOWS: Final = 12  # The number of half-hour windows to simulate at each load.
 TOLERANCE: Final = 0.15  # allowed deviation from the mean load, as in the paper
 
 

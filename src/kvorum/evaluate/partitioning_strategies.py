@@ -26,10 +26,12 @@ from kvorum.model.placement.rebalance import LISTED_FALLBACKS, PartitionPlacemen
 
 N: Final = 3
 WAYS: Final = ("1: random tokens", "2: equal partitions", "3: equal shares", "kvorum")
-FINER: Final = 4  # partitions per token in the second strategy
+# The number of partitions per token in Dynamo's strategy 2 (random tokens and equal partitions).
+FINER: Final = 4
 ID_BYTES: Final = 2
 TOKEN_BYTES: Final = 16 + ID_BYTES
-# The size of each strategy's membership information: the unit that it stores, and bytes per unit.
+# For each strategy, what a node must store about the ring: the kind of item, and the bytes per
+# item.
 SIZES: Final = (
     ("tokens", TOKEN_BYTES),
     ("tokens", TOKEN_BYTES),
@@ -42,9 +44,10 @@ FIGURE: Final = "the paper's strategies"
 class Plan(NamedTuple):
     """The cluster sizes and ring sizes to compare."""
 
-    counts: tuple[int, ...] = (3, 10, 30, 100)  # members
-    pieces: tuple[int, ...] = (4, 16, 64, 256)  # tokens or partitions per member
-    draws: int = 5  # trials of each random strategy, which are averaged
+    counts: tuple[int, ...] = (3, 10, 30, 100)  # The numbers of members to compare.
+    # The numbers of tokens or partitions per member to compare.
+    pieces: tuple[int, ...] = (4, 16, 64, 256)
+    draws: int = 5  # Each randomized strategy is run this many times, and the results are averaged.
     seed: int = 1
 
 
@@ -64,7 +67,10 @@ def efficiency(loads: Sequence[float]) -> float:
 
 
 def by_tokens(members: int, tokens: int, equal: bool, random: Random) -> float:
-    """Return the efficiency of the first strategy, or of the second if ``equal`` is true."""
+    """Return the load balancing efficiency of placement by random tokens.
+
+    This is Dynamo's strategy 1, or strategy 2 (partitions of equal size) if ``equal`` is true.
+    """
     sorted_tokens = sorted(
         (random.random(), member) for member in range(members) for _ in range(tokens)
     )
@@ -88,7 +94,7 @@ def by_tokens(members: int, tokens: int, equal: bool, random: Random) -> float:
 
 
 def by_shares(members: int, partitions: int, random: Random) -> float:
-    """Return the efficiency of the third strategy."""
+    """Return the load balancing efficiency of Dynamo's strategy 3 (equal random shares)."""
     ring = [number % members for number in range(partitions)]
     random.shuffle(ring)
     loads = [0.0] * members
@@ -99,7 +105,7 @@ def by_shares(members: int, partitions: int, random: Random) -> float:
 
 
 def by_plan(members: int, partitions: int) -> float:
-    """Return the efficiency of kvorum's placement."""
+    """Return the load balancing efficiency (mean over highest load) of kvorum's placement."""
     member_list = [Member(number + 1, f"m{number}", "", number) for number in range(members)]
     loads = [0.0] * members
     for placed in rebalance(member_list, N, [PartitionPlacement(())] * partitions):
@@ -110,12 +116,13 @@ def by_plan(members: int, partitions: int) -> float:
 
 def measure(plan: Plan) -> list[dict[str, Any]]:
     """Return a row for each cluster size and ring size, with the efficiency of each strategy."""
-    # The first two strategies use the same seeds, so that they get the same tokens.
+    # The two token-based strategies use the same seeds, so that they get the same tokens.
     draws = [f"{plan.seed}/{draw}" for draw in range(plan.draws)]
     rows = []
     for members in plan.counts:
         for pieces in plan.pieces:
-            # for the third strategy and kvorum
+            # Dynamo's strategy 3 and kvorum get a partition count that is rounded up to a power of
+            # two.
             partitions = 1 << (members * pieces - 1).bit_length()
             efficiencies = (
                 mean([by_tokens(members, pieces, False, Random(draw)) for draw in draws]),

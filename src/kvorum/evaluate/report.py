@@ -4,7 +4,8 @@ from collections.abc import Sequence
 from html import escape
 from typing import Final, NamedTuple
 
-# The values of "origin" in the output of ``kvorum evaluate --json``, so programs may compare them.
+# The value of "origin" for results that depend on the machine. It appears in the output of
+# ``kvorum evaluate --json``, so programs may depend on the text. The same applies to ``SEED``.
 MACHINE: Final = "measured on this machine"
 SEED: Final = "equal everywhere, by the seed"
 DEFAULT_COLUMNS: Final = ("", "kvorum", "Dynamo paper")
@@ -18,7 +19,7 @@ class Section(NamedTuple):
     origin: str  # ``MACHINE`` if the results depend on the machine, otherwise ``SEED``
     text: str
     rows: Sequence[Sequence[str]]
-    picture: str = ""  # as SVG
+    picture: str = ""  # The chart as an SVG document, or empty if there is none.
     columns: Sequence[str] = DEFAULT_COLUMNS
 
 

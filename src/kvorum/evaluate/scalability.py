@@ -36,11 +36,12 @@ USUAL_MOST: Final = 100
 MOST: Final = 2000
 MESSAGE_COST: Final = 50  # microseconds that a node needs to handle one message
 USERS_PER_NODE: Final = 2
-PAUSE: Final = 1.0  # mean pause of a user, in seconds
+PAUSE: Final = 1.0  # The mean pause between the requests of a simulated user, in seconds.
 KEYS_PER_USER: Final = 2
 WARM_SECONDS: Final = 10.0  # time for clients and nodes to connect
-SECONDS: Final = 20.0  # minimum duration of each of the two user workloads
-# The minimum product of duration and cluster size, so that small clusters run long enough.
+SECONDS: Final = 20.0  # The minimum duration of each workload of simulated users.
+# A workload runs for at least this many seconds divided by the number of nodes, so that small
+# clusters run long enough.
 NODE_SECONDS: Final = 1000.0
 ROBOT_SECONDS: Final = 0.5
 PARALLEL_SIZES: Final = 2  # cluster sizes that run in parallel
@@ -59,7 +60,8 @@ class Size(NamedTuple):
     efficiency: float  # placement efficiency: mean load divided by the highest load
     idle: Idle
     propagation: PropagationTimes
-    request_cpu: float  # CPU seconds per request sent to an owner, including background work
+    # The CPU seconds per request, including background work, when clients send directly to owners.
+    request_cpu: float
     memory: float  # bytes per node
 
 
@@ -80,7 +82,8 @@ def expense(most: int) -> str:
 
 def measure_size(nodes: int, seed: int, effort: float, regions: int = 1) -> Size:
     """Measure one cluster: while idle, under each workload, and during membership changes."""
-    # Each collection would traverse the objects of all nodes.
+    # Disable garbage collection, because each collection would traverse the objects of all
+    # simulated nodes.
     gc.disable()
     memory_bytes = resident_memory_bytes()
     cluster = ExperimentCluster(nodes, seed, MESSAGE_COST, regions)
@@ -127,7 +130,7 @@ def _add_users(
 def _measure_workload(
     cluster: ExperimentCluster, stats: WorkloadStats, warm: float, seconds: float
 ) -> float:
-    """Run a warm-up and a measured period, and return the CPU time per request in the latter."""
+    """Warm up a workload, then measure it, and return its CPU time per request."""
     cluster.run(warm)
     stats.gets.clear()
     stats.puts.clear()
@@ -140,7 +143,7 @@ def _measure_workload(
 def measure_sizes(
     most: int, regions: int, seed: int, effort: float, on_progress: Callable[[str], None]
 ) -> Iterable[Size]:
-    """Start the cluster sizes from the largest down, and yield their results."""
+    """Measure each cluster size, starting with the largest, and yield the results."""
     counts = [nodes * regions for nodes in reversed(sizes_up_to(most))]
     measure = partial(measure_size, seed=seed, effort=effort, regions=regions)
     processes = min(PARALLEL_SIZES, usable_cores())
@@ -157,9 +160,10 @@ def evaluate_growth(
     regions: int = 1,
     on_progress: Callable[[str], None] = lambda _: None,
 ) -> list[Section]:
-    """Return the report sections on latency and cost. After Ctrl-C, they cover the finished sizes.
+    """Run the scalability experiment, and return its report sections on latency and cost.
 
-    ``most`` is the number of nodes in each region of the largest cluster.
+    ``most`` is the number of nodes in each region of the largest cluster. After Ctrl-C, the
+    sections cover the cluster sizes that had finished.
     """
     sizes: list[Size] = []
     try:

@@ -24,7 +24,8 @@ VALUE: Final = b"x" * 100
 CONNECT_TIME: Final = SECOND // 2  # time for the nodes to connect
 PARTITIONS_PER_NODE: Final = 4
 CLIENT_TIMEOUT: Final = 10 * SECOND
-INITIAL_ADDRESSES: Final = 3  # initial addresses per client, which discovers the other nodes
+# The number of addresses that each client starts with. It discovers the other nodes itself.
+INITIAL_ADDRESSES: Final = 3
 REGION_DELAY_US: Final = 40_000  # extra one-way delay between regions, in microseconds
 
 

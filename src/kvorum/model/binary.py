@@ -23,8 +23,8 @@ T = TypeVar("T")
 # struct's fields, compiled code can use native arithmetic on the unpacked values.
 Unpack = Callable[[bytes, int], T]
 
-# Compiled code needs a function call to compare with larger constants, so this bound is tested
-# first.
+# In compiled code, comparing with a constant above this bound needs a function call. Testing
+# against this bound first keeps the common case fast.
 SMALL: Final = 1 << 61
 _bit_counts: Final = bytes(number.bit_count() for number in range(256))
 

@@ -14,7 +14,8 @@ from typing import Final, NamedTuple
 
 CATALOG_TABLE: Final = "dynamodb"
 PREFIX: Final = "dynamodb."
-# The leader functions through which the DynamoDB API makes all of its writes have this prefix.
+# The DynamoDB API makes all of its writes through named functions that run on the Raft leader.
+# Their names have this prefix.
 FUNCTION_PREFIX: Final = b"dynamodb."
 _STORAGE: Final = re.compile(r"dynamodb\.(.{3,95})\.[0-9a-f]{12}(\.[0-9]{1,9})?")
 
@@ -38,9 +39,10 @@ def is_storage_name(name: str) -> bool:
 
 
 def public_names(names: Iterable[str]) -> list[str]:
-    """Replace the names of storage tables by names like ``dynamodb.carts``, without duplicates.
+    """Convert internal table names to the names that users know, such as ``dynamodb.carts``.
 
-    The catalog table is left out if a DynamoDB table is named, because it only serves those tables.
+    Duplicates are removed. The catalog table is left out if the list contains a DynamoDB table,
+    because the catalog only exists to describe those tables.
     """
     parsed = {name: parse_storage_name(name) for name in names}
     if any(parsed.values()):
@@ -50,7 +52,7 @@ def public_names(names: Iterable[str]) -> list[str]:
 
 
 def native_write_refusal(name: str) -> str:
-    """Return the message that refuses a native write to a storage table."""
+    """Return the error for a write that bypasses the DynamoDB API to one of its tables."""
     parts = parse_storage_name(name)
     if parts is None:
         return (

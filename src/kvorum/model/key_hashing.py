@@ -49,17 +49,20 @@ CACHED_KEY_BYTES_MAX: Final = 256  # Longer keys are not cached, and are hashed 
 MAX_PARTITION_BITS: Final = 16
 MAX_PARTITIONS: Final = 1 << MAX_PARTITION_BITS
 
-# The slot hash is masked to this many bits, so that it is never negative as a native integer.
+# The hash that selects a cache slot is masked to this many bits, so that it is never negative as a
+# native integer.
 SLOT_HASH_BITS: Final = 62
 SLOT_HASH_MASK: Final = (1 << SLOT_HASH_BITS) - 1
-# The multiplier of the slot hash: an odd number with about half of its bits set.
+# The multiplier of the hash that selects a cache slot: an odd number with about half of its bits
+# set.
 SLOT_HASH_MULTIPLIER: Final = 0x2545F4914F6CDD1D
 
 
 def locate(hash_key: bytes, table_id: bytes, partition_key: bytes) -> bytes:
-    """Return the ring position (16 bytes) and the second hash (8 bytes) of a partition key.
+    """Hash a partition key to its ring position (16 bytes) and a second hash (8 bytes).
 
-    The table id needs no padding, because blake2b pads ``person`` to 16 bytes with zeros.
+    The second hash separates partition keys that have the same position. The table id needs no
+    padding, because blake2b pads ``person`` to 16 bytes with zeros.
     """
     return blake2b(
         partition_key, digest_size=LOCATION_BYTES, key=hash_key, person=table_id

@@ -17,13 +17,14 @@ SPACE_META: Final = b"\x00"  # The node's own state, under the keys below.
 SPACE_RECORDS: Final = b"\x01"
 SPACE_HINTS: Final = b"\x02"
 BEYOND_HINTS: Final = b"\x03"  # The first key after all hints.
-# Stale records and hints that were set aside. Their original key follows this prefix.
+# Records and hints that were quarantined because their replica missed a tombstone removal. The
+# original key follows this prefix.
 SPACE_ASIDE: Final = b"\x04"
 # Raft log entries, keyed by partition (2 bytes) and log index (8 bytes).
 SPACE_LOG: Final = b"\x05"
 
-# Keys of the storage layer.
-# The data id (8 bytes), and the start count (u64) at which the engine was last opened.
+# Keys of the storage layer. The first holds the id of the data directory (8 bytes), and the node's
+# start count (u64) when the engine was last opened.
 KEY_ENGINE: Final = b"\0\0engine"
 # A start count and a write-ahead log position (u64 each). All writes up to that position have been
 # flushed to the engine.
@@ -31,39 +32,45 @@ KEY_FLUSHED: Final = b"\0\0moved"
 
 # Keys of the protocol. ``KEY_*`` are single keys, and ``SPACE_*`` are prefixes that are followed by
 # a number or an id.
-KEY_ASIDE: Final = b"\x00aside"  # The number of stale records that were set aside (u64 BE).
+# The number of records that were quarantined because their replica was stale (u64 BE).
+KEY_ASIDE: Final = b"\x00aside"
 # The end time of the last backup, and the interval between backups (seconds, u64 each).
 KEY_BACKUP: Final = b"\x00backup"
-# The end time of a later, incomplete backup, and the regions that it lacks (msgpack).
+# If an incomplete backup followed the last complete one: its end time, and the regions that it
+# lacks (msgpack).
 KEY_BACKUP_INCOMPLETE: Final = b"\x00backup-incomplete"
-# A bitmap of the partitions that this store has held completely at some time.
+# A bitmap of the partitions for which this store has had all data at some time.
 KEY_COMPLETE: Final = b"\x00complete"
 # The topology epoch to which the stored partition state refers (u64). The default is 1.
 KEY_EPOCH: Final = b"\x00epoch"
 # The id, host, port and zone of each member in the topology file of the last start (msgpack).
 KEY_FILE: Final = b"\x00file"
-# The topology that declared this node's region lost. The node is fenced while this key exists.
+# The topology that declared this node's region lost. The node refuses requests while this key
+# exists.
 KEY_FENCED_BY: Final = b"\x00given"
 KEY_LEASE: Final = b"\x00lease"  # The highest timestamp that the hybrid clock may issue (u64 BE).
 KEY_TOPOLOGY: Final = b"\x00topology"  # The most recently applied topology document.
-# A bitmap of the partitions that have not adopted a reap generation yet.
+# A bitmap of the partitions whose reap generation (the counter of tombstone removal rounds) this
+# node has yet to learn from the other replicas.
 KEY_UNADOPTED: Final = b"\x00unadopted"
 # This node's Paxos ``AcceptorState`` for the next topology (msgpack).
 KEY_VOTE: Final = b"\x00vote"
-# For each partition: its current reap generation, and the last generation that removed records.
-# Both default to 0.
+# For each partition: its current reap generation (the counter of tombstone removal rounds), and the
+# last generation in which records were removed. Both default to 0.
 SPACE_GENERATIONS: Final = b"\x00gen"
-# For each partition: the last reap generation that was raised on this node (u64 BE).
+# For each partition: the last reap generation (the counter of tombstone removal rounds) that was
+# raised on this node (u64 BE).
 SPACE_RAISED: Final = b"\x00raised"
 # For each partition: the persistent state of this node's ``RaftLog``.
 SPACE_RAFT_STATE: Final = b"\x00seat"
-# For each member: a msgpack list that ends with the store id, start count and nonce of its last
-# known start.
+# For each member: a msgpack list that ends with the three values that identify its last known start
+# (store id, start count and nonce).
 SPACE_STARTS: Final = b"\x00start"
 # For each dropped table id: the byte 01, once all records of the table have been removed.
 SPACE_SWEPT: Final = b"\x00swept"
 SPACE_TABLES: Final = b"\x00table"  # For each table id: its ``TableSettings`` (msgpack).
-# For each user name, followed by a zero byte and a table: an ``AclRegister`` (msgpack, see
-# ``users.py``). Without a table, the value describes the user, and otherwise a right. The limits of
-# a table use "@" and the table id as the user name. Users' secret keys are never stored.
+# Users, access rights and rate limits, each as an ``AclRegister`` (msgpack, see ``users.py``). The
+# key continues with a user name, a zero byte and a table name. An entry with an empty table name
+# describes the user, and any other entry describes a right. For the rate limits of a table, the
+# user name is "@" followed by the table id. Users' secret keys are never stored.
 SPACE_USERS: Final = b"\x00user"

@@ -13,7 +13,8 @@ INITIAL_LATENCY_US: Final = 20_000
 TIMEOUT_MIN_US: Final = 50_000
 TIMEOUT_MAX_US: Final = 1_000_000
 HEDGE_MIN_US: Final = 2_000
-WEIGHT_MAX: Final = 64  # The maximum weight of one batch in the percentile.
+# A batch counts as at most this many requests in the estimate of the 95th percentile.
+WEIGHT_MAX: Final = 64
 # A response that exceeds the mean by more than this is treated as a possible outlier.
 OUTLIER_MIN_US: Final = TIMEOUT_MIN_US // 2
 

@@ -50,9 +50,10 @@ class Resolution(IntEnum):
 
 
 ResolutionName = Literal["siblings", "lww", "set", "map", "counter", "atomic"]
-# A bit mask of the resolutions that this release supports.
+# A bit mask of the conflict resolution modes that this release supports.
 KNOWN_RESOLUTIONS: Final = sum(1 << resolution for resolution in Resolution)
-FIRST_RESOLUTIONS: Final = 0b11  # A bit mask of the resolutions that every release supports.
+# A bit mask of the conflict resolution modes that every release supports.
+FIRST_RESOLUTIONS: Final = 0b11
 
 
 class RequestSettings:
@@ -79,7 +80,7 @@ class RequestSettings:
         self.sloppy = settings.sloppy
         self.resolution = settings.resolution
         self.ttl_seconds = settings.ttl_seconds
-        # A cache for ``counts_of`` in ``protocol/environment.py``.
+        # The table's request counters, cached here by ``counts_of`` in ``protocol/environment.py``.
         self.counts: TableCounts | None = None
 
 
@@ -128,11 +129,12 @@ def moving_verdict(
     w: int,
     disk_needed: int,
 ) -> int:
-    """Return the verdict for a put to a moving partition, which needs a quorum in each of ``sets``.
+    """Like ``put_verdict``, but for a partition that is moving between two sets of owners.
 
-    ``w`` is capped at the size of each set. If the table is ``sloppy``, a node outside a set that
-    has the write can stand in for an unresponsive member (``missed``). Likewise, a node that has
-    the write on disk can stand in for a diskless member.
+    The put needs a quorum in each of ``sets``, and ``w`` is capped at the size of each set. If the
+    table is ``sloppy``, a node outside a set that has the write can stand in for an unresponsive
+    member (``missed``). Likewise, a node that has the write on disk can stand in for a diskless
+    member.
     """
     verdict = ENOUGH
     possible = acked | pending
@@ -155,10 +157,11 @@ def moving_verdict(
 
 
 def _count_acks(members: int, having: int, missed: int) -> int:
-    """Count the acknowledgments toward the quorum of ``members``.
+    """Count the acknowledgments toward the quorum of ``members``. All arguments are bit masks.
 
-    Each member in ``having`` counts. In addition, each other node in ``having`` can stand in for
-    one member in ``missed``.
+    ``having`` are the nodes that have the write, and ``missed`` are the members that did not
+    respond. Each member in ``having`` counts. In addition, each other node in ``having`` can stand
+    in for one member in ``missed``.
     """
     absent = (members & missed & ~having).bit_count()
     return (members & having).bit_count() + min(absent, (having & ~members).bit_count())

@@ -16,12 +16,13 @@ from typing import Annotated, Final, TypedDict
 
 import msgspec
 
-# The pseudo table name of a register that limits the number of requests.
+# Limits are stored like access rights to a table. This takes the place of the table name for a
+# limit on the number of requests.
 REQUESTS: Final = "@requests"
-# The pseudo table name of a register that limits the bytes of requests and responses.
+# This takes the place of the table name for a limit on the bytes of requests and responses.
 BYTES: Final = "@bytes"
 LIMITS: Final = (REQUESTS, BYTES)
-# Maps the public name of each limit to its pseudo table name.
+# Maps the public name of each limit to the name under which it is stored.
 LIMIT_NAMES: Final = {"requests": REQUESTS, "bytes": BYTES}
 RATE_MAX: Final = 1 << 53  # Larger integers cannot be represented exactly by all JSON parsers.
 SECOND: Final = 1_000_000
@@ -42,7 +43,7 @@ def subject_of(table_id: bytes) -> str:
 
 
 def table_of(subject: str) -> bytes:
-    """Return the table id in a name from ``subject_of``, or empty bytes for a user name."""
+    """Reverse ``subject_of``: return the table id, or empty bytes if this is a user name."""
     return bytes.fromhex(subject[1:]) if TABLE_SUBJECT.fullmatch(subject) else b""
 
 

@@ -260,7 +260,7 @@ def _rank(settings: TableSettings) -> tuple[bool, int, tuple[int, int], bytes]:
 
 
 def encode_settings(settings: TableSettings) -> bytes:
-    """Encode settings in the form in which members compare them.
+    """Encode settings in the canonical form that members use to compare them.
 
     Fields that were added in later releases are omitted while they have their default values, so
     that members that do not know these fields compute the same bytes. Any other value makes the
@@ -298,8 +298,8 @@ class TableRegistry:
         self._live: dict[bytes, TableSettings] = {}
         # Looks up a table by id, and returns None if it is unknown or dropped.
         self.live: Callable[[bytes], TableSettings | None] = self._live.get
-        # The request settings of all live tables except atomic ones, whose requests take a separate
-        # path.
+        # The per-request settings of all existing tables, by id. Atomic tables are left out,
+        # because their requests take a separate code path.
         self.plain: dict[bytes, RequestSettings] = {}
         # The ids of the live tables that order writes by timestamp.
         self.timestamp_ordered_ids: dict[bytes, None] = {}
@@ -315,8 +315,8 @@ class TableRegistry:
     def merge(self, settings: TableSettings) -> bool:
         """Merge settings; return whether they were newer than the known ones."""
         if settings.id == DEFAULT_TABLE_ID and (settings.dropped or settings.name != DEFAULT_TABLE):
-            # A correct node never sends this, because the default table cannot be dropped or
-            # renamed.
+            # Ignore an update that drops or renames the table ``default``. Only a faulty node would
+            # send one.
             return False
         current = self._by_id.get(settings.id)
         if current is not None and _rank(settings) <= _rank(current):
@@ -354,16 +354,18 @@ class TableRegistry:
         return self._by_id.get(table_id)
 
     def by_name(self, name: str) -> TableSettings | None:
-        """Return the live table with this name. In a name conflict, every node
-        picks the lowest id.
+        """Return the existing table with this name, or None.
+
+        If several tables have the name, every node picks the one with the lowest id.
         """
         ids = self._by_name.get(name)
         return None if ids is None else self._live[ids[0]]
 
     def unknown_to(self, resolutions: int) -> TableSettings | None:
-        """Return a table whose resolution is not in the bit mask ``resolutions``, or None.
+        """Return a table whose conflict resolution mode a peer does not support, or None.
 
-        A member that does not support a table's resolution cannot even decode the table's settings.
+        ``resolutions`` is the bit mask of the modes that the peer supports. A peer cannot even
+        decode the settings of a table with another mode.
         """
         for settings in self._by_id.values():
             if not resolutions >> settings.resolution & 1:
@@ -371,9 +373,7 @@ class TableRegistry:
         return None
 
     def conflicts(self, name: str) -> tuple[TableSettings, ...]:
-        """Return all live tables with this name if there are several, and an empty
-        tuple otherwise.
-        """
+        """Return the tables that share this name, or an empty tuple if there is no conflict."""
         ids = self._by_name.get(name, [])
         return tuple(self._live[table_id] for table_id in ids) if len(ids) > 1 else ()
 
@@ -393,7 +393,8 @@ class TableRegistry:
         return self._version
 
     def all_settings(self) -> list[TableSettings]:
-        """Return the settings of all tables, including dropped ones, sorted by id for the
-        handshake.
+        """Return the settings of all tables, including dropped ones, sorted by id.
+
+        Members exchange this list in the handshake.
         """
         return [self._by_id[table_id] for table_id in sorted(self._by_id)]

@@ -10,7 +10,8 @@ import structlog
 
 from kvorum.errors import SettingsInvalid
 
-# This event is always audited. The others are rate-limited like the ordinary log.
+# Every occurrence of this event is written to the audit log. All other events are rate-limited, as
+# in the ordinary log.
 CHANGE: Final = "change_asked"
 AUDITED: Final = (CHANGE, "login_refused", "not_allowed", "handshake_refused")
 

@@ -36,7 +36,8 @@ class CrashMarker:
 
     def begin(self) -> None:
         """Clear the marker, and start recording fatal signals."""
-        # A node must be able to start on a full disk, so the marker is optional.
+        # Continue without the marker file if it cannot be written, because a node must be able to
+        # start on a full disk.
         with suppress(OSError):
             flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
             self._descriptor = os.open(self._path, flags, 0o600)

@@ -30,7 +30,8 @@ WARNINGS: Final = (
     "member_dead", "topology_refused", "login_refused", "not_allowed", "changes_forgotten",
     "dynamodb_backfill_delayed",
 )  # fmt: skip
-# Limit per event name. Further events are counted, and the count is logged with a later event.
+# At most this many events with the same name are logged per second. Further events are only
+# counted, and the count is logged with a later event.
 REPORTS_PER_SECOND: Final = 10
 EVENTS_KEPT: Final = 500
 RANDOM_BYTES: Final = 1024  # Number of random bytes to fetch from the kernel at a time.
@@ -93,7 +94,7 @@ class ServerEnvironment(Environment):
 
     @override
     def resources(self) -> tuple[int, int]:
-        free = 0  # Status reports show 0 as unknown.
+        free = 0  # The free space is unknown, which status reports express as 0.
         if self._data_path:
             with contextlib.suppress(OSError):
                 free = free_disk_bytes(self._data_path)

@@ -59,8 +59,9 @@ class _NonBlockingStderr:
                 self._rest = b""
 
     def _write_pending(self) -> None:
-        """Write as much as possible without blocking. A writable pipe accepts
-        ``PIPE_BUF`` bytes.
+        """Write as much of the pending output as possible without blocking.
+
+        A pipe that is reported as writable accepts at least ``PIPE_BUF`` bytes.
         """
         with contextlib.suppress(OSError):
             while self._rest and self._poller.poll(0):
@@ -82,7 +83,7 @@ def configure_logs(node: str, as_json: bool) -> None:
             structlog.processors.JSONRenderer(),
         ]
     else:
-        # Use plain tracebacks, because those of rich show local variables, which may contain user
+        # Use plain tracebacks. The rich package would show local variables, which may contain user
         # data.
         renderers = [
             replace_ids_with_names,

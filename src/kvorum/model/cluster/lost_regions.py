@@ -18,8 +18,8 @@ from kvorum.model.cluster.regions import region_name
 from kvorum.model.cluster.topology import CLUSTER_ID_BYTES, Member, Topology, regions_of
 from kvorum.model.cluster.topology_history import removal_note
 
-# The prefix of the errors of a fenced node. Clients, including those of earlier releases, recognize
-# a fenced node by this text, so it must not change.
+# The errors of a fenced node (one that refuses requests because its region was declared lost) start
+# with this text. Clients, including those of earlier releases, look for it, so it must not change.
 GIVEN_UP: Final = "given up as lost"
 ADDRESSES_MAX: Final = 3  # The maximum number of addresses that an error message lists.
 UNIX_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -59,7 +59,7 @@ def lineage_id(topology: Topology) -> bytes:
 
 
 def lineage_text(lineage: bytes) -> str:
-    """Return the names of the lost regions in a lineage id, for use in a message."""
+    """Return the names of the lost regions that a ``lineage_id`` lists, for use in a message."""
     return regions_text(lineage[CLUSTER_ID_BYTES:].decode(errors="replace").split("/")[:-1])
 
 
@@ -71,10 +71,11 @@ def is_active(topology: Topology, member: int) -> bool:
 
 
 def is_fenced_by(topology: Topology, before: Topology, member: int) -> bool:
-    """Return whether ``topology`` declares the region lost that ``member`` has in ``before``.
+    """Return whether ``member`` must stop serving because its region was declared lost.
 
-    The result is also true if ``topology`` declares another region lost and does not know the
-    member. This happens if only the lost region knew that the member had joined.
+    ``before`` is the topology that the member has, and ``topology`` is the newer one. The result is
+    also true if ``topology`` declares another region lost and does not know the member. This
+    happens if only the lost region knew that the member had joined.
     """
     own_member = next((candidate for candidate in before.members if candidate.id == member), None)
     if own_member is None:
@@ -103,7 +104,8 @@ def removal_text(topology: Topology, region: str) -> str:
     for note in reversed(topology.history):
         if removal_note(region) in note.why.split("; "):
             return f"{text} at {_time_text(note.at)}"
-    return text  # The event is so old that the history no longer contains it.
+    # The time is unknown, because the topology history no longer reaches back to the declaration.
+    return text
 
 
 def _time_text(wall: int) -> str:
@@ -112,7 +114,10 @@ def _time_text(wall: int) -> str:
 
 
 def fenced_operator_text(by: Topology, before: Topology, member: int) -> str:
-    """Return why the topology ``by`` fences a member and how to recover, for operators."""
+    """Return a message for operators about a member whose region was declared lost.
+
+    It says why the topology ``by`` stops the member from serving, and how to recover.
+    """
     own_region = next(candidate.region for candidate in before.members if candidate.id == member)
     regions = regions_text(by.regions)
     addresses = ", ".join(candidate.address for candidate in by.staying[:ADDRESSES_MAX])
@@ -133,7 +138,7 @@ def fenced_operator_text(by: Topology, before: Topology, member: int) -> str:
 
 
 def fenced_text(by: Topology, before: Topology, member: int) -> str:
-    """Return why a fenced member refuses requests, for applications.
+    """Return the error that applications get from a member whose region was declared lost.
 
     Unlike ``fenced_operator_text``, this suggests no command that changes the cluster.
     """
@@ -153,7 +158,7 @@ def regions_text(regions: Sequence[str]) -> str:
 
 
 def diverged_lineage_text(topology: Topology, configured: Topology) -> str:
-    """Return the error for a node that starts with a topology of another lineage than its data.
+    """Return the error for a node whose topology file and data disagree about lost regions.
 
     ``topology`` is the stored topology, and ``configured`` is the one that the node was started
     with.

@@ -16,15 +16,20 @@ from typing import Final
 
 import msgspec
 
-FIRST_INCARNATION: Final = 1  # A member begins with this incarnation every time it starts.
-INCARNATION_MAX: Final = 1 << 48  # No member can legitimately reach a higher incarnation.
+# The incarnation number is a counter that a member increments to refute a suspicion. It has this
+# value each time the member starts.
+FIRST_INCARNATION: Final = 1
+# A higher incarnation number is invalid, because no member can refute that many suspicions.
+INCARNATION_MAX: Final = 1 << 48
 
 
 class MemberState(IntEnum):
-    """The states of a member. Within one incarnation the higher state wins."""
+    """The states of a member. If two reports have the same incarnation, the higher state wins."""
 
     ALIVE = 0
-    SUSPECT = 1  # The member responded to neither direct nor indirect probes. It can still refute.
+    # The member responded to neither direct nor indirect probes, but still has time to prove that
+    # it is alive.
+    SUSPECT = 1
     DEAD = 2  # The member did not refute a suspicion in time.
     LEFT = 3  # The member announced that it is shutting down.
 
@@ -37,8 +42,11 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     member: int
     state: MemberState = MemberState.ALIVE
-    incarnation: int = 0  # 0 until the first status of the member is received.
-    # The store id, start count and nonce together identify one start of the member.
+    # The counter that the member increments to refute a suspicion. It is 0 until the member's first
+    # status is received.
+    incarnation: int = 0
+    # The random id of the member's store. Together with the start count and the nonce, it
+    # distinguishes this start of the member from all others.
     store_id: bytes = b""
     start_count: int = 0
     nonce: bytes = b""
@@ -71,7 +79,10 @@ def accusation(current: MemberStatus, state: MemberState, by: int) -> MemberStat
 
 
 def make_refutation(own: MemberStatus, received: MemberStatus) -> MemberStatus | None:
-    """Return the status with which a member refutes ``received``, or None if there is no need."""
+    """Return the status that a member gossips to correct ``received``, a report about itself.
+
+    Returns None if the report needs no correction.
+    """
     if received.incarnation < own.incarnation or (
         received.incarnation == own.incarnation
         and received.state <= own.state

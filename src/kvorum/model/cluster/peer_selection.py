@@ -27,7 +27,7 @@ CIRCLES: Final = 3
 
 
 def on_demand_members(topology: Topology, me: int, mesh_members_max: int) -> dict[int, None]:
-    """Return the members that are not neighbors of ``me``.
+    """Return the members to which ``me`` keeps no permanent connection.
 
     The result is empty in a cluster of at most ``mesh_members_max`` members.
     """
@@ -57,6 +57,9 @@ def on_demand_members(topology: Topology, me: int, mesh_members_max: int) -> dic
 
 @lru_cache(maxsize=2 * CIRCLES)
 def _circle(members: tuple[int, ...], circle: int) -> tuple[list[int], dict[int, int]]:
-    """Return the members in their order on a circle, and the position of each member."""
+    """Return the members in a pseudo-random order, and each member's index in that order.
+
+    Each value of ``circle`` gives a different order.
+    """
     order = sorted(members, key=lambda member: xxh3_64_intdigest(member.to_bytes(2, "big"), circle))
     return order, {member: position for position, member in enumerate(order)}

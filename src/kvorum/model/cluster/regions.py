@@ -38,10 +38,11 @@ def region_name(region: str) -> str:
 
 
 def primary_region_of(members: Sequence[Member], voters: Sequence[int]) -> str:
-    """Return the primary region: that of the first voter, or of the first member if none votes.
+    """Return the primary region, which is the region of the first voter.
 
-    If the first voter is leaving, its region remains the primary region as long as any member stays
-    in it.
+    Voters are the members that decide on topology changes. If there are none, the first member is
+    used. If the first voter is leaving, its region remains the primary region as long as any member
+    stays in it.
     """
     staying = [member for member in members if not member.state] or members
     remaining_regions = {member.region: None for member in staying}
@@ -52,10 +53,11 @@ def primary_region_of(members: Sequence[Member], voters: Sequence[int]) -> str:
 
 
 def working_region(topology: Topology, member: int) -> str:
-    """Return the region whose owners a member works with.
+    """Return the region whose partition assignments apply to a member.
 
-    Normally this is the member's own region. If that region is being removed, it is the region into
-    which the member drains its data, even if a new region of the same name has been added since.
+    Normally this is the member's own region. If that region is being removed, it is the region to
+    which the member hands over its data, even if a new region of the same name has been added
+    since.
     """
     regions = topology.regions
     if len(regions) == 1:
@@ -111,14 +113,14 @@ def view_of(topology: Topology, region: str) -> Topology:
 
 
 def views_of(topology: Topology) -> list[Topology]:
-    """Return the views of all regions, in the order of ``topology.regions``."""
+    """Return one single-region topology for each region, in the order of ``topology.regions``."""
     return [view_of(topology, region) for region in topology.regions]
 
 
 def rearrange_regions(
     entries: Entries, before: Sequence[Member], after: Sequence[Member]
 ) -> Entries:
-    """Rearrange assignments for the regions of the members ``after``.
+    """Reorder the partition assignments to match the regions of the members in ``after``.
 
     A new region gets empty assignments.
     """
@@ -163,8 +165,9 @@ def apply_region_changes(
     for index, region in enumerate(regions):
         if region not in new_regions:
             removed_entries = entries[index * size : (index + 1) * size]
-            # Every assignment gets the new epoch, even if it gains no draining node, because a reap
-            # round that is in progress must not complete without the removed region.
+            # Give every assignment the new epoch, even if its nodes are unchanged. This aborts any
+            # tombstone removal that is in progress, which must not complete without the members of
+            # the removed region.
             region_entries = tuple(
                 [
                     msgspec.structs.replace(

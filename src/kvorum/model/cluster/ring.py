@@ -52,8 +52,9 @@ class Ring:
     )  # fmt: skip
 
     def __init__(self, topology: Topology, me: int = 0) -> None:
-        """Build the ring for the region of the member ``me``, or for the first
-        region if it is 0.
+        """Build the ring for the region of the member ``me``.
+
+        If ``me`` is 0, the ring describes the first region.
         """
         self._me = me
         self.cluster_id = topology.cluster_id
@@ -76,8 +77,8 @@ class Ring:
         before, old_entries = self.topology, self.entries
         self._set_topology(topology)
         if min(before.format, topology.format) == FOUNDING_FORMAT:
-            # In format 1, fallback nodes are derived from adjacent partitions, so any of them may
-            # have changed.
+            # Topology format 1 derives a partition's fallback nodes from the adjacent partitions.
+            # One changed assignment can therefore affect others, so all lookups are rebuilt.
             self._rebuild_lookups()
             entries = zip(old_entries, self.entries, strict=True)
             changed = [index for index, (old, new) in enumerate(entries) if old.epoch != new.epoch]
@@ -115,7 +116,8 @@ class Ring:
         self._write_replicas: dict[
             int, tuple[int, ...]
         ] = {}  # Only moving partitions have an entry.
-        # Only partitions with draining nodes have an entry.
+        # For each partition, the former replicas that are still handing over their data. Partitions
+        # without any have no entry.
         self._keepers: dict[int, tuple[int, ...]] = {}
         self._fallbacks = [entry.fallbacks or () for entry in entries]
         for partition, entry in enumerate(entries):
@@ -135,8 +137,9 @@ class Ring:
             self._keepers.pop(partition, None)
 
     def copy(self, me: int) -> "Ring":
-        """Return an independent ring for the member ``me``, which can switch
-        topologies separately.
+        """Return a copy of this ring for the member ``me``.
+
+        Applying a topology to one of the two rings does not affect the other.
         """
         return Ring(self.topology, me)
 
@@ -152,7 +155,9 @@ class Ring:
         return self._owners[partition]
 
     def next_owners(self, partition: int) -> tuple[int, ...]:
-        """Return the owners that a partition is moving to. Empty outside the transfer phase."""
+        """Return the owners that a partition is moving to. Empty unless data is
+        being transferred.
+        """
         return self.entries[partition].next_owners
 
     def others(self, partition: int) -> tuple[int, ...]:
@@ -160,16 +165,16 @@ class Ring:
         return self.entries[partition].others
 
     def unsettled(self) -> list[int]:
-        """Return the partitions that are moving or have draining nodes, in ring order."""
+        """Return the partitions that are moving or still being handed over, in ring order."""
         return sorted(self._write_replicas.keys() | self._keepers.keys())
 
     @property
     def is_stable(self) -> bool:
-        """Whether all partitions are settled: none is moving or has draining nodes."""
+        """Whether no partition is moving, and no former replica still has data to hand over."""
         return not self._write_replicas and not self._keepers
 
     def is_settled(self, partition: int) -> bool:
-        """Return whether the partition is not moving and has no draining nodes."""
+        """Return whether a partition is not moving, and no former replica has data to hand over."""
         return partition not in self._write_replicas and partition not in self._keepers
 
     def partition_epoch(self, partition: int) -> int:
@@ -188,8 +193,9 @@ class Ring:
         return self._fallbacks[partition]
 
     def keepers(self, partition: int) -> tuple[int, ...]:
-        """Return the draining nodes: former holders that may still have records that an owner
-        lacks.
+        """Return the draining nodes of a partition.
+
+        These are former replicas that may still have records which an owner lacks.
         """
         return self._keepers.get(partition, ())
 
@@ -203,9 +209,7 @@ class Ring:
 
     @property
     def view(self) -> Topology:
-        """The topology restricted to the local region. This is the topology that
-        clients receive.
-        """
+        """The topology restricted to the local region, which is what clients receive."""
         if self._view is None:
             self._view = view_of(self.topology, self.region)
         return self._view
@@ -234,16 +238,14 @@ class Ring:
         return members
 
     def is_settled_everywhere(self, partition: int) -> bool:
-        """Return whether the partition is settled in every region."""
+        """Return whether all moves and handovers of the partition have finished in every region."""
         return self.is_settled(partition) and not any(
             entries[partition].others or entries[partition].keepers
             for entries in self.remote_entries
         )
 
     def last_epoch(self, partition: int) -> int:
-        """Return the latest topology epoch in which any region's assignment of the partition
-        changed.
-        """
+        """Return the latest epoch in which the partition's assignment changed in any region."""
         epoch = self._epochs[partition]
         for entries in self.remote_entries:
             epoch = max(epoch, entries[partition].epoch)

@@ -45,8 +45,8 @@ from kvorum.model.key_hashing import HASH_KEY_BYTES, MAX_PARTITIONS
 from kvorum.model.quorum import Durability
 
 FOUNDING_FORMAT: Final = 1
-TOPOLOGY_FORMAT: Final = 2  # Written by a cluster with only the default region.
-# Written by a cluster with named or lost regions. This is the newest format.
+TOPOLOGY_FORMAT: Final = 2  # The format that a cluster writes if it has only the default region.
+# The format that a cluster writes if it has named or lost regions. This is the newest format.
 REGIONS_FORMAT: Final = 3
 CLUSTER_ID_BYTES: Final = 8
 ENTROPY_BYTES: Final = CLUSTER_ID_BYTES + HASH_KEY_BYTES
@@ -92,16 +92,19 @@ class PartitionEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     """The assignment of one partition in one region. Nodes are identified by member id."""
 
     owners: tuple[int, ...]  # The nodes that serve reads and coordinate requests.
-    next_owners: tuple[int, ...] = ()  # The future owners, during the transfer phase.
+    # The nodes that the partition is moving to, while its data is being transferred to them.
+    next_owners: tuple[int, ...] = ()
     epoch: int = 1  # The topology epoch in which this assignment last changed.
-    last_owners: tuple[int, ...] = ()  # The previous owners, during the cutover phase.
-    # The nodes that may store hints for unavailable owners, in order of preference. None in format
-    # 1, where they are derived from the following partitions on the ring.
+    # The previous owners, which keep receiving writes until the switch to the new owners is
+    # complete.
+    last_owners: tuple[int, ...] = ()
+    # The nodes that may store hints for unavailable owners, in order of preference. None in
+    # topology format 1, which derives them from the following partitions on the ring.
     fallbacks: tuple[int, ...] | None = None
-    # The draining nodes: former holders that may have records that an owner lacks.
+    # The draining nodes: former replicas that may still have records which an owner lacks.
     keepers: tuple[int, ...] = ()
-    # A dead owner that the move did not wait for, or 0 if there is none. It may be the only node
-    # that has an acknowledged write.
+    # The id of an owner that was dead during a move, so that the move went ahead without its data.
+    # That node may have the only copy of an acknowledged write. 0 if no owner was skipped.
     passed: int = 0
 
     @property
@@ -120,7 +123,8 @@ class EpochNote(msgspec.Struct, frozen=True, omit_defaults=True):
     at: int  # The proposer's wall clock time, in microseconds.
     by: str  # The name of the member that proposed the epoch.
     why: str
-    # The last of the later epochs that only carried out this change, or 0 if there are none.
+    # A change can take several epochs to carry out. This is the last of them, or 0 if no further
+    # epoch was needed.
     last_epoch: int = 0
     until: int = 0  # The time at which ``last_epoch`` was proposed.
 
@@ -134,13 +138,15 @@ class HomeChange(msgspec.Struct, frozen=True, omit_defaults=True):
     epoch: int  # The topology epoch of this step.
     # The future primary region, or None if the change has finished or was canceled.
     next: str | None = None
-    # Whether the Raft groups of atomic tables also need a majority in the future primary region.
+    # Whether the Raft groups of atomic tables are in joint consensus, in which they need a majority
+    # in both the current and the future primary region.
     joint: bool = False
 
 
 class Topology(msgspec.Struct, frozen=True):
-    """The complete topology. ``decode_topology`` and ``make_topology`` return
-    validated instances.
+    """The complete topology of a cluster.
+
+    ``decode_topology`` and ``make_topology`` return validated instances.
     """
 
     cluster_id: bytes
@@ -177,9 +183,7 @@ class Topology(msgspec.Struct, frozen=True):
 
     @property
     def regions(self) -> tuple[str, ...]:
-        """The names of the regions, in the order in which ``partitions`` lists
-        their assignments.
-        """
+        """The names of the regions, in the order of their assignments in ``partitions``."""
         return regions_of(self.members)
 
     @property
@@ -195,16 +199,17 @@ def regions_of(members: Sequence[Member]) -> tuple[str, ...]:
 
 
 class Word(msgspec.Struct, array_like=True, gc=False):
-    """A member's progress report during rebalancing. It only reports state that is on disk.
+    """A member's progress report during rebalancing.
 
-    A report remains true for the epoch that it names. The planner therefore has no state that would
-    be lost in a crash, and any other member can take over from the topology alone.
+    It only reports state that is on disk, so a report remains true for the epoch that it names. The
+    member that plans the moves therefore has no state that would be lost in a crash, and any other
+    member can take over from the topology alone.
     """
 
     epoch: int  # The epoch of the topology that the member has applied.
-    # The partitions for which the member has completed anti-entropy with all owners, under the
-    # current assignment. A next owner then has all data, and a draining node has handed over all of
-    # its data.
+    # The partitions for which the member has completed anti-entropy with all owners under the
+    # current assignment. For a future owner, this means that it has all the data. For a former
+    # replica, it means that it has handed over all of its data.
     ready: list[int] = []
     # The partitions that are ready except for one unresponsive owner, as (partition, owner).
     nearly: list[tuple[int, int]] = []
@@ -233,10 +238,10 @@ class _Document(msgspec.Struct, forbid_unknown_fields=True):
     home_change: HomeChange | None = None
 
 
-# Caches of recently encoded documents and of chunks of assignments, most of which stay the same
-# from one epoch to the next.
+# A cache of the most recently encoded topologies, each with its JSON document.
 _ENCODED: Final[deque[tuple[Topology, bytes]]] = deque(maxlen=4)
-# Keyed by the index of the chunk's first assignment.
+# A cache of the JSON for chunks of partition assignments, most of which stay the same from one
+# epoch to the next. It is keyed by the index of each chunk's first assignment.
 _ENCODED_CHUNKS: Final[dict[int, tuple[tuple[PartitionEntry, ...], bytes]]] = {}
 _CHUNK_ENTRIES: Final = 128
 
@@ -401,12 +406,14 @@ def _encode_list(name: str, rows: tuple[msgspec.Struct, ...]) -> str:
 
 def changed_entries(before: Sequence[PartitionEntry], after: Sequence[PartitionEntry]) -> list[int]:
     """Return the indexes of the assignments that differ between the two sequences."""
-    # Nearly all assignments are the same object in both, so compare by identity first.
+    # Nearly all assignments are the same object in ``before`` and ``after``, so compare by identity
+    # first.
     candidates = list(compress(range(len(after)), map(is_not, before, after)))
     return [number for number in candidates if before[number] != after[number]]
 
 
-@lru_cache(maxsize=2)  # The nodes and clients in one process usually decode the same document.
+# Cached because the nodes and clients in one process usually decode the same document.
+@lru_cache(maxsize=2)
 def decode_topology(document: bytes) -> Topology:
     """Decode and validate a topology document. Raises ``TopologyInvalid`` with the reason."""
     try:
@@ -551,7 +558,11 @@ def _check_holders(
     region_members: dict[int, None],
     member_ids: dict[int, None],
 ) -> None:
-    """Validate one assignment. Only draining nodes may be outside ``region_members``."""
+    """Validate the nodes of one partition assignment.
+
+    All of them must be in ``region_members``, except former replicas that are handing over their
+    data.
+    """
     where = f"partition {partition}"
     if not entry.owners:
         raise TopologyInvalid(f"{where}: has no owner")

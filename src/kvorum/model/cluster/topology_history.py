@@ -17,7 +17,7 @@ import msgspec
 from kvorum.model.cluster.regions import region_name
 from kvorum.model.cluster.topology import EpochNote, Member, Topology
 
-NOTES_MAX: Final = 200  # The oldest notes are dropped beyond this limit.
+NOTES_MAX: Final = 200  # The history keeps at most this many entries. The oldest are dropped first.
 _STEP: Final = re.compile(r"copies (move to|go on)|the disks of members|\S+ is gone(; |$)")
 RECOVERY: Final = "recovered without most voters"
 STATES: Final = {"leaving": "leaves", "lost": "is given up as lost", "": "stays"}
@@ -50,7 +50,10 @@ def removal_note(region: str) -> str:
 
 
 def is_step(note: EpochNote) -> bool:
-    """Return whether a note only describes a step of a change. Older releases wrote such notes."""
+    """Return whether a history entry describes only an intermediate step of a change.
+
+    Only older releases wrote such entries.
+    """
     return _STEP.match(note.why) is not None
 
 

@@ -17,11 +17,12 @@ from typing import Final
 
 from kvorum.model.placement.target_shares import hash_pair
 
-FIXED_POINT_ONE: Final = 1 << 10  # The fixed-point representation of one replica in this module.
-# How far a member may exceed its fair load after the loss of another, in thousandths.
+# Replica counts in this module are fixed-point numbers, in which this value stands for 1.
+FIXED_POINT_ONE: Final = 1 << 10
+# How far a member may exceed its fair load when another member fails, in thousandths.
 _SLACK_PERMILLE: Final = 20
 _SAMPLE_SIZE: Final = (
-    12  # The number of members that are sampled as candidates for a position in a list.
+    12  # The number of members that are sampled as candidates when a fallback node is chosen.
 )
 
 
@@ -65,7 +66,8 @@ class FallbackPlanner:
         self._load = load
         self._fair = fair
         total = sum(fair)
-        # For each member, the fixed-point factor by which the others' load may grow if it is lost.
+        # For each member, the factor (in fixed point) by which the load of the other members may
+        # grow if that member fails.
         self._after_loss = [
             total * FIXED_POINT_ONE * (1000 + _SLACK_PERMILLE) // (1000 * max(1, total - share))
             for share in fair
@@ -77,7 +79,9 @@ class FallbackPlanner:
         self.lists = lists
 
     def choose(self) -> None:
-        """Complete all lists, and then improve their first fallbacks until nothing changes."""
+        """Fill up all fallback lists, and then improve their first entries until
+        nothing changes.
+        """
         for partition, owners in enumerate(self._owners):
             self._complete(partition, owners)
             self._count(owners, self.lists[partition][0], 1)
@@ -89,9 +93,7 @@ class FallbackPlanner:
                     improved = True
 
     def _complete(self, partition: int, owners: Sequence[int]) -> None:
-        """Remove owners from a partition's fallback list, and bring the list to the required
-        length.
-        """
+        """Remove a partition's owners from its fallback list, and adjust the list's length."""
         listed = [member for member in self.lists[partition] if member not in owners][
             : self._wanted
         ]
@@ -110,7 +112,8 @@ class FallbackPlanner:
         order = chain(range(hashed % zones, zones), range(hashed % zones))
         members = self._in_zone[next(zone for zone in order if zone not in closed)]
         start = hashed % len(members)
-        # A zone that is not closed always has a member that is not in the list yet.
+        # This always finds a member, because zones whose members are all in the list have been
+        # excluded.
         return next(
             candidate for candidate in members[start:] + members[:start] if candidate not in chosen
         )
@@ -150,11 +153,11 @@ class FallbackPlanner:
             self._takeover_counts[pair] = self._takeover_counts.get(pair, 0) + change
 
     def _overload_cost(self, owners: Sequence[int], member: int) -> int:
-        """Return the overload cost of making ``member`` the first fallback of these owners.
+        """Return how much it overloads ``member`` to become the first fallback of these owners.
 
-        The partition must not be counted for the member yet. Every step that picks a lower cost
-        reduces the sum of squared overloads over all possible losses, which guarantees that
-        ``choose`` terminates.
+        The caller must not have counted the partition for ``member`` yet. Each switch to a member
+        with a lower cost reduces the sum of squared overloads over all possible node failures,
+        which guarantees that ``choose`` terminates.
         """
         excess = 0
         load, fair = self._load[member], self._fair[member]
@@ -170,8 +173,9 @@ class FallbackPlanner:
         return excess
 
     def _improve(self, partition: int, owners: Sequence[int]) -> bool:
-        """Replace a partition's first fallback if a better one exists. Return
-        whether it changed.
+        """Replace a partition's first fallback node if there is a better candidate.
+
+        Returns whether it was replaced.
         """
         listed = self.lists[partition]
         first = listed[0]

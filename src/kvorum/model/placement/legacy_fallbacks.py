@@ -9,7 +9,10 @@ from kvorum.model.placement.rebalance import LISTED_FALLBACKS
 
 
 def entries_with_fallbacks(topology: Topology) -> tuple[PartitionEntry, ...]:
-    """Return the assignments with explicit fallback nodes, deriving these for format 1."""
+    """Return the partition assignments with their fallback nodes filled in.
+
+    Topology format 1 does not list fallback nodes, so they are derived from the ring.
+    """
     entries = topology.partitions
     if topology.format > FOUNDING_FORMAT:
         return entries
@@ -57,7 +60,8 @@ def walk_fallbacks(
                     break
             if next_fallback:
                 break
-        # No remaining member of these zones owns a partition, so take the one with the lowest id.
+        # Walking the ring found no candidate, because no remaining member of these zones owns a
+        # partition. Take the member with the lowest id.
         if not next_fallback:
             next_fallback = min(
                 member

@@ -66,7 +66,7 @@ def rebalance(
     ]
     mover = _OwnerPlanner(staying, n, owners, previous_holders)
     mover.move()
-    # For a new cluster, ``first_placement`` balances the first owners instead.
+    # Skip this step for a new cluster, whose first owners are balanced by ``first_placement``.
     if present[0].owners:
         _balance_first_owners(mover.owners, mover.targets)
     fallback_count = min(LISTED_FALLBACKS, max(0, len(ids) - n))
@@ -91,8 +91,9 @@ def rebalance(
 
 
 def _balance_first_owners(placed: list[list[int]], replica_counts: list[int]) -> None:
-    """Reorder owners so that first owners exceed their share by at most a quarter, if possible.
+    """Reorder each partition's owners, so that no member comes first far too often.
 
+    If possible, no member is the first owner of more than 125% of its fair share of partitions.
     ``replica_counts`` has the number of replicas of each member. No data moves.
     """
     total = max(1, sum(replica_counts))
@@ -204,7 +205,7 @@ class _OwnerPlanner:
     def __init__(
         self, members: "Sequence[Member]", n: int, owners: list[list[int]], copies: list[list[int]]
     ) -> None:
-        # The extra element, at index -1, counts owners that are gone.
+        # The extra element, at index -1, counts the replicas of members that are leaving or lost.
         replica_counts = [0] * (len(members) + 1)
         for partition_owners in owners:
             for owner in partition_owners:
@@ -213,7 +214,8 @@ class _OwnerPlanner:
         self.targets = fair_shares(members, n, len(owners), replica_counts)
         self.rule = ZoneRule(members, n)
         self.owners = owners
-        # The partitions of each member. Only filled when chains of moves are needed.
+        # The partitions of each member. This is computed only if replicas have to be moved
+        # indirectly, through other members.
         self._owned: list[dict[int, None]] = [{} for _ in members]
         self._wanted = min(n, len(members))  # The number of owners of each partition.
         # For each partition, the members that still have its data. Empty if unknown.
@@ -261,10 +263,10 @@ class _OwnerPlanner:
                 pass
 
     def _vacate_slots(self, partition: int, owners: list[int]) -> bool:
-        """Vacate the slots of owners that break the zone rule. Return whether the list needs work.
+        """Remove owners from zones that have too many owners of this partition.
 
-        A vacant slot is marked with -1, so that a new owner takes the position of the one it
-        replaces.
+        Returns whether the owner list needs further work. A vacant slot is marked with -1, so that
+        a new owner takes the position of the one it replaces.
         """
         remaining_owners = [owner for owner in owners if owner >= 0]
         while crowded := self.rule.crowded(remaining_owners):
@@ -300,9 +302,11 @@ class _OwnerPlanner:
             owners.remove(-1)
 
     def _pick_urgent_receiver(self, others: list[int], remaining: int) -> int:
-        """Return a member that must join ``others`` for it or its zone to reach its share, or -1.
+        """Return a member that must become an owner of this partition, or -1 if there is none.
 
-        Only large zones and members are checked, because small ones rarely get into this situation.
+        A member must join the owners ``others`` if it or its zone could otherwise no longer reach
+        its fair share. Only large zones and members are checked, because small ones rarely get into
+        this situation.
         """
         closed = self.rule.closed(others)
         for zone in self._large_zones:
@@ -416,13 +420,14 @@ class _OwnerPlanner:
         )
 
     def _move_along_chains(self) -> bool:
-        """Move replicas from members with too many to members with too few through chains of moves.
+        """Rebalance indirectly, where no direct move is allowed.
 
-        Each intermediate member of a chain receives one partition and gives away another. Returns
-        whether any chain was found.
+        A chain of moves leads from a member with too many replicas to a member with too few. Each
+        member in between receives one partition and gives away another. Returns whether any chain
+        was found.
         """
         found_chain = False
-        # Members from which no chain reaches a member that lacks replicas.
+        # Members from which no chain of moves leads to a member that lacks replicas.
         dead_ends: dict[int, None] = {}
         for start in range(len(self.lacking)):
             while self.lacking[start] < 0 and start not in dead_ends and self._needy_zones:
@@ -436,7 +441,10 @@ class _OwnerPlanner:
     def _search_chain(
         self, start: int, predecessors: dict[int, tuple[int, int]], dead_ends: dict[int, None]
     ) -> bool:
-        """Find the shortest chain from ``start`` and apply it. Return whether one exists."""
+        """Apply the shortest chain of moves from ``start`` to a member that lacks replicas.
+
+        Returns False if there is no such chain.
+        """
         unseen: dict[int, list[int]] = {}  # The unvisited members of each zone.
         for member, zone in enumerate(self.rule.zone_of):
             if member != start and member not in dead_ends:

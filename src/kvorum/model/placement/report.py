@@ -37,7 +37,9 @@ class PlacementReport(msgspec.Struct, frozen=True):
     shares: tuple[MemberShare, ...]
     efficiency: float  # How evenly the replicas are distributed.
     first_efficiency: float  # How evenly the first owners are distributed.
-    after_loss: float  # The lowest efficiency while any one member is unavailable.
+    # The worst load balancing efficiency (fair load divided by highest load) when one member is
+    # unavailable.
+    after_loss: float
     # The member whose loss causes ``after_loss``, or 0 if no loss affects the balance.
     worst_lost: int
     zone_violations: int  # The number of partitions whose owners span fewer zones than they could.
@@ -105,8 +107,9 @@ def evaluate_placement(
 
 
 def combine_reports(reports: Sequence[PlacementReport]) -> PlacementReport:
-    """Combine the reports of several regions, taking the worst efficiencies and
-    adding the counts.
+    """Combine the reports of several regions into one.
+
+    The result has the worst of their efficiencies, and the sums of their counts.
     """
     if len(reports) == 1:
         return reports[0]
@@ -125,8 +128,9 @@ def combine_reports(reports: Sequence[PlacementReport]) -> PlacementReport:
 def _fractional_shares(
     members: Sequence[Member], n: int, placement: Sequence[PartitionPlacement]
 ) -> list[float]:
-    """Return fractional fair shares, computed for a ring with many more partitions
-    and scaled down.
+    """Return each member's fair share of replicas, without rounding it to an integer.
+
+    The shares are computed for a ring with many more partitions, and then scaled down.
     """
     shares = fair_shares(members, n, len(placement) * FIXED_POINT_ONE)
     return [max(share, 1) / FIXED_POINT_ONE for share in shares]

@@ -14,14 +14,15 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from kvorum.model.cluster.topology import Member
 
-UNIT: Final = 1 << 32  # The fixed-point representation of one replica in this module.
+# Replica counts in this module are fixed-point numbers, in which this value stands for 1.
+UNIT: Final = 1 << 32
 
 
 class ZoneShare(NamedTuple):
     """The members of one zone, and how many owners of each partition the zone must provide.
 
-    The zone provides ``low`` owners, or ``high`` for a partition for which it takes one of the
-    owners that remain after all zones have provided ``low``.
+    The zone provides at least ``low`` owners of every partition. If the ``low`` values of all zones
+    add up to less than ``n``, some zones provide ``high`` owners to make up the difference.
     """
 
     members: list[int]  # Indexes into the list of members.
@@ -30,8 +31,10 @@ class ZoneShare(NamedTuple):
 
 
 def share_zones(members: "Sequence[Member]", n: int) -> tuple[list[ZoneShare], int]:
-    """Return the zones sorted by name, and the number of owners that remain beyond
-    their ``low``.
+    """Work out how many of a partition's ``n`` owners each zone must provide.
+
+    Returns the zones sorted by name, and the number of owners that are still needed after each zone
+    has provided its minimum (``low``).
     """
     by_zone: dict[str, list[int]] = {}
     for index, member in enumerate(members):

@@ -34,8 +34,8 @@ HEAD_BYTES: Final = 28
 DIGEST_BYTES: Final = 12
 CHECKSUM_BYTES: Final = 4
 NO_SORT_KEY: Final = b"\0\0\0\0"  # The checksum of an empty sort key.
-# The context of a put to an atomic table that must succeed only if the key has no value. Nodes of
-# older releases reject it as truncated.
+# A put to an atomic table uses this context to succeed only if the key has no value. Nodes of older
+# releases reject it as a truncated context.
 ABSENT: Final = b"absent"
 FIRST_COUNTER: Final = b"\0\0\0\1"
 # The CRC-32 of any byte string that ends with the little-endian CRC-32 of the preceding bytes. No
@@ -65,7 +65,8 @@ def key_digest(engine_key: bytes) -> bytes:
 
 def context_of_record(engine_key: bytes, data: bytes, clock: int, offset: int = 0) -> bytes:
     """Return the context for a get, which covers all dots of the record at ``offset``."""
-    # The counts of entries and runs have the same offset in record and context headers.
+    # Copy the two count fields as they are, because they have the same offset in the headers of
+    # records and contexts.
     counts = read_i64_le(data, offset) & 0xFFFF_FFFF_0000
     start = offset + RECORD_HEAD_BYTES
     end = start + ENTRY_BYTES * (counts >> 16 & 0xFFFF) + RUN_BYTES * (counts >> 32)
@@ -93,8 +94,8 @@ def context_of_dots(engine_key: bytes, seen: DotSet, clock: int) -> bytes:
 def context_of_dot(engine_key: bytes, dot: bytes, clock: int) -> bytes:
     """Return a context that covers exactly one write."""
     counter = dot[ACTOR_BYTES:DOT_BYTES]
-    # A version vector entry covers all lower counters too, so any later dot must be encoded as a
-    # run.
+    # A version vector entry also covers all lower counters, so it can stand for a single write only
+    # if that is the actor's first. Any other write is encoded as a range of length one.
     is_first = counter == FIRST_COUNTER
     head = _pack_head(FORMAT, 0, is_first, not is_first, 0, key_digest(engine_key), clock)
     body = head + dot + (b"" if is_first else counter)
@@ -164,7 +165,10 @@ def has_seen(record: bytes, context: bytes) -> bool:
 
 
 def has_same_dots(context: bytes, record: bytes) -> bool:
-    """Return whether a context and a record have the same dots, as in a read-modify-write."""
+    """Return whether a context and a record have seen exactly the same writes.
+
+    This is the normal case in a read-modify-write.
+    """
     if context[2:6] != record[2:6]:
         return False
     seen = context[HEAD_BYTES:-CHECKSUM_BYTES]

@@ -39,11 +39,14 @@ from kvorum.model.records.version_vector import ACTOR_BYTES, DOT_BYTES, DotSet
 SUM_MAX: Final = (1 << 63) - 1
 SUM_BYTES: Final = 8
 SLOT_BYTES: Final = DOT_BYTES + SUM_BYTES
-# If a record has more values, the next increment packs all slots into a single value.
+# If a record has more values than this, the next increment combines the partial sums of all stores
+# into a single value.
 UNPACKED_VALUES_MAX: Final = 16
 CONTENT_TYPE: Final = b"application/json"  # The content type with which readers receive the sum.
 
-Slots = dict[bytes, tuple[bytes, int]]  # Maps each actor to the dot and the sum of its slot.
+# Maps each actor (a store that has incremented the counter) to its slot: the dot of its last
+# increment, and the sum of its increments.
+Slots = dict[bytes, tuple[bytes, int]]
 
 _pack_sum: Final = Struct("<q").pack
 _unpack_sum: Final[Unpack[tuple[int]]] = Struct("<q").unpack_from
@@ -66,7 +69,8 @@ def increment_counter(record: bytes, amount: int, dot: bytes, clock: int) -> byt
     actor = dot[:ACTOR_BYTES]
     values = split_values(record) if record else []
     slots: Slots = {}
-    carried: Slots = {}  # The slots of the replaced values, which the new value must carry.
+    # The partial sums in the values that are replaced. The new value must include them.
+    carried: Slots = {}
     replaced = DotSet()
     for value in map(Value, values):
         if not value.tombstone:
@@ -86,8 +90,9 @@ def increment_counter(record: bytes, amount: int, dot: bytes, clock: int) -> byt
 
 
 def clear_counter(record: bytes, read: bytes, dot: bytes, clock: int) -> bytes:
-    """Return ``record`` after a delete. ``read`` is the record that the delete read
-    from replicas.
+    """Return ``record`` after a delete.
+
+    ``read`` is the record that the delete first read from the replicas.
     """
     seen: Slots = {}
     replaced = DotSet()
@@ -99,7 +104,8 @@ def clear_counter(record: bytes, read: bytes, dot: bytes, clock: int) -> bytes:
             for value in map(Value, split_values(source)):
                 if value.tombstone:
                     replaced.add(value.dot)
-    # The marker needs data even if there are no slots, or it would look like an ordinary tombstone.
+    # Give the delete marker one zero entry if it would be empty. Without data, it would look like
+    # an ordinary tombstone.
     data = _pack_slots(seen or {dot[:ACTOR_BYTES]: (dot, 0)})
     marker = pack_value(dot, clock, 0, NO_PUT_ID, True, b"", data)
     return update(record or None, replaced, marker)
@@ -114,8 +120,8 @@ def total_of(record: bytes) -> int:
         if deleted_slot is None:
             total += count
         elif deleted_slot[0] < dot:
-            # Otherwise the delete has seen this version of the slot or a later one, so the slot
-            # adds nothing.
+            # This store has incremented the counter since the delete, so count only the difference.
+            # A partial sum that the delete had already seen adds nothing.
             total += count - deleted_slot[1]
     return total
 
@@ -139,7 +145,7 @@ def as_one_value(record: bytes) -> bytes:
 
 
 def _decode_slots(record: bytes) -> tuple[Slots, Slots]:
-    """Return the current slots of a record, and the slots in its delete markers."""
+    """Return each store's current partial sum, and the partial sums that deletes have seen."""
     slots: Slots = {}
     deleted: Slots = {}
     for value in map(Value, split_values(record)):
@@ -148,7 +154,7 @@ def _decode_slots(record: bytes) -> tuple[Slots, Slots]:
 
 
 def _slots_of(value: Value) -> Slots:
-    """Decode the slots in one value or delete marker."""
+    """Decode the per-store partial sums (slots) in one value or delete marker."""
     data = value.data
     slots: Slots = {}
     start = 0
@@ -162,12 +168,12 @@ def _slots_of(value: Value) -> Slots:
 
 
 def _pack_slots(slots: Slots) -> bytes:
-    """Encode slots for the data of a value."""
+    """Encode per-store partial sums (slots) as the data of a value."""
     return b"".join([slots[actor][0] + _pack_sum(slots[actor][1]) for actor in sorted(slots)])
 
 
 def _merge_slots(slots: Slots, more: Slots) -> None:
-    """Merge ``more`` into ``slots``, keeping the slot with the latest dot for each actor."""
+    """Merge the partial sums ``more`` into ``slots``, keeping the newest one of each actor."""
     for actor, slot in more.items():
         current = slots.get(actor)
         if current is None or current[0] < slot[0]:

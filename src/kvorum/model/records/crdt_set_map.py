@@ -42,7 +42,8 @@ from kvorum.model.records.version_vector import DOT_BYTES, DotSet, next_dot
 MAP: Final = Resolution.MAP
 NO_DOT: Final = bytes(DOT_BYTES)
 NAME_BYTES_MAX: Final = 0xFFFF
-# The offset in a value after the dot, timestamps and put id, all of which the coordinator sets.
+# The offset of the part of a value that the client provides. The fields before it (dot, timestamps
+# and put id) are set by the coordinator.
 CONTENT_AT: Final = 48
 FLAGS_AT: Final = 52
 TYPE_LENGTH_AT: Final = 53
@@ -66,19 +67,23 @@ def unpack_field(field: bytes) -> tuple[bytes, bytes]:
 
 
 def encode_element_write(content_type: bytes, data: bytes) -> bytes:
-    """Encode the part of a change that writes an element."""
+    """Encode the addition of an element to a set, or the write of a field to a map."""
     return pack_value(NO_DOT, 0, 0, NO_PUT_ID, False, content_type, data)
 
 
 def encode_element_removal(content_type: bytes, data: bytes) -> bytes:
-    """Encode the part of a change that removes an element. For a map, ``data`` has
-    only the name.
+    """Encode the removal of an element from a set, or of a field from a map.
+
+    For a map, ``data`` contains only the field name.
     """
     return pack_value(NO_DOT, 0, 0, NO_PUT_ID, True, content_type, data)
 
 
 def name_of(value: bytes, resolution: Resolution) -> bytes:
-    """Return the name of an encoded value. A write replaces all values with the same name."""
+    """Return what identifies an encoded value: a set element's content or a map field's name.
+
+    A write replaces all values with the same name.
+    """
     if resolution is not MAP:
         return value[CONTENT_AT:]
     start = VALUE_HEAD_BYTES + value[TYPE_LENGTH_AT]
@@ -124,7 +129,9 @@ def apply_element_change(
     put_id: bytes,
     wall: int,
 ) -> tuple[bytes, bytes]:
-    """Apply a change to ``record``, using dots from ``dot`` on. Return the record and the last dot.
+    """Apply additions and removals to a set or map. Return the new record and its last dot.
+
+    The new values get consecutive dots, starting at ``dot``.
 
     ``read`` is the record that was read from replicas beforehand, if any. It is merged completely,
     because a record that knows of a write must also know what that write removed. Otherwise removed

@@ -36,8 +36,9 @@ _owner: Final = Struct("<H")
 
 
 class PartitionKeyMismatch(ValueError):
-    """Two stored records have the same engine key but different partition keys, so
-    one is damaged.
+    """Two stored records have the same engine key but different partition keys.
+
+    This means that one of them is damaged.
     """
 
 
@@ -78,7 +79,11 @@ def stored_record_of_hint(encoded: bytes) -> bytes:
 
 
 def merge_hints(local: Hint, received: Hint) -> Hint:
-    """Merge two hints, keeping the local actor of ``local``. Raises ``PartitionKeyMismatch``."""
+    """Merge a received hint into the local hint for the same key.
+
+    The result keeps the actor id under which this node writes the key. Raises
+    ``PartitionKeyMismatch``.
+    """
     return Hint(
         max(local.w, received.w),
         max(local.disks, received.disks),
@@ -89,9 +94,10 @@ def merge_hints(local: Hint, received: Hint) -> Hint:
 
 
 def merge_stored_records(local: bytes, received: bytes) -> bytes:
-    """Merge two stored records, keeping the local actor of ``local``.
+    """Merge a received stored record into the local one.
 
-    Raises ``PartitionKeyMismatch`` if their partition keys differ.
+    The result keeps the actor id under which this node writes the key. Raises
+    ``PartitionKeyMismatch`` if the partition keys of the records differ.
     """
     offset = record_offset(received)
     if record_offset(local) != offset or local[HEAD_BYTES:offset] != received[HEAD_BYTES:offset]:

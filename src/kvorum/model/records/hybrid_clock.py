@@ -24,9 +24,11 @@ This module reads no clock. Callers pass in the wall clock time.
 from collections.abc import Sequence
 from typing import Final
 
-# How far a lease extends beyond the wall clock. This is much longer than a disk sync takes.
+# The lease is an upper bound on timestamps that is saved on disk. It extends this far beyond the
+# wall clock, which is much longer than a disk sync takes.
 LEASE_SPAN_US: Final = 10_000_000
-# A clock that is far ahead of the wall clock extends its lease by only 1/STEPS of the span.
+# If the hybrid clock is far ahead of the wall clock, its lease (the saved upper bound on
+# timestamps) is extended by only the lease span divided by this number.
 STEPS: Final = 100
 
 
@@ -39,11 +41,15 @@ class HybridClock:
     __slots__ = ("last", "lease", "lease_span", "max_clock_skew")
 
     def __init__(self, floor: int, max_clock_skew: int, lease_span: int = LEASE_SPAN_US) -> None:
-        """Start above ``floor``: the lease on disk, or the last timestamp before a
-        clean shutdown.
+        """Create a clock whose timestamps are all higher than ``floor``.
+
+        After a clean shutdown, ``floor`` is the last timestamp that was issued. After a crash, it
+        is the upper bound (lease) that was saved on disk.
         """
         self.last = floor
-        self.lease = floor  # No timestamp may be issued until a new lease is on disk.
+        # The upper bound on timestamps. No timestamp may be issued until a higher bound has been
+        # saved on disk.
+        self.lease = floor
         self.lease_span = lease_span
         self.max_clock_skew = max_clock_skew
 
@@ -56,8 +62,9 @@ class HybridClock:
         return clock
 
     def tick_above(self, wall: int, floor: int) -> int:
-        """Return a new timestamp above ``floor``, which comes from a context or the
-        local record.
+        """Return a new timestamp that is higher than ``floor``.
+
+        ``floor`` is the timestamp of a client's context or of the local record.
         """
         if floor > self.last:
             self.last = floor
@@ -68,7 +75,7 @@ class HybridClock:
         return clock > wall + self.max_clock_skew
 
     def needs_lease(self, wall: int) -> int:
-        """Return the next lease to write to disk, or 0 if the current one needs no change.
+        """Return a new upper bound on timestamps (lease) to save, or 0 if no change is needed.
 
         A lease is renewed when half of it is used up, and lowered when it is needlessly far ahead.
         """
@@ -80,12 +87,12 @@ class HybridClock:
         return max(wall + span, self.last + step)
 
     def lower_lease(self, lease: int) -> None:
-        """Lower the lease to ``lease``, which is about to replace a higher one on disk."""
+        """Lower the upper bound on timestamps to ``lease``, before it is saved to disk."""
         if lease < self.lease:
             self.lease = lease
 
     def extend_lease(self, lease: int) -> None:
-        """Extend the lease, after ``lease`` has been synced to disk."""
+        """Allow timestamps up to ``lease``, after this new bound has been synced to disk."""
         if lease > self.lease:
             self.lease = lease
 

@@ -71,7 +71,8 @@ def merge(left: bytes, right: bytes) -> bytes:
             values[dot] = value
     for dot, value in right_values.items():
         if dot in left_values:
-            # For a tombstone, keep the left version, which may still have its data.
+            # If the right value is a tombstone, keep the left one. It is the same write, and may
+            # still have the data that the right record dropped on expiry.
             if not is_tombstone(value):
                 values[dot] = value
         elif not left_seen.covers(dot):
@@ -81,12 +82,12 @@ def merge(left: bytes, right: bytes) -> bytes:
 
 
 def update(record: bytes | None, context: DotSet | None, value: bytes) -> bytes:
-    """Return ``record`` after a put of the encoded ``value``, which has a new dot, with
-    ``context``.
+    """Return ``record`` after a put of ``value`` with the causal context ``context``.
 
-    The context may be older than the record. In that case, values that the writer has not seen
-    remain as siblings. The context may also be newer. The record then learns of dots whose values
-    it never had, and ignores those values if they arrive later.
+    ``value`` is encoded, and has a new dot. The context may be older than the record. In that case,
+    values that the writer has not seen remain as siblings. The context may also be newer. The
+    record then learns of dots whose values it never had, and ignores those values if they arrive
+    later.
     """
     seen = DotSet() if record is None else dot_set_of(record)
     values = {} if record is None else values_by_dot(record)
@@ -197,9 +198,9 @@ def lacks_data(stored: bytes, offset: int) -> bool:
 def replace_equal_values(
     record: bytes, seen: DotSet | None, encoded: bytes
 ) -> tuple[DotSet | None, bytes]:
-    """Make a repeatable put replace equal values.
+    """Keep a put that is sent twice over HTTP from creating two equal siblings.
 
-    Return the dots to replace and the value to write.
+    Returns the dots of the values to replace, and the value to write.
 
     HTTP allows libraries and proxies to repeat a PUT or DELETE, and the repetition gets a new put
     id. A node cannot distinguish it from another client's put of the same value. The node therefore

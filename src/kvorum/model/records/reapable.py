@@ -45,9 +45,10 @@ def is_reapable(record: bytes, expired_by: int, max_clock_skew: int) -> bool:
 
 
 def retired_actors(record: bytes, local_actors: dict[bytes, None]) -> list[bytes]:
-    """Return the actors in a record that have no value in it, and that no owner will use again.
+    """Return the actors (writer ids) that can be removed from a record's version vector.
 
-    ``local_actors`` are the owners' current local actors for this key.
+    An actor can be removed if it has no value in the record, and no owner will write under it
+    again. ``local_actors`` are the actors that the owners currently use for this key.
     """
     if record_flags(record, 0) & LWW:
         return []
@@ -60,7 +61,7 @@ def retired_actors(record: bytes, local_actors: dict[bytes, None]) -> list[bytes
 
 
 def without_actors(record: bytes, actors: list[bytes]) -> bytes:
-    """Remove these actors from the record's set of dots, except those that still have a value."""
+    """Remove these actors from the record's version vector, unless they still have a value."""
     seen = dot_set_of(record)
     values = values_by_dot(record)
     actors_with_values = {dot[:ACTOR_BYTES] for dot in values}

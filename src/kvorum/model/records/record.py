@@ -50,13 +50,16 @@ TOMBSTONE: Final = 1  # Value flag: the value marks a delete.
 
 HEAD_BYTES: Final = 8
 VALUE_HEAD_BYTES: Final = 56
-PUT_ID_BYTES: Final = 16  # A client id (8 bytes) and a counter (u64).
+# The size of a put id, which identifies a put across retries: a client id (8 bytes) and a counter
+# (u64).
+PUT_ID_BYTES: Final = 16
 NO_PUT_ID: Final = bytes(PUT_ID_BYTES)
 NO_RECORD: Final = b"\1\0\0\0\0\0\0\0"  # An encoded record with no dots and no values.
-# Put counters that start at this value mark puts that a proxy may repeat under another put id (see
-# ``merge.py``).
+# A put whose counter is at least this value is *repeatable*: an HTTP proxy may send it again, and
+# the repetition gets a different put id (see ``merge.py``).
 REPEATABLE: Final = 0x5055 << 48
-REPEATABLE_END: Final = b"\x55\x50"  # The last bytes of the put id of a repeatable put.
+# The put id ends with these bytes if an HTTP proxy may repeat the put.
+REPEATABLE_END: Final = b"\x55\x50"
 DIGEST_BYTES: Final = 16
 CONTENT_TYPE_BYTES_MAX: Final = 255
 
@@ -79,7 +82,11 @@ class RecordInvalid(ValueError):
 
 
 def head_of(record: bytes) -> tuple[int, int, int, int, int]:
-    """Return the header: format, flags, and the numbers of vector entries, runs and values."""
+    """Return the header fields: format, flags, and the counts of the three sections.
+
+    The sections are the version vector entries, the ranges of dots beyond the vector, and the
+    values.
+    """
     head: tuple[int, int, int, int, int] = _unpack_head(record, 0)
     return head
 
@@ -328,8 +335,9 @@ def supersedes_at(newer: bytes, newer_offset: int, older: bytes, older_offset: i
 def order_of(record: bytes) -> tuple[int, bytes]:
     """Return (clock, dot) of a last-write-wins record. The record with the higher pair wins."""
     if not record[1] & LWW:
-        # A table's resolution never changes, so this record must have been copied from another
-        # table manually. Any deterministic order will do.
+        # This record is not a last-write-wins record. Tables never change their conflict resolution
+        # mode, so it must have been copied from another table manually. Any deterministic order
+        # will do.
         return (highest_clock(record), record)
     dot, clock = _unpack_order(record, HEAD_BYTES)
     return (int(clock), dot)
@@ -363,8 +371,9 @@ def entry_counter(record: bytes, actor: bytes) -> int:
 def assemble(
     flags: int, entry_count: int, run_count: int, seen: bytes, values: list[bytes]
 ) -> bytes:
-    """Build a record from its parts. ``values`` are encoded and sorted; ``flags``
-    is ``LWW`` or 0.
+    """Build a record from its parts.
+
+    ``values`` must be encoded and sorted, and ``flags`` is ``LWW`` or 0.
     """
     for value in values:
         flags |= _flags_of(value)
@@ -392,8 +401,9 @@ _last_extension: Final = _LastExtension()
 def extended_by(
     record: bytes, entry_count: int, run_count: int, seen: bytes, new: list[bytes]
 ) -> bytes:
-    """Return ``record`` with a new set of dots and additional values, whose dots
-    are consecutive.
+    """Return ``record`` with its set of dots replaced, and with values added.
+
+    The added values must have consecutive dots.
     """
     _, flags, _, _, value_count = _unpack_head(record, 0)
     start = values_offset(record)

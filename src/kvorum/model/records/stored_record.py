@@ -61,13 +61,18 @@ FORMAT: Final = 1
 HEAD_BYTES: Final = 20
 LOCAL_DOT_OFFSET: Final = 4
 NO_LOCAL_DOT: Final = NO_ACTOR + b"\0\0\0\0"
-NO_RUN: Final = b"\0\0"  # A run count of zero, as encoded in a record's header.
+# The bytes in a record's header which say that the record has no dots beyond its version vector.
+NO_RUN: Final = b"\0\0"
 ONE_VALUE: Final = b"\1\0"
 NO_RUN_ONE_VALUE: Final = NO_RUN + ONE_VALUE
-# The header, read as an integer, of a record with one value and no flags, entries or runs.
+# The header of the simplest record, read as an integer: one value, and zero in the flags and all
+# other counts.
 PLAIN_HEAD: Final = RECORD_FORMAT | 1 << 48
-FLAGS_SHIFT: Final = 8  # The position of the flags in a record's head, read as a number.
-ENTRIES_SHIFT: Final = 16  # The position of the number of vector entries in that integer.
+# The bit position of the flags in a record's header, when the header is read as one integer.
+FLAGS_SHIFT: Final = 8
+# The bit position of the version vector's length in a record's header, when the header is read as
+# one integer.
+ENTRIES_SHIFT: Final = 16
 NO_COUNTER: Final = b"\0\0\0\0"
 STORE_ID_BYTES: Final = 8
 # The maximum size of a version vector in the fast path. Longer vectors take the general path, which
@@ -77,13 +82,17 @@ EXTENDED_BYTES_MAX: Final = 4_096
 VECTOR_OFFSET: Final = HEAD_BYTES + RECORD_HEAD_BYTES
 
 _unpack_key_length_and_dot: Final[Unpack[tuple[int, bytes]]] = Struct("<H16s").unpack_from
-# Unpacks a record header into its flags, its number of entries, and the raw counts of runs and
-# values.
+# Unpacks a record header into the flags, the length of the version vector, and the two remaining
+# counts as raw bytes.
 _unpack_shape: Final[Unpack[tuple[int, int, bytes]]] = Struct("<xBH4s").unpack_from
 
 
 def encode_stored_record(local_dot: bytes, partition_key: bytes, record: bytes) -> bytes:
-    """Encode a stored record. ``local_dot`` is the local actor's last dot, or ``NO_LOCAL_DOT``."""
+    """Encode a record in the form in which a store keeps it.
+
+    ``local_dot`` is the dot of the last version that this store created for the key, or
+    ``NO_LOCAL_DOT``.
+    """
     writer = BytesWriter()
     write_u32(writer, FORMAT | len(partition_key) << 16)
     writer.write(local_dot)
@@ -93,17 +102,20 @@ def encode_stored_record(local_dot: bytes, partition_key: bytes, record: bytes) 
 
 
 def local_dot_of(stored: bytes) -> bytes:
-    """Return the last dot of the local actor, or ``NO_LOCAL_DOT`` if there is none."""
+    """Return the dot of this store's last write of the key, or ``NO_LOCAL_DOT``."""
     return stored[4:HEAD_BYTES]
 
 
 def has_local_actor(stored: bytes, store_id: bytes) -> bool:
-    """Return whether the record has a local actor that belongs to this store id."""
+    """Return whether the store has written this key under its current id, ``store_id``."""
     return read_i64_le(stored, LOCAL_DOT_OFFSET) == read_i64_le(store_id, 0)
 
 
 def with_local_dot(stored: bytes, local_dot: bytes) -> bytes:
-    """Return the stored record with another local dot. Use ``NO_LOCAL_DOT`` before sending it."""
+    """Return the stored record with the dot of this store's last write replaced.
+
+    Pass ``NO_LOCAL_DOT`` to clear the dot before the record is sent to another node.
+    """
     return stored[:4] + local_dot + stored[HEAD_BYTES:]
 
 
@@ -126,7 +138,7 @@ def record_head(stored: bytes) -> i64:
 
 
 def record_of(stored: bytes) -> bytes:
-    """Return the record, without the local dot and the partition key."""
+    """Return the bare record, without the header and partition key that the store adds."""
     return stored[HEAD_BYTES + (stored[2] | stored[3] << 8) :]
 
 
@@ -182,8 +194,7 @@ def fast_overwrite(
     content_type: bytes,
     value: bytes,
 ) -> bytes | None:
-    """Apply a simple read-modify-write to the record ``stored``, or return None if it is not
-    simple.
+    """Apply a simple read-modify-write to the stored record, or return None if it is complex.
 
     This is the coordinator's fast path for nearly every put. It applies if the context has the same
     dots as the record, these form a version vector without gaps, and this store has written the key
@@ -201,7 +212,8 @@ def fast_overwrite(
     )
     if (
         key_length != len(partition_key)
-        # The mask also covers the number of runs, which must be zero.
+        # The mask spans two header fields. This checks the length of the version vector, and also
+        # that there are no dots beyond the vector.
         or read_i64_le(stored, offset) >> ENTRIES_SHIFT & 0xFFFFFFFF != entry_count
         or size != ENTRY_BYTES * entry_count
         or local_last & COUNTER_MAX == COUNTER_MAX
@@ -236,9 +248,10 @@ def fast_overwrite(
 def fast_overwrite_with_new_actor(
     stored: bytes, partition_key: bytes, seen: bytes, flags: int, value: bytes
 ) -> bytes | None:
-    """Apply a simple read-modify-write at a store that has no local actor for the key yet.
+    """Apply a simple read-modify-write at a store that has not written the key before.
 
-    The new actor is added to the version vector. Returns None if the fast path does not apply.
+    The store's new actor id is added to the version vector. Returns None if this fast path does not
+    apply.
     """
     offset = HEAD_BYTES + len(partition_key)
     start = offset + RECORD_HEAD_BYTES
@@ -293,7 +306,8 @@ def plain_successor(stored: bytes, received: bytes) -> bytes | None:
     if (
         size < end + VALUE_HEAD_BYTES
         or read_i64_le(received, 0) != read_i64_le(stored, 0) & 0xFFFFFFFF
-        or read_i64_le(received, 8)  # The rest of the local dot must be zero too.
+        # The header field for the sender's own last dot must be all zeros in a received record.
+        or read_i64_le(received, 8)
         or read_i64_le(received, 12)
         or head != PLAIN_HEAD | entry_count << ENTRIES_SHIFT
     ):
@@ -335,7 +349,11 @@ def plain_successor(stored: bytes, received: bytes) -> bytes | None:
 def _extended_successor(
     stored: bytes, received: bytes, start: int, entry_count: int
 ) -> bytes | None:
-    """Handle the case of ``plain_successor`` in which the received record has one more actor."""
+    """Return the record to store if ``received`` simply overwrites ``stored``, else None.
+
+    This is the fast path for a write by a new actor, which adds one entry to the version vector.
+    ``plain_successor`` calls it.
+    """
     shape_at = start - RECORD_HEAD_BYTES
     end = start + ENTRY_BYTES * entry_count
     value_at = end + ENTRY_BYTES
@@ -367,10 +385,10 @@ def _extended_successor(
 
 
 def longer_successor(stored: bytes, received: bytes) -> bytes | None:
-    """Like ``plain_successor``, but for a received record that has one additional value.
+    """Return the record to store if ``received`` is ``stored`` plus one value, else None.
 
-    This is the fast path for adding an element to a set or map. The other values are compared as
-    raw bytes.
+    This is a replica's fast path for adding an element to a set or map. The other values are
+    compared as raw bytes.
     """
     if not received.startswith(stored[:LOCAL_DOT_OFFSET] + NO_LOCAL_DOT):
         return None

@@ -29,7 +29,8 @@ from kvorum.model.binary import Unpack
 ACTOR_BYTES: Final = 12
 DOT_BYTES: Final = 16
 ENTRY_BYTES: Final = 16  # A version vector entry: actor and counter.
-RUN_BYTES: Final = 20  # A run of dots: actor, first counter and last counter.
+# The size of a run, which is a range of one actor's dots: actor, first counter and last counter.
+RUN_BYTES: Final = 20
 COUNTER_MAX: Final = 0xFFFFFFFF
 NO_ACTOR: Final = b"\0" * ACTOR_BYTES
 
@@ -42,12 +43,15 @@ _unpack_run: Final[Unpack[tuple[int, int]]] = _run.unpack_from
 
 
 def make_actor(store_id: bytes, stamp: int) -> bytes:
-    """Build an actor from a store id (8 bytes) and a stamp."""
+    """Build an actor (a writer's id) from a store id (8 bytes) and a stamp.
+
+    The stamp is a number that distinguishes the actors of one store.
+    """
     return store_id + _pack_counter(stamp)
 
 
 def make_dot(actor: bytes, counter: int) -> bytes:
-    """Build a dot from an actor and a counter."""
+    """Build a dot, which identifies one write, from the writer's id and a counter."""
     return actor + _pack_counter(counter)
 
 
@@ -119,7 +123,8 @@ def is_canonical(encoded: bytes, offset: int, entry_count: int, run_count: int) 
     enough for all entries and runs.
     """
     if not run_count:
-        # Fast path for a vector without runs: actors must be ascending, and counters at least 1.
+        # Fast path for a plain version vector: its actors must be in ascending order, and its
+        # counters at least 1.
         last_actor = b""
         for position in range(offset, offset + ENTRY_BYTES * entry_count, ENTRY_BYTES):
             actor = encoded[position : position + ACTOR_BYTES]
@@ -150,7 +155,7 @@ class DotSet:
     __slots__ = ("runs",)
 
     def __init__(self) -> None:
-        # For each actor, its runs as inclusive (first, last) counters.
+        # For each actor, the ranges of counters in the set, as inclusive (first, last) pairs.
         self.runs: dict[bytes, list[tuple[int, int]]] = {}
 
     @staticmethod
@@ -169,7 +174,9 @@ class DotSet:
         return seen
 
     def encode(self) -> tuple[int, int, bytes]:
-        """Return (number of entries, number of runs, the encoded set)."""
+        """Return the number of vector entries, the number of further ranges, and
+        the encoded set.
+        """
         entries: list[bytes] = []
         runs: list[bytes] = []
         for actor in sorted(self.runs):
@@ -186,7 +193,7 @@ class DotSet:
         if runs is None:
             return False
         counter = counter_of(dot)
-        # The index of the first run that starts after the counter.
+        # The index of the first range that starts after the counter.
         position = bisect_right(runs, (counter, COUNTER_MAX))
         return position > 0 and runs[position - 1][1] >= counter
 
@@ -198,8 +205,8 @@ class DotSet:
             for first, last in theirs:
                 while position < len(ours) and ours[position][1] < last:
                     position += 1
-                # Our runs are never adjacent, so the other run is covered only if it lies within a
-                # single one of them.
+                # There is a gap between any two ranges of this set. A range of ``other`` is
+                # therefore covered only if it lies within a single range of this set.
                 if position == len(ours) or ours[position][0] > first:
                     return False
         return True

@@ -62,8 +62,9 @@ class OpenedData:
         return self._folder.path if self._folder is not None else ""
 
     def detect_loss(self) -> bool:
-        """Fail the store if its directory was moved, removed or replaced; return True if it just
-        did.
+        """Stop the store from accepting writes if its directory was moved, removed or replaced.
+
+        Returns True only from the call that detects the loss.
 
         The open files of a removed directory still accept writes and syncs, but their data
         disappears when the process exits. The files of a moved directory survive, but the next
@@ -152,7 +153,7 @@ def open_data(
             )
         memory = MemoryEngine()
         return OpenedData(_open(topology, member, None, memory, config), memory)
-    check_engine_options(data, name)  # Check this before creating any files.
+    check_engine_options(data, name)  # Validate the choice of engine before any files are created.
     assert data is not None
     try:
         folder = DiskFolder(str(data / STORE_FOLDER))
@@ -200,8 +201,9 @@ def engine_folder(data: Path, name: str) -> Path:
 
 
 def used_folder(data: Path, name: str) -> Path:
-    """Return the folder of an engine in use. Raises ``FileNotFoundError`` if its
-    file is missing.
+    """Return the folder of an engine that should already have data.
+
+    Raises ``FileNotFoundError`` if the engine's data file is missing.
     """
     folder = engine_folder(data, name)
     file = find_engine(name).capabilities.file

@@ -36,7 +36,7 @@ HOT_KEYS: Final = 500
 PAGE_ROWS: Final = 1_000
 CONFIG: Final = NodeConfig()  # The default settings of a node.
 LOAD_ROWS: Final = 4_000  # Number of records written between two flushes into the engine.
-DROPPED: Final = 16  # The drop benchmark removes one in this many records.
+DROPPED: Final = 16  # The benchmark for dropping a key range removes one in this many records.
 LAST_WRITES: Final = 10_000  # Number of records written before the simulated crash.
 
 EngineResults = dict[str, float]
@@ -116,7 +116,7 @@ def _store(folder: Path, reopen: Callable[[], Engine]) -> Iterator[Store]:
 
 
 class _SynchronousDriver:
-    """A stand-in for the storage side of a node's event loop, which waits for each sync."""
+    """Drives the store as a node's event loop would, but waits for each disk sync."""
 
     def __init__(self, store: Store) -> None:
         self._store = store

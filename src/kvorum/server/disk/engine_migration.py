@@ -103,8 +103,9 @@ def _copy_all(
 def _copy(
     source: Engine, target: Engine, on_progress: Callable[[int, int], None]
 ) -> tuple[int, bool]:
-    """Copy the rows that the target lacks; return their number, and whether this
-    was a resumption.
+    """Copy the rows that the target engine lacks.
+
+    Returns the number of rows copied, and whether an interrupted migration was resumed.
     """
     start_key = b""
     last = target.scan(b"", END, 1, reverse=True)
@@ -135,7 +136,9 @@ def _switch(files: FileSystem, identity: Identity, target: str) -> None:
     marker = read_clean_stop(files, identity)
     identity = with_engine(identity, target)
     write_identity(files, identity)
-    if marker is not None:  # The marker is tied to the identity file, so it must be rewritten.
+    # The clean-stop marker contains the inode number of the identity file, which has just been
+    # replaced. Write it again, so that it stays valid.
+    if marker is not None:
         write_clean_stop(files, identity, marker.position, marker.next_stamp, marker.last_clock)
 
 

@@ -19,8 +19,8 @@ from kvorum.storage.engine import Engine
 from kvorum.storage.engines.memory import MemoryEngine
 
 GROUP: Final = "kvorum.engines"
-# Maps each name to its "module:class", the package that it imports, and the extra that installs
-# that package.
+# For each built-in engine: its class as "module:class", the third-party package that it needs, and
+# the pip extra that installs that package.
 BUILT_IN: Final = {
     "lmdb": ("kvorum.storage.engines.lmdb:LmdbEngine", "lmdb", ""),
     "rocksdb": ("kvorum.storage.engines.rocksdb:RocksdbEngine", "rocksdict", "rocksdb"),
@@ -50,8 +50,9 @@ def check_name(name: str) -> None:
 
 
 def find_engine(name: str) -> type[Engine]:
-    """Return the class of an engine. Raises ``SettingsInvalid`` if it is unknown or
-    not installed.
+    """Return the class of an engine.
+
+    Raises ``SettingsInvalid`` if the engine is unknown or not installed.
     """
     try:
         check_name(name)

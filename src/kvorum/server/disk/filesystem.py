@@ -130,7 +130,10 @@ class DiskFolder(FileSystem):
 
     @property
     def in_place(self) -> bool:
-        """Whether the folder is still at its path, determined by the identity of the lock file."""
+        """Whether the folder is still at its path, rather than moved, removed or replaced.
+
+        This is the case if the lock file at that path is the one that this process has open.
+        """
         try:
             status = os.stat(os.path.join(self.path, LOCK_FILE))
         except (FileNotFoundError, NotADirectoryError):
@@ -166,8 +169,9 @@ class DiskFolder(FileSystem):
 
     @override
     def remove(self, name: str) -> None:
-        # A log segment is removed once the storage engine has synced its records, and engines may
-        # use a plain fsync.
+        # Flush the drive's cache before a write-ahead log segment is removed. The storage engine
+        # may have synced the segment's records with a plain fsync, which on macOS leaves them in
+        # that cache.
         flush_drive_cache(self._folder)
         os.unlink(name, dir_fd=self._folder)
 

@@ -30,9 +30,12 @@ from kvorum.storage.write_buffer import Memtable, WriteBuffer
 FIRST_PAUSE_SECONDS: Final = 0.1
 LAST_PAUSE_SECONDS: Final = 5.0
 TRIM_PAUSE_SECONDS: Final = 1.0
-REMOVAL_SECONDS: Final = 2.0  # The longest time that a removal waits to be flushed.
+# A memtable that contains deletes is flushed after at most this long, so that their disk space is
+# freed.
+REMOVAL_SECONDS: Final = 2.0
 DISPOSE_KEYS: Final = 256
-# Compiled code holds the GIL, which the event loop needs, until it calls sleep.
+# Compiled code does not release the GIL by itself. The flush thread therefore sleeps for this long,
+# to let the event loop run.
 YIELD_GIL_SECONDS: Final = 0.0
 
 Job = Callable[[], None]
@@ -49,8 +52,9 @@ class FlushThreads:
         call_loop: CallLoop,
         on_change: Callable[[], None],
     ) -> None:
-        """Start the threads. ``on_change`` is called on the event loop after
-        progress or failure.
+        """Start the threads.
+
+        ``on_change`` is called on the event loop whenever a sync or flush makes progress or fails.
         """
         self._buffer = buffer
         self._call_loop = call_loop
@@ -60,7 +64,7 @@ class FlushThreads:
         # Callbacks that the threads pass to the event loop.
         self._results: SimpleQueue[Job] = SimpleQueue()
         self._flushing = False
-        # When the active memtable was first seen to contain a removal, or 0.
+        # When a delete was first noticed in the active memtable, or 0 if it has none.
         self._removes_since = 0.0
         self._stopping = Event()
         self._threads = [
@@ -69,13 +73,13 @@ class FlushThreads:
         ]
         for thread in self._threads:
             thread.start()
-        # The previous run may have stopped before it trimmed the engine.
+        # Let the engine release unused disk space, in case the node stopped before it could do so.
         self._flushes.put(self._trim)
 
     def wake(self) -> None:
         """Start any pending sync or flush.
 
-        Called at the end of each iteration, after the log write.
+        Called at the end of each event loop iteration, after the write-ahead log has been written.
         """
         if self._stopping.is_set():
             return
@@ -133,8 +137,9 @@ class FlushThreads:
         self._on_change()
 
     def _flush_on_loop(self, commit: MemtableFlush, frozen: Memtable) -> None:
-        """Commit one slice per iteration, for engines whose commits cost less than
-        waking a thread.
+        """Flush a memtable on the event loop, one chunk per iteration.
+
+        This is used for engines whose commits cost less than waking a thread.
         """
         if self._stopping.is_set():
             self._flushing = False
@@ -172,7 +177,9 @@ class FlushThreads:
                         pause = FIRST_PAUSE_SECONDS
                         self._report(partial(self._set_transient_error, ""))
                 except EngineFailed as failed:
-                    # A third-party engine may signal a transient failure only by setting `away`.
+                    # The error is transient if it is an `EngineFull`, or if the engine has marked
+                    # itself unavailable by setting `away`. A third-party engine may do only the
+                    # latter.
                     if not (isinstance(failed, EngineFull) or self._buffer.engine.away):
                         raise
                     self._report(partial(self._set_transient_error, str(failed)))
@@ -186,9 +193,7 @@ class FlushThreads:
         self._report(partial(self._on_flushed, frozen, error))
 
     def _trim(self) -> None:
-        """Let the engine release unused disk space, and retry later if it reports
-        that it is full.
-        """
+        """Let the engine release unused disk space. If the engine is full, try again later."""
         try:
             self._buffer.engine.trim()
         except EngineFull:
@@ -203,9 +208,9 @@ class FlushThreads:
         self._call_loop(self._apply_results)
 
     def stop(self) -> None:
-        """Stop the threads. Blocks for at most one sync or one slice.
+        """Stop the threads. This waits for at most one sync or one chunk of a flush.
 
-        Their results are applied before this method returns. `Store.close_clean` syncs the
+        The threads' results are applied before this method returns. `Store.close_clean` syncs the
         remaining writes.
         """
         self._stopping.set()

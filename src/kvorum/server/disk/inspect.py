@@ -64,7 +64,7 @@ class DataDirSummary(NamedTuple):
     # Epoch of the last topology that the node stored, or 0 if it has only the topology file.
     epoch: int
     log_bytes: int
-    first_position: int  # The first position in the write-ahead log.
+    first_position: int  # The position of the oldest entry in the write-ahead log.
     last_position: int
     # The log position up to which writes have been flushed to the engine, or 0 if unknown.
     moved_position: int

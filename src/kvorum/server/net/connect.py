@@ -15,9 +15,9 @@ LATE_SECONDS: Final = 0.05  # An event loop that wakes up later than this is con
 async def connect(address: Address, next_seconds: float) -> socket.socket:
     """Return a socket connected to the first endpoint that responds. Raises ``Unreachable``.
 
-    While no endpoint responds, an additional attempt starts every ``next_seconds``. This recovers
-    from a network partition faster than the kernel, which retransmits a lost SYN only after a
-    second and then backs off.
+    While no endpoint responds, an additional attempt starts every ``next_seconds``. After a network
+    partition, a new attempt succeeds sooner than an old one, because the kernel retransmits a lost
+    SYN only after a second and then backs off.
     """
     loop = asyncio.get_running_loop()
     endpoints = parse_numeric(address) or await loop.run_in_executor(None, resolve, address, 0)

@@ -45,11 +45,12 @@ class Connection(SessionConnection):
         super().__init__(output_bytes_max)
         self.turns = turns
         self.transport: Transport | None = None
-        # The first frame queued in this iteration. It is usually the only one, so no list is
-        # needed.
+        # The first frame queued in this event loop iteration. It is usually the only one, so it is
+        # kept outside the list.
         self.first = b""
         self.output: list[bytes] = []  # The frames queued after the first.
-        # Whether the connection is in the driver's list of deferred connections.
+        # Whether the connection is scheduled for a call of ``run_deferred`` in this event loop
+        # iteration.
         self.is_deferred = False
         self.opened_at = 0
         self._unread = 0  # Size of the unsent output at the last check.
@@ -81,9 +82,7 @@ class Connection(SessionConnection):
         return False
 
     def pause_writing(self) -> None:
-        """Apply backpressure: stop reading from a client that does not keep up with
-        its responses.
-        """
+        """Stop reading from a client that reads its responses too slowly (backpressure)."""
         self.paused = True
         self._unread = self.unsent
         if self.transport is not None and not self.transport.is_closing():
@@ -150,7 +149,11 @@ class Connection(SessionConnection):
             self.turns.deferred.append(self)
 
     def flush(self) -> None:
-        """Write the queued frames. Called at the end of an iteration, after the write-ahead log."""
+        """Send the queued frames.
+
+        This is called at the end of an event loop iteration, after the write-ahead log has been
+        written.
+        """
         self.dirty = False
         data = self.first
         self.first = b""
@@ -161,7 +164,8 @@ class Connection(SessionConnection):
         transport = self.transport
         if transport is None or transport.is_closing():
             return
-        # If this write pauses the connection, ``pause_writing`` updates ``_unread`` instead.
+        # Remember whether the connection was already paused. If the write below pauses it,
+        # ``pause_writing`` sets ``_unread``, and the new output must not be added again.
         was_paused = self.paused
         if was_paused:
             self._unread -= self.unsent
@@ -171,7 +175,8 @@ class Connection(SessionConnection):
             # A connection attempt was canceled just as it succeeded, and uvloop has closed the
             # transport without reporting it. The connector is notified shortly afterward.
             self.abort()
-        # Account for the new output, so that it does not mask the peer's progress in reading.
+        # Add the new output to the size at the last check. Otherwise the buffer could grow although
+        # the peer is reading, and the peer would appear stalled.
         if was_paused:
             self._unread += self.unsent
 
@@ -236,14 +241,16 @@ class Connection(SessionConnection):
         if not self.closed:
             self.closed = True
             self.on_closed()
-        # Drop the transport, because it may be closed without reporting it (see ``flush``).
+        # Forget the transport now, because uvloop can close a transport without calling
+        # ``connection_lost``.
         transport, self.transport = self.transport, None
         if transport is not None:
             transport.abort()
 
     @override
     def proven_name(self) -> str | None:
-        # Only TLS transports (``server/tls/transport.py``) provide this name; others return None.
+        # Only TLS transports (``server/tls/transport.py``) know which node the peer is. Other
+        # transports return None.
         return None if self.transport is None else self.transport.get_extra_info("node")
 
     @override
@@ -357,8 +364,9 @@ class InboundConnection(FrameConnection):
         self._timer = self.turns.loop.call_later(self._unread_seconds, self._on_unread)
 
     def _on_unread(self) -> None:
-        """Abort the connection if the peer has read nothing since the last check,
-        however slowly.
+        """Abort the connection if the peer has read nothing since the last check.
+
+        A peer that reads anything at all, however slowly, keeps its connection.
         """
         if self.closed:
             return
@@ -374,8 +382,9 @@ class InboundConnection(FrameConnection):
         transport = self.transport
         kept_until = 0.0 if transport is None else transport.get_extra_info("kept_until", 0.0)
         if kept_until > monotonic() - HELLO_SECONDS:
-            # This node delayed the TLS handshake because it has many to process. Extend the
-            # timeout, because closing the connections would only make their clients reconnect.
+            # The TLS handshake is late because this node has many handshakes queued, which is not
+            # the client's fault. Extend the timeout, because closing the connection would only make
+            # the client reconnect.
             self._timer = self.turns.loop.call_later(HELLO_SECONDS, self._on_handshake_timeout)
         else:
             self.turns.begin()

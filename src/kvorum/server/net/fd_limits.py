@@ -13,10 +13,13 @@ import structlog
 from kvorum.errors import SettingsInvalid
 from kvorum.operating_system import raise_open_files_limit
 
-# Reserved for the log, the engine, the event loop, listening sockets and briefly opened files.
+# File descriptors reserved for the write-ahead log, the engine, the event loop, listening sockets
+# and briefly opened files.
 RESERVED_FILES: Final = 64
-MEMBER_FILES: Final = 10  # Reserved for the connections to and from one other member.
-ON_DEMAND_MEMBER_FILES: Final = 2  # Reserved for a member that is connected only on demand.
+# File descriptors reserved for the connections to and from one other member.
+MEMBER_FILES: Final = 10
+# File descriptors reserved for each member to which this node connects only when needed.
+ON_DEMAND_MEMBER_FILES: Final = 2
 # A node refuses to start if it can accept fewer client connections than this.
 CONNECTIONS_MIN: Final = 16
 HOW_TO_RAISE: Final = (
@@ -61,9 +64,7 @@ class OpenFiles:
             )
 
     def share(self, port: Port) -> None:
-        """Include the connections of ``port`` in the budget, and make them eligible
-        for eviction.
-        """
+        """Count the connections of ``port`` against the budget, and allow them to be evicted."""
         self._ports.append(port)
 
     def make_room(self) -> None:

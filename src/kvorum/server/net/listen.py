@@ -132,7 +132,10 @@ def _resolve(wanted: Address) -> list[tuple[int, tuple[object, ...]]]:
 
 
 def _listen(family: int, address: tuple[object, ...]) -> socket.socket:
-    """Bind an address and listen immediately, because Linux allows duplicate binds until then."""
+    """Bind an address, and start listening at once.
+
+    Linux lets other sockets bind the same address until one of them listens.
+    """
     listening = socket.socket(family, socket.SOCK_STREAM)
     try:
         listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -146,7 +149,10 @@ def _listen(family: int, address: tuple[object, ...]) -> socket.socket:
 
 
 def _warn_of_loopback(wanted: Address, addresses: list[str]) -> None:
-    """Warn if a host name resolves only to loopback, like a machine's own name on Debian."""
+    """Warn if a host name resolves only to loopback addresses.
+
+    On Debian, for example, this is the case for the machine's own name.
+    """
     if is_loopback(wanted.host) or not all(map(is_loopback, addresses)):
         return
     structlog.get_logger("kvorum").warning(
