@@ -73,8 +73,8 @@ WAITING_REQUESTS_MAX: Final = 10_000
 RESPONSE_BYTES: Final = (
     256 << 10
 )  # The approximate limit on the size of the changes in one response.
-# The approximate limit on the size of the entries that are read for one response. Most of them may
-# belong to other tables.
+# The approximate limit on the bytes of Raft log entries that are read for one response. A log is
+# shared by all atomic tables, so most entries may be irrelevant to the consumer.
 READ_BYTES: Final = 1 << 20
 UNREACHABLE_INDEX: Final = 1 << 62  # An index that no log ever reaches.
 RESTART_ADVICE: Final = (
@@ -114,26 +114,30 @@ class _FeedRequest:
         self.changes: list[Change] = []
         # The log index and the previous record for each item of ``changes``.
         self.details: list[tuple[int, bytes]] = []
-        # The partitions whose log has not been read to its end yet.
+        # The partitions whose Raft log this request has not read to the end yet.
         self.unread = dict.fromkeys(range(len(query.position)))
         self.awaited: dict[int, None] = {}  # The members whose response is outstanding.
         self.queried_at = 0
-        # The owners that no longer have the next entries, by partition.
+        # For each partition, the owners that have already deleted the log entries that the consumer
+        # needs next.
         self.owners_without_entries: dict[int, dict[int, None]] = {}
-        # The partition whose leader is being asked to verify the position, or ``NO_ANSWER``.
+        # The partition whose leader is being asked whether its log has ever reached the consumer's
+        # position, or ``NO_ANSWER`` if no leader is being asked.
         self.verifying_partition = NO_ANSWER
-        # Whether a leader has been asked. This happens at most once for each request.
+        # Whether a Raft leader has been asked to verify the consumer's position. Each request asks
+        # at most once.
         self.has_asked_leader = False
 
 
 class _PositionCheck(ClientChannel):
-    """Receives a leader's response to the query whether its log has reached a position."""
+    """Receives a leader's response about whether its log has reached a consumer's position."""
 
     __slots__ = ("_feeds", "_index", "_request_number")
 
     def __init__(self, feeds: "ChangeFeeds", waiter: int, index: int) -> None:
         super().__init__()
-        self.forwards = True  # This is not a client's request, so the metrics must not count it.
+        # Mark the query as forwarded, so that the metrics do not count it as a client's request.
+        self.forwards = True
         self._feeds = feeds
         self._request_number = waiter
         self._index = index
@@ -141,7 +145,9 @@ class _PositionCheck(ClientChannel):
     @override
     def send(self, frame: bytes) -> None:
         payload = frame[LENGTH_BYTES:]
-        is_known = True  # The position counts as valid unless the leader reports a shorter log.
+        # The consumer's position counts as valid unless the leader reports that its log ends before
+        # that position.
+        is_known = True
         if payload[0] == GET_OK:
             _, _, _, _, _, replicas, context = unpack_get_ok(payload, 0)
             value = Value(payload[GET_OK_HEAD_BYTES + 2 * replicas + context :])
@@ -211,9 +217,9 @@ class ChangeFeeds:
             self._respond_if_ready(number, waiter)
 
     def _owner_for(self, partition: int, waiter: _FeedRequest) -> int | None:
-        """Return a reachable owner that may have the next entries, or None if there is none.
+        """Return a reachable owner that may have the log entries that the consumer needs next.
 
-        This node is preferred.
+        This node is preferred. Return None if there is no such owner.
         """
         core = self._core
         gone = waiter.owners_without_entries.get(partition, {})
@@ -254,7 +260,11 @@ class ChangeFeeds:
             self._respond_if_ready(number, waiter)
 
     def _verify_position(self, number: int, waiter: _FeedRequest) -> None:
-        """Ask the leader for the entry after the position. A shorter log reports where it ends."""
+        """Ask the leader whether its log has reached the consumer's position.
+
+        The query requests the entry after the position. If the log is shorter, the leader reports
+        where it ends.
+        """
         index = min(waiter.position[waiter.verifying_partition], UNREACHABLE_INDEX)
         low, high = (log_key(waiter.verifying_partition, bound) for bound in (index + 1, index + 2))
         frame = get_frame(0, LEADER_SCAN, waiter.query.table_id, low, high, 0, DEFAULT)
@@ -263,7 +273,7 @@ class ChangeFeeds:
         )
 
     def on_position_verified(self, number: int, is_known: bool) -> None:
-        """Refuse the request if the leader's log has never reached its position."""
+        """Refuse the request if the leader's log has never reached the consumer's position."""
         waiter = self._waiters.get(number)
         if waiter is None:
             return
@@ -333,7 +343,7 @@ class ChangeFeeds:
             error_response = QuorumNotMet("this node is stopping")
             self._finish(number, refused(waiter.query.request, error_response))
 
-    # Reading old entries that the leader lacks.
+    # Serving old log entries that the leader does not have.
 
     def on_owner_log_scan(
         self, client: ClientChannel, payload: bytes, key: bytes, owner_rank: int
@@ -386,12 +396,14 @@ class ChangeFeeds:
                 continue
             log = self._groups.find(partition)
             if log is not None and not log.is_readable:
-                continue  # Another owner may be able to read its log.
+                # Skip this log, which cannot be read here. Another owner may be able to read its
+                # own copy.
+                continue
             if log is None or not log.last_index:
                 new_position[partition] = GONE if index > 0 else 0
             elif index <= 0 and log.is_new:
-                # Nothing is committed yet, so a log with different indexes may still replace this
-                # one.
+                # Keep the consumer at position 0. This log has no committed entry yet, so a new
+                # leader may still replace it with a log that starts at a different index.
                 new_position[partition] = 0
             elif index == NOW:
                 new_position[partition] = log.applied_index
@@ -415,7 +427,8 @@ class ChangeFeeds:
                         break
                     index += 1
                     read_bytes_left -= len(entry)
-                    # The previous record belongs to the entry's first change only.
+                    # A log entry stores the overwritten record only for the first key that it
+                    # changes.
                     previous = previous_record_of(entry)
                     for key, stored in changes_of(entry):
                         if key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] == table_id:

@@ -72,12 +72,14 @@ class ChangeFeedRelay:
                 f"this node has reached its limit of {WAITING_REQUESTS_MAX} waiting change feed "
                 "requests; try again later"
             )
-        self._last_number -= 1  # ``ChangeFeeds`` uses the positive numbers.
+        # Relayed requests get negative numbers, so that they cannot collide with the positive
+        # request numbers that ``ChangeFeeds`` assigns.
+        self._last_number -= 1
         self._requests[self._last_number] = _RelayedRequest(client, query, self._env.now)
         self._check_requests()
 
     def _check_requests(self) -> None:
-        """Send the requests that have no reachable target, and fail the overdue ones."""
+        """Send each request that is not at a reachable node yet, and fail overdue requests."""
         env = self._env
         for number, relayed in list(self._requests.items()):
             if relayed.client.closed:

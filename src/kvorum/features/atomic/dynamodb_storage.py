@@ -1,4 +1,4 @@
-"""Refuses native puts to the atomic tables in which the DynamoDB API stores its data."""
+"""Protects the DynamoDB API's internal tables from puts by ordinary kvorum clients."""
 
 from kvorum.model.dynamodb_names import (
     CATALOG_TABLE,
@@ -13,8 +13,9 @@ from kvorum.wire.client_frames import CHANGE, WHOLE_RECORD, PutRequest
 def dynamodb_storage_refusal(table: TableSettings | None, put: PutRequest) -> str:
     """Return why a put to an atomic table is refused, or an empty string if it is allowed.
 
-    The API of every release writes only through its leader functions, and a restore writes only
-    whole records. Any other write would bypass the item format, the indexes and the locks.
+    Only two kinds of writes to the DynamoDB API's tables are allowed: calls of the API's own
+    functions, which run on the Raft leader, and whole records from a restore. Any other write would
+    bypass the API's item format, indexes and locks.
     """
     if table is None or not table.name.startswith(CATALOG_TABLE) or put.flags & WHOLE_RECORD:
         return ""

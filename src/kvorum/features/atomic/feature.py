@@ -42,8 +42,8 @@ class AtomicTables(Feature):
         self.feeds = self.requests.feeds
         self.relay = ChangeFeedRelay(core.env, core.timers, self.groups.primary_region)
         if not (self.groups.primary_region.is_here or self.groups.primary_region.is_moving_here):
-            # The node may have crashed after its region lost the primary role, but before it
-            # dropped its logs.
+            # Only the primary region keeps Raft logs. Drop any logs that are left over because the
+            # node crashed just after its region stopped being the primary.
             self.groups.on_primary_region_changed()
 
     @override
@@ -83,8 +83,9 @@ class AtomicTables(Feature):
     def on_topology(self, changed: list[int]) -> None:
         if self.groups.primary_region.on_topology():
             self.groups.on_primary_region_changed()
-        # While the primary region changes, a move within the other region also changes the
-        # learners, so all affected partitions count.
+        # Normally only changes within this region affect the Raft groups. But while another region
+        # is being promoted to primary, its owners are Raft learners, so partitions that moved
+        # within that region must be included.
         self.groups.on_topology(
             self._ring.affected if self.groups.primary_region.is_moving else changed
         )
@@ -153,7 +154,7 @@ class AtomicTables(Feature):
         self.relay.on_response(member, response)
 
     def _on_append_entries(self, partition: int, epoch: int, body: bytes) -> tuple[int, bytes]:
-        """Check the epoch of an AppendEntries request, and pass it to its Raft group."""
+        """Check the topology epoch of an AppendEntries request, and pass it to its Raft group."""
         oldest = self.groups.primary_region.oldest_epoch(partition)
         if oldest > epoch:
             return OTHER_EPOCH, oldest.to_bytes(4, "little")

@@ -35,9 +35,10 @@ from kvorum.storage.store import Store
 from kvorum.wire.client_frames import GET_HEAD_BYTES, unpack_get
 
 NO_DOT: Final = bytes(16)
-# The most log entries that are read for one response. Most may belong to other tables.
+# Maximum number of Raft log entries that are read for one response. A log is shared by all atomic
+# tables, so most entries may be irrelevant to the scan.
 LOG_SCAN_ENTRIES: Final = 256
-# Reading stops after the entry with which this many bytes are exceeded.
+# A scan of a Raft log stops once it has read more than this many bytes.
 LOG_SCAN_BYTES: Final = 256 << 10
 
 
@@ -46,10 +47,11 @@ class LeaderScanResult(msgspec.Struct, array_like=True, gc=False):
 
     start: bytes
     end: bytes
-    # Engine keys in scan order, each with its value or, in a scan of a log, its log entry.
+    # The results in scan order, as pairs of a storage engine key and its value. In a scan of a Raft
+    # log, the value is a log entry.
     rows: list[tuple[bytes, bytes]]
-    # In a scan of a log, the time of the last entry that was examined, whichever table it belongs
-    # to.
+    # Used only in scans of a Raft log: the timestamp of the last entry that was examined, even if
+    # that entry belongs to another table.
     time: int = 0
 
 

@@ -52,22 +52,24 @@ from kvorum.wire.client_frames import CHANGE, WHOLE_RECORD, PutRequest
 
 
 class Changed(NamedTuple):
-    """The result of a function in ``FUNCTIONS``."""
+    """The result of a function that the Raft leader runs on a key (see ``FUNCTIONS``)."""
 
     value: bytes | None  # The new value, or None to delete the key.
     answer: bytes = b""  # The data that is returned to the client.
     expiry: int = 0  # When the value expires, in microseconds since 1970, or 0 if it never does.
 
 
-# A function receives the current value (None if there is none) and the put's argument. To write
-# nothing, it raises ``NotWritten`` with the code ``CONFLICT``.
+# A function that the Raft leader runs to change a key. It receives the key's current value (None if
+# there is none) and the argument from the put. To leave the key unchanged, it raises ``NotWritten``
+# with the code ``CONFLICT``.
 Function = Callable[[bytes | None, bytes], Changed]
 FUNCTIONS: Final[dict[bytes, Function]] = {}
-# The content type of every value that a function writes.
+# The content type of the values that are written by the functions in ``FUNCTIONS``.
 FUNCTION_VALUE_TYPE: Final = b"application/json"
 
 NUMBER_BYTES_MAX: Final = 64
-# The limit of exact integers in JavaScript. No cluster produces a higher record index.
+# Upper bound for a record index, the number that increases with every change of a key. JavaScript
+# cannot represent larger integers exactly, and no cluster produces them.
 INDEX_MAX: Final = 1 << 53
 _exact: Final = Context(prec=NUMBER_BYTES_MAX, traps=[Inexact, InvalidOperation])
 
@@ -78,17 +80,23 @@ def is_alive(record: bytes) -> bool:
 
 
 def index_of(data: bytes, at: int = 0) -> int:
-    """Return the record index of the record that starts at offset ``at``."""
+    """Return the record index (version number) of the record at offset ``at`` in ``data``."""
     return u64(data, at + HEAD_BYTES + DOT_BYTES)
 
 
 def log_index_of(record: bytes) -> int:
-    """Return the log index of the entry that wrote a record, which is part of its dot."""
+    """Return the index of the Raft log entry that wrote a record.
+
+    The log index is stored in the record's dot, which is the unique id of the write.
+    """
     return int.from_bytes(record[HEAD_BYTES + 8 : HEAD_BYTES + DOT_BYTES], "big")
 
 
 def next_record_index(record: bytes, minimum: int) -> int:
-    """Return the record index for the successor of ``record``, which is at least ``minimum``."""
+    """Return the record index (version number) for the record that replaces ``record``.
+
+    The result is at least ``minimum``.
+    """
     return max(minimum, index_of(record) + 1) if record else minimum
 
 
@@ -102,7 +110,7 @@ def expires_by(record: bytes, wall: int) -> bool:
 
 
 def context_of(key: bytes, record: bytes) -> bytes:
-    """Return the context that identifies the record's current version, or its absence."""
+    """Return the causal context for the record's current version, or for an absent key."""
     return context_of_record(key, NO_RECORD, index_of(record) if is_alive(record) else 0)
 
 
@@ -145,8 +153,9 @@ def next_value(
     if put.flags & CHANGE:
         return _sum(put, record, dot, index, expiry)
     if put.is_delete or (put.is_touch and not is_alive(record)):
-        # Write a tombstone even if there is nothing to delete, so that the log has the put's id.
-        # Otherwise a delayed duplicate of the put could take effect later.
+        # Write a tombstone even if the key has no value, so that the Raft log records the id of
+        # this delete. Otherwise a delayed duplicate of the delete could remove a value that is
+        # written later.
         return pack_value(dot, index, 0, put.put_id, True, b"", b"")
     if put.is_touch:
         current = Value(record[HEAD_BYTES:])
@@ -167,7 +176,10 @@ def function_of(put: PutRequest) -> Function | None:
 def call(
     function: Function, put: PutRequest, record: bytes, dot: bytes, index: int
 ) -> tuple[bytes, bytes]:
-    """Call a function. Return the encoded value to write, and a record with the response."""
+    """Run the function that a put names on the key's current value.
+
+    Return the encoded value to write, and a record that contains the response for the client.
+    """
     current = Value(record[HEAD_BYTES:]).data if is_alive(record) else None
     value, response, expiry = function(current, put.payload[put.type_end :])
     content_type = b"" if value is None else FUNCTION_VALUE_TYPE
@@ -178,8 +190,9 @@ def call(
 def _restored_value(put: PutRequest, record: bytes, dot: bytes, index: int) -> bytes:
     """Return the encoded value for a record from a backup, or ``b""`` to write nothing.
 
-    The record's old log index means nothing in this log, so an existing value always counts as
-    newer. A tombstone is restored only if it raises the key's record index.
+    A backup's log indexes cannot be compared with those of this cluster, so an existing value is
+    never overwritten. A tombstone is restored only if it raises the key's record index (its version
+    number).
     """
     try:
         check_record(put.value)

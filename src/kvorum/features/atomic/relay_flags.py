@@ -5,7 +5,7 @@ from kvorum.wire.framing import GET
 
 
 def is_relayed(payload: bytes) -> bool:
-    """Return whether an owner forwarded the request because it takes this node for the leader."""
+    """Return whether an owner forwarded the request, believing this node to be the leader."""
     return payload[FLAGS_OFFSET if payload[0] == GET else RETRY_FLAGS_OFFSET] & RELAYED != 0
 
 
@@ -15,6 +15,7 @@ def with_relay_flags(payload: bytes, to_leader: bool) -> bytes:
     at = FLAGS_OFFSET if payload[0] == GET else RETRY_FLAGS_OFFSET
     frame[at] = frame[at] & ~RELAYED | (RELAYED if to_leader else 0)
     if payload[0] != GET:
-        # The log entry contains the put id, so the put can safely be retried on any owner.
+        # Allow the put to be retried on any owner. That is safe because the Raft log records the
+        # put's unique id, so any leader recognizes a duplicate.
         frame[FLAGS_OFFSET] |= REPEATABLE
     return bytes(frame)

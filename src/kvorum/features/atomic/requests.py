@@ -143,12 +143,13 @@ class AtomicRequest(PendingRequest):
         self.key = key  # The engine key.
         self.partition = requests.groups.ring.partition_of_engine_key(key)
         self.payload = payload
-        self.put = put  # None for a get.
+        self.put = put  # The decoded put, or None if the request is a get.
         self.started_at = requests.env.now
         self.record = b""  # The record that was read or written.
         self.refusal = ""  # The error message if the put's condition failed.
-        # The put is or was in this node's log. This is never reset: an entry that a new leader has
-        # removed here can survive on another owner, and be committed later.
+        # Whether the put has ever been appended to this node's Raft log. The flag stays set even if
+        # a new leader removes the entry here, because the entry can survive on another owner and be
+        # committed later.
         self.may_be_written = False
 
     @override
@@ -161,7 +162,7 @@ class AtomicRequest(PendingRequest):
         self.requests.route(self)
 
     def on_not_taken(self) -> None:
-        """Take the request back from the forwarder, because the leader is stopping or gone."""
+        """Route the request again, because the leader to which it was forwarded is unavailable."""
         self.requests.retry_later(self)
 
 
@@ -187,7 +188,8 @@ class AtomicRequests(TableKind):
         self.env = core.env
         self.config = core.config
         self._forwarder = core.forwarder
-        # The requests for other tables, whose limits also apply here.
+        # The component that admits requests for non-atomic tables. Its limits on concurrent
+        # requests also apply to atomic tables.
         self._requests = core.requests
         self._table = core.registry.live
         self.groups = create_raft_groups(core, self.on_leader, self.on_leader_known_to)
@@ -300,7 +302,8 @@ class AtomicRequests(TableKind):
             self._fail(request, NOT_OWNER, "this node does not own the key's partition")
         elif not groups.primary_region.is_here:
             order = groups.primary_region.route(partition)
-            # A node that forwarded the request here may not know the current primary region yet.
+            # Forward the request to the primary region, even if it was already forwarded to this
+            # node. The sender may not have learned yet that the primary region has changed.
             if order:
                 self._forward(request, flags & FORWARDED != 0, order)
             else:
@@ -314,8 +317,11 @@ class AtomicRequests(TableKind):
         if self._forwarder.is_full(len(payload)):
             self._fail(request, OVERLOADED, TOO_MANY_IN_FLIGHT)
             return
-        self.in_flight -= 1  # The forwarder counts the request from now on.
-        # An owner takes part in the next election, so it can wait for the result.
+        # The request is handed to the ``Forwarder``, which keeps its own count of requests in
+        # flight.
+        self.in_flight -= 1
+        # An owner can hold the request until a leader is elected, because it takes part in the
+        # election and learns the result.
         is_owner = self.groups.primary_region.owns(request.partition)
         self._forwarder.forward(
             request.client,
@@ -345,7 +351,7 @@ class AtomicRequests(TableKind):
                 self._forward(request, True, [log.leader_id])
 
     def on_leader_known_to(self, log: RaftLog, member: int) -> None:
-        """Forward waiting requests to an owner that can reach the leader, if this node cannot."""
+        """Forward waiting requests to an owner that can reach the leader when this node cannot."""
         if self.groups.reachable_leader(log) == NO_LEADER_ID:
             for request in self._waiting.pop(log.partition, ()):
                 self._forward(request, False, [member])
@@ -380,7 +386,8 @@ class AtomicRequests(TableKind):
                 request.refusal = refusal.text
                 record = request.record = self._newest_record(request.key, leader)
                 assert put is not None
-                # Log the refusal, so that every duplicate of the put gets the same response.
+                # The put may arrive more than once. Append its refusal to the Raft log, so that a
+                # duplicate is refused too.
                 if put.again & AGAIN:
                     stored = encode_stored_record(NO_LOCAL_DOT, put.partition_key, record)
                     records = [(request.key, stored)] if record else []
@@ -411,9 +418,11 @@ class AtomicRequests(TableKind):
     def may_reap(self, key: bytes, record: bytes) -> bool:
         """Return whether a tombstone or an expired record may be removed from the store.
 
-        A tombstone must stay until its entry is compacted on this node, because entries can be sent
-        and applied again. That does not apply in other regions, which have no logs. An expired
-        value is never removed directly: the leader first deletes it through the log.
+        In the primary region, a tombstone must stay until its Raft log entry is compacted on this
+        node. Until then, older entries for the key could be applied again and bring the value back.
+        Other regions have no logs, so their tombstones need not wait.
+
+        An expired value is never removed directly. The leader first deletes it through the log.
         """
         if is_alive(record):
             self.on_expired(key, self._core.records.get(key) or b"")
@@ -427,7 +436,8 @@ class AtomicRequests(TableKind):
 
     @override
     def is_deleted(self, record: bytes) -> bool:
-        # The record's clock is a record index, so it cannot be compared with a time.
+        # In an atomic table, a record's clock field holds a version number and not a timestamp. A
+        # tombstone therefore counts as deleted regardless of its age.
         return not is_alive(record)
 
     @override
@@ -512,8 +522,8 @@ class AtomicRequests(TableKind):
         if not self._core.store.writable or self.groups.primary_region.missing_majority(
             request.partition
         ):
-            # Another owner may have disk space, or may reach a majority. This node starts no
-            # election until it is writable and reaches a majority again.
+            # Step down, so that an owner that has disk space and can reach a majority can take
+            # over. This node starts no election until it meets both conditions again.
             self.groups.step_down(leader.log)
             self.route(request)
             return
@@ -544,9 +554,10 @@ class AtomicRequests(TableKind):
         leader.wait_for_commit(request, value != b"")
 
     def _check_restored(self, value: bytes, index: int, leader: RaftLeader) -> None:
-        """Refuse a restored record with a raised record index if a follower cannot accept it.
+        """Refuse a restored record if a follower runs a release that cannot accept it.
 
-        Early releases require the record index to equal the log index.
+        A restored record can have a record index (version number) above the index of its log entry.
+        Early releases require the two indexes to be equal.
         """
         members = [follower.member for follower in leader.followers]
         if Value(value).clock > index and not self.groups.support_any_start_index(members):
@@ -601,7 +612,9 @@ class AtomicRequests(TableKind):
             return
         acks = leader.replicas.acks(holders, 0, LEVEL_DISK)
         if put.is_touch and not is_alive(request.record):
-            acks = b""  # The key has no value to touch.
+            # A touch only changes a value's expiry time. The key has no value, so nothing was
+            # written and no replica is reported.
+            acks = b""
         context = context_of(request.key, request.record)
         self.finish(request, put_ok_frame(number, me, leader.replicas.n // 2 + 1, acks, context))
 
@@ -622,9 +635,10 @@ class AtomicRequests(TableKind):
         )
 
     def finish(self, request: AtomicRequest, frame: bytes) -> None:
-        """Count and send the response to an admitted request.
+        """Send the response to an admitted request, and count it in the metrics.
 
-        A put that may have been written is never refused, whatever the caller has passed.
+        If ``frame`` is a refusal but the put may have been written, the client is told that the
+        outcome is unknown.
         """
         if request.may_be_written:
             frame = allowing_for_write(frame)
@@ -672,12 +686,13 @@ class AtomicRequests(TableKind):
         return busy or self.in_flight > 0
 
     def _sweep_waiting(self, partition: int, waiting: list[AtomicRequest], limit: int) -> None:
-        """Fail requests that have waited too long for a leader, and campaign for the others."""
+        """Fail requests that have waited too long for a leader; start an election for the rest."""
         primary_region = self.groups.primary_region
         if not primary_region.is_here:
             self._sweep_waiting_for_region(partition, waiting, primary_region)
             return
-        # The partition has moved away, or this region has just become the primary region.
+        # The waiting requests must be routed again, because the partition has moved away or this
+        # region has just become the primary region.
         if not primary_region.owns(partition):
             for request in self._waiting.pop(partition):
                 self.route(request)
@@ -717,7 +732,7 @@ class AtomicRequests(TableKind):
     def _give_up(self, request: AtomicRequest, text: str) -> None:
         """Fail a request because a majority of the owners is unavailable."""
         if request.put is not None:
-            # ``finish`` removes this assurance if the put may have been written.
+            # If the put may have been written after all, ``finish`` removes this text again.
             text += "; nothing was written"
         self._fail(request, QUORUM_NOT_MET, text)
 
@@ -732,7 +747,7 @@ def _replaces_all(put: PutRequest) -> bool:
 
 
 def _dot(term: int, log_index: int) -> bytes:
-    """Return the dot of the value that the entry with this term and index writes."""
+    """Return the dot (the unique id of a write) for the log entry with this term and index."""
     writer = BytesWriter()
     write_u64_be(writer, term)
     write_u64_be(writer, log_index)

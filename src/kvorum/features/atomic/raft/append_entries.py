@@ -29,16 +29,21 @@ from mypy_extensions import i64
 from kvorum.model.binary import u32, u64, write_u32, write_u64
 from kvorum.wire.framing import FrameInvalid
 
-IN_SYNC: Final = 1  # Request flag: the request reaches the end of the leader's log.
-# Request flag: the leader cannot send earlier entries, so the receiver may restart its log here.
+# Request flag: the request includes everything up to the leader's last entry, so a receiver that
+# accepts it has the leader's entire log.
+IN_SYNC: Final = 1
+# Request flag: the leader cannot send any entries before these. If the receiver's log does not
+# connect to them, the receiver discards its log and starts again with these entries.
 LOG_START: Final = 2
-# Request flag: the entries are already compacted. They are sent only for the change feed.
+# Request flag: the leader has already applied these entries and keeps them only for change feed
+# consumers. The receiver stores them, but does not write their records.
 COMPACTED: Final = 4
 
 STALE_TERM: Final = 1  # Rejection: the receiver is in a higher term than the sender.
 # Rejection: the receiver has no entry that matches ``prev_index`` and ``prev_term``.
 LOG_MISMATCH: Final = 2
-# Rejection: the receiver has stored the entries, but must not be counted in a quorum yet.
+# Rejection: the receiver has stored the entries, but must not be counted in a quorum yet, because
+# it is still catching up, for example after losing its disk.
 NON_VOTING: Final = 3
 
 HEAD_BYTES: Final = 41
@@ -71,7 +76,7 @@ def encode_append_entries(
 
 
 def decode_append_entries(body: bytes) -> tuple[int, int, int, int, int, int, list[bytes]]:
-    """Return the arguments of ``encode_append_entries``.
+    """Decode a request body into the values that were passed to ``encode_append_entries``.
 
     Raises ``FrameInvalid`` if the body is truncated.
     """

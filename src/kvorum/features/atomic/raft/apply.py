@@ -18,8 +18,9 @@ from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.requests.replica_set import RemoteReplica
 from kvorum.storage.store import Store
 
-# Sends a record to the other regions. The arguments are the engine key, the stored record, the
-# partition's reap generation and the owners in each region.
+# A callback that sends a record to the other regions. Its arguments are the storage engine key, the
+# stored record, the partition's reap generation (the number that increases before tombstones are
+# removed), and the owners in each region.
 RegionReplicator = Callable[[bytes, bytes, int, list[list[RemoteReplica]]], None]
 
 
@@ -60,9 +61,9 @@ class StateMachine:
         A leader also sends the records to the other regions. If the storage engine is unavailable,
         this method stops before the affected entry, and the next call resumes there.
 
-        Entries that the leader has already compacted are marked as applied without writing
-        anything, because their records may have been deleted and their tombstones removed since.
-        Anti-entropy delivers the records that still exist.
+        ``is_compacted`` marks old entries that the leader keeps only for change feeds. They are
+        marked as applied, but their records are not written, because that could bring back a key
+        that was deleted since. Anti-entropy delivers the records that still exist.
         """
         leader, applied_index = log.leadership, log.applied_index
         regions = leader.regions if leader is not None else []
@@ -76,8 +77,9 @@ class StateMachine:
             for key, stored in log.unapplied[offset][1]:
                 if not self._write(key, stored):
                     log.mark_applied(offset)
-                    # The leader acknowledges committed entries even if it cannot apply them, so the
-                    # other regions now lack acknowledged writes.
+                    # The write is committed, so its client gets an acknowledgment. But the entry
+                    # could not be applied, so its records were not sent to the other regions, and
+                    # the replication lag must reflect that.
                     if regions:
                         self._lag.record_unsent()
                     return
@@ -105,16 +107,18 @@ class StateMachine:
             return False
         self._records.write(key, current, stored)
         if record_flags(stored, at) & EXPIRES:
-            # The leader deletes an expired value by its own clock, so the usual allowance for clock
-            # skew is subtracted here.
+            # Schedule the scan that deletes this value when it expires. ``schedule_scan`` adds a
+            # margin for clock skew. Subtract that margin, because only the leader's clock decides
+            # when a value in an atomic table expires.
             expiry = Value(stored[at + HEAD_BYTES :]).expiry
             self._records.schedule_scan(key, expiry - self._max_clock_skew_us)
         return True
 
     def repair(self, log: RaftLog, key: bytes) -> None:
-        """Restore a damaged record from the log, if the entry that wrote it is not compacted yet.
+        """Restore a damaged record from the Raft log, if its entry is not compacted yet.
 
-        The log is preferred because the record that another owner sends as a repair may be older.
+        The log is a better source than another owner, because the other owner may have an older
+        version of the record.
         """
         for index in range(log.applied_index, log.compacted_index, -1):
             entry = log.entry_at(index)

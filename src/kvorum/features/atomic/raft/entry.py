@@ -38,10 +38,13 @@ from kvorum.model.records.stored_record import checked_record_offset
 
 FORMAT: Final = 1
 EXPIRED: Final = 1  # Flag: the entry deletes a value that has expired.
-# Flag: the put was refused. The entry holds the key's record at that time, if there was one.
+# Flag: the entry records that a put was refused, and changes nothing. It contains the record that
+# the key had at that time, if any.
 REFUSED: Final = 2
 HAS_PREVIOUS: Final = (
-    4  # Flag: the last record is not a change, but the record that the key had before.
+    # Flag: the last record in the entry is the key's previous record. It is included for reference,
+    # and is not written when the entry is applied.
+    4
 )
 KNOWN_FLAGS: Final = EXPIRED | REFUSED | HAS_PREVIOUS
 PUT_ID_AT: Final = 20
@@ -49,7 +52,9 @@ FIRST_ENTRY_ID: Final = b"first row of log"
 HEAD_BYTES: Final = 36
 RECORD_HEAD_BYTES: Final = 6
 
-_space: Final = SPACE_LOG  # Compiled code reads a local constant faster than an imported name.
+# An alias of ``SPACE_LOG``, because code that mypyc has compiled reads a constant of its own module
+# faster than an imported name.
+_space: Final = SPACE_LOG
 _log_key: Final = Struct(">1sHQ")
 LOG_KEY_BYTES: Final = _log_key.size
 
@@ -119,14 +124,14 @@ def changes_of(entry: bytes) -> Records:
 
 
 def changes_among(entry: bytes, records: Records) -> Records:
-    """Return those of an entry's decoded ``records`` that are written when it is applied."""
+    """Return the subset of an entry's decoded ``records`` that applying the entry writes."""
     if entry[1] & REFUSED:
         return []
     return records[:-1] if entry[1] & HAS_PREVIOUS else records
 
 
 def previous_record_of(entry: bytes) -> bytes:
-    """Return the key's stored record before the entry, or ``b""`` if the entry lacks it."""
+    """Return the record that an entry overwrote, or ``b""`` if the entry does not store it."""
     return records_of(entry)[-1][1] if entry[1] & (REFUSED | HAS_PREVIOUS) and entry[2] else b""
 
 

@@ -89,13 +89,15 @@ ELECTION_TIMEOUT_US: Final = 100_000
 # The election timeout doubles after each failed election, because disks may be slow. This is the
 # maximum number of doublings.
 ELECTION_BACKOFFS_MAX: Final = 5
-# The highest index at which a log may start. As a time in microseconds, it is in the year 2112.
-# JavaScript can represent integers up to twice this value.
+# The highest index at which a Raft log may start. A new log starts at the current time in
+# microseconds, and this value corresponds to the year 2112. It is half of the largest integer that
+# JavaScript represents exactly.
 START_INDEX_MAX: Final = 1 << 52
 # A log larger than this is compacted even if an unavailable replica still lacks its entries.
 LOG_BYTES_MAX: Final = 16 << 20
 LOGS_PER_CHECK: Final = 64  # The number of logs that are checked in one event loop iteration.
-CHECK_PAUSE_US: Final = 5_000  # The pause between two such batches.
+# The periodic check of the Raft logs pauses this long after each batch of logs.
+CHECK_PAUSE_US: Final = 5_000
 
 
 class RaftGroups:
@@ -159,7 +161,8 @@ class RaftGroups:
         """Find the logs in the store. Their entries are loaded when they are first used.
 
         ``on_leader`` is called when a log's leader becomes known. ``on_leader_known_to`` is called
-        with a member that has rejected this node as a candidate because it still has a leader.
+        when another member refuses to vote for this node because that member can still reach a
+        leader.
         """
         self.me = me
         self.config = config
@@ -191,10 +194,11 @@ class RaftGroups:
         self._stored_states: dict[int, bytes] = {}
         # Every partition that has a log on this node, with the log's term when it was loaded.
         self._known_terms: dict[int, int] = {}
-        # For partitions without a local log: the members that have reported one.
+        # For each partition that has no Raft log on this node, the other members that have reported
+        # having a log for it.
         self._remote_logs: dict[int, dict[int, None]] = {}
         self.leaders: dict[int, RaftLeader] = {}  # The groups that this node leads, by partition.
-        # The leaders that have entries to send or requests to respond to, by partition.
+        # The subset of ``leaders`` that has entries to send or requests to respond to.
         self.active_leaders: dict[int, RaftLeader] = {}
         # When each partition's leader was last asked for a heartbeat.
         self._heartbeat_requested_at: dict[int, int] = {}
@@ -229,8 +233,8 @@ class RaftGroups:
         log = self._logs.get(partition)
         if log is None:
             state = self._stored_states.pop(partition, b"")
-            # The scan at startup skips damaged states, so an empty ``state`` does not prove that
-            # the log is new.
+            # Look for a stored state again. ``state`` is also empty if the stored state is damaged,
+            # and such a log must not be mistaken for a new one.
             is_uninitialized = self._store.get(raft_state_key(partition)) is None
             log = self._logs[partition] = RaftLog(
                 self._store, partition, state, is_uninitialized, self._put_id_time
@@ -244,15 +248,14 @@ class RaftGroups:
         return log
 
     def _put_id_time(self) -> int:
-        """Return the current time on this node's clock for put ids."""
+        """Return the current time on the steady clock that measures the age of retried puts."""
         return self._handshakes.steady
 
     @property
     def start_index(self) -> int:
         """The index after which a new log starts: the current wall time in microseconds.
 
-        The time is corrected by the clocks of the other nodes, because the local clock may be
-        wrong.
+        The local clock may be wrong, so the time is corrected using the clocks of the other nodes.
         """
         now = self.env.wall + self._clocks.offset
         return min(max(now, 1), START_INDEX_MAX)
@@ -293,7 +296,8 @@ class RaftGroups:
         if term > log.term:
             self.enter_term(log, term)
         if log.role is Role.LEADER:
-            # A correct peer cannot cause this, but a faulty one must not overwrite a leader's log.
+            # This node is the leader, so only a faulty peer can have sent this request. Reject it,
+            # so that it cannot overwrite the leader's log.
             return _rejection(STALE_TERM, log, 0)
         if log.leader_id == NO_LEADER_ID:
             log.leader_id = leader_of_term(term)
@@ -303,7 +307,9 @@ class RaftGroups:
         try:
             if not log.append_entries(prev_index, prev_term, entries):
                 if not flags & LOG_START:
-                    # The leader retries after the applied entries, or else from the beginning.
+                    # Tell the leader to resend from this node's last applied entry. If this log
+                    # began after the entry at ``prev_index``, the leader must resend its log from
+                    # the beginning.
                     retry_after = min(log.last_index, prev_index - 1, log.applied_index)
                     if log.starts_after(prev_index, prev_term):
                         retry_after = 0
@@ -330,24 +336,26 @@ class RaftGroups:
         return _rejection(NON_VOTING, log, log.last_index)
 
     def _restart_log(self, log: RaftLog, prev_index: int, prev_term: int) -> None:
-        """Discard a log that cannot be joined to the oldest entry that the leader can send."""
+        """Discard the local log, and restart it at the oldest entry that the leader can send."""
         if self.primary_region.is_moving_here:
             log.become_non_voting()
             log.start_after(prev_index, prev_term)
             self.primary_region.sync_learner(log.partition, restart=True)
         elif log.is_new and not prev_term:
-            # The leader's log has no earlier entries, so nothing is missing here.
+            # The leader is sending its log from the very first entry, so this replica misses no
+            # entries.
             log.start_after(prev_index)
         else:
             log.restart_after(prev_index, prev_term)
-            # Anti-entropy delivers the records of the missing entries.
+            # This replica skips entries that the leader can no longer send, so it must fetch their
+            # records through anti-entropy.
             self._catch_up.on_record_lost(log.partition)
 
     def _has_handshake(self, member: int) -> bool:
         """Return whether this process has completed a handshake with a member.
 
-        In the handshake, the member reports the latest start of this node's store that it has seen.
-        Without that report, this node cannot know whether its own disk was rolled back.
+        In the handshake, the member reports the last startup of this node that it knows of. This
+        node needs that report to detect that its own disk was rolled back to an older state.
         """
         return member in self._handshaken
 
@@ -357,13 +365,14 @@ class RaftGroups:
         return me in ring.next_owners(partition) and me not in ring.owners(partition)
 
     def _try_become_voting(self, log: RaftLog) -> bool:
-        """Make a non-voting replica voting if it has caught up. Return whether it is voting."""
+        """Let a non-voting replica vote once it has caught up. Return whether it may vote."""
         if not log.is_readable:
             return False
         if not log.is_voting and log.in_sync_epoch != NEVER:
             replica = self._partitions.get(log.partition)
             unsynced_peers = len({*replica.awaited, *replica.unsynced_owners})
-            # A future owner may lack one peer, because a move can finish without a dead owner.
+            # A node to which the partition is moving need not have synced with one of the peers.
+            # That peer may be a dead owner, which must not block the move.
             tolerated = 1 if self._is_future_owner(log.partition) else 0
             if unsynced_peers <= tolerated and log.in_sync_epoch == self.epoch_of(log.partition):
                 log.is_voting = True
@@ -373,8 +382,8 @@ class RaftGroups:
     def is_ready(self, partition: int) -> bool:
         """Return whether this node has the committed entries that it needs to become an owner.
 
-        This matters for future owners in the primary region, and for the owners in the next primary
-        region.
+        This matters when a partition is moving to this node within the primary region, and when
+        this node's region is being promoted to primary.
         """
         primary_region = self.primary_region
         if not primary_region.is_here and (
@@ -482,7 +491,10 @@ class RaftGroups:
             log.leadership.send_heartbeats(log.leadership.followers)
 
     def campaign_if_leaderless(self, log: RaftLog) -> None:
-        """Start an election, unless another node is the leader or may still prove to be."""
+        """Start an election, unless another node is the leader.
+
+        A quiet leader is first given time to respond to a request for a heartbeat.
+        """
         if self._active_leader(log) in (NO_LEADER_ID, self.me):
             self.campaign(log)
         elif self.env.now - log.leader_contact_at < LEADER_CONTACT_US:
@@ -490,10 +502,10 @@ class RaftGroups:
 
     @property
     def logs_behind(self) -> int:
-        """The number of this node's logs that are not fully available.
+        """The number of this node's Raft logs that are not fully available.
 
-        A log counts if this replica is non-voting or cannot reach a majority. In the next primary
-        region, a log counts until it has caught up.
+        A log is included if this replica may not vote yet or cannot reach a majority. In a region
+        that is being promoted to primary, a log is included until it has caught up with the leader.
         """
         if self.primary_region.is_moving_here:
             owned = self.ring.partitions_of(self.me)
@@ -520,8 +532,8 @@ class RaftGroups:
             case RequestVoteResponse():
                 self._on_vote(member, message)
             case _:
-                # The message asks a leader for heartbeats. If the leader itself has sent it, it
-                # transfers the leadership to this node.
+                # This message has two meanings. A follower sends it to ask the leader for a
+                # heartbeat. The leader sends it to transfer its leadership to the receiver.
                 leader = self.leaders.get(partition)
                 if leader is not None:
                     leader.send_heartbeats(leader.followers)
@@ -544,7 +556,8 @@ class RaftGroups:
             # Without reading the log, this node cannot tell whether the candidate is up to date.
             return
         if not request.last_index and not log.is_voting and self._partitions.behind[partition]:
-            # This is the log's first election. The replica may have caught up by the next attempt.
+            # Do not vote in a log's first election while this replica is still catching up, because
+            # the new leader would conclude that data was lost. The candidate will try again.
             return
         leader_id = self._active_leader(log)
         if leader_id not in (NO_LEADER_ID, member, request.transferred_by):
@@ -564,8 +577,8 @@ class RaftGroups:
         if granted:
             self._postpone_election(partition)
         elif is_candidate_behind and request.term == log.term:
-            # The candidate's log is behind this one. Start an election at once, before that
-            # candidate tries again.
+            # This node's log is more up to date than the candidate's. Clear the election timeout,
+            # so that this node can start an election before that candidate tries again.
             self._next_election_at.pop(partition, None)
             self.campaign(log)
 
@@ -586,7 +599,9 @@ class RaftGroups:
     def on_connected(self, member: int) -> None:
         """Send the terms of all logs to a newly connected member, which may have a new disk."""
         for members in self._remote_logs.values():
-            members.pop(member, None)  # The member reports its logs again on this connection.
+            # Forget which logs the member has reported, because it reports them again on the new
+            # connection.
+            members.pop(member, None)
         logs = self._logs
         terms = [
             (partition, logs[partition].term if partition in logs else term)
@@ -596,9 +611,10 @@ class RaftGroups:
             self.env.send(member, RaftTerms(terms))
 
     def _on_terms(self, member: int, terms: list[tuple[int, int]]) -> None:
-        """Record the logs and terms that another member has reported.
+        """Record the Raft logs and terms that another member has reported.
 
-        If the local copy of such a partition is incomplete, its replica starts as non-voting.
+        If this node owns a reported partition and lacks some of its records, it may have lost its
+        log, so its replica starts as non-voting.
         """
         for partition, term in terms:
             if not 0 <= partition < self.ring.partitions:
@@ -607,11 +623,13 @@ class RaftGroups:
                 not self.primary_region.is_here
                 or self._partitions.get(partition).role < ReplicaRole.PENDING
             ):
-                # The partition may move to this node later.
+                # Remember that the log exists, in case the partition moves to this node later.
                 self._remote_logs.setdefault(partition, {})[member] = None
                 continue
             if partition not in self._known_terms and self._partitions.get(partition).complete:
-                continue  # The local copy is complete, so this node has not lost a log.
+                # This node has all of the partition's records, so it cannot have lost a Raft log
+                # with its disk.
+                continue
             log = self.open(partition)
             if term > log.term and not log.is_voting:
                 self.enter_term(log, term)
@@ -648,8 +666,8 @@ class RaftGroups:
     def on_topology(self, changed: list[int]) -> None:
         """Step down in partitions whose assignment has changed, and announce their logs.
 
-        Without the announcement, a future owner would not learn of a log that has no leader, and
-        might start a second one.
+        A node to which a partition is moving normally learns of the log from its leader. If there
+        is no leader, only this announcement keeps that node from starting a second log.
         """
         terms: dict[int, list[tuple[int, int]]] = {}
         for partition in changed:
@@ -708,7 +726,7 @@ class RaftGroups:
             self._check_next_batch()
 
     def _create_all_logs(self) -> None:
-        """Create a log for every partition, so that the next primary region cannot miss one."""
+        """Create a log for every partition, so that the region being promoted receives them all."""
         for partition in self.ring.partitions_of(self.me):
             if (
                 partition not in self._known_terms
@@ -740,8 +758,8 @@ class RaftGroups:
             if leader_id == NO_LEADER_ID:
                 self.campaign(log)
             elif not log.is_voting:
-                # The leader may believe that this replica is in sync, and would then send nothing
-                # more.
+                # Ask the leader for a heartbeat. An idle leader sends nothing on its own to a
+                # replica that it believes to be up to date.
                 self.env.send(leader_id, RaftWakeUp(partition))
                 if self.primary_region.is_moving_here:
                     self.primary_region.sync_learner(partition)
@@ -780,7 +798,8 @@ class RaftGroups:
         return (
             log.applied_index < log.last_index
             or not log.is_voting
-            # An election was started, and its candidate may lack entries that this replica has.
+            # An election was started in a term that has produced no entry here. That candidate may
+            # be unable to win, because it may lack entries that this replica has.
             or log.term > log.last_term
             or not self.ring.is_settled(log.partition)
             or self.primary_region.learners(log.partition) != ()

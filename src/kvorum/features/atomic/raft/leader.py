@@ -54,7 +54,8 @@ APPEND_BYTES_MAX: Final = 64 << 10
 HEARTBEAT_ALL_AFTER_US: Final = 10_000
 # The longest pause between two attempts to reach a follower that accepts nothing.
 RETRY_PAUSE_MAX_US: Final = 100_000
-# The number of indexes that are skipped when most disks have lost committed entries.
+# If most replicas have lost their disks, the new leader skips this many log indexes. New records
+# then have higher indexes than any records that survived.
 DATA_LOSS_INDEX_GAP: Final = 1 << 32
 
 
@@ -65,7 +66,8 @@ class PendingRequest(ABC):
 
     def __init__(self) -> None:
         self.log_index = 0  # The entry at this index must be committed before the response is sent.
-        # A majority must also have acknowledged this round of heartbeats, unless it is 0.
+        # The sequence number of the round of heartbeats that a majority must acknowledge before the
+        # response is sent, or 0 if no heartbeat is needed.
         self.read_seq: int = 0
 
     @abstractmethod
@@ -74,7 +76,7 @@ class PendingRequest(ABC):
 
     @abstractmethod
     def on_leadership_lost(self) -> None:
-        """Continue with the next leader. The request's entry may or may not be committed."""
+        """Hand the request to the next leader. Its log entry may or may not be committed."""
 
 
 class FollowerProgress:
@@ -109,14 +111,17 @@ class FollowerProgress:
         # Incremented whenever entries must be sent again, so that responses to earlier requests can
         # be ignored.
         self.attempt = 0
-        # Whether the last send failed. The leader then waits until ``retry_at``.
+        # Whether the last request to this follower failed. If so, nothing more is sent to it until
+        # ``retry_at``.
         self.paused = False
         # The time of the first failure since the last successful response, or 0 if there was none.
         self.paused_at = 0
         self.retry_at = 0
         # Whether the follower may be counted in a quorum, according to its last response.
         self.is_voting = True
-        self.is_learner = False  # Whether this is an owner in the next primary region.
+        # Whether this replica is a learner: it receives entries because its region is being
+        # promoted to primary, but does not vote.
+        self.is_learner = False
 
     def pause(self, now: int) -> None:
         """Schedule a retry. The delay grows with the time for which sends have been failing."""
@@ -189,7 +194,7 @@ class _AppendResponseHandler(ReplyHandler):
 
     @override
     def on_lost(self, peer: int) -> None:
-        """Reset the match index, because the follower may come back with a different disk."""
+        """Forget which entries the follower has, because it may reconnect with a different disk."""
         if self._attempt == self._follower.attempt:
             self._follower.match_index = 0
         self._retry_later()
@@ -258,11 +263,13 @@ class RaftLeader:
         self.replicas: ReplicaSet = groups.replica_sets.of(self._routing_key)
         replicas = self.replicas
         self.followers = [FollowerProgress(replica) for replica in replicas.remote_replicas]
-        # Bit masks of replicas. A commit requires a majority of each mask.
+        # Each bit mask is a set of replicas, and a commit requires a majority of every set. There
+        # are two sets (the old and the new owners) while the partition moves.
         self._quorum_masks = replicas.sets or (replicas.owner_mask,)
         self.volatile_mask: int = replicas.volatile
-        # Bit mask of the owners in the next primary region. It is 0 unless commits and reads
-        # require a majority of them.
+        # Bit mask of the learners, which are the owners in the region that is being promoted to
+        # primary. It is set only in the last phase of the promotion, when commits and reads also
+        # need a majority of the learners. Otherwise it is 0.
         self.learner_mask = 0
         self._add_learners(groups.primary_region)
         self.term = next_term(log.term, groups.me)
@@ -271,7 +278,7 @@ class RaftLeader:
         self._term_start_index = 0  # The index of the no-op entry with which this term began.
         # The highest index that has been synced to this node's own disk in this term.
         self._synced_index = 0
-        # The newest stored record of each engine key that is changed by an unapplied entry.
+        # The newest record of each key that was changed by a log entry that is not applied yet.
         self.unapplied_records: dict[bytes, bytes] = {}
         self.commit_index: int = log.applied_index
         self.read_seq: int = 0  # The sequence number of the latest round of heartbeats.
@@ -284,9 +291,10 @@ class RaftLeader:
 
     @property
     def role(self) -> Role:
-        """This node's role in this object's term. It stays ``FOLLOWER`` after stepping down.
+        """This node's role in the term for which this object was created.
 
-        Responses and disk syncs can still arrive then, so their handlers must check the role.
+        After the node steps down, the role is always ``FOLLOWER``. Responses and disk syncs can
+        still arrive then, so their handlers must check the role.
         """
         log = self.log
         return log.role if log.leadership is self else Role.FOLLOWER
@@ -295,13 +303,13 @@ class RaftLeader:
     def regions(self) -> list[list[RemoteReplica]]:
         """The partition's owners in each other region, which receive the committed records.
 
-        They are looked up each time, because a leader stays in office when a region is added or
-        the partition moves within another region.
+        The result is not cached, because these owners can change during the leader's term, for
+        example when a region is added.
         """
         return self.groups.replica_sets.of(self._routing_key).regions
 
     def _add_learners(self, primary_region: PrimaryRegion) -> None:
-        """Add the owners in the next primary region as learners, which receive all entries."""
+        """Add the owners in the region being promoted as learners, which receive all entries."""
         bit = 1 << len(self.replicas.bits)
         for member in primary_region.learners(self.log.partition):
             env = self.groups.env
@@ -350,14 +358,16 @@ class RaftLeader:
         if 2 * voting > len(self._owners):
             self._become_leader()
         elif len(self._votes) == len(self._owners):
-            # All owners have voted, so no other log can be more up to date. If most of them have
-            # lost data, their records may come from entries at any index. The log then skips far
-            # ahead, so that new records supersede all of those.
+            # All owners have voted for this node, so no log is more up to date than this one. But
+            # if most owners have lost data, records from lost entries with higher indexes may still
+            # exist. In that case, skip far ahead in the log, so that new records supersede the old
+            # ones.
             log = self.log
             if log.last_index and 2 * voting < len(self._owners):
                 self.groups.state_machine.apply(log, log.last_index)
                 if log.applied_index < log.last_index:
-                    # The storage engine is unavailable. The next election continues from here.
+                    # The storage engine is unavailable, so this node cannot become the leader now.
+                    # A later election will try again.
                     return
                 log.skip_to(log.last_index + DATA_LOSS_INDEX_GAP)
                 self.groups.env.report("changes_forgotten", partition=log.partition)
@@ -366,7 +376,7 @@ class RaftLeader:
             self._become_leader()
 
     def _become_leader(self) -> None:
-        """Take office, and append the no-op entry of this term (section 8)."""
+        """Become the leader, and append the no-op entry that begins this term (section 8)."""
         log, groups = self.log, self.groups
         log.in_sync_epoch = groups.epoch_of(log.partition)
         put_id = NO_PUT_ID if log.last_term else FIRST_ENTRY_ID
@@ -378,8 +388,9 @@ class RaftLeader:
             log.save()
         assert self.term == log.term, "an election is won only in the current term"
         log.become_leader()
-        # During the election, a rival's log with lower indexes may have replaced this one. The
-        # commit index from the start of the election would then cover entries that no follower has.
+        # Lower the commit index if necessary. During the election, another leader may have replaced
+        # this node's log with one that has lower indexes. The old commit index would then mark
+        # entries as committed that no follower has.
         self.commit_index = min(self.commit_index, log.applied_index)
         self._term_start_index = log.last_index + 1
         for follower in self.followers:
@@ -431,7 +442,8 @@ class RaftLeader:
                 operation_first = first
                 operation, last_index = self._build_append_entries(first, oldest)
                 if not operation:
-                    # An entry is damaged on this node. Another owner may have an intact copy.
+                    # An entry is damaged on this node, so it cannot be sent. Step down, so that an
+                    # owner with an intact copy can become the leader.
                     groups.step_down(log)
                     return
             link = follower.link
@@ -465,8 +477,9 @@ class RaftLeader:
         prev_index, last_index = first - 1, first - 1 + len(entries)
         prev_term = self.term if prev_index >= self._term_start_index else log.term_at(prev_index)
         if first == oldest <= log.compacted_index and not log.has_full_history:
-            # The previous entry has been deleted. Any nonzero term tells the follower that it
-            # existed.
+            # The entry before ``first`` has been deleted, so its term is unknown. Send the term of
+            # ``first`` in its place, because a term of 0 would tell the follower that the log
+            # begins here.
             prev_term = log.term_at(first)
         flags = (IN_SYNC if last_index == log.last_index else 0) | (
             LOG_START if first == oldest else 0
@@ -492,9 +505,10 @@ class RaftLeader:
             self.groups.active_leaders[self.log.partition] = self
 
     def confirm_leadership(self) -> int:
-        """Return the round of heartbeats whose acknowledgment proves that this node still leads.
+        """Return the sequence number of the heartbeats that a read must wait for.
 
-        This starts a new round, unless one was already sent in this event loop iteration.
+        Once a majority acknowledges these heartbeats, this node is known to still be the leader.
+        New heartbeats are sent unless some were already sent in this event loop iteration.
         """
         if self._heartbeat_at != self.groups.env.now:
             responsive = [
@@ -560,8 +574,8 @@ class RaftLeader:
             if (follower.retry_at <= now if follower.paused else follower.next_index <= last)
         ]
         self.send_entries(due)
-        # Paused followers do not count as remaining work. They are retried when they reconnect, and
-        # in every probe interval.
+        # Followers that are waiting for a retry do not count as remaining work. They are retried
+        # when they reconnect, and by the periodic check of the logs.
         return len(self.pending) > 0 or any(not follower.paused for follower in due)
 
     @property
@@ -580,9 +594,10 @@ class RaftLeader:
     # Committing entries and confirming reads (sections 5.4.2 and 8).
 
     def wait_for_commit(self, request: PendingRequest, written: bool) -> None:
-        """Queue a request until the current last entry is committed.
+        """Queue a request until the entry that is now last in the log has been committed.
 
-        A request that has not ``written`` an entry also waits for a round of heartbeats.
+        If the request has appended no entry (``written`` is false), it also waits until a majority
+        has acknowledged a heartbeat.
         """
         request.log_index = self.log.last_index
         if not written:
@@ -628,7 +643,7 @@ class RaftLeader:
         self.groups.state_machine.apply(self.log, index)
 
     def _is_on_quorum(self, index: int) -> bool:
-        """Return whether an entry is on the disks of a majority of every quorum mask."""
+        """Return whether an entry is on disk on a majority of each required set of replicas."""
         holders = self.replicas_with(index)
         return all(2 * count_bits(holders & mask) > count_bits(mask) for mask in self._quorum_masks)
 
@@ -665,7 +680,7 @@ class RaftLeader:
         return mask
 
     def on_disconnected(self, member: int) -> None:
-        """Reset a follower's match index, because it may come back with a different disk."""
+        """Forget which entries a follower has, because it may reconnect with a different disk."""
         for follower in self.followers:
             if follower.member == member:
                 follower.attempt += 1
@@ -676,7 +691,7 @@ class RaftLeader:
                 self.pause(follower)
 
     def release_pending(self) -> None:
-        """Hand the pending requests back, so that they are sent to the next leader."""
+        """Release the requests that wait for a commit, so that they go to the next leader."""
         pending, self.pending = self.pending, deque()
         for request in pending:
             request.on_leadership_lost()

@@ -55,18 +55,20 @@ from kvorum.storage.store import Store
 if TYPE_CHECKING:
     from kvorum.features.atomic.raft.leader import RaftLeader
 
-NO_LEADER_ID: Final = 0  # In place of a member id: no leader is known.
-NEVER: Final = -1  # In place of a time or an epoch: the event has not happened yet.
+NO_LEADER_ID: Final = 0  # The value of a leader's member id while no leader is known.
+NEVER: Final = -1  # The value of a time or epoch field whose event has not happened yet.
 # The applied index is saved after this many entries. After a restart, the entries since the last
 # save are applied again, which is harmless.
 SAVE_AFTER_ENTRIES: Final = 256
 SCAN_ENTRIES: Final = 1024
-# While a log is being written to, its compaction points are at least this many entries apart.
+# The log is compacted in batches. While it is being written to, each batch has at least this many
+# entries.
 COMPACTION_ENTRIES_MIN: Final = 64
 
-# The persistent state: term, compacted index, compacted term, applied index, in-sync epoch plus 1,
-# voting flag and retained bytes. ``max_record_index`` follows if it is not 0. Later releases may
-# append further fields.
+# The layout of a log's persistent state. The fields are ``term``, ``compacted_index``,
+# ``compacted_term``, ``applied_index``, ``in_sync_epoch`` + 1, ``is_voting`` and
+# ``retained_bytes``. ``max_record_index`` is appended if it is not 0. Later releases may append
+# further fields.
 _state: Final = Struct("<QQQQQBQ")
 
 
@@ -84,10 +86,12 @@ class _CompactionPoint:
     __slots__ = ("created_at", "index", "size_bytes", "term")
 
     def __init__(self, created_at: int, index: int, term: int, size_bytes: int) -> None:
-        self.created_at = created_at  # On this node's clock for put ids.
+        # When the point was created, on the steady clock that measures the age of retried puts.
+        self.created_at = created_at
         self.index = index
         self.term = term
-        self.size_bytes = size_bytes  # The size of the entries since the previous point.
+        # The total size of the log entries between the previous compaction point and this one.
+        self.size_bytes = size_bytes
 
 
 def leader_of_term(term: int) -> int:
@@ -161,7 +165,7 @@ class RaftLog:
     ) -> None:
         """Load a log from its persistent ``state``, which is empty if it is missing or damaged.
 
-        ``clock`` returns the time on this node's clock for put ids.
+        ``clock`` returns the time on the steady clock that measures the age of retried puts.
         """
         self._store = store
         self._clock = clock
@@ -172,38 +176,46 @@ class RaftLog:
         # The last entry whose records have been written (``lastApplied`` in the paper).
         self.applied_index = 0
         self.min_match_index = 0  # The highest index that every replica is known to have.
-        self.size_bytes = 0  # The total size of the entries that are not compacted.
+        self.size_bytes = 0  # The total size of the entries after ``compacted_index``.
         self.first_stored_index = 1  # The index of the oldest entry that is still on disk.
-        self.retained_bytes = 0  # The total size of the compacted entries that are still on disk.
-        # The value of ``retained_bytes`` that is included in the node's total (``retention.py``).
+        # The total size of the entries that were applied and compacted, but stay on disk for change
+        # feed consumers.
+        self.retained_bytes = 0
+        # The node limits the sum of ``retained_bytes`` over all logs (``retention.py``). This is
+        # the amount that was last added to that sum for this log.
         self.accounted_bytes = 0
         # The last topology epoch in which this replica had the leader's entire log.
         self.in_sync_epoch = NEVER
-        # Whether this replica has never heard of a log, and has stored nothing.
+        # Whether this is only a placeholder: the node has stored nothing for the partition's log,
+        # and does not know that one exists.
         self.is_uninitialized = is_uninitialized
         self.is_voting = False
         self.last_index = self.last_term = 0
-        # The highest record index that exceeded the index of its entry, which can happen after
-        # a restore (``features/atomic/mutations.py``), or 0.
+        # A record's index (its version number) normally equals the index of the log entry that
+        # wrote it, but can be higher after a restore from a backup. This is the highest such record
+        # index, or 0 if there was none.
         self.max_record_index = 0
         # The entries after ``applied_index``, each with the records that it writes.
         self.unapplied: list[tuple[bytes, Records]] = []
-        # The log index of each put that its client may still retry, by put id.
+        # Maps the unique id of each recent put to its log index, so that a retry of the put is
+        # recognized and not written twice.
         self.index_by_put_id: dict[bytes, int] = {}
-        self._compaction_points: deque[_CompactionPoint] = deque()  # Oldest first.
-        # The number of compaction points that are older than any put that may still be retried.
+        # The positions up to which the log can later be compacted, oldest first.
+        self._compaction_points: deque[_CompactionPoint] = deque()
+        # The number of compaction points that are so old that no client can still retry a put from
+        # before them.
         self._expired_points = 0
         self._bytes_since_point = 0  # The bytes appended since the last compaction point.
         self._last_index_seen = 0  # The last index at the previous call of ``compact``.
         self._first_stored_time = 0  # The time of the oldest entry on disk, or 0 if it is unknown.
-        # Puts that were first sent before this time, on the clock for put ids, may be missing from
-        # ``index_by_put_id``.
+        # ``index_by_put_id`` is complete only for puts that were first sent at or after this time.
+        # The time is on the steady clock that measures the age of retried puts.
         self.put_ids_since = 0
         # The member id of the leader of the current term, if it is known.
         self.leader_id = NO_LEADER_ID
         self.leader_contact_at = NEVER  # When this replica last heard from the leader.
         self.role = Role.FOLLOWER
-        # This node's state as candidate or leader. It is None exactly when it is a follower.
+        # This node's state as the candidate or leader, or None while it is a follower.
         self.leadership: RaftLeader | None = None
         self._saved_applied_index = 0  # The applied index in the persistent state.
         # Whether the entries could be read from the storage engine. Until they can, this replica
@@ -257,7 +269,8 @@ class RaftLog:
         self.applied_index = min(self.applied_index, self.last_index)
         end_key = self._key(self.last_index + 1)
         if low > end_key or self._store.buffer.holds_damaged(end_key, high):
-            # An entry is damaged, so the entries after it must be discarded as well.
+            # An entry is damaged, so it and all later entries are discarded. The replica has thus
+            # lost entries, and must not vote until it has caught up.
             self.become_non_voting()
             self._store.drop_range(end_key, high)
 
@@ -285,7 +298,7 @@ class RaftLog:
         self._store.put(raft_state_key(self.partition), state)
 
     def become_non_voting(self) -> None:
-        """Leave all quorums until this replica has caught up, because it has lost entries."""
+        """Stop voting and counting toward commits until the lost entries have been recovered."""
         self.is_voting = False
         self.in_sync_epoch = NEVER
         self.save()
@@ -320,7 +333,7 @@ class RaftLog:
 
     @property
     def next_record_index(self) -> int:
-        """The lowest record index that the next entry may assign."""
+        """The lowest record index (version number) that the next entry may give to a record."""
         return max(self.last_index, self.max_record_index) + 1
 
     def is_more_up_to_date(self, last_term: int, last_index: int) -> bool:
@@ -400,8 +413,8 @@ class RaftLog:
     def starts_after(self, index: int, term: int) -> bool:
         """Return whether this log began after the entry with the given index and term.
 
-        That entry then belongs to a different log, which another leader started at an earlier time
-        on its own clock.
+        If so, that entry is not part of this log. This happens when two leaders each start a log
+        for the same partition, because each log starts at its leader's wall time.
         """
         return not self.compacted_term and (
             index < self.compacted_index or (index == self.compacted_index and term != 0)
@@ -428,9 +441,10 @@ class RaftLog:
     def truncate_stale(self, leader_last_index: int, term: int) -> None:
         """Remove unapplied entries of earlier terms beyond the end of the current leader's log.
 
-        The leader's first entry normally replaces them. They remain only if this node has applied
-        another entry at that index, which a leader with a rolled-back disk can cause. They can
-        never be committed, and would keep a ``LogDrain`` waiting until the next write.
+        Normally the leader's first entry conflicts with such entries and removes them. That fails
+        if this node has already applied an entry at that index, which can happen after the leader's
+        disk was rolled back. The leftover entries can never be committed, so a ``LogDrain`` would
+        wait for them until the next write.
         """
         first = max(leader_last_index, self.applied_index) + 1
         if first <= self.last_index and self.last_term < term:
@@ -447,9 +461,9 @@ class RaftLog:
     def compact(self, before: int, bytes_max: int) -> bool:
         """Forget the ids of puts older than ``before``, and compact the log.
 
-        Clients no longer retry those puts, so their entries are compacted once all replicas have
+        Clients no longer retry such old puts, so their entries are compacted once all replicas have
         them. While the log is larger than ``bytes_max``, newer applied entries are compacted too.
-        Return whether the log still has newer puts.
+        Return whether the log still has puts that are newer than ``before``.
         """
         points, compacted_before = self._compaction_points, self.compacted_index
         last_point_index = points[-1].index if points else compacted_before
@@ -493,10 +507,11 @@ class RaftLog:
         return expired < len(points) or self._bytes_since_point > 0
 
     def delete_compacted(self, before: int, bytes_max: int) -> bool:
-        """Delete a batch of compacted entries that are older than the wall time ``before``.
+        """Delete from disk a batch of the old entries that are kept for change feeds.
 
-        Newer compacted entries are deleted too while their total size exceeds ``bytes_max``. Return
-        whether there may be more to delete.
+        Entries that are older than the wall time ``before`` are deleted. Newer ones are deleted too
+        while the compacted entries take more than ``bytes_max`` bytes. Return whether there may be
+        more to delete.
         """
         if self._first_stored_time >= before and self.retained_bytes <= bytes_max:
             return False
@@ -548,7 +563,8 @@ class RaftLog:
 
         This takes the place of InstallSnapshot (section 7).
         """
-        # This must be saved first, because the node may crash between the two steps.
+        # Save the non-voting state before deleting the entries. Otherwise a crash between the two
+        # steps would leave a voting replica that has lost its entries.
         self.become_non_voting()
         self.start_after(index, term)
         self.put_ids_since = self._clock()

@@ -8,13 +8,15 @@ from typing import Final
 
 from kvorum.features.atomic.raft.groups import RaftGroups
 
-LOADED_AT_ONCE: Final = 32  # Loading a log reads all its entries, and may start an election.
+# Maximum number of Raft logs that are loaded in one step. The number is limited because loading a
+# log reads all its entries and may start an election.
+LOADED_AT_ONCE: Final = 32
 
 
 class LogDrain:
-    """One wait for the logs to be applied.
+    """Waits until the entries that are now in this node's Raft logs have been applied.
 
-    This class only opens the logs. The periodic check in ``RaftGroups`` then applies them.
+    This class only opens the logs. The periodic check in ``RaftGroups`` then applies their entries.
     """
 
     __slots__ = ("_groups", "_last_indexes")
@@ -23,7 +25,8 @@ class LogDrain:
         self._groups = groups
         # The index to wait for in each partition, or None until the partition's log has been read.
         self._last_indexes: dict[int, int | None] = {}
-        # Logs outside the primary region contain only writes that another region accepted.
+        # Only the primary region acknowledges writes to atomic tables, so a node in another region
+        # has nothing to wait for.
         if groups.primary_region.is_here:
             self._last_indexes = dict.fromkeys(groups.partitions)
 

@@ -23,7 +23,7 @@ from kvorum.protocol.replicas.partition_state import NOT_READY, Partitions
 
 
 class PrimaryRegion:
-    """The owners of all Raft logs in the current topology, and their reachability."""
+    """Says which nodes own each partition's Raft log, and which of them are reachable."""
 
     __slots__ = (
         "_anti_entropy",
@@ -67,17 +67,21 @@ class PrimaryRegion:
         self._no_partitions = [NOT_READY] * ring.partitions
         # The partition assignments of the primary region, if this node is in another region.
         self._assignments: Entries = ()
-        # The partition assignments of the next primary region, if a change is in progress.
+        # The partition assignments of the region that is being promoted to primary, if any.
         self._next_assignments: Entries = ()
-        self._change_epoch = 0  # The epoch of the latest step in a change of the primary region.
+        # The topology epoch in which the promotion of a new primary region last advanced.
+        self._change_epoch = 0
         self.region = ""
         self.is_here = True
         self.is_moving_here = False  # Whether this node's region is becoming the primary region.
-        self.is_joint = False  # Whether commits and reads require a majority of the learners.
+        # Whether a promotion is in its joint consensus phase. Commits and reads then also require a
+        # majority of the owners in the region that is being promoted.
+        self.is_joint = False
         # Whether the latest topology declared the former primary region lost, along with its logs.
         self.is_lost = False
         self._removals = len(ring.topology.removals)
-        # The tables of ``Partitions`` on which ``owns`` and ``accepts_entries`` are based.
+        # Shortcuts to the per-partition lists in ``Partitions`` that say which role this node has.
+        # ``owns`` and ``accepts_entries`` read them.
         self.owned = partitions.owned
         self.replicated = partitions.writable
         self.on_topology()
@@ -85,7 +89,7 @@ class PrimaryRegion:
     def on_topology(self) -> bool:
         """Read the primary region from the current topology. Return whether it has changed.
 
-        Each step of a planned change also counts as a change.
+        The result is also True whenever the promotion of another region advances by one step.
         """
         ring, partitions = self._ring, self._partitions
         topology, change = ring.topology, ring.topology.home_change
@@ -123,7 +127,7 @@ class PrimaryRegion:
         return self._ring.owners(partition) if self.is_here else self._assignments[partition].owners
 
     def learners(self, partition: int) -> tuple[int, ...]:
-        """Return a partition's owners in the next primary region, if there is one."""
+        """Return a partition's owners in the region being promoted to primary, if any."""
         return self._next_assignments[partition].owners if self._next_assignments else ()
 
     def epoch_of(self, partition: int) -> int:
@@ -142,11 +146,11 @@ class PrimaryRegion:
         return self._next_assignments != ()
 
     def sync_learner(self, partition: int, restart: bool = False) -> None:
-        """Make this learner run anti-entropy with the primary region for a partition.
+        """Make this node, a Raft learner, run anti-entropy with the primary region's owners.
 
-        This delivers the records that were written before the first entry of the learner's log.
-        Without ``restart``, it happens only if a peer that the learner was waiting for is no longer
-        an owner.
+        Anti-entropy delivers the partition's records that were written before the first entry of
+        the learner's log. Unless ``restart`` is set, a new run is required only if one of the peers
+        that the learner was waiting for is no longer an owner.
         """
         if not self._ring.is_owner(self._me, partition):
             return
@@ -165,7 +169,7 @@ class PrimaryRegion:
         return self._peer_features.volatile.get(member, False)
 
     def oldest_epoch(self, partition: int) -> int:
-        """Return the lowest epoch in which an AppendEntries request is accepted."""
+        """Return the oldest topology epoch from which AppendEntries requests are accepted."""
         if self.is_here and not self._change_epoch:
             return self._partitions.epochs[partition]
         return self.epoch_of(partition)
@@ -191,9 +195,10 @@ class PrimaryRegion:
         return ", ".join([member.name for member in missing_members if member is not None])
 
     def route(self, partition: int) -> list[int]:
-        """Return the reachable owners of a log, for forwarding from another region.
+        """Return the reachable owners of a log, to which another region can forward a request.
 
-        The best choice comes last. It is the first owner, which is the leader unless it has failed.
+        The list is ordered from the worst to the best choice. The best choice is the first owner in
+        the preference list, because that owner is the leader unless it has failed.
         """
         return self._by_responsiveness(self.owners(partition))[::-1]
 

@@ -4,12 +4,15 @@ from typing import Final
 
 from kvorum.features.atomic.raft.log import RaftLog
 
-RETENTION_US: Final = 86_400_000_000  # Compacted entries are kept for one day.
-RETAINED_BYTES_MAX: Final = 1 << 30  # The limit on the size of all compacted entries on one node.
+# Applied Raft log entries stay on disk for one day, so that change feed consumers can read them.
+RETENTION_US: Final = 86_400_000_000
+# The limit on the total size of the old Raft log entries that one node keeps for change feed
+# consumers.
+RETAINED_BYTES_MAX: Final = 1 << 30
 
 
 class Retention:
-    """Tracks and limits the size of the compacted entries in all logs of one node."""
+    """Limits the disk space of the old log entries that one node keeps for change feeds."""
 
     __slots__ = ("_bytes",)
 
@@ -17,11 +20,11 @@ class Retention:
         self._bytes = 0  # The sum of ``accounted_bytes`` over all logs.
 
     def enforce(self, log: RaftLog, wall: int, log_count: int) -> bool:
-        """Delete a log's compacted entries that are over a day old. Return whether more may be due.
+        """Delete a log's compacted entries that are over a day old.
 
-        Newer entries are deleted only if the node's total exceeds the limit, and then only from
-        logs that use more than an equal share. This lets a few busy partitions use most of the
-        space.
+        Newer entries are deleted only if all logs together exceed the node's size limit, and then
+        only from logs that use more than an equal share. A few busy partitions can therefore use
+        most of the space. Return whether there may be more to delete.
         """
         self._bytes += log.retained_bytes - log.accounted_bytes
         log.accounted_bytes = log.retained_bytes
@@ -30,5 +33,5 @@ class Retention:
         return log.delete_compacted(wall - RETENTION_US, bytes_max)
 
     def forget(self, log: RaftLog) -> None:
-        """Remove a deleted log from the total."""
+        """Subtract the size of a deleted log from the node's total."""
         self._bytes -= log.accounted_bytes
