@@ -50,7 +50,8 @@ PAGE_BYTES_MAX: Final = 256 << 10  # Maximum total size of the keys on one page.
 # Approximate maximum number of records that one owner examines for one page.
 EXAMINED_MAX: Final = 4096
 OWNER_TIMEOUT_US: Final = 3_000_000  # How long to wait for an owner's response.
-# Maximum number of concurrent pages for clients, and separately of scans for other members.
+# Maximum number of pages that this node fills for its clients at the same time. The scans that it
+# runs for other members have a separate limit of the same size.
 LISTINGS_MAX: Final = 64
 NOT_SERVED: Final = "not served here"
 
@@ -89,9 +90,10 @@ class _Page:
         self.keys: list[KeyPair] = []
         self.size = 0
         self.start = query.start or SPACE_RECORDS
-        self.end = b""  # The end of the range that was requested from the current owner.
+        # The end of the key range that was requested from the owner that is being asked.
+        self.end = b""
         self.tried: dict[int, None] = {}  # The owners that have already been asked for this range.
-        # The owners that refused this range because they are catching up.
+        # The owners that refused to list this key range because they may still be missing writes.
         self.catching_up: list[int] = []
 
 
@@ -155,12 +157,15 @@ class KeyListing(Task, Feature):
             owner = page.catching_up.pop(0)
             if owner in local and self._ask_for_page(page, partition, owner, caught_up_only=False):
                 return
-        # The client continues at this position, which must be a valid one for the first page too.
+        # The position from which the client requests its next page. The first page starts at an
+        # empty position, which is replaced here by the lowest valid one.
         position = max(page.start, SPACE_RECORDS + b"\0")
         self._finish(page, position, f"no owner of partition {partition} can list its keys")
 
     def _range_end(self, partition: int, owner: int) -> bytes:
-        """Return the end of the consecutive partitions from ``partition`` on that a member owns."""
+        """Return the key at which the member's consecutive partitions end, from
+        ``partition`` on.
+        """
         ring = self._core.ring
         while partition + 1 < ring.partitions and owner in ring.all_owners(partition + 1):
             partition += 1
@@ -215,7 +220,9 @@ class KeyListing(Task, Feature):
         at_end = start == SPACE_HINTS
         if (
             at_end
-            or start < page.end  # The owner has stopped early; the next page continues there.
+            # The owner stopped before the end of the requested range, so send the page now. The
+            # next page continues where the owner stopped.
+            or start < page.end
             or len(page.keys) >= page.query.limit
             or page.size > PAGE_BYTES_MAX
         ):
@@ -302,7 +309,8 @@ class KeyListing(Task, Feature):
         wall = self._core.clocks.wall
         query = scan.query
         rows = scan.scanner.read(records)
-        # The cost includes the records of other tables.
+        # Derive the number of examined records from the scan's cost, so that skipped records of
+        # other tables are counted too.
         scan.examined += scan.scanner.cost // RECORD_READ
         for key, copy in rows:
             partition_key = partition_key_of(copy)
@@ -317,7 +325,7 @@ class KeyListing(Task, Feature):
                     break
 
     def _end_scan(self, scan: _Scan, problem: str) -> None:
-        """Send the result of a scan. After an error, the result covers none of the range."""
+        """Send the result of a scan. After an error, report that nothing was scanned."""
         query = scan.query
         answer = LocalKeysResponse(query.request, scan.keys, scan.scanner.at)
         if problem:

@@ -40,7 +40,8 @@ from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.read_your_writes import AfterQuery
 
-# The interval between the starts of two rounds doubles from the minimum to the maximum.
+# The read is repeated in rounds until it finds the client's write. The interval between two rounds
+# starts at this value, and doubles up to ``ROUND_INTERVAL_MAX_US``.
 ROUND_INTERVAL_MIN_US: Final = 25_000
 ROUND_INTERVAL_MAX_US: Final = 400_000
 # Maximum number of characters of a key that are shown in an error message.
@@ -48,7 +49,7 @@ KEY_SHOWN_MAX: Final = 100
 
 
 class RemoteReplicaRead(ReplyHandler):
-    """One round's reads from all nodes in other regions that may have the write."""
+    """Queries all nodes in other regions for the write that the client must see."""
 
     __slots__ = ("awaited", "get", "missing")
 
@@ -56,7 +57,9 @@ class RemoteReplicaRead(ReplyHandler):
         self.wants_disk = False
         self.get = get
         self.awaited: dict[int, None] = {}  # Members whose responses are still expected.
-        self.missing: dict[int, None] = {}  # Members that failed to give a conclusive response.
+        # Members whose response was missing or unusable, so that they may still have the client's
+        # write.
+        self.missing: dict[int, None] = {}
 
     def send_to_all(self, members: list[int]) -> None:
         """Send the read to all of the given members that are reachable."""
@@ -68,9 +71,9 @@ class RemoteReplicaRead(ReplyHandler):
                 self.missing[member] = None
 
     def _send_to(self, link: Link) -> bool:
-        """Send the read to a member, or start connecting to it for the next round.
+        """Send the read to a member, and return whether it was sent.
 
-        Return whether the read was sent.
+        If the member is not connected, start connecting, so that the next attempt can reach it.
         """
         if link.alive:
             return self.get.send_remote_read(link, self.get.core.ring.epoch, self)
@@ -102,7 +105,8 @@ class RemoteReplicaRead(ReplyHandler):
         if status == USE_LARGE_CONNECTION and self._send_to(self.get.env.large_links[peer]):
             return
         if status == STALE_GENERATION and self.get.remote_read is self:
-            # The round restarts under the higher reap generation.
+            # The peer may have removed tombstones since this read began, so the read starts again
+            # under the peer's higher reap generation.
             self.get.on_refusal(peer, status, payload)
         else:
             self._on_member_done(peer, False)
@@ -124,7 +128,7 @@ class RemoteReplicaRead(ReplyHandler):
 
 
 class ReadYourWritesGet(GetCoordinator):
-    """One round of a get whose result must cover ``context``."""
+    """One attempt (round) of a get whose result must include the write in ``context``."""
 
     __slots__ = (
         "began_at",
@@ -149,15 +153,17 @@ class ReadYourWritesGet(GetCoordinator):
     ) -> None:
         super().__init__(core, client, request, table, key, partition_key, replicas)
         self.context = context
-        self.began_at = self.started_at  # The start time of the first round.
+        self.began_at = self.started_at  # When the first attempt (round) of this get began.
         self.round_interval_us = ROUND_INTERVAL_MIN_US
-        # The earliest start time of the next round.
+        # The earliest time at which the get may be attempted again.
         self.next_round_at = self.started_at + self.round_interval_us
-        # Whether this round has ended, and a timer will start the next one.
+        # Whether this attempt has ended without finding the client's write. A timer then starts the
+        # next attempt.
         self.is_between_rounds = False
-        # Set when the reads from other regions have been sent.
+        # The queries to the nodes in other regions, or None until they have been sent.
         self.remote_read: RemoteReplicaRead | None = None
-        # Whether all nodes responded in the previous round, and none had seen the write.
+        # Whether all nodes responded to the previous attempt and none had the client's write. If
+        # this attempt has the same result, the write is considered permanently gone.
         self.is_confirming_round = False
 
     @override
@@ -179,7 +185,7 @@ class ReadYourWritesGet(GetCoordinator):
 
     @override
     def on_quorum(self) -> None:
-        """Respond if the merged record covers the context, and otherwise query more nodes."""
+        """Respond if the result includes the client's write, and otherwise query more nodes."""
         if self.answered:
             return
         if has_seen(self.merged, self.context):
@@ -188,8 +194,8 @@ class ReadYourWritesGet(GetCoordinator):
             self._query_more_nodes()
 
     def _finish(self) -> None:
-        # A fallback node may have supplied the write, but must not be reported as part of the
-        # quorum.
+        # With a strict quorum, the response must not list fallback nodes as part of the quorum,
+        # even if one of them supplied the client's write.
         if not self.sloppy:
             self.counted &= ~self.replicas.substitute_mask
         self.started_at = self.began_at
@@ -197,15 +203,16 @@ class ReadYourWritesGet(GetCoordinator):
 
     @override
     def check_quorum(self) -> None:
-        """Keep searching for the write if a node fails after the quorum was reached."""
+        """Keep searching for the client's write if a node fails after the quorum was reached."""
         if count_bits(self.counted) >= self.r:
             self.on_quorum()
         elif not self.answered:
             super().check_quorum()
 
     def _query_more_nodes(self) -> None:
-        """Query the other owners, their substitutes and other regions, then end the round."""
-        self.unqueried_owners = []  # The remaining owners are all queried at once below.
+        """Query all remaining nodes that may have the client's write, then end this attempt."""
+        # Clear the list, because all remaining owners are queried at once below.
+        self.unqueried_owners = []
         for replicas in (self.replicas.other_owners, self.replicas.substitutes):
             for replica in replicas:
                 if not self.queried & replica.bit:
@@ -244,7 +251,11 @@ class ReadYourWritesGet(GetCoordinator):
         super().on_stale_generation(stale)
 
     def _end_round(self) -> None:
-        """Respond if the write is gone, or else wait for unavailable members or a new round."""
+        """End an attempt that has not found the client's write.
+
+        Respond if the write is permanently gone. Otherwise wait for unavailable members, or for the
+        next attempt.
+        """
         if self.is_between_rounds:
             # The round has already ended, and this late response did not contain the write either.
             return
@@ -266,7 +277,7 @@ class ReadYourWritesGet(GetCoordinator):
 
     @property
     def _is_complete(self) -> bool:
-        """Whether all nodes that may have the write have given a conclusive response."""
+        """Whether every node that may have the client's write has sent a usable response."""
         ring = self.core.ring
         if self._unconfirmed_mask or (self.remote_read is not None and self.remote_read.missing):
             return False
@@ -274,7 +285,7 @@ class ReadYourWritesGet(GetCoordinator):
 
     @property
     def _unconfirmed_mask(self) -> int:
-        """The mask of members that may have the write and have not responded conclusively."""
+        """Bit mask of the members that may have the client's write but gave no usable response."""
         replicas = self.replicas
         confirmed = self.counted
         if self.local_state is not LocalState.UNUSABLE:
@@ -292,7 +303,9 @@ class ReadYourWritesGet(GetCoordinator):
         successor = self.replace(self.replicas)
         assert isinstance(successor, ReadYourWritesGet)
         successor.is_confirming_round = is_confirming_round
-        successor.started_at = self.env.now  # The queue of open requests is ordered by start time.
+        # Give the new attempt the current time, because it joins the end of the queue of open
+        # requests, which must stay sorted by start time.
+        successor.started_at = self.env.now
         self.core.requests.begin_get(successor)
 
     @override
@@ -314,15 +327,15 @@ class ReadYourWritesGet(GetCoordinator):
                 f"{' or '.join(names) or 'another node'} may have it. Retry, or read without "
                 "'after'"
             )
-            # Use the refusal of a control request, because a refused get would tell the client that
-            # this node reaches too few other nodes.
+            # Send the error in the format for control requests. In the format for gets, the client
+            # would wrongly conclude that this node cannot reach enough other nodes.
             self.send_refusal(text, refused(self.request, QuorumNotMet(text)))
         else:
             super().expire()
 
     @override
     def repair_local(self, key: bytes, record: bytes) -> None:
-        if self.replicas.my_bit:  # Otherwise this node has no replica to repair.
+        if self.replicas.my_bit:  # Repair only if this node stores the key itself.
             super().repair_local(key, record)
 
 
@@ -396,7 +409,7 @@ class ReadYourWrites(Feature):
         core.schedule_sweep()
 
     def _replicas(self, key: bytes) -> ReplicaSet:
-        """Return the key's replica set, which on a fallback node includes the local hint."""
+        """Return the key's replica set. On a fallback node, the local hint counts as a replica."""
         core = self._core
         replicas = core.requests.replica_sets.of(key)
         partition = core.ring.partition_of_engine_key(key)

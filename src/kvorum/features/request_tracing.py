@@ -41,7 +41,7 @@ CLIENT_ID_BYTES: Final = 8
 
 
 class TracingHandler(ReplyHandler):
-    """Records the events of a link, and passes them on to the coordinator."""
+    """Records the responses and timeouts of peers, and passes them on to the coordinator."""
 
     __slots__ = ("handler", "trace")
 
@@ -142,12 +142,13 @@ class RequestTrace(ClientChannel):
         self._started_at = core.env.now
         self._response = b""
         self._begun = False
-        # The members from which a final event is still expected.
+        # The members whose final response or failure has not been recorded yet.
         self._pending: dict[int, None] = {}
         # Whether this node's own write is still waiting to be synced to disk.
         self._awaits_disk = False
         self._repairs_seen = self._repairs()
-        # None if the request was answered or forwarded immediately.
+        # The handler that observes the request's coordinator. It is None if the request was
+        # answered or forwarded immediately.
         self._watcher: TracingHandler | None = None
         self._events: list[TraceEvent] = []
 
@@ -160,7 +161,8 @@ class RequestTrace(ClientChannel):
             PutCoordinator(core.requests, self).begin(payload)
         else:
             core.requests.on_get(self, payload)
-        # Search from the end, where a new request is. Only a retried put keeps an earlier position.
+        # Search the queue of open requests from the end, because a new request is appended there.
+        # Only a retried put can be further toward the front.
         opened = reversed(core.requests.open)
         coordinator = next((request for request in opened if request.client is self), None)
         event_count = len(self._events)
@@ -172,7 +174,8 @@ class RequestTrace(ClientChannel):
                 core.me, "passed on", "forwarded to another node, which coordinates the request"
             )
         if len(self._events) > event_count:
-            # The local operation happened before the other events recorded so far.
+            # Move the event that was just recorded to the start of the trace, because the local
+            # read or write happened before the other events.
             self._events.insert(1, self._events.pop())
         self._begun = True
         self.record_new_requests("asked")
@@ -180,7 +183,10 @@ class RequestTrace(ClientChannel):
     def _record_local_operation(
         self, coordinator: PutCoordinator | QuorumRead, before: int
     ) -> None:
-        """Record this node's local read or write. ``before`` is its earlier log position."""
+        """Record this node's local read or write.
+
+        ``before`` is the position of the write-ahead log before the request started.
+        """
         core = self._core
         if isinstance(coordinator, QuorumRead):
             self._record(core.me, "read", "from its local replica")
@@ -224,8 +230,9 @@ class RequestTrace(ClientChannel):
         self._try_to_finish()
 
     def _current_handler(self, watcher: TracingHandler) -> TracingHandler:
-        """Return the handler for the current coordinator. An overwrite is a get
-        followed by a put.
+        """Return the handler that observes the request's current coordinator.
+
+        The coordinator changes during an overwrite, which runs as a get followed by a put.
         """
         opened = self._core.requests.open
         put = opened[-1] if opened else None
@@ -237,7 +244,7 @@ class RequestTrace(ClientChannel):
     def on_link_event(
         self, member: int, what: str, detail: str = "", *, settled: bool = True
     ) -> None:
-        """Record an event of a link. ``settled`` says that it is the member's final event."""
+        """Record a peer's response or failure. ``settled`` marks the peer's last event."""
         self._record(member, what, detail)
         if settled:
             self._pending.pop(member, None)
@@ -254,7 +261,8 @@ class RequestTrace(ClientChannel):
         self._record(self._core.me, "answered")
         self._core.timers.at(self._core.env.now + LATE_REPLICA_TIMEOUT_US, self._finish)
         if self._watcher is None:
-            # If there is a coordinator, the trace stays open, because read repair may follow.
+            # A request that this node coordinates may still trigger read repair, so its trace stays
+            # open. Any other trace can be finished now.
             self._try_to_finish()
 
     def _try_to_finish(self) -> None:
@@ -367,6 +375,6 @@ def _check(query: TraceQuery) -> None:
 
 
 def _queue_text(link: Link) -> str:
-    """Describe the queue that a request joins, and the peer's mean latency."""
+    """Describe the requests that are already queued for a peer, and its mean latency."""
     usual = f"it usually responds in {link.latency.mean / 1000:.1f} ms"
     return f"queued behind {len(link.in_flight)} batches; {usual}" if link.in_flight else usual

@@ -18,7 +18,8 @@ from kvorum.protocol.core import Core
 from kvorum.wire.messages import BackupReport, StatusAnswer, TablesUpdate
 from kvorum.wire.messages.backup import HashesQuery
 
-UNPLANNED_SECONDS: Final = 8 * 86_400  # Without a schedule, a backup is overdue after 8 days.
+# If the backup command reported no schedule, the next backup counts as overdue after 8 days.
+UNPLANNED_SECONDS: Final = 8 * 86_400
 CLOCK_TOLERANCE_SECONDS: Final = 600
 SECONDS_MAX: Final = 1 << 61
 MICROSECONDS: Final = 1_000_000
@@ -68,14 +69,16 @@ class LastBackup:
         if query.ended:
             self._store(BackupReport(ended, every))
         else:
-            # Times are whole seconds, and this backup must count as the later one.
+            # Times have a resolution of one second. Make sure that this backup is dated later than
+            # the previous one, even if both ended in the same second.
             ended = max(ended, self.ended + 1)
             self._store(BackupReport(self.ended, every, ended, query.missing_regions))
 
     def send_report(self, member: int) -> None:
-        """Send the report to a member, in a message that earlier releases accept as well."""
+        """Tell a member about the last backup, in a message that older releases also accept."""
         if self.ended or self._report.incomplete_ended:
-            # Without ``counts``, the response could be mistaken for a failed count of records.
+            # Request the table sizes although they are not needed here. A response without sizes
+            # could be mistaken for a failure by a record count that is running at the same time.
             self._core.env.send(member, TablesUpdate(0, [], wants_sizes=True, backup=self._report))
 
     def on_report(self, member: int, update: TablesUpdate) -> None:

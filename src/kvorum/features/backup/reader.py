@@ -49,7 +49,9 @@ class BackupReader(Task, Feature):
         self._core = core
         # One ``_read`` generator for each page in progress.
         self._pages: deque[Iterator[int]] = deque()
-        self._allowance = 0  # The work units available to the current step.
+        # How much work the current step may do, in units of the background budget (about one
+        # microsecond each).
+        self._allowance = 0
         self._last = LastBackup(core)
 
     @override
@@ -148,7 +150,7 @@ class BackupReader(Task, Feature):
         rows: list[tuple[bytes, bytes]],
         next_start: bytes,
     ) -> None:
-        """Send a page, unless this node has stopped serving one of its partitions meanwhile."""
+        """Send a page, unless this node stopped serving one of its partitions during the read."""
         partitions = self._core.partitions
         for number in [leaf >> partitions.ring.shift for leaf in query.leaves]:
             if partitions.owned[number] < 0:

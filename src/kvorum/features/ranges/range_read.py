@@ -58,7 +58,7 @@ from kvorum.wire.messages.ranges import (
 )
 
 PAGE_ROWS_MAX: Final = 1000
-PAGE_BYTES_MAX: Final = 1 << 20  # A page ends with the row that makes it larger than this size.
+PAGE_BYTES_MAX: Final = 1 << 20  # A page is complete as soon as its rows exceed this many bytes.
 # Maximum number of records that are read for one page, including deleted records.
 RECORDS_EXAMINED_MAX: Final = 4096
 
@@ -82,13 +82,16 @@ class RangePage:
         # The engine keys from ``start`` (inclusive) to ``end`` (exclusive) remain to be read.
         self.start = prefix + query.start
         self.end = end_of_key(prefix) if query.end is None else prefix + query.end
-        self.generation = FIRST_GENERATION  # The highest reap generation seen so far.
+        # The highest reap generation that this page has seen. A partition's generation increases
+        # before tombstones are removed, and records that were read under an older one are refused.
+        self.generation = FIRST_GENERATION
         self.rows: list[RangeRow] = []
         self.received_at = 0
         self.size = 0
         self.examined = 0
         self.flags = 0
-        # Whether missing connections to the owners were requested (see ``OwnerConnections``).
+        # Whether this page has already asked for connections to the owners that were not connected
+        # (see ``OwnerConnections``).
         self.has_connected = False
 
     def add_chunk(self, read: "RangeChunkCoordinator", flags: int, replica_ids: bytes) -> None:
@@ -138,9 +141,9 @@ class RangePage:
 class OwnerConnections(ReplyHandler):
     """Delays a page until the connections to its owners are open or have failed.
 
-    In a large cluster, a node connects to most other nodes only on demand. A read that started
-    immediately would consider those owners unavailable, and return the empty results of fallback
-    nodes.
+    In a large cluster, a node connects to most other nodes only on demand. Without this delay, the
+    read would treat unconnected owners as unavailable and query fallback nodes. Those have no
+    records for the range, so the result would be empty.
     """
 
     __slots__ = ("_page", "_pending")
@@ -170,7 +173,7 @@ class OwnerConnections(ReplyHandler):
 
 
 class RangeChunkCoordinator(RestartableRead):
-    """Coordinates the quorum read of one chunk, and the read repair of its records.
+    """Coordinates the quorum read of one chunk (a part of the range), and its read repair.
 
     ``base`` holds this node's records, whose hashes were sent to the peers. ``changed`` holds the
     merged record of each key for which a peer had newer or additional data. Together they cover all
@@ -212,7 +215,8 @@ class RangeChunkCoordinator(RestartableRead):
         self.changed: dict[bytes, bytes] = {}
         # The records that have already been written to the local replica by read repair.
         self._repaired: dict[bytes, bytes] = {}
-        # Responses of the peers that have not been repaired yet. None means "same records".
+        # The responses of the peers that read repair has not handled yet. None means that the peer
+        # has the same records as this node.
         self._unrepaired_responses: list[tuple[int, RangeChunkResponse | None]] = []
         self._encoded_query = encode_chunk_message(
             RangeChunkQuery(chunk.end, query.reverse, chunk.hashes())
@@ -221,7 +225,8 @@ class RangeChunkCoordinator(RestartableRead):
     @override
     def send_read(self, link: Link) -> bool:
         replicas = self.replicas
-        # The peer is unavailable, or runs an older version that would close the connection.
+        # The peer is not known to support range reads. Either it is not connected, or it runs an
+        # older release, which would close the connection on receiving one.
         if not link.ranges:
             if link.alive:
                 self.refused |= replicas.bits[link.peer]
@@ -271,7 +276,7 @@ class RangeChunkCoordinator(RestartableRead):
 
     @override
     def on_catching_up(self, peer: int, generation: int, record: bytes) -> None:
-        """Treat the response as malformed, because this status is valid only for a single key."""
+        """Treat the response as malformed. Only single-key reads may return this status."""
         self.on_refusal(peer, MALFORMED, b"")
 
     def _merge_rows(self, answer: RangeChunkResponse) -> None:
@@ -346,7 +351,10 @@ class RangeChunkCoordinator(RestartableRead):
 
     @override
     def on_stale_generation(self, stale: bytes) -> None:
-        """Read the chunk again under the higher reap generation that a peer has reported."""
+        """Read the chunk again, because a peer reports that tombstones may have been removed.
+
+        The new read uses the peer's higher reap generation.
+        """
         generations = self.core.generations
         _, generation = generations.read_again(self.key, stale, self.replicas.hinted)
         if generation > self.generation:
@@ -440,7 +448,8 @@ class RangeReads(Feature):
         requests = core.requests
         config = requests.config
         key_length = len(query.partition_key)
-        # A page may start just after a sort key of maximum length, which takes one more byte.
+        # Allow one extra byte. A page that continues after a sort key starts at that key plus one
+        # byte, which can exceed the maximum length.
         sort_length = max(len(query.start), len(query.end or b"")) - 1
         core.tables.live(query.table_id)
         if (
@@ -496,15 +505,16 @@ class RangeReads(Feature):
         if core.env.on_demand and not page.has_connected and self._connect(page, replicas):
             return
         if core.ring.remote_entries and not replicas.regions:
-            # Unlike gets, range reads are not forwarded, so any node may have to read from another
-            # region.
+            # Look up the owners in other regions. A node that does not own the partition normally
+            # does not need them, because it forwards gets. But it coordinates range reads itself.
             requests.replica_sets.add_remote_owners(replicas, partition)
         sloppy = table.sloppy if query.sloppy == DEFAULT else query.sloppy != 0
         fallback_view = replicas.fallback_view
         can_read_locally = core.partitions.owned[partition] >= 0
         if not can_read_locally and sloppy and fallback_view is not None:
             can_read_locally = core.partitions.current[partition] >= 0
-            # The local hints count toward the quorum if too few owners respond.
+            # This node is a fallback node, so it reads the hints that it keeps for the owners. They
+            # count toward the quorum only if too few owners respond.
             replicas = fallback_view
         generation = max(page.generation, core.partitions.current[partition])
         local_state = LocalState.UNUSABLE
@@ -515,7 +525,9 @@ class RangeReads(Feature):
                     page.start, page.end, query.reverse, replicas.as_fallback
                 )
             except EngineFailed:
-                pass  # Treat the local replica as damaged, so that other owners are read instead.
+                # The storage engine has failed. Leave the local replica marked as unusable, so that
+                # the read relies on the other owners.
+                pass
             else:
                 may_lack_writes = core.replica.behind[partition] != 0 or chunk.damaged
                 local_state = LocalState.CATCHING_UP if may_lack_writes else LocalState.COMPLETE

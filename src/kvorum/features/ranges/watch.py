@@ -28,18 +28,18 @@ from kvorum.wire.codec import encode
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.changes import WaitAnswer, WaitQuery
 
-# Interval at which all change tokens are compared while there are watches.
+# How often the node checks whether any watched key may have changed.
 POLL_INTERVAL_US: Final = 200_000
-# A watch ends after this time even if its token is unchanged, because a value may have expired, or
-# this owner may have missed a write.
+# A watch ends after this time even if no change was detected, so that the client reads the key
+# again. The value may have expired, or this owner may have missed a write.
 WATCH_MAX_US: Final = 5_000_000
-# The corresponding limit on a node that does not own the key.
+# A node that does not own the key cannot detect changes, so it ends a watch after this time.
 NON_OWNER_WATCH_MAX_US: Final = 1_000_000
 WATCHES_MAX: Final = 50_000
 
 
 class KeyWatch(NamedTuple):
-    """A client's request to be notified when the change token of a key changes."""
+    """A client's request to be notified when a key may have changed."""
 
     client: ClientChannel
     request: int
@@ -63,7 +63,7 @@ class KeyWatches(Feature):
         return {WaitQuery: RequestHandler(self.on_query, readers)}
 
     def on_query(self, client: ClientChannel, query: WaitQuery) -> None:
-        """Respond immediately if the change token differs, and otherwise register a watch."""
+        """Respond at once if the key may have changed already, and otherwise register a watch."""
         core = self._core
         core.tables.live(query.table_id)
         key = core.requests.locator.engine_key(query.table_id, query.partition_key, query.sort_key)
@@ -91,7 +91,7 @@ class KeyWatches(Feature):
         return core.records.trees.leaves[leaf_of(key)]
 
     def _poll(self) -> None:
-        """Respond to the watches whose change token has changed or whose time is up."""
+        """Respond to the watches whose key may have changed, or whose time is up."""
         now = self._core.env.now
         waiting, self._open = self._open, []
         for watch in waiting:

@@ -45,7 +45,8 @@ from kvorum.wire.messages.membership_changes import (
     RecoverQuery,
 )
 
-# Interval between a member's progress reports, and between the planner's steps.
+# How often each member reports its rebalancing progress, and how often the planner (the member that
+# plans partition moves) computes the next topology.
 STEP_INTERVAL_US: Final = 500_000
 # Interval between checks for dead members that must be replaced.
 DEAD_CHECK_INTERVAL_US: Final = 5_000_000
@@ -58,7 +59,9 @@ VOTE_NEEDED: Final = (
 CHANGE_TIMEOUT_US: Final = 8_000_000
 JOIN_REQUEST_AGE_MAX_US: Final = 60_000_000  # How long a client may keep retrying one join request.
 VOTER_POLL_TIMEOUT_US: Final = (
-    500_000  # How long a recovery waits for the voters to show that they are alive.
+    # When an operator declares members lost, this node first asks the topology's voters whether
+    # they are alive. It waits this long for their responses.
+    500_000
 )
 REMOVED: Final = (
     "this node left or was removed from the cluster while it was down or unreachable. To use this "
@@ -67,13 +70,19 @@ REMOVED: Final = (
 
 
 class _ChosenChange(NamedTuple):
-    """A change that has been chosen. Its client gets a response once other members know of it."""
+    """A membership change that the voters have agreed on.
+
+    Its client gets a response once the other members know of the change.
+    """
 
     edit: RequestedChange[Any]
     answer: bytes
     epoch: int  # The epoch of the topology that contains the change.
-    until: int  # The time at which the client gets its response in any case.
-    others: list[int]  # The reachable members that should learn of the change first.
+    # The deadline after which the client gets its response even if some members have not learned of
+    # the change.
+    until: int
+    # The reachable members that should learn of the change before the client gets its response.
+    others: list[int]
 
 
 class RebalanceController:
@@ -101,15 +110,17 @@ class RebalanceController:
         self.edited_file = edited_file
         self._random = core.env.random_of("moves")
         self._reporter = ProgressReporter(core, self)
-        # The latest progress report of each member. It is used when this node is the planner.
+        # The latest rebalancing progress report of each member. The reports are used only while
+        # this node is the one that plans partition moves.
         self.reports: dict[int, Word] = {}
         self._planner = Planner(core, self)
-        self._edits: list[
-            RequestedChange[Any]
-        ] = []  # The requested changes that have not been chosen yet.
-        # The changes that have been chosen but not yet reported to their clients.
+        # The membership changes that clients have requested and the voters have not agreed on yet.
+        self._edits: list[RequestedChange[Any]] = []
+        # The membership changes that the voters have agreed on, but whose clients have no response
+        # yet.
         self._chosen: list[_ChosenChange] = []
-        # The requested recoveries that are waiting to learn which voters are alive.
+        # Operators' requests to continue without lost members. Each waits until this node has
+        # learned which voters are alive.
         self._recoveries: list[Recovery] = []
         self._replace_after_us = core.config.replace_after_s * 1_000_000
         self._wakes_at = -1
@@ -160,7 +171,8 @@ class RebalanceController:
         return (
             not self.busy
             and me is not None
-            # This node cannot vote until the topology names its disk.
+            # Work remains until the topology records the id of this node's current disk, because
+            # this node cannot vote before that.
             and me.disk == self.paxos.disk
             and core.ring.is_stable
             and not is_promoting(topology)
@@ -171,7 +183,7 @@ class RebalanceController:
     def on_timer(self) -> None:
         core = self._core
         if not 0 <= self._wakes_at <= core.env.now:
-            return  # This timer was superseded by an earlier one.
+            return  # Ignore this timer, because the wake-up was rescheduled after it was set.
         self._wakes_at = -1
         if core.ring.member(core.me) is None:
             self._finish_leaving()
@@ -196,8 +208,9 @@ class RebalanceController:
 
     @property
     def planner(self) -> int:
-        """The member that plans moves: the voter with the lowest id that is
-        believed to be alive.
+        """The member that plans partition moves.
+
+        This is the voter with the lowest id among those that are believed to be alive.
         """
         gone = self._core.members.gone
         voters = self.voters
@@ -227,10 +240,11 @@ class RebalanceController:
         return tuple(sorted(dead))
 
     def _regions_in_reach(self, silent: Collection[int]) -> dict[str, None]:
-        """Return the regions that have at least one member outside of ``silent``.
+        """Return the regions that have at least one member that is not in ``silent``.
 
-        In a large cluster, only this node's direct neighbors are considered. The other members of a
-        remote region may have no neighbor in this region that would notice their failure.
+        In a large cluster, only the members that this node monitors directly are considered. Other
+        members of a remote region could appear alive merely because no node in this region monitors
+        them.
         """
         on_call, members = self._core.env.on_demand, self._core.ring.topology.members
         neighbors = [member for member in members if member.id not in on_call]
@@ -261,7 +275,8 @@ class RebalanceController:
         if member == core.me:
             self.reports[member] = word
         elif core.peer_features.formats.get(member, TOPOLOGY_FORMAT) >= TOPOLOGY_FORMAT:
-            # Older releases do not understand progress reports.
+            # Send the report only to members that support it. Older releases do not understand
+            # progress reports.
             core.env.send(member, MoveProgressReport(word))
 
     def on_report(self, member: int, message: MoveProgressReport) -> None:
@@ -271,17 +286,17 @@ class RebalanceController:
         self.wake()
 
     def liveness_report(self) -> Word:
-        """Return a report without any move progress, for a member that only checks for liveness."""
+        """Return a report that only shows that this node is alive, without any move progress."""
         return Word(self.stored, [], [], self.paxos.disk)
 
     # Planning.
 
     def may_plan(self) -> bool:
-        """Return whether this node is the planner and a proposal could succeed.
+        """Return whether this node plans partition moves, and a proposal could succeed now.
 
-        The initial topology names no disks, so all of its voters must accept its successor. That
-        successor is proposed as soon as the voters have met, because one of them may die later and
-        need to be replaced.
+        A majority is not enough to replace the initial topology. It does not record the voters'
+        disk ids, so every voter must accept the second topology. That topology is therefore
+        proposed as soon as all voters are connected, before one of them can die.
         """
         if self.planner != self._core.me or self.outdated():
             return False
@@ -332,14 +347,15 @@ class RebalanceController:
     def _check_join(self, client: ClientChannel, message: JoinQuery) -> None:
         """Raise ``BadRequest`` if a joining node's release or clock is incompatible.
 
-        The joining node sends its request through a client of its own release, so the client's
-        features are the node's features.
+        The joining node sends the request with its own client library. The features that this
+        client announces therefore show which release the node runs.
         """
         if text := self._core.handshakes.unreadable_table(client.resolutions):
             raise BadRequest(f"{message.name} {text}")
         skew_max = self._core.config.max_clock_skew_ms * 1000
         ahead = message.wall - self._core.env.wall
-        # A request that was delayed or retried appears to come from a clock that is behind.
+        # Allow the joining node's clock to appear further behind than ahead, because the timestamp
+        # in a delayed or retried request is old when it arrives.
         if message.wall and not -skew_max - JOIN_REQUEST_AGE_MAX_US <= ahead <= skew_max:
             raise BadRequest(
                 f"the clock of {message.name} is {abs(ahead) // 1_000_000} s "
@@ -348,7 +364,7 @@ class RebalanceController:
             )
 
     def _is_vital(self, name: str) -> bool:
-        """Return whether no topology can be chosen without this member's vote.
+        """Return whether the topology cannot be changed without this member's vote.
 
         This is true of every voter in a cluster that is still on its initial topology.
         """
@@ -366,16 +382,18 @@ class RebalanceController:
     def _finish_edits(self) -> None:
         """Complete all requested changes that the current topology contains.
 
-        A completed change does not wait for earlier requests. An earlier change may need the vote
-        of a joining member, which starts only after it has received its own response.
+        Changes are completed out of order to avoid a deadlock. An earlier change may need the vote
+        of a joining member, and that member starts only after its own join request has been
+        answered.
         """
         core = self._core
         topology = core.ring.topology
         for edit in self._edits[:]:
             if edit.is_applied(topology):
                 self._edits.remove(edit)
-                # Probe the peers, because their acks report their epoch. In a large cluster,
-                # probing the direct neighbors is enough.
+                # Probe the peers to find out whether they know the new topology, because each probe
+                # ack carries the peer's epoch. In a large cluster, only the peers that this node
+                # stays connected to are probed.
                 neighbors = [member for member in core.peer_ids if member not in core.env.on_demand]
                 probed = [member for member in neighbors if core.membership.probe_member(member)]
                 until = core.env.now + CONFIRM_TIMEOUT_US
@@ -429,8 +447,8 @@ class RebalanceController:
                 "take effect. Check that a majority of them is running. If most of their disks "
                 "have been lost or replaced, use kvorum topology recover"
             )
-            # A joining node retries after ``QuorumNotMet``, but an operator should see the cause at
-            # once.
+            # Choose the error by who receives it. A joining node retries automatically after
+            # ``QuorumNotMet``. An operator gets ``BadRequest``, which is shown at once.
             raise QuorumNotMet(text) if isinstance(edit, JoinChange) else BadRequest(text)
         if self.outdated():
             raise BadRequest(f"{self.outdated()} runs an older version of kvorum: upgrade it first")
@@ -455,8 +473,9 @@ class RebalanceController:
             self._finish_when_known(recovery, topology)
             return
         check_removal(topology, regions, core.me, self._find_answering())
-        # A vote on the initial topology would need all voters, and each of them would need to hear
-        # from every other region.
+        # Try a vote only if this node is not fenced and the cluster is past its initial topology. A
+        # vote on the initial topology cannot succeed without a region, because every voter must
+        # first hear from all other regions.
         if core.fencing.by is None and is_agreed(topology):
             self._poll_voters(recovery)
         else:
@@ -464,7 +483,7 @@ class RebalanceController:
             self._recover_now(recovery)
 
     def _recover_now(self, recovery: Recovery) -> None:
-        """Switch to a recovery topology without a vote."""
+        """Switch to a topology without the lost members, bypassing the vote."""
         core = self._core
         topology = core.ring.topology
         try:
@@ -486,10 +505,10 @@ class RebalanceController:
             recovery.finish(recovery.response(topology))
 
     def _finish_when_known(self, recovery: Recovery, topology: Topology) -> None:
-        """Respond when all remaining members know the topology, or after a timeout.
+        """Respond when all remaining members know the new topology, or after a timeout.
 
-        Until then the topology is on only one disk, and the other members may be fenced until they
-        receive it.
+        The response waits because at first the topology is on only this node's disk, and the other
+        members may refuse requests until they receive it.
         """
         core = self._core
         others = [member.id for member in topology.staying if member.id != core.me]
@@ -500,9 +519,7 @@ class RebalanceController:
         self.wake()
 
     def _poll_voters(self, recovery: Recovery) -> None:
-        """Ask each voter whether it is alive and which disk it has, before
-        recovering without it.
-        """
+        """Ask each voter whether it is alive and which disk it has, before it is declared lost."""
         core = self._core
         recovery.client.begin_request()
         self._recoveries.append(recovery)
@@ -516,9 +533,7 @@ class RebalanceController:
         self.wake()
 
     def _try_recoveries(self) -> None:
-        """Run the recoveries for which all live voters have responded, or the wait
-        has timed out.
-        """
+        """Run each waiting recovery once the live voters have responded or the wait has ended."""
         gone = self._core.members.gone
         awaited = [
             member for member in self.voters if member not in self.reports and member not in gone
@@ -555,9 +570,9 @@ class RebalanceController:
             recovery.finish(BadRequest(text))
 
     def _can_vote(self, voter: Member, may_be_slow: bool) -> bool:
-        """Return whether a voter that was asked for a report still has the disk with its votes.
+        """Return whether a voter is alive and still has the disk that holds its earlier votes.
 
-        ``may_be_slow`` is the result for a voter that is reachable but has not responded yet.
+        If the voter is reachable but has not responded yet, return ``may_be_slow``.
         """
         word = self.reports.get(voter.id)
         if word is None:
@@ -572,8 +587,9 @@ class RebalanceController:
     # Status.
 
     def incoming_partitions(self, filled: bool = False) -> list[int]:
-        """Return the partitions that are moving to this node; with ``filled``, only
-        caught-up ones.
+        """Return the partitions that are moving to this node.
+
+        With ``filled``, return only those whose data this node has already received.
         """
         core = self._core
         return [
@@ -585,9 +601,7 @@ class RebalanceController:
         ]
 
     def incoming_logs(self) -> list[int]:
-        """Return the partitions whose Raft logs this node receives because its
-        region is promoted.
-        """
+        """Return the partitions whose Raft logs this node is receiving in a region promotion."""
         core = self._core
         change = core.ring.topology.home_change
         if change is None or change.next != core.ring.region:
@@ -608,8 +622,9 @@ class RebalanceController:
     def _finish_leaving(self) -> None:
         """Shut down once a majority of the voters has stored the topology without this node.
 
-        Until then this node may be the only one that knows that topology. A voter that rejects this
-        node as a former member counts as knowing it.
+        Stopping earlier could lose that topology, because this node may be the only one that has
+        it. A voter that rejects this node as a former member must already have the topology, so it
+        counts toward the majority.
         """
         core = self._core
         voters = self.voters

@@ -97,8 +97,9 @@ def _unknown(topology: Topology, name: str) -> BadRequest:
 def check_replica_count(topology: Topology, request: MemberChange) -> None:
     """Raise ``BadRequest`` if removing a member would leave fewer than ``n`` replicas.
 
-    ``fewer_copies`` overrides the check. A lost member cannot be kept, so its removal is refused
-    only if other members are leaving and could stay instead.
+    The request's ``fewer_copies`` flag skips the check. If the member is being declared lost,
+    refusing would not bring it back. Its removal is therefore refused only if other members are
+    leaving and could stay instead.
     """
     own = topology.named(request.name)
     others = [
@@ -265,7 +266,8 @@ def check_removal(
             raise BadRequest(
                 f"there is no region {name!r}; the regions are {regions_text(present)}"
             )
-    # Members that are leaving count here, because they stay if all others are lost.
+    # Include the members that are leaving, because their departure is canceled if all other members
+    # are lost.
     others = [other for other in topology.members if other.state != "lost"]
     if len(present) == 1 and all(other.region in regions for other in others):
         raise BadRequest(f"{region_name(present[0])} is the last region, so it cannot be removed")
@@ -316,7 +318,7 @@ class RegionPromotion(RequestedChange[MemberChange]):
 
 
 class Recovery(RequestedChange[RecoverQuery]):
-    """Continues without a lost majority of the voters, or without whole regions.
+    """A request to continue after most voters, or whole regions, were permanently lost.
 
     If enough voters remain, removing regions is an ordinary change that goes through Paxos.
     """
@@ -327,8 +329,8 @@ class Recovery(RequestedChange[RecoverQuery]):
     def is_applied(self, topology: Topology) -> bool:
         """Return whether the regions have been declared lost, and no node has run in them since.
 
-        A client retries if its connection closes before the response. In the meantime, a new node
-        that has not started yet may have been added to such a region.
+        This detects a retry of a request that has already succeeded. A region still counts as lost
+        if a new node was added to it between the two attempts but has never started.
         """
         regions = self.request.regions
         there = {
@@ -363,8 +365,9 @@ class Recovery(RequestedChange[RecoverQuery]):
         # data.
         stays = all(self.is_lost(member) for member in topology.staying)
         members = [
-            # Clearing a member's disk id lets it vote with whatever disk it has now. That is not
-            # needed when a region is lost, because the survivors' disks have not been replaced.
+            # A voter may vote only with the disk that the topology records for it. Clear the
+            # recorded disk ids, so that survivors with replaced disks can vote. This is unnecessary
+            # when a whole region is lost, because the survivors then still have their disks.
             msgspec.structs.replace(
                 other,
                 disk=other.disk if self.request.regions else "",

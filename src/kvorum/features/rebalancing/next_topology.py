@@ -30,28 +30,29 @@ if TYPE_CHECKING:
     from kvorum.features.rebalancing.controller import RebalanceController
 
 CHANGES_PER_EPOCH_MIN: Final = (
-    64  # Number of assignments that one epoch may change in a small cluster.
+    # In a small cluster, one new topology may change the owners of at most this many partitions.
+    64
 )
-# With many partitions, one epoch may change 1/64 of them, because each epoch has a higher fixed
-# cost.
+# In a cluster with many partitions, one new topology may change 1/64 of them (a right shift by 6).
+# Each topology costs more to distribute there, so fewer and larger changes are cheaper.
 CHANGES_SHIFT: Final = 6
 VISITS_MAX: Final = 64  # Maximum number of partitions examined in one event loop iteration.
-STEP_PAUSE_US: Final = 4_000  # Pause between two steps of a round.
-# Pause before the next round, after an epoch that could not hold all possible changes.
+# While it computes the next topology, the planner pauses this long after each batch of partitions.
+STEP_PAUSE_US: Final = 4_000
+# Pause before computing another topology, if the last one reached the limit on changed partitions.
 NEXT_ROUND_PAUSE_US: Final = 50_000
 
 
 class Targets:
-    """The target owners of all partitions, for a given list of members and of dead members."""
+    """The owners that each partition should finally have, given the live and dead members."""
 
     __slots__ = ("inputs", "open", "placed", "refused")
 
     def __init__(self, topology: Topology, dead: tuple[int, ...]) -> None:
-        """Compute the placement. This may run in any thread, because it only reads
-        its arguments.
-        """
+        """Compute the placement. This only reads its arguments, so it may run in any thread."""
         self.inputs = (without_disks(topology), dead)
-        # If the computed placement violates a rule, the reason. The partitions then stay in place.
+        # Why the computed placement is invalid, or empty if it is valid. No partitions are moved
+        # while it is invalid.
         self.refused = ""
         self.placed: list[PartitionPlacement] = []
         for region in topology.regions:
@@ -110,13 +111,17 @@ class Planner:
         self._controller = planning
         self._changes_max = max(CHANGES_PER_EPOCH_MIN, core.ring.partitions >> CHANGES_SHIFT)
         self._targets: Targets | None = None
-        # The members and dead members for which the targets were last requested.
+        # The inputs of the placement computation that was started last: all members, and the ids of
+        # the dead ones.
         self._wanted: tuple[tuple[Member, ...], tuple[int, ...]] = ((), ())
-        # The partitions that may not have reached their targets. Examined ones move to the end.
+        # The partitions that may not have their final owners yet. A partition moves to the end of
+        # the queue when it has been examined.
         self._queue: OrderedDict[int, None] = OrderedDict()
-        # The round in progress, which spans many event loop iterations.
+        # The generator that is computing the next topology, if any. It runs over many event loop
+        # iterations.
         self._round: Iterator[None] | None = None
-        self._was_full = False  # Whether the last epoch reached the limit on changed assignments.
+        # Whether the last proposed topology reached the limit on changed partitions.
+        self._was_full = False
 
     @property
     def is_done(self) -> bool:
@@ -126,12 +131,13 @@ class Planner:
         return targets is not None and targets.inputs == present and not self._queue
 
     def on_topology(self, changed: list[int]) -> None:
-        """Abandon the current round, and queue the partitions whose assignment has changed."""
+        """Abandon the topology being computed, and queue the partitions that have changed."""
         self._round = None
         ring, queue = self._core.ring, self._queue
         total = len(ring.topology.partitions)
         if ring.remote_entries:
-            # The index of each region's first assignment.
+            # The topology lists the partition assignments of all regions one after another. These
+            # are the indexes at which each region begins.
             firsts = range(0, total, ring.partitions)
             changed = [first + number for first in firsts for number in ring.affected]
         for number in [queued for queued in queue if queued >= total]:
@@ -147,7 +153,9 @@ class Planner:
             self.plan()
 
     def plan(self) -> None:
-        """Start a round, unless one is in progress or the targets are not ready yet."""
+        """Start computing the next topology, unless that is running or must wait
+        for the targets.
+        """
         dead = self._controller.find_dead()
         if (
             self._round is None
@@ -173,9 +181,7 @@ class Planner:
         return step is not None or (change is not None and change.joint)
 
     def _has_targets(self, topology: Topology, dead: tuple[int, ...]) -> bool:
-        """Return whether the targets for these members are ready, and start
-        computing them if not.
-        """
+        """Return whether the target placement is ready, and start computing it if it is not."""
         wanted = (without_disks(topology), dead)
         if self._wanted != wanted:
             self._wanted = wanted
@@ -204,7 +210,8 @@ class Planner:
                 yield
             if changes >= self._changes_max:
                 break
-            # The targets may have been replaced since the last iteration, but never cleared.
+            # The target placement may have been recomputed while this generator was paused, but it
+            # is never reset to None.
             assert self._targets is not None
             number, _ = queue.popitem(last=False)
             entry, target = entries[number], self._targets.placed[number]
@@ -223,9 +230,10 @@ class Planner:
             self._controller.paxos.propose(successor)
 
     def _with_disks(self, topology: Topology) -> tuple[Member, ...]:
-        """Return the members, each with the disk id from its latest report.
+        """Return the members, each with the disk id from its latest progress report.
 
-        A voter whose disk was replaced can vote again only after a topology names the new disk.
+        A voter whose disk was replaced can vote again only after a topology records the new disk
+        id.
         """
         disks = {member: report.disk for member, report in self._controller.reports.items()}
         return tuple(

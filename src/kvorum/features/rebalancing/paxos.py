@@ -34,11 +34,13 @@ from kvorum.wire.messages.gossip import TopologyDelta
 from kvorum.wire.messages.paxos import Accept, Accepted, Ballot, PaxosMessage, Prepare, Promise
 
 BALLOT_TIMEOUT_US: Final = 1_000_000  # How long a proposer waits for one ballot to succeed.
-# After a crash or on a new disk, how long a voter waits for all other members to confirm that they
-# know no newer topology.
+# A voter that starts after a crash or on a new disk may have forgotten its votes. Before it votes,
+# it waits up to this long for all other members to confirm that they know no newer topology.
 STARTUP_WAIT_US: Final = 10_000_000
 STARTUP_WAIT_ALONE_US: Final = (
-    3_000_000  # The corresponding wait for a node that knows of no other members.
+    # How long a starting node waits before it votes if its topology lists no other members. Members
+    # that it does not know about can connect during this time.
+    3_000_000
 )
 
 
@@ -46,7 +48,7 @@ NO_BALLOT: Final = Ballot()
 
 
 class AcceptorState(msgspec.Struct, array_like=True, gc=False):
-    """A voter's durable Paxos state for the successor of one epoch."""
+    """A voter's durable Paxos state for the vote on the next topology."""
 
     epoch: int
     promised: Ballot = NO_BALLOT
@@ -90,8 +92,9 @@ class TopologyPaxos:
         store = core.store
         stored = store.get(KEY_VOTE)
         self._vote = _decode_vote(stored) if stored else AcceptorState(0)
-        # This disk may be new, or rolled back to before a vote, so the node hears from the others
-        # before it votes. A node that knows of no other members gives them time to connect.
+        # Do not vote immediately, because this disk may be new or rolled back, and may have
+        # forgotten earlier votes. Wait for the other members to report their topologies. Even if
+        # none are known, wait briefly in case some exist and connect.
         wait_us = STARTUP_WAIT_US if len(core.ring.member_ids) > 1 else STARTUP_WAIT_ALONE_US
         self._votes_from = 0 if store.clean_start else core.env.now + wait_us
         self._hash = b""
@@ -146,7 +149,8 @@ class TopologyPaxos:
         """Return the topology in a message. Raises ``TopologyInvalid``."""
         attempt = self._attempt
         if member == self._core.me and attempt is not None and attempt.is_in_phase_2:
-            # This is the node's own proposal. Rebuilding it would delay clients.
+            # The message contains this node's own proposal. Reuse that object, because decoding a
+            # large topology would delay client requests.
             return attempt.topology
         if message.change is None:
             raise TopologyInvalid("a voter's message refers to a topology but does not contain it")
@@ -187,10 +191,11 @@ class TopologyPaxos:
     def _on_fork(self, member: int) -> None:
         """Record that a member has a different topology with the same epoch.
 
-        If both topologies were chosen, some voters must have lost their votes. The cluster must not
-        continue from both, so this node stops voting until a newer topology arrives. Initial
-        topologies are files, which may differ because one was edited; they get no successor unless
-        all voters have the same file.
+        If both topologies were agreed by vote, some voters must have lost their votes. This node
+        then stops voting until a newer topology arrives, so that the cluster does not split.
+
+        Initial topologies come from files, and may differ simply because one file was edited. No
+        vote on them succeeds until all voters have the same file.
         """
         if self._is_forked:
             return
@@ -227,8 +232,9 @@ class TopologyPaxos:
     def _has_heard_regions(self) -> bool:
         """Whether a member of each other region has confirmed that it knows no newer topology.
 
-        If all disks of this region are new, only another region can know a newer one, and a network
-        partition between regions may last for a long time.
+        If all disks of this region were replaced, only another region can know a newer topology.
+        This check has no timeout, because a network partition between regions may last for a long
+        time.
         """
         core = self._core
         epochs, present = core.topology_sync.epochs, core.ring.epoch

@@ -25,7 +25,7 @@ from kvorum.model.cluster.topology import HomeChange, Topology, Word
 
 
 def start_promotion(topology: Topology, planner: int, region: str | None) -> Topology:
-    """Return the topology that starts promoting a region. None cancels the promotion."""
+    """Return a topology that starts promoting ``region``, or cancels that if it is None."""
     return _step(topology, planner, HomeChange(topology.epoch + 1, region))
 
 
@@ -79,7 +79,7 @@ def target_primary_region(topology: Topology) -> str:
 
 
 def has_logs(topology: Topology, word: Word) -> bool:
-    """Return whether a member has reported, in this epoch, that it has received all Raft logs."""
+    """Return whether a member's report for this epoch says that it has all the Raft logs."""
     return word.epoch == topology.epoch and topology.ring_size in word.ready
 
 

@@ -30,16 +30,17 @@ if TYPE_CHECKING:
     from kvorum.features.rebalancing.controller import RebalanceController
 
 VISITS_MAX: Final = 64  # Maximum number of partitions examined in one event loop iteration.
-STEP_PAUSE_US: Final = 4_000  # Pause between two steps of a report.
+# While it builds a progress report, the node pauses this long after each batch of partitions.
+STEP_PAUSE_US: Final = 4_000
 
 
 class _DrainConfirmations:
-    """The durable acks that a draining node still needs from one partition's owners."""
+    """The owners that have yet to confirm that a former owner's data is on their disks."""
 
     __slots__ = ("awaited", "epoch", "failed")
 
     def __init__(self, epoch: int, awaited: tuple[int, ...]) -> None:
-        self.epoch = epoch  # The epoch of the partition's assignment.
+        self.epoch = epoch  # The topology epoch in which the partition's assignment last changed.
         # Whether an owner was unreachable or refused, so that the confirmation must be repeated.
         self.failed = False
         self.awaited = dict.fromkeys(awaited)
@@ -77,7 +78,8 @@ class ProgressReporter:
         self._controller = planning
         # The report in progress, which spans many event loop iterations.
         self._report: Iterator[None] | None = None
-        # The pending confirmations for each partition that this node is draining.
+        # For each partition that this node is handing over, the owners that have yet to confirm
+        # that they have its data on disk.
         self._confirmations: dict[int, _DrainConfirmations] = {}
         # The partitions for which this node is coordinating a put.
         self._putting: dict[int, None] = {}
@@ -102,7 +104,8 @@ class ProgressReporter:
         """
         core = self._core
         ready: list[int] = []
-        # Pairs of a partition and the only owner that this node has not synced it with yet.
+        # The partitions that this node has synced with all owners but one, each paired with that
+        # remaining owner.
         nearly: list[tuple[int, int]] = []
         for visited, number in enumerate(core.ring.unsettled()):
             if visited % VISITS_MAX == 0:
@@ -125,18 +128,19 @@ class ProgressReporter:
                 yield
             has_logs = has_logs and core.features_are_ready(number)
         if has_logs:
-            # The partition count, which is not a valid partition number, means "all Raft logs have
-            # been received" (see ``primary_region_change.py``).
+            # Report that this node has received all Raft logs for its region's promotion. This is
+            # encoded by adding the number of partitions to the list, because no real partition has
+            # that number (see ``primary_region_change.py``).
             ready.append(core.ring.partitions)
         self._report = None
         report = Word(self._controller.stored, ready, nearly, self._controller.paxos.disk)
         core.when_durable.then(partial(self._controller.send_report, planner, report))
 
     def unsynced_members(self, number: int) -> list[int] | None:
-        """Return the members with which this node must still sync a partition.
+        """Return the members with which this node must still run anti-entropy for a partition.
 
-        Returns None if the planner does not need to know, or if other work remains besides those
-        syncs.
+        Return None if the list is of no use for planning the move, or if this node has other work
+        left besides anti-entropy.
         """
         core = self._core
         partition = core.partitions.get(number)
@@ -161,9 +165,7 @@ class ProgressReporter:
         }
 
     def is_drained(self, partition: Partition) -> bool:
-        """Return whether all owners have this node's data on disk, and ask them if
-        that is unknown.
-        """
+        """Return whether all owners have this node's data on disk. If unknown, ask them."""
         core, number = self._core, partition.number
         # Until the hints have been loaded, assume that there are some.
         has_hints = not core.hints.loaded or core.hints.keys_of(number)
@@ -185,10 +187,12 @@ class ProgressReporter:
         try:
             rows = core.store.scan(low, high, 1)
         except EngineFailed:
-            confirmations.failed = True  # The next report tries again.
+            # The owner is asked again when the next progress report is built.
+            confirmations.failed = True
             return
         if not rows:
-            confirmations.awaited.clear()  # The replica is empty, so no data can be lost.
+            # This node has no records in the partition, so the owners have nothing to confirm.
+            confirmations.awaited.clear()
             return
         key, copy = rows[0]
         generation = core.partitions.current[number]

@@ -40,19 +40,24 @@ def _moved_to(member: Member, location: Location) -> Member:
 
 
 def moved_members(store: Store, given: Topology, newest: Topology, me: int) -> dict[int, Member]:
-    """Return the members whose location was edited in the file ``given`` and differs in ``newest``.
+    """Return the members whose address or zone an operator has edited in the topology file.
 
-    Each member is returned with its new location.
+    ``given`` is the content of the file. Edits that the topology ``newest`` already contains are
+    omitted. Each member is returned with its new location.
     """
     if not is_agreed(newest):
-        return {}  # The cluster has not agreed on a topology yet, so the file applies as it is.
+        # The cluster has not agreed on a topology yet, so the node uses the file directly and no
+        # edits need to be proposed.
+        return {}
     stored = store.get(KEY_FILE)
     before = _decode(stored) if stored else {}
     locations = _locations(given)
     moved_by_id: dict[int, Member] = {}
     for member in newest.members:
         location = locations.get(member.id)
-        # The previous file is unknown if the node was killed right after its first start.
+        # Look up the location that the file had at the previous start. It may not have been saved,
+        # if the node was killed right after its first start. In that case, only this node's own
+        # location counts as edited.
         known = before.get(member.id, None if member.id == me else location)
         if location is None or location == known:
             continue
@@ -73,8 +78,8 @@ class EditedFile:
         topology = core.ring.topology
         # The members whose location in the file differs from the topology.
         self.moved = moved_members(core.store, given, topology, core.me)
-        # The locations of those members in the topology. If one of them changes, another change has
-        # been chosen, and the edit is dropped.
+        # The old locations of the edited members, as the topology has them. If the topology later
+        # changes one of these locations, the edit to that member is dropped.
         self._stale = {
             node.id: _location(node) for node in topology.members if node.id in self.moved
         }
@@ -84,9 +89,9 @@ class EditedFile:
             self._remember()
 
     def on_topology(self) -> None:
-        """Check this node's own address when it replaces the file by the first agreed topology.
+        """Check this node's own address when it first receives a topology that was agreed by vote.
 
-        After a disk replacement, the cluster may still know the node under its old address.
+        After a disk replacement, that topology may still list the node under its old address.
         """
         before, self._previous = self._previous, self._core.ring.topology
         if is_agreed(before) or not is_agreed(self._previous):
@@ -101,9 +106,7 @@ class EditedFile:
             self._remember()
 
     def successor(self) -> Topology | None:
-        """Return the next topology, with every moved member that is reachable at
-        its new address.
-        """
+        """Return the next topology, with each edited address at which the member is reachable."""
         core = self._core
         topology = core.ring.topology
         for member in topology.members:

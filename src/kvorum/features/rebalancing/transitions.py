@@ -49,8 +49,8 @@ from kvorum.model.placement.rebalance import PartitionPlacement
 
 # Number of voters in a cluster with at least three members. Smaller clusters have one.
 VOTERS: Final = 3
-# A recovery topology jumps ahead by this many epochs, so that it supersedes anything that lost
-# voters may have chosen.
+# A topology that is forced without a vote, because most voters are lost, skips this many epochs. It
+# thus supersedes any topology that the lost voters may have agreed on.
 RECOVERY_EPOCH_JUMP: Final = 1 << 20
 
 
@@ -68,7 +68,7 @@ class MoveTransitions:
     ) -> None:
         """Index the progress reports.
 
-        ``absent`` members are not responding, so nothing waits for them to finish draining.
+        ``absent`` members are not responding, so no move waits for them to hand over their data.
         ``dead`` members have been down for so long that they are being replaced.
         """
         self._dead = dead
@@ -93,12 +93,13 @@ class MoveTransitions:
         if draining:
             result = msgspec.structs.replace(result, keepers=(*result.keepers, *draining))
         if result.passed and result.passed not in result.last_owners + result.keepers:
-            # The skipped owner has handed over its data.
+            # The move went ahead without a dead owner. That owner has now handed over its data, so
+            # clear the note that it was skipped.
             result = msgspec.structs.replace(result, passed=0)
         return entry if result == entry else msgspec.structs.replace(result, epoch=epoch)
 
     def _must_drain(self, number: int, entry: PartitionEntry, member: int) -> bool:
-        """Return whether a member that is no longer in any list must stay as a draining node."""
+        """Return whether a member that has lost its role must stay to hand over its data."""
         if member in self._lost:
             return False
         return member not in entry.keepers or not self._is_ready(number, entry, member)
@@ -107,9 +108,9 @@ class MoveTransitions:
         return self._has_entered(entry, member) and number in self._ready[member]
 
     def _skippable_owner(self, number: int, entry: PartitionEntry) -> int:
-        """Return the dead owner that can be skipped, or 0 if there is none.
+        """Return a dead owner without which the move may continue, or 0 if there is none.
 
-        An owner can be skipped if it is the only one that the future owners have not synced with.
+        An owner can be skipped if the future owners have synced with all other owners.
         """
         if entry.passed or len(entry.owners) < 2:
             return 0
@@ -177,7 +178,8 @@ class MoveTransitions:
         keepers = [node for node in entry.keepers if not self._is_ready(number, entry, node)]
         if all(node in self._absent for node in keepers) and len(keepers) < len(entry.keepers):
             return msgspec.structs.replace(entry, keepers=tuple(keepers))
-        # The order of the owners matters too, because the first owner handles most requests.
+        # Adopt the target even if only the order of the owners differs, because the first owner
+        # handles most requests.
         fallbacks = _without(target.fallbacks, entry.keepers)
         if (wanted, fallbacks) == (owners, entry.fallbacks):
             return entry
@@ -189,7 +191,10 @@ def _settled(entry: PartitionEntry, owners: tuple[int, ...]) -> PartitionEntry:
 
 
 def _start_transfer(entry: PartitionEntry, wanted: tuple[int, ...]) -> PartitionEntry:
-    """Return the assignment with new future owners, who stop being fallback or draining nodes."""
+    """Return an assignment that starts moving the partition to the ``wanted`` owners.
+
+    These members are removed from the lists of fallback nodes and of draining former owners.
+    """
     takers = entry.owners + wanted
     return msgspec.structs.replace(
         entry,
@@ -210,9 +215,9 @@ def _same(some: tuple[int, ...], others: tuple[int, ...]) -> bool:
 def gone_members(topology: Topology, dead: Collection[int]) -> list[int]:
     """Return the members that should store nothing: those leaving, lost, or replaced as dead.
 
-    Enough members always remain for a put. A leaving member is kept while too few of the staying
-    ones are alive, and dead members are replaced only as far as there are others to take their
-    place.
+    The result always leaves enough members to accept a put. A leaving member is omitted while too
+    few of the other members are alive. A dead member is included only if another member can take
+    its place.
     """
     staying = topology.staying
     copies = min(topology.n, len(staying))
@@ -227,12 +232,13 @@ def gone_members(topology: Topology, dead: Collection[int]) -> list[int]:
 def choose_voters(
     members: Sequence[Member], present: Sequence[int], absent: Collection[int] = ()
 ) -> tuple[int, ...]:
-    """Return the voters for the next epoch. Current voters are kept for as long as they stay.
+    """Return the members that vote on the next topology change.
 
-    A member whose disk is unknown may never have started, so it does not vote if any member's disk
-    is known. Members that are ``absent`` or that keep their data in memory vote only if there are
-    no others. An in-memory voter loses its votes in a restart, and if that happened to a majority,
-    no topology could be chosen any more.
+    Current voters are kept for as long as they stay in the cluster. A member whose disk id is
+    unknown may never have started, so it is chosen only if no member's disk id is known. Members
+    that are ``absent`` or that keep their data in memory are chosen only if there are no others. An
+    in-memory voter loses its votes in a restart, and if that happened to a majority, the topology
+    could never change again.
 
     With two regions, all voters are in the primary region, so that neither a network partition nor
     one dead voter stops that region. With more regions, each voter is in a different region, and
@@ -285,8 +291,8 @@ def successor_of(
         )
     voters = choose_voters(next_members, present, absent)
     removals = removals_after(topology, next_members)
-    # When a region is removed, its members stay for one epoch, so that the voters can see who was
-    # lost with it.
+    # Remove members only if the set of regions is unchanged. The members of a removed region stay
+    # listed for one more epoch, so that the voters can see which members were lost with it.
     if regions_of(next_members) == topology.regions:
         next_members = tuple(
             node for node in next_members if not node.state or _is_assigned(entries, node.id)
@@ -307,7 +313,10 @@ def successor_of(
 
 
 def _primary_region_after(topology: Topology, members: Sequence[Member]) -> str:
-    """Return the primary region after a membership change. It stays if any member stays in it."""
+    """Return the primary region after a membership change.
+
+    It is unchanged as long as at least one of its members stays in the cluster.
+    """
     last = primary_region_of(topology.members, topology.voters)
     if any(node.region == last and not node.state for node in members):
         return last
@@ -336,7 +345,7 @@ def recovered(topology: Topology, planner: int, members: Sequence[Member]) -> To
     Its epoch is so far ahead that it supersedes anything that those voters may have chosen. If two
     nodes recover at the same time, their epochs differ and the higher one wins.
     """
-    # The first voter determines the primary region, so it is kept.
+    # Keep the first voter, because the primary region is defined as the region of that voter.
     first = topology.voters[:1] if len(topology.regions) > 1 else ()
     epoch = topology.epoch + RECOVERY_EPOCH_JUMP + planner
     ahead = msgspec.structs.replace(topology, epoch=epoch - 1, voters=first)
@@ -399,7 +408,9 @@ def _assignment_error(
         if member not in assigned and member not in old.keepers and member not in lost:
             return f"member {member} may still have its records, but is no longer assigned to it"
     if any(node in lost for node in holders(old)):
-        return ""  # After a loss, any assignment of the remaining nodes is acceptable.
+        # A member of this partition was declared lost, so the usual steps of a move do not apply.
+        # Any assignment of the remaining nodes is valid.
+        return ""
     if old.last_owners and not (new.last_owners or _same(new.owners, old.owners)):
         return "its cutover to new owners cannot be undone"
     if new.last_owners:

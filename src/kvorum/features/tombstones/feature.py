@@ -1,7 +1,8 @@
-"""The tombstone removal feature: combines the scans for reapable records with the reap rounds.
+"""The tombstone removal feature: finds removable records, and runs the rounds that remove them.
 
-A node without this feature keeps every tombstone. The reap generations that fence the rounds belong
-to the core protocol, because every record sent between nodes carries one.
+Removing a tombstone or an expired record is called *reaping*. A node without this feature keeps
+every tombstone. The reap generations, which keep delayed messages from bringing deleted values
+back, belong to the core protocol, because every record sent between nodes carries one.
 
 - **A dropped table** needs no round; ``protocol/tables/drop_cleanup.py`` removes its records.
 - **A restore** writes deletes just as clients do, so they are reaped like any others.
@@ -55,7 +56,7 @@ class TombstoneReaper(Feature):
 
     @override
     def on_checkpoint(self) -> None:
-        # Mark unfinished scans as due, so that they restart after the next start.
+        # Save the unfinished scans as due, so that they run again when the node restarts.
         self._core.records.due.update(dict.fromkeys(self.scan.scanners, NOW))
 
     @override

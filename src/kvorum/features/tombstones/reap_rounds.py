@@ -61,22 +61,27 @@ from kvorum.wire.messages.reaping import (
     ReapPrepareResponse,
 )
 
-# Maximum number of keys in one round. It is small because they are all read in one step.
+# Maximum number of keys in one round of tombstone removal. It is small because each node reads all
+# of them in one event loop iteration.
 KEYS_MAX: Final = 64
-# Maximum number of bytes read for one round. The last record may exceed it.
+# Maximum number of bytes that are read for one round of tombstone removal. The last record may
+# exceed it.
 BYTES_MAX: Final = 1 << 20
-ROUNDS_MAX: Final = 16  # Maximum number of rounds that this node coordinates at the same time.
-ROUND_TIMEOUT_US: Final = 5_000_000  # Timeout for a whole round.
-# Before it starts a round, an owner waits this long for each reachable owner that precedes it in
-# the preference list.
+# Maximum number of tombstone removal rounds that this node coordinates at the same time.
+ROUNDS_MAX: Final = 16
+# A round of tombstone removal is aborted if it takes longer than this.
+ROUND_TIMEOUT_US: Final = 5_000_000
+# Owners take turns so that their removal rounds do not collide. Before it starts a round, an owner
+# waits this long for each reachable owner that precedes it in the preference list.
 OWNER_RANK_DELAY_US: Final = 4_000_000
 # The cost, in background work units, of examining a partition without reading any record.
 EXAMINE_COST: Final = 2
-# Maximum backoff, in reap intervals, for a partition whose rounds remove nothing.
+# If a partition's rounds keep removing nothing, it is retried after at most this many times
+# ``reap_interval_ms``.
 BACKOFF_INTERVALS_MAX: Final = 64
 
 
-# The phases of a round.
+# The phases of a tombstone removal round, in order.
 QUERYING: Final = 0
 RESERVING: Final = 1
 PREPARING: Final = 2
@@ -84,14 +89,14 @@ COMMITTING: Final = 3
 
 
 class ReapBackoff(NamedTuple):
-    """The backoff of a partition whose last round removed nothing."""
+    """Delays the next tombstone removal in a partition whose last round removed nothing."""
 
     intervals: int
     until: int
 
 
 class ReapRound:
-    """One reap round that this node coordinates."""
+    """One round of tombstone removal (reaping) that this node coordinates."""
 
     __slots__ = (
         "awaited", "epoch", "generation", "highest", "keys", "others", "owners", "partition",
@@ -114,18 +119,20 @@ class ReapRound:
         self.others = others  # All other nodes that are assigned to the partition.
         self.started_at = started_at
         self.phase = QUERYING
-        self.generation = 0  # The round's generation, or 0 before it has been reserved.
+        # The reap generation of this round, or 0 until it has been chosen. Nodes that have entered
+        # it refuse records that were read under an older generation.
+        self.generation = 0
         self.highest = 0  # The highest generation that any participant has reported.
         # The participants that have not responded in the current phase.
         self.awaited = dict.fromkeys(others)
         # Each participant's report on the keys, in the order of ``keys``.
         self.statements: dict[int, list[KeyReport]] = {}
-        self.reaped: list[ReapedKey] = []  # The versions and actors that the round removes.
+        # What the round removes: tombstones, expired records, and version vector entries that are
+        # no longer in use.
+        self.reaped: list[ReapedKey] = []
 
     def record_response(self, member: int) -> bool:
-        """Record a member's response, and return whether all responses of this
-        phase have arrived.
-        """
+        """Record a member's response. Return whether all responses of this phase have arrived."""
         self.awaited.pop(member, None)
         return not self.awaited
 
@@ -149,8 +156,8 @@ class ReapRound:
                 self.reaped.append(ReapedKey(key, version))
                 continue
             if record_digest(record) != version:
-                # The record has changed, and the retired actors can only be determined from the
-                # reported version.
+                # Skip the key, because the local record has changed since it was reported. Only the
+                # reported version shows which version vector entries can be removed.
                 continue
             active_actors = {
                 statement.local_actor: None for statement in statements if statement.local_actor
@@ -160,8 +167,9 @@ class ReapRound:
                 self.reaped.append(ReapedKey(key, version, retired))
 
     def _agreed_version(self, index: int) -> bytes:
-        """Return the version that all owners reported, or empty bytes if they differ or a hint
-        exists.
+        """Return the version of a key that all owners have reported.
+
+        Return empty bytes if the owners disagree, or if any node has a hint for the key.
         """
         if any(statements[index].has_hint for statements in self.statements.values()):
             return b""
@@ -170,7 +178,7 @@ class ReapRound:
 
 
 class ReapRounds(Task):
-    """Coordinates this node's reap rounds, and takes part in those of other owners."""
+    """Coordinates this node's tombstone removal rounds, and joins those of other owners."""
 
     __slots__ = (
         "_backoffs",
@@ -194,20 +202,22 @@ class ReapRounds(Task):
         self._rounds: dict[
             int, ReapRound
         ] = {}  # The rounds that this node coordinates, by partition.
-        # The partitions with reap candidates that have not been examined yet.
+        # The partitions that may have removable records and have not been examined yet.
         self._to_examine: dict[int, None] = {}
-        # For each partition, the time since which it has had reap candidates.
+        # For each partition, the time since which it has had records that may be removable.
         self._noticed_at: dict[int, int] = {}
-        # The latest backoff of each partition. An expired one is kept to compute the next.
+        # The latest backoff of each partition. A backoff is kept after it has expired, because the
+        # length of the next one depends on it.
         self._backoffs: dict[int, ReapBackoff] = {}
-        # For each partition, the members that blocked its last round.
+        # For each partition, the unresponsive members that blocked its last tombstone removal
+        # round.
         self._blocked: dict[int, list[int]] = {}
         core.timers.at(core.env.now + self._interval_us, self.on_timer)
 
-    # The coordinator: querying and reserving.
+    # The coordinator's first two phases: collect the nodes' generations, and reserve a higher one.
 
     def on_timer(self) -> None:
-        """Abort rounds that have timed out, and queue the partitions that have reap candidates."""
+        """Abort overdue rounds, and queue the partitions that may have removable records."""
         core = self._core
         core.timers.at(core.env.now + self._interval_us, self.on_timer)
         for round_ in list(self._rounds.values()):
@@ -224,7 +234,7 @@ class ReapRounds(Task):
 
     @override
     def work_for(self, allowance: int) -> int:
-        """Examine one partition, and start a round for its candidates if one is due."""
+        """Examine one partition, and start a tombstone removal round for it if one is due."""
         if not self._to_examine or len(self._rounds) >= ROUNDS_MAX or not self._core.store.writable:
             return 0
         partition = next(iter(self._to_examine))
@@ -288,10 +298,11 @@ class ReapRounds(Task):
     def _candidates(
         self, notes: dict[int, dict[bytes, None]], partition: int, most: int
     ) -> tuple[list[bytes], int]:
-        """Return some candidates that can be reaped now, and the number of records read.
+        """Return some keys whose records can be removed now, and the number of records read.
 
-        The keys move to the end of the candidate list, so that the next round starts with other
-        keys. Otherwise keys on which the owners never agree would block all the rest.
+        The returned keys move to the end of the partition's candidate list, so that the next round
+        starts with other keys. Otherwise keys on which the owners never agree would block all the
+        rest.
         """
         core = self._core
         candidates = notes.get(partition, {})
@@ -314,7 +325,7 @@ class ReapRounds(Task):
             if notes is core.records.unreaped and not core.records.is_reapable(
                 key, record, expired_by
             ):
-                # The record is not reapable yet. The scan will make it a candidate again.
+                # The record cannot be removed yet. Schedule a scan that finds it again when it can.
                 core.records.schedule_expiry_scan(key, record)
                 continue
             (keys if self._kind_allows_reaping(key, record) else waiting).append(key)
@@ -333,7 +344,7 @@ class ReapRounds(Task):
         return counts
 
     def _kind_allows_reaping(self, key: bytes, record: bytes) -> bool:
-        """Return whether the record's kind of table allows it to be reaped."""
+        """Return whether the record's table allows its removal. Atomic tables may delay it."""
         kind = self._core.kind_of(key)
         return kind is None or kind.may_reap(key, record)
 
@@ -343,7 +354,10 @@ class ReapRounds(Task):
         return held[record_offset(held) :] if held else None
 
     def on_state(self, member: int, state: GenerationState) -> None:
-        """Handle a participant's generation. After the last one, reserve the round's generation."""
+        """Record the reap generation that a participant has reported.
+
+        Once all participants have reported, reserve a higher generation for this round.
+        """
         round_ = self._rounds.get(state.partition)
         if round_ is None:
             return
@@ -394,8 +408,7 @@ class ReapRounds(Task):
         self._prepare(self.me, prepare)
 
     def on_reconnected(self, member: int, _: GenerationStates) -> None:
-        """Abort the rounds that involve a member that has reconnected, as it may have lost its
-        disk.
+        """Abort the rounds that involve a reconnected member, which may have lost its disk.
 
         The backoff of that member's partitions is reset, so that blocked rounds are retried soon.
         """
@@ -410,10 +423,11 @@ class ReapRounds(Task):
 
     # The prepare phase, both for this node's rounds and for those of other owners.
     def on_prepare(self, member: int, prepare: ReapPrepare) -> Message | None:
-        """Enter a round's generation, and report what this node holds for its keys.
+        """Join a tombstone removal round, and report this node's versions of the round's keys.
 
-        If the round's generation is not higher than this node's, this returns the local generation
-        instead. A node that cannot take part does not respond, which blocks the round.
+        Joining means entering the round's reap generation. If that generation is not higher than
+        this node's own, the response contains the local generation and no report. A node that
+        cannot take part does not respond, which blocks the round.
         """
         core = self._core
         partition = prepare.partition
@@ -431,7 +445,8 @@ class ReapRounds(Task):
         if prepare.generation <= generations.known(partition):
             return generations.state_of(partition)
         if generations.known(partition) < prepare.dropped:
-            # This replica has missed a round, so ``learn`` sets it aside as stale.
+            # This replica has missed an earlier tombstone removal, so it may contain deleted
+            # values. ``learn`` marks it as stale and quarantines its records.
             generations.learn(partition, prepare.generation, prepare.dropped)
             return None
         own = self._rounds.get(partition)
@@ -442,17 +457,17 @@ class ReapRounds(Task):
         return None
 
     def _yield_to(self, partition: int, member: int) -> None:
-        """Postpone this node's own rounds while an earlier owner in the list is running rounds.
+        """Postpone this node's rounds while an owner earlier in the preference list runs its own.
 
-        A round that starts before another round's removal has reached all owners would cancel that
-        removal on some of them.
+        A new round raises the reap generation. Owners that had not yet received the previous
+        round's order to remove records would then ignore that order.
         """
         before_us = takewhile(lambda owner: owner != self.me, self._core.ring.all_owners(partition))
         if partition in self._noticed_at and member in before_us:
             self._noticed_at[partition] = self._core.env.now
 
     def _prepare(self, raiser: int, prepare: ReapPrepare) -> None:
-        """Enter the generation, and in the same step read the records to report."""
+        """Enter the round's reap generation, and read the records to report in the same step."""
         core = self._core
         core.generations.enter(prepare.partition, prepare.generation, prepare.dropped)
         core.env.faults.crash("reap.before_state")
@@ -505,9 +520,9 @@ class ReapRounds(Task):
 
     # The commit phase and the removal.
     def on_commit(self, member: int, commit: ReapCommit) -> None:
-        """Record that this generation's round removes data.
+        """Record that the current round will remove records, so that a missed round is detectable.
 
-        Only the member that raised the generation may request this.
+        Only the member that started the round may request this.
         """
         core = self._core
         if (
@@ -541,7 +556,7 @@ class ReapRounds(Task):
         self._end(round_, proven=True)
 
     def on_drop(self, member: int, drop: ReapDrop) -> None:
-        """Remove exactly these versions, if this node is still at the round's generation."""
+        """Remove exactly the listed versions, unless a newer round has started on this node."""
         core = self._core
         partition = drop.partition
         generations = core.generations
@@ -560,7 +575,10 @@ class ReapRounds(Task):
                 self._apply(reaped)
 
     def _apply(self, reaped: ReapedKey) -> None:
-        """Remove a record, or its retired actors, if it is still the version that was reported."""
+        """Remove a record, or only its obsolete version vector entries.
+
+        Nothing is removed if the record has changed since this node reported it.
+        """
         core = self._core
         key = reaped.key
         stored = core.records.get(key)
@@ -585,7 +603,10 @@ class ReapRounds(Task):
         core.generations.remember_reaped(key, reaped.version)
 
     def _respond(self, raiser: int, message: ReapPrepareResponse | ReapCommitted) -> None:
-        """Respond to the round's coordinator, which may be this node, once the log is on disk."""
+        """Respond to the round's coordinator once the write-ahead log is synced to disk.
+
+        The coordinator may be this node.
+        """
         core = self._core
         if raiser != self.me:
             core.when_durable.then(partial(core.env.send, raiser, message))
@@ -597,7 +618,7 @@ class ReapRounds(Task):
     # Finishing a round.
 
     def _end(self, round_: ReapRound, proven: bool) -> None:
-        """Finish a round. ``proven`` says that it removed something; otherwise back off."""
+        """Finish a round. If it removed nothing (``proven`` is false), delay the next one."""
         core = self._core
         partition = round_.partition
         self._rounds.pop(partition, None)
@@ -607,11 +628,13 @@ class ReapRounds(Task):
             self._blocked.pop(partition, None)
             many_actors = core.records.many_actors.get(partition, {})
             for key in round_.keys:
-                # Nothing more can be removed now. The next write makes the key a candidate again.
+                # Stop tracking the key, because none of its version vector entries can be removed
+                # now. The next write to the key makes it a candidate again.
                 many_actors.pop(key, None)
         if proven:
             self._backoffs.pop(partition, None)
-            self._to_examine[partition] = None  # The partition may have more candidates.
+            # Examine the partition again, because it may have more records to remove.
+            self._to_examine[partition] = None
             core.background.wake(self)
             self._scan.resume(partition)
             return

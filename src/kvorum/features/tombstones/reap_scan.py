@@ -28,17 +28,19 @@ from kvorum.protocol.replicas.record_store import NOW
 from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
 from kvorum.storage.engine import EngineFailed
 
-# A scan continues only if the partition has room for this many more candidates.
+# A scan for removable records continues only if the partition's list of removal candidates has room
+# for this many more keys.
 FREE_CANDIDATES_MIN: Final = 64
 SCAN_PAUSE_MIN_US: Final = (
     5_000_000  # Minimum pause between two scans of a partition for expired values.
 )
-# The pause after a scan is its cost times this factor times the number of owned partitions.
+# After a scan, the same partition is not scanned again for: the scan's cost * this factor * the
+# number of owned partitions. This limits scanning to about 2% of the node's time.
 SCAN_PAUSE_FACTOR: Final = 50
 
 
 class ReapScan(Task):
-    """The background task that runs a node's reap scans."""
+    """The background task that scans for tombstones and expired records to remove."""
 
     __slots__ = ("_core", "_costs", "_paused_until", "scanners")
 
@@ -50,7 +52,7 @@ class ReapScan(Task):
         self._paused_until: dict[int, int] = {}
 
     def start_due_scans(self) -> None:
-        """Start the scans that are due, and resume those that have room for more candidates."""
+        """Start the scans that are due, and resume those that paused on a full candidate list."""
         core = self._core
         due = core.records.due
         expired_by = core.clocks.expired_by
@@ -73,9 +75,7 @@ class ReapScan(Task):
         self._costs[partition] = 0
 
     def awaits_region(self, partition: int) -> bool:
-        """Return whether an assigned node in another region is unreachable, which
-        blocks reaping.
-        """
+        """Return whether an unreachable node in another region is blocking tombstone removal."""
         ring, links = self._core.ring, self._core.env.links
         return bool(ring.remote_entries) and any(
             ring.is_remote(member) and member in links and not links[member].connected
@@ -91,9 +91,7 @@ class ReapScan(Task):
 
     @property
     def unlisted(self) -> int:
-        """The number of partitions that may have reapable records beyond their
-        current candidates.
-        """
+        """The number of partitions that may have removable records that no scan has listed yet."""
         return len(self.scanners) + sum(at == NOW for at in self._core.records.due.values())
 
     def _next(self) -> int:
@@ -106,7 +104,7 @@ class ReapScan(Task):
         return -1
 
     def resume(self, partition: int) -> None:
-        """Resume a partition's scan if it has room for more candidates again."""
+        """Resume a partition's scan if its list of removal candidates has room again."""
         if (
             partition in self.scanners
             and self._core.records.candidate_capacity(partition) >= FREE_CANDIDATES_MIN
@@ -122,7 +120,8 @@ class ReapScan(Task):
         records, scanner = core.records, self.scanners[partition]
         if core.partitions.owned[partition] < 0:
             self._end(partition)
-            # This node no longer serves the partition. Scan it if it is served again.
+            # This node no longer serves the partition. Mark the scan as due, so that it restarts if
+            # the node serves the partition again.
             records.due[partition] = records.data_due[partition] = NOW
             return 1
         drops = self.awaits_region(partition)
@@ -131,7 +130,7 @@ class ReapScan(Task):
             rows = scanner.read(most if drops else min(most, records.candidate_capacity(partition)))
         except EngineFailed:
             self._end(partition)
-            # Restart the scan in the next reap interval.
+            # Abandon the scan, and mark it as due, so that the next periodic check restarts it.
             records.due[partition] = records.data_due[partition] = NOW
             return 0
         cost = scanner.cost
@@ -147,7 +146,8 @@ class ReapScan(Task):
                     kind.on_expired(key, copy)
                     ends = reapable_at(record_of(copy), 0)
                     if ends > expired_by:
-                        # This kind of table deletes expired values itself, even while another
+                        # Scan again when the value expires. Atomic tables delete expired values
+                        # through their own Raft log, so the scan need not be delayed while another
                         # region is down.
                         records.schedule_scan(key, ends)
         core.env.counters.records_scanned += len(rows)
