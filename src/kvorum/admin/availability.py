@@ -71,10 +71,11 @@ def _outage_seen_by(
     reports: list[StatusAnswer],
     answers: dict[str, StatusAnswer],
 ) -> str:
-    """Return the extent and cause of the outage in one region; empty if there is none.
+    """Describe the outage of atomic tables in one region, or return "" if there is none.
 
-    ``reports`` are the statuses of that region's nodes. An owner counts as available if it is one
-    of these nodes or one of them can reach it, unless it reports that it cannot write.
+    ``reports`` are the statuses of the region's nodes that responded. An owner counts as available
+    if it responded, or if a responding node can reach it. An owner that reports that it cannot
+    write never counts.
     """
     reached = {report.member for report in reports}
     for report in reports:

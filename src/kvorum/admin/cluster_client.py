@@ -31,9 +31,9 @@ class Cluster:
         self._address = address
         self._software = software
         self._security = security
-        # The key is the timeout and the number of times that the cluster file has been reloaded.
-        # After a reload, new requests use new connections, while requests in flight finish on the
-        # old ones.
+        # The cached clients, keyed by their timeout and by the number of times that the cluster
+        # file (the TLS certificates and keys) has been reloaded. After a reload, new requests use
+        # new connections, while requests in flight finish on the old connections.
         self._clients: dict[tuple[float, int], AsyncClient] = {}
         self._connecting = asyncio.Lock()
         self._status_task: asyncio.Task[tuple[Topology, Statuses]] | None = None
@@ -61,7 +61,7 @@ class Cluster:
         return client.topology, statuses
 
     async def samples(self, after: int) -> Statuses:
-        """Return each node's status with its request samples for the intervals after ``after``."""
+        """Return each node's status, including its request statistics since ``after``."""
         client = await self._connected(STATUS_TIMEOUT_SECONDS)
         members = client.topology.members
         requests = [make_status_request(member.id, after) for member in members]
@@ -83,8 +83,8 @@ class Cluster:
                 self._clients[client_key] = await self._new_client(
                     timeout_seconds, secure
                 ).connect()
-                # Reloads are at least 10 s apart, so clients from two reloads ago have no requests
-                # in flight.
+                # Close the clients that were created two or more reloads of the TLS certificates
+                # ago. They have no requests in flight, because reloads are at least 10 s apart.
                 for older in [key for key in self._clients if key[1] < client_key[1] - 1]:
                     await self._clients.pop(older).close()
             return self._clients[client_key]

@@ -74,8 +74,10 @@ class BrowsedRecord(msgspec.Struct, forbid_unknown_fields=True):
     merges: bool
     # True for records of a DynamoDB table, which only the DynamoDB API may change.
     read_only: bool = False
-    attributes: list[Attribute] = []  # For a DynamoDB item: its attributes, the key first.
-    attributes_left_out: int = 0  # How many more attributes the item has.
+    # The attributes of a DynamoDB item, with the key attributes first.
+    attributes: list[Attribute] = []
+    # The number of the item's attributes that were omitted from ``attributes``.
+    attributes_left_out: int = 0
 
 
 class Records(msgspec.Struct, forbid_unknown_fields=True):
@@ -158,7 +160,7 @@ async def show_records(api: "Api", request: Request) -> HttpResponse:
 
 
 async def delete(api: "Api", request: Request) -> HttpResponse:
-    """Delete the versions that the context covers. Concurrent writes are preserved."""
+    """Delete the versions of a key that the browser has read. Concurrent writes are kept."""
     body: DeleteWish = request.body
     client = await api.cluster.client()
     stored = await client.table(body.table).delete(

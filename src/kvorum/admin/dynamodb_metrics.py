@@ -5,8 +5,9 @@ from typing import Final
 
 from kvorum.counters import Counters
 
-# These series exist from an operation's first request on. Prometheus computes a rate from two
-# samples, so it would miss the first error of a series that starts with that error.
+# These time series are exported, even with the value 0, as soon as an operation has had one
+# request. Prometheus needs two samples to compute a rate, so it would miss the first error if the
+# series only appeared with that error.
 ALWAYS_EXPORTED: Final = (
     ("ok", ""),
     ("server_error", "InternalServerError"),

@@ -15,7 +15,7 @@ from kvorum.model.records.record import LWW, Value, check_record, split_values
 from kvorum.wire.messages import ExplainAnswer, LocalRecord
 
 Durable = Literal["yes", "not yet", "never", "unknown"]
-# The name for several values under one key, by the table's conflict resolution.
+# For each conflict resolution mode, the noun that describes several values under one key.
 PLURAL_NOUNS: Final = {
     Resolution.SET: "elements",
     Resolution.MAP: "fields",
@@ -35,12 +35,15 @@ class ShownReplica(msgspec.Struct, forbid_unknown_fields=True):
     """One owner's replica of a key."""
 
     node: str
-    # One of "current", "behind", "behind, holds nothing", "nothing", "damaged" and "no answer".
+    # How the replica compares with the merged record of all replicas: "current", "behind", "behind,
+    # holds nothing", "nothing", "damaged" or "no answer".
     state: str
     on_disk: bool
-    # Whether the record is on disk. "never" means that the node has only memory.
+    # Whether the record is on disk. The value is "never" if the node uses in-memory storage.
     durability: Durable
-    own_dot: str  # The last dot that this node created for the key, or empty if there is none.
+    # The dot (unique version id) of the last write of the key that this node coordinated, or empty
+    # if there is none.
+    own_dot: str
     values: list[ShownValue]
     text: str  # The error message, if the node did not respond.
 

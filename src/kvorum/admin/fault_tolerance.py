@@ -19,7 +19,8 @@ from kvorum.model.dynamodb_names import public_names
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TableSettings
 
-FALLBACKS_MAX: Final = 3  # The most fallback nodes that a partition has.
+# The maximum number of fallback nodes, which stand in for a partition's unreachable owners.
+FALLBACKS_MAX: Final = 3
 NAMES_MAX: Final = 3
 
 Tables = Iterable[TableDescription | TableSettings]
@@ -28,7 +29,8 @@ Tables = Iterable[TableDescription | TableSettings]
 class Margin(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The cluster's fault tolerance."""
 
-    # A warning for operators. Empty if all is available and a failure would be tolerated.
+    # A warning for operators. Empty if all tables are available and would remain available after
+    # one more node failure.
     text: str
     lacking: int  # The number of nodes that must be added to reach the replication factor.
 
@@ -91,12 +93,16 @@ def _margin_within(
 
 
 def tables_without_quorum(region: Topology, tables: Tables, up: Container[int]) -> list[str]:
-    """Return the tables that lack a read or write quorum for some keys in the view of a region."""
+    """Return the tables that lack a read or write quorum for some keys in one region."""
     return _lacking_quorum(tables, *_available_counts(region, up))
 
 
 def _available_counts(region: Topology, up: Container[int]) -> tuple[int, int, int]:
-    """Return the replica count, the fewest available owners of a partition, and the nodes up."""
+    """Return the three numbers that decide which quorums a region can reach.
+
+    They are the number of replicas per partition, the number of available owners of the worst
+    partition, and the number of available nodes.
+    """
     placements = dict.fromkeys(entry.owners for entry in region.partitions)
     copies = min(map(len, placements))
     owners = min(sum(owner in up for owner in placement) for placement in placements)
@@ -104,7 +110,11 @@ def _available_counts(region: Topology, up: Container[int]) -> tuple[int, int, i
 
 
 def _lacking_quorum(tables: Tables, copies: int, owners: int, nodes: int) -> list[str]:
-    """Return the tables that fail with this many ``owners`` of a partition and ``nodes`` in all."""
+    """Return the tables that cannot reach a quorum with so few available nodes.
+
+    ``owners`` is the number of available owners of a partition, and ``nodes`` is the total number
+    of available nodes.
+    """
     names = []
     for table in tables:
         available, needed = owners, min(max(table.r, table.w), copies)
@@ -133,7 +143,7 @@ def impact_of_one_failure(topology: Topology, tables: Tables) -> dict[str, str]:
 
 
 def margin_without(topology: Topology, tables: Tables, name: str) -> Margin:
-    """Return the fault tolerance of a member's region after its removal and rebalancing."""
+    """Return the fault tolerance that a member's region would have without that member."""
     for view in views_of(topology):
         if view.named(name) is not None:
             topology = view
@@ -182,7 +192,9 @@ def _zones_text(
     if not 1 < len(zones) < copies:
         return ""
     zone, nodes = zones.most_common(1)[0]
-    owners = copies - -(-copies // len(zones))  # Replicas are spread evenly over the zones.
+    # The number of owners that remain if the zone with the most replicas fails, given that replicas
+    # are spread evenly over the zones.
+    owners = copies - -(-copies // len(zones))
     impact = _impact_text(tables, copies, owners, len(topology.staying) - nodes, everywhere=False)
     if not impact:
         return ""

@@ -21,7 +21,7 @@ async def _run(client: AsyncClient, operation: str, request: dict[str, Any]) -> 
 
 
 def under_own_names(tables: list[TableDescription]) -> list[TableDescription]:
-    """Return an entry named like ``dynamodb.carts`` for each storage table that holds items."""
+    """Return the DynamoDB tables among ``tables``, under names such as ``dynamodb.carts``."""
     native_names = {table.name for table in tables}
     renamed: dict[str, TableDescription] = {}
     for table in tables:
@@ -40,7 +40,7 @@ async def describe(client: AsyncClient, name: str) -> ItemTable:
 async def count_keys(
     client: AsyncClient, table: ItemTable, prefix: bytes, cursor: bytes
 ) -> tuple[dict[bytes, int], bytes]:
-    """Return the next partition keys with their numbers of items, and the cursor after them."""
+    """Return the next page of partition keys with their item counts, and a cursor."""
     request = table.scan_request(keys_only=True) | {"Limit": ITEMS_SCANNED}
     if cursor:
         try:
@@ -62,11 +62,15 @@ async def read_items(
     reverse: bool,
     limit: int,
 ) -> list[Item]:
-    """Return up to ``limit`` items of a key. The first bound is included, the second is not."""
+    """Return up to ``limit`` items of a partition key, within a range of sort keys.
+
+    The range includes its start and excludes its end.
+    """
     start, end = bounds
     after = None
     if start and start.endswith(b"\0") and table.keys[-1][1] == "N":
-        # The page asks for the records after a sort key by appending a zero byte to that key.
+        # To continue after a sort key, the admin page sends that key with a zero byte appended.
+        # Remove the byte to get the real key.
         start = after = start[:-1]
     request = table.query_request(key, start, end, reverse) | {"Limit": limit + 2}
     items: list[Item] = []

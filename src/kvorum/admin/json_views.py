@@ -73,7 +73,8 @@ def text_document(text: str) -> str | Bytes:
     try:
         text.encode()
     except UnicodeEncodeError:
-        # Python decodes such bytes in command-line arguments as surrogates.
+        # Python decodes invalid UTF-8 in command-line arguments as surrogates. This restores the
+        # original bytes.
         return bytes_document(text.encode("utf-8", "surrogateescape"))
     return text
 

@@ -223,7 +223,8 @@ PEER_GAUGES: Final = (
     ),
 )
 
-# Two buckets per doubling are enough for graphs. The status response has all buckets.
+# Prometheus gets only two histogram buckets for each doubling of the latency, which is enough for
+# graphs. A node's status response has all buckets.
 EXPORTED_BOUNDS: Final = tuple(
     bound for index, bound in enumerate(DURATION_BOUNDS) if index % 2 and bound >= 128
 )
@@ -234,7 +235,8 @@ class Scrape(NamedTuple):
 
     node: RunningNode
     status: StatusAnswer
-    # None if the engine has failed. The other metrics are still exported.
+    # The storage engine's statistics, or None if the engine has failed. The other metrics are
+    # exported even then.
     engine: EngineStats | None
 
 
@@ -298,7 +300,8 @@ def _members(scrape: Scrape) -> Samples:
 
 
 def _copies_missing(scrape: Scrape) -> float:
-    return scrape.status.partitions_behind  # This includes partitions that the node is receiving.
+    # The count includes partitions that are still being transferred to this node.
+    return scrape.status.partitions_behind
 
 
 def _blocked(scrape: Scrape) -> Samples:
@@ -323,7 +326,7 @@ def _incoming_lag(scrape: Scrape) -> Samples:
 
 
 def _lag_seconds(lag: int) -> float:
-    """Return a replication lag in seconds. Infinity is the only true bound for an unknown lag."""
+    """Convert a replication lag to seconds. An unknown lag is reported as infinity."""
     return lag / MICROSECONDS if lag >= 0 else float("inf")
 
 

@@ -37,11 +37,13 @@ SECURITY_HEADERS: Final = (
     b"Cross-Origin-Opener-Policy: same-origin\r\n"
     b"Cache-Control: no-store\r\n"
 )
-# "same-site" includes other ports of the same host.
+# Values of Sec-Fetch-Site that are rejected. "same-site" is rejected because it also covers pages
+# that are served from another port of the same host.
 FOREIGN_SITES: Final = (b"cross-site", b"same-site")
 # Needs no authentication, because orchestrators and load balancers have no credentials.
 HEALTH: Final = "/health"
-# Paths that read or change table data, for which the right to monitor is not enough.
+# Paths that read or change table data. They require a right on the table, and not just the
+# "monitor" right.
 DATA_PATHS: Final = (
     "/api/key",
     "/api/explain",
@@ -76,10 +78,11 @@ def known_names(names: Iterable[str]) -> frozenset[str]:
 
 
 def required_right(method: str, path: str, query: dict[str, str]) -> RequiredRight:
-    """Return the right that a request requires. All paths but those for data need "monitor"."""
+    """Return the access right that a request needs: "monitor", unless it accesses data."""
     if path not in DATA_PATHS:
         return RequiredRight(AccessLevel.READ, MONITOR)
     if method != "GET":
-        # The table is named in the body, which has not been read yet.
+        # Require write access to all tables, because the table's name is in the request body, which
+        # has not been read yet.
         return RequiredRight(AccessLevel.WRITE, EVERYTHING)
     return RequiredRight(AccessLevel.READ, query.get("table", DEFAULT_TABLE))

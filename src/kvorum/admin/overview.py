@@ -114,8 +114,9 @@ class LastBackups(msgspec.Struct, forbid_unknown_fields=True):
     """The latest backups that any node knows of. Times are seconds since 1970, or 0 for never."""
 
     ended: int  # When the last complete backup ended.
-    due: int  # When that backup becomes too old.
-    incomplete_ended: int  # When a later, incomplete backup ended.
+    due: int  # When the last complete backup will count as overdue.
+    # When the last incomplete backup ended, if it is newer than the last complete backup.
+    incomplete_ended: int
     missing_regions: list[str]  # The regions whose writes the incomplete backup may lack.
 
 
@@ -132,7 +133,8 @@ class Overview(msgspec.Struct, forbid_unknown_fields=True):
     # By region, the tables that refuse reads or writes for at least some keys.
     unavailable_tables: dict[str, list[str]]
     backup: LastBackups
-    # The state of the other nodes in the responding node's failure detector.
+    # The state of each other node, according to the failure detector of the node that serves this
+    # request.
     believes: dict[str, Belief]
     nodes: dict[str, Annotated[Any, either(SilentOverview, NodeOverview)]]
 
@@ -196,7 +198,10 @@ def overview_document(
 
 
 def last_backups(statuses: Statuses) -> LastBackups:
-    """Combine the reports of all nodes, because a node that was down may know only older ones."""
+    """Return the latest backups that any node knows of.
+
+    All nodes are consulted, because a node that was down may know only of older backups.
+    """
     answers = answers_in(statuses).values()
     ended, due = max(((node.backup_ended, node.backup_due) for node in answers), default=(0, 0))
     incomplete = [

@@ -19,7 +19,8 @@ from kvorum.model.placement.rebalance import PartitionPlacement, rebalance
 from kvorum.model.placement.report import PlacementReport, combine_reports, evaluate_placement
 from kvorum.wire.messages import StatusAnswer
 
-# The records per second that a node typically receives: half of what its budget allows.
+# The number of records per second that a node typically receives during rebalancing. This is half
+# of the rate that its budget for background work allows.
 TYPICAL_RECORDS_PER_SECOND: Final = 15_000
 
 
@@ -32,7 +33,7 @@ def present_placement(topology: Topology) -> list[PartitionPlacement]:
 
 
 def evaluate_topology(topology: Topology) -> PlacementReport:
-    """Evaluate the balance of the placement that results once current moves have finished."""
+    """Evaluate how evenly partitions will be spread once the current moves have finished."""
     reports = []
     for view in views_of(topology):
         placement = present_placement(view)
@@ -54,7 +55,7 @@ def transfers_by_member(
 
 
 def planned_transfers(topology: Topology) -> dict[int, int]:
-    """Plan a rebalancing for the current members, and return the replicas that each receives."""
+    """Return how many replicas each member would receive if the cluster rebalanced now."""
     incoming: dict[int, int] = {}
     for view in views_of(topology):
         leaving = [member.id for member in view.members if member.state]
@@ -88,9 +89,9 @@ def seconds_to_move(copies: Mapping[int, int], statuses: Statuses) -> float:
 
 def partitions_catching_up(answer: StatusAnswer) -> int:
     """Return the number of owned partitions in which a node may lack acknowledged writes."""
-    return max(
-        answer.partitions_behind - answer.partitions_coming + answer.partitions_filled, 0
-    )  # ``partitions_behind`` also counts incomplete partitions that the node does not own yet.
+    # ``partitions_behind`` alone would be too high, because it also counts the partitions that the
+    # node is receiving but does not own yet.
+    return max(answer.partitions_behind - answer.partitions_coming + answer.partitions_filled, 0)
 
 
 def unresponsive_regions(topology: Topology, statuses: Statuses) -> list[str]:
@@ -101,7 +102,7 @@ def unresponsive_regions(topology: Topology, statuses: Statuses) -> list[str]:
 
 
 def _gone(topology: Topology, unreachable: list[int]) -> list[int]:
-    """Return the members that will hold no data, including all members of a leaving region."""
+    """Return the members that will soon hold no data, such as those of a leaving region."""
     views = views_of(topology)
     staying = [
         member.id
@@ -129,7 +130,8 @@ class Moves(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # Unreachable members that must return or be removed before any node can leave.
     awaited: tuple[str, ...]
     coming: int  # Replicas that are being transferred.
-    filled: int  # How many of the replicas in ``coming`` are complete.
+    # The number of replicas in transfer (``coming``) that have received all their data.
+    filled: int
     missing: int  # Replicas whose owners are unreachable or catching up.
     kept: int  # Replicas that former owners keep until the new owners have all their data.
     seconds: int  # The estimated remaining time.

@@ -19,7 +19,8 @@ from kvorum.wire.messages import LAG_UNKNOWN, StatusAnswer
 
 # A node is given this many microseconds after its start to connect to its peers.
 STARTUP_GRACE_US: Final = 5_000_000
-PRECISE_LAG_MAX_US: Final = 2_000_000  # A lag below this is shown in tenths of a second.
+# A replication lag below this limit is displayed in tenths of a second.
+PRECISE_LAG_MAX_US: Final = 2_000_000
 HOUR_US: Final = 3_600_000_000
 DAY_US: Final = 24 * HOUR_US
 
@@ -33,12 +34,15 @@ class Region(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     answering: int  # The number of nodes that responded.
     partitions_whole: int  # Partitions for which the region has at least one complete replica.
     unheard: tuple[str, ...]  # Other regions that none of this region's nodes can reach.
-    # The replication lag: the region has all writes of other regions that are older than this.
+    # The replication lag in microseconds. This region has received every write that other regions
+    # made longer ago than the lag.
     behind_us: int  # -1 if the lag is unknown.
-    kept_bytes: int  # The approximate size of the tombstones that other regions keep for this one.
+    # The approximate size of the tombstones that other regions cannot remove until this region has
+    # received them.
+    kept_bytes: int
     text: str  # The lag or the region's state, formatted for operators.
-    # The lag at the last contact with the other regions. It stops changing when they become
-    # unreachable.
+    # The replication lag at the time of the last contact with the other regions. Unlike
+    # ``behind_us``, it stops growing while those regions are unreachable.
     last_lag_us: int = LAG_UNKNOWN
 
 
@@ -65,7 +69,8 @@ def regions_of(topology: Topology, statuses: Statuses) -> list[Region]:
 def _declared_lost_text(topology: Topology, statuses: Statuses, name: str) -> str:
     """Return when and by whom a responding region was declared lost, or "" if it was not.
 
-    The nodes of such a region are fenced. They report the last topology that included both sides.
+    The nodes of such a region are fenced, which means that they refuse all client requests. They
+    report the last topology that still included their region.
     """
     answers = answers_in(statuses)
     reasons = [
@@ -170,15 +175,17 @@ def connectivity_text(regions: list[Region]) -> str:
         "paused"
         for first, second in pairs
     ]
-    if len(silent) < len(regions):  # If no node responds at all, the fault may be the client's.
+    # If no region responds at all, the fault may be in the client's own network, so no region is
+    # blamed.
+    if len(silent) < len(regions):
         messages += [f"region {region} is unreachable" for region in silent]
     return "; ".join(messages)
 
 
 def tombstone_growth_text(statuses: Statuses) -> str:
-    """Estimate when tombstones for a lagging region will fill a disk.
+    """Estimate when a disk will be full of tombstones that are kept for a lagging region.
 
-    Return "" while the lag is less than an hour.
+    Return "" while the replication lag is less than an hour.
     """
     estimates = [
         (answer.disk_free_bytes / report.kept_bytes * report.behind / DAY_US, answer.name, report)
@@ -197,7 +204,7 @@ def tombstone_growth_text(statuses: Statuses) -> str:
 
 
 def cut_off_peers(topology: Topology, statuses: Statuses) -> dict[str, list[str]]:
-    """Return, for each node, the nodes that are separated from it by a split between regions."""
+    """Return, for each node, the nodes in the regions that its own region cannot reach."""
     unreachable = {region.name: region.unheard for region in regions_of(topology, statuses)}
     return {
         member.name: [peer.name for peer in topology.members if region_name(peer.region) in others]

@@ -10,16 +10,18 @@ Answers = Mapping[str, StatusAnswer]  # The statuses of the nodes that responded
 
 
 def lag_into(topology: Topology, answers: Answers, target: str) -> int:
-    """Return the lag from all other regions to ``target`` in microseconds, or ``LAG_UNKNOWN``.
+    """Return the replication lag from all other regions to ``target``, in microseconds.
 
-    For a source region that does not answer, the nodes of the target region know the lag.
+    The result is ``LAG_UNKNOWN`` if the lag is not known. Normally the nodes of each source region
+    report the lag. If none of them responds, the reports of the target region's nodes are used.
     """
     lags: list[int] = []
     for source in _others(topology, target):
         outgoing = [status.behind for status in _reports(topology, answers, source, target)]
         if outgoing:
-            # A single unknown value makes the result unknown, because nodes of older releases
-            # understate the lag.
+            # Keep the reports of all nodes, so that the result is unknown if any node does not know
+            # the lag. The other reports cannot be trusted in that case, because nodes of older
+            # releases understate the lag.
             lags += outgoing
         else:
             incoming = _reports(topology, answers, target, source)
@@ -28,9 +30,10 @@ def lag_into(topology: Topology, answers: Answers, target: str) -> int:
 
 
 def last_lag_into(topology: Topology, answers: Answers, target: str) -> int:
-    """Return the lag that ``target`` had when it last heard from each other region.
+    """Return the replication lag that ``target`` had at its last contact with other regions.
 
-    If a region has stopped at that moment, a failover loses at most its writes of this duration.
+    If another region stopped at that moment, a failover loses at most the writes that the stopped
+    region accepted during this length of time.
     """
     lags: list[int] = []
     for source in _others(topology, target):
@@ -40,7 +43,7 @@ def last_lag_into(topology: Topology, answers: Answers, target: str) -> int:
 
 
 def nodes_without_lag_measurement(answers: Answers) -> list[str]:
-    """Return the nodes whose release does not take part in measuring the lag."""
+    """Return the nodes that run a release too old to measure the replication lag."""
     return [
         name
         for name, answer in answers.items()

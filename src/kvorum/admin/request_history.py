@@ -12,7 +12,8 @@ from kvorum.protocol.inspection.request_history import SAMPLE_SECONDS
 from kvorum.wire.messages import Sample, StatusAnswer
 
 INTERVAL: Final = SAMPLE_SECONDS * 1_000_000
-# All nodes have finished an interval's sample this long after the interval ends.
+# By this time after the end of an interval, every node has recorded its request statistics for that
+# interval.
 SAMPLE_DELAY_US: Final = 2_000_000
 
 
@@ -20,7 +21,9 @@ class Interval(msgspec.Struct, forbid_unknown_fields=True):
     """The requests of one interval."""
 
     at_us: int  # The start of the interval.
-    gets: int  # Like puts and deletes, this counts only successful requests.
+    # The number of successful gets. Failed requests are not counted in ``gets``, ``puts`` or
+    # ``deletes``.
+    gets: int
     puts: int
     deletes: int
     failed: int

@@ -23,8 +23,9 @@ from kvorum.model.cluster.regions import region_name, views_of
 from kvorum.model.cluster.topology import Topology
 from kvorum.wire.messages import LAG_UNKNOWN, StatusAnswer
 
-# After a restart, the replication lag grows until anti-entropy has compared the regions, which
-# needs all nodes. Without this limit, the lag would grow throughout a rolling restart.
+# The highest replication lag at which a restart counts as safe. After each restart the lag grows
+# until anti-entropy has compared the regions, and that comparison needs all nodes. Without this
+# limit, the lag would keep growing throughout a rolling restart.
 LAG_MAX_US: Final = 10_000_000
 
 
@@ -33,7 +34,7 @@ class RestartCheck(msgspec.Struct, frozen=True):
 
     safe: bool
     reasons: list[str]  # Why a restart is not safe. Empty if it is.
-    notes: list[str] = []  # What the check could not measure.
+    notes: list[str] = []  # Notes on conditions that could not be checked.
 
 
 def check_restart(topology: Topology, statuses: Statuses, tables: Tables) -> RestartCheck:
@@ -52,8 +53,9 @@ def check_restart(topology: Topology, statuses: Statuses, tables: Tables) -> Res
 
     notes = []
     if older := nodes_without_lag_measurement(answers):
-        # The lag stays unknown until a rolling upgrade has finished, so waiting for it would block
-        # the upgrade. The checks above still prove that each region has complete replicas.
+        # Skip the check of the replication lag. The lag stays unknown until all nodes are upgraded,
+        # so waiting for it would block a rolling upgrade. The checks above still prove that each
+        # region has complete replicas.
         notes.append(
             "the replication lag between regions was not checked, because these nodes run a "
             f"release that cannot measure it: {', '.join(older)}"
@@ -67,8 +69,8 @@ def _node_obstacles(topology: Topology, status: StatusAnswer) -> Iterator[str]:
     if not status.writable:
         yield f"refuses writes: {status.unwritable_reason}"
     if status.uptime < STARTUP_GRACE_US:
-        # A node learns from its peers that it has missed writes, so its first status may look
-        # healthier than it is.
+        # A node that has just started may look healthier than it is, because it only learns from
+        # its peers that it has missed writes.
         yield f"started less than {duration_text(STARTUP_GRACE_US)} ago"
     if status.topology_epoch != topology.epoch:
         yield f"uses topology epoch {status.topology_epoch} instead of {topology.epoch}"
@@ -83,14 +85,15 @@ def _node_obstacles(topology: Topology, status: StatusAnswer) -> Iterator[str]:
 
 
 def _peer_obstacles(status: StatusAnswer, unreachable: list[str]) -> Iterator[str]:
-    """Yield the node's problems with its peers, except those already reported as unreachable."""
+    """Yield a node's problems with its peers, ignoring the peers in ``unreachable``."""
     peers = [peer for peer in status.peers if peer.name not in unreachable]
     if lost := [peer.name for peer in peers if not peer.connected or peer.silent]:
         yield f"cannot reach {', '.join(lost)}"
     doubted = [peer.name for peer in peers if peer.belief != "alive" and peer.name not in lost]
     if doubted:
         yield f"has not yet learned that these nodes are up: {', '.join(doubted)}"
-    # A hinted write is on fewer owners than usual, and a read could miss it if one of them stops.
+    # An undelivered hint means that a write is stored on fewer owners than usual. A read could miss
+    # that write if one of those owners stopped.
     if owners := [peer.name for peer in peers if peer.hints]:
         yield f"still has hinted writes to deliver to {', '.join(owners)}"
 
@@ -114,7 +117,7 @@ def _topology_obstacles(topology: Topology, statuses: Statuses) -> Iterator[str]
 
 
 def _redundancy_obstacles(topology: Topology, tables: Tables) -> Iterator[str]:
-    """Yield the reasons why one stopped node would be too many even in a healthy cluster."""
+    """Yield the reasons why the cluster, even when healthy, cannot spare a single node."""
     impacts = impact_of_one_failure(topology, tables)
     for region, view in zip(topology.regions, views_of(topology), strict=True):
         where = f" in region {region_name(region)}" if len(topology.regions) > 1 else ""

@@ -29,7 +29,7 @@ from kvorum.wire.messages import (
     StatusAnswer,
 )
 
-# A hint that has waited this many microseconds is reported as a fault.
+# A hint that is still undelivered after this many microseconds is reported as a fault.
 HINTS_OVERDUE_US: Final = 600_000_000
 # The fields of a status that its JSON view omits.
 NOT_SHOWN: Final = ("request", "member", "name", "samples", "whole")
@@ -38,9 +38,9 @@ NOT_SHOWN: Final = ("request", "member", "name", "samples", "whole")
 def coverage_of(topology: Topology, statuses: Statuses) -> list[int]:
     """Return how many partitions have 0, 1, ... n owners that respond and accept writes.
 
-    With several regions, each partition is counted in the region where most of its owners are down.
-    A region in which no node responds is ignored, because it may still be working behind a network
-    partition.
+    With several regions, each partition is counted once, for the region that has the fewest of its
+    owners available. A region in which no node responds is ignored, because it may still be working
+    behind a network partition.
     """
     answers = answers_in(statuses)
     up = {
@@ -73,7 +73,8 @@ def error_text(error: KvorumError) -> str:
     """Describe a node whose status request failed, in words that can follow "the node is"."""
     if isinstance(error, NotAllowed):
         return f"refusing this client ({error})"
-    # The client's message is about a whole cluster. Only its end is about this node.
+    # The error message begins with a statement about the whole cluster. Extract its last part,
+    # which has this node's address and the cause.
     address_and_cause = re.search(r"\S+:\d+: .*", str(error))
     return f"unreachable ({address_and_cause[0] if address_and_cause else error})"
 
@@ -81,8 +82,8 @@ def error_text(error: KvorumError) -> str:
 def faults_of(answer: StatusAnswer | KvorumError, absent: Container[str] = ()) -> list[str]:
     """Return a message for each fault of a node, to be shown after the node's name.
 
-    Faults that only concern the members in ``absent`` are left out, because they are reported for
-    those members.
+    Problems with reaching the members in ``absent`` are left out, because those members are
+    reported separately.
     """
     if isinstance(answer, KvorumError):
         return [error_text(answer)]
@@ -204,7 +205,7 @@ def joining_members(topology: Topology, statuses: Statuses) -> list[str]:
 def absent_members(topology: Topology, statuses: Statuses) -> list[str]:
     """Return the members that are unreachable, joining or have only just started.
 
-    It is not a fault of another node that it cannot reach them.
+    Other nodes are not reported as faulty when they cannot reach these members.
     """
     absent = [
         name

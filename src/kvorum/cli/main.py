@@ -119,8 +119,9 @@ def _show_version() -> None:
 
 
 def _unset_blank_variables() -> None:
-    """Unset variables with only quotes or spaces, as from an ``.env`` file, so that
-    defaults apply.
+    """Unset environment variables that contain only quotes or spaces.
+
+    An ``.env`` file can produce such values. Unsetting them lets the defaults apply.
     """
     for name, text in list(os.environ.items()):
         if name.startswith("KVORUM_") and not bare(text):

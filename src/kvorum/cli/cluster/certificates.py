@@ -16,8 +16,8 @@ from kvorum.model.cluster.topology import MEMBER_NAME
 from kvorum.model.users import AclRegister, key_of, register_error
 
 CLUSTER_FILE: Final = "cluster.pem"
-# Apple platforms accept at most 825 days, and certificates are backdated by two days to allow for
-# clock skew.
+# The lifetime of a node's certificate. Apple platforms accept at most 825 days, and two of those
+# are used to backdate the certificate in case of clock skew.
 NODE_DAYS: Final = 823
 NODE_DAYS_MAX: Final = 30_000  # Roughly the lifetime of the CA certificate.
 ClusterFile = Annotated[str, "FILE", "The cluster file, created by kvorum secure init."]
@@ -180,7 +180,7 @@ def rotate(
 
 
 def local_file(data: Path, wanted: bool) -> str:
-    """Return the cluster file of a local cluster, or an empty string if it does not use TLS.
+    """Return the path of a local cluster's file of TLS keys, or "" if it does not use TLS.
 
     If ``wanted`` is true, a missing file is created. Once the file exists, the cluster always uses
     TLS.

@@ -110,7 +110,10 @@ def init(
 
 
 def _check_regions(node: Sequence[str], members: Sequence[Member]) -> None:
-    """Require a region for all nodes or for none, so that no node joins ``home`` by accident."""
+    """Require that either all nodes or none of them specify a region.
+
+    Otherwise a node whose region was forgotten would end up in the default region, ``home``.
+    """
     without = [
         member.name for text, member in zip(node, members, strict=True) if ",region=" not in text
     ]

@@ -60,7 +60,8 @@ from kvorum.retry import retry_transient
 POLL_INTERVAL_SECONDS: Final = 1.0
 # The interval between progress lines when standard error is not a terminal.
 PROGRESS_LINE_INTERVAL_SECONDS: Final = 10.0
-NO_RESPONSE_TIMEOUT_SECONDS: Final = 60.0  # Watching fails if no node responds for this long.
+# The command stops showing progress and fails if no node responds for this long.
+NO_RESPONSE_TIMEOUT_SECONDS: Final = 60.0
 
 MemberName = Annotated[str, "NAME", "The name of the node."]
 FewerCopies = Annotated[
@@ -152,8 +153,9 @@ def refuse_region_leave(topology: Topology, region: str, undo: bool) -> None:
 
 
 def refuse_leave(topology: Topology, name: str, undo: bool, fewer_copies: bool) -> None:
-    """Raise if the request does not fit the node's state, or if no node with a disk
-    would remain.
+    """Raise if the node cannot leave or, with ``undo``, is not leaving.
+
+    For example, a node cannot leave if no node with persistent storage would remain.
     """
     states = {member.name: member.state for member in topology.members}
     if name not in states:
@@ -177,9 +179,7 @@ def refuse_leave(topology: Topology, name: str, undo: bool, fewer_copies: bool) 
 
 
 def moves_ahead(client: Client) -> str:
-    """Describe how many partition replicas the current membership will move, and
-    how long it takes.
-    """
+    """Describe how many partition replicas must move, and how long that will take."""
     copies = planned_transfers(client.learn_topology())
     seconds = seconds_to_move(copies, client.statuses())
     duration = rough_duration_text(seconds)
@@ -195,7 +195,7 @@ def watch_moves(
     is_over: Callable[[Topology], bool],
     text_of: Callable[[Topology, Statuses], str] = _moving_text,
 ) -> Topology:
-    """Show the progress of rebalancing until ``is_over`` accepts the topology, and return it."""
+    """Show rebalancing progress until ``is_over(topology)`` is true. Return that topology."""
     printed_at = time.monotonic()
     while True:
         topology = retry_transient(
@@ -273,7 +273,7 @@ def _warn_of_too_few_nodes(client: Client, name: str) -> None:
 
 
 def _refuse_running_node(client: Client, name: str) -> None:
-    """Raise if the node responds, because it can then leave without losing data."""
+    """Refuse to force-remove a node that responds, because it can leave without data loss."""
     try:
         client.status(name)
     except BadRequest:
@@ -487,14 +487,20 @@ def _move_home(client: Client, region: str) -> None:
 
 
 def move_primary_region(client: Client, region: str) -> int:
-    """Make ``region`` the primary region, wait until it is, and return the epoch of the request."""
+    """Make ``region`` the primary region, and wait until the change is complete.
+
+    Returns the topology epoch in which the change was requested.
+    """
     epoch, primary = _request_primary_region(client, region)
     _check_not_canceled(region, primary)
     return epoch
 
 
 def _request_primary_region(client: Client, region: str) -> tuple[int, str]:
-    """Request the change, wait until it ends, and return its epoch and the resulting primary."""
+    """Request a change of the primary region, and wait until it completes or is canceled.
+
+    Returns the topology epoch of the request, and the region that is the primary afterwards.
+    """
     epoch = client.change_member(region, "home")
     watch_moves(client, lambda topology: not is_promoting(topology), promotion_progress_text)
     topology = client.learn_topology()

@@ -6,9 +6,7 @@ from kvorum.model.cluster.topology import Topology
 
 
 def promotion_progress_text(topology: Topology, statuses: Statuses) -> str:
-    """Describe how much of the atomic tables the next primary region has, if a
-    change is running.
-    """
+    """Describe how much atomic table data the future primary region has received, if any."""
     change = topology.home_change
     if change is None or change.next is None:
         return ""

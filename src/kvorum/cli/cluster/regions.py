@@ -62,7 +62,7 @@ class RegionSurvey:
         )
 
     def check_can_change(self, *regions: str) -> None:
-        """Raise unless all the regions exist, and the topology came from the live cluster."""
+        """Raise if a region does not exist, or if the topology came from a region declared lost."""
         for region in self.members:
             if self.is_fenced(region):
                 raise BadRequest(
@@ -79,9 +79,9 @@ class RegionSurvey:
 def list_regions(nodes: Nodes = DEFAULT_NODES) -> None:
     """Show each region with its role, nodes, state and replication lag.
 
-    A region has every write that another region acknowledged longer ago than its lag. The lag keeps
-    growing while another region is unreachable. The last known lag is the lag at the time of the
-    last contact.
+    If a region's lag is 5 s, it has received every write that other regions acknowledged more than
+    5 s ago. The lag keeps growing while another region is unreachable. The last known lag is the
+    lag at the time of the last contact.
     """
     with connect_to(nodes) as client:
         survey = RegionSurvey(client)
@@ -252,9 +252,9 @@ def _check_failover(survey: RegionSurvey, name: str, lost: list[str]) -> None:
 
 
 def _finish_failover(client: Client, name: str, lost: list[str]) -> int | None:
-    """Promote ``name`` if the cluster chose another survivor, and return the epoch of that change.
+    """After a failover, make ``name`` the primary region if the cluster chose another one.
 
-    This can only happen if several regions survive.
+    This is only necessary if several regions survive. Returns the topology epoch of the change.
     """
     try:
         topology = client.learn_topology()

@@ -73,11 +73,11 @@ def declare_lost(
 
 
 def _request_removal(client: Client, before: Topology, regions: list[str]) -> int:
-    """Declare the regions lost, and raise a refusal only if the topology does not show the change.
+    """Ask the cluster to declare the regions lost, ignoring a refusal if that has happened.
 
     The client can resend the request to a second node while the first node is applying it. Nodes
     reconnect to each other when they learn of a lost region, so the second node may briefly see a
-    surviving region as unreachable and refuse, although the change has been made.
+    surviving region as unreachable. It then refuses the request, although the change has been made.
     """
     try:
         return client.recover_topology(regions=regions)

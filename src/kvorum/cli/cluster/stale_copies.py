@@ -45,11 +45,12 @@ Node = Annotated[str, "--node NAME", "Use only the stale copies on this node.", 
 
 
 class StaleCopyOnNode(NamedTuple):
-    """A stale copy and the node that stores it."""
+    """A record that was quarantined because it is stale, and the node that stores it."""
 
     node: str
     table: str  # The name of the table, or its id if the table no longer exists.
-    # If the record was a hint, the owners for which it was meant. Otherwise empty.
+    # If the record was a hint (a write held for unreachable owners), the names of those owners.
+    # Otherwise empty.
     owners: list[str]
     copy: AsideCopy
 
@@ -167,7 +168,7 @@ def discard(
 
 
 def aside_document(entry: StaleCopyOnNode) -> dict[str, object]:
-    """Convert a stale copy to a JSON document."""
+    """Convert a quarantined record to a JSON document."""
     return {
         "node": entry.node,
         "table": entry.table,
@@ -204,7 +205,7 @@ def _row(entry: StaleCopyOnNode) -> list[str]:
 
 
 class _StaleCopyScan:
-    """Iterates over the stale copies of one node, or of all nodes that respond, page by page."""
+    """Pages through the quarantined records of one node, or of all nodes that respond."""
 
     def __init__(self, client: Client, node: str) -> None:
         self.client = client
@@ -243,7 +244,7 @@ class _StaleCopyScan:
 def _copies_of(
     client: Client, node: str, table: TableDescription, key: bytes, sort_key: bytes
 ) -> list[StaleCopyOnNode]:
-    """Return the stale copies of one key, both from nodes' own replicas and from their hints."""
+    """Return the quarantined records of one key, including those that were hints."""
     record_key = engine_key(client.topology.hash_key, table.table_id, key, sort_key)
     scan = _StaleCopyScan(client, node)
     copies = [
@@ -259,7 +260,7 @@ def _copies_of(
 
 
 def _restore_values(client: Client, table: TableDescription, copies: list[StaleCopyOnNode]) -> int:
-    """Write the stale values that the key lacks, and return how many were written."""
+    """Write the quarantined values that the key does not have, and return their number."""
     handle = client.table(table.name)
     copy = copies[0].copy
     current = handle.get(copy.key, sort_key=copy.sort_key)
@@ -293,7 +294,7 @@ def _is_unexpired(sibling: Sibling, now: int) -> bool:
 
 
 def _discard(client: Client, entries: Iterable[StaleCopyOnNode]) -> int:
-    """Discard the copies on their nodes in batches, and return how many were discarded."""
+    """Delete quarantined records from their nodes in batches, and return their number."""
     discarded = 0
     for node, copies in groupby(entries, attrgetter("node")):
         while batch := [entry.copy for entry in islice(copies, ASIDE_PAGE_MAX)]:

@@ -182,7 +182,7 @@ def _check_rights(statuses: Statuses) -> None:
 
 def _coverage_text(topology: Topology, coverage: list[int]) -> str:
     parts = []
-    # Less than n if the cluster has too few nodes.
+    # This is less than the replication factor if the cluster has too few nodes.
     replicas = max(len(entry.owners) for entry in topology.partitions)
     for owners in range(replicas, -1, -1):
         if coverage[owners]:
@@ -204,7 +204,7 @@ def _tables_text(tables: list[TableDescription]) -> str:
 
 
 def _show_software(statuses: Statuses) -> None:
-    """Show the versions and engines, and name the nodes that are not compiled."""
+    """Show the versions and engines, and name the nodes that lack the compiled build."""
     out.line(_software_text(statuses))
     if pure := [name for name, answer in answers_in(statuses).items() if is_pure(answer.software)]:
         out.line(Styled(f"not compiled: {', '.join(pure)}. {COMPILE_ADVICE}", YELLOW))

@@ -149,7 +149,8 @@ def _change(
             name, action, rights=rights, limits=dict(limit or ()), serial=serial
         )
         members = {member.id: member.name for member in client.topology.members}
-        # Clients prefer the region of their first address, so this command's region comes first.
+        # List the nodes of this command's own region first in the connection URL, because a client
+        # prefers the region of its first address.
         local_ids = {member.id for member in client._near.members}
         in_order = sorted(client.topology.members, key=lambda member: member.id not in local_ids)
         addresses = ",".join(member.address for member in in_order)

@@ -104,7 +104,8 @@ def backup(
         if keep is not None:
             try:
                 _remove_expired(folder, keep, clock_offset)
-            except KvorumError as error:  # The backup itself has succeeded.
+            except KvorumError as error:
+                # Only report the error, because the backup itself has succeeded.
                 _report_failure(error)
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)
@@ -147,7 +148,7 @@ def _pause(cluster: ClusterTracker, seconds: float) -> None:
 
 
 def _report_failure(error: KvorumError, due: datetime | None = None) -> None:
-    """Report a failure of the backup service and, if ``due`` is given, the time of the retry."""
+    """Report a failed periodic backup and, if ``due`` is given, the time of the next attempt."""
     now = now_in_utc()
     document = {"failed": str(error), "kind": type(error).__name__, "at": now.isoformat()}
     out.json(document | ({"again_at": due.isoformat()} if due is not None else {}))
@@ -187,7 +188,8 @@ def _back_up(
     except OSError as error:
         full = is_full(error)
         if full and keep is not None:
-            # Free some space now instead of after the next successful backup.
+            # Remove expired backups now to free space. Normally that happens only after a
+            # successful backup.
             with suppress(KvorumError):
                 _remove_expired(folder, keep, clock_offset)
         advice = (
@@ -230,7 +232,7 @@ def _completeness(manifest: Manifest) -> dict[str, object]:
 
 
 def _document(path: Path, manifest: Manifest) -> dict[str, object]:
-    """Return a manifest for ``--json``, without the users, because output often ends up in logs."""
+    """Return a backup's manifest for ``--json``. Users are omitted, as output may be logged."""
     fields: dict[str, object] = msgspec.to_builtins(msgspec.structs.replace(manifest, users=None))
     del fields["users"]
     has_users = {"includes_users": manifest.users is not None}
@@ -262,7 +264,8 @@ def _warn_if_incomplete(path: Path, manifest: Manifest) -> None:
 
 def _remove_expired(folder: Path, keep: Duration, clock_offset: timedelta) -> None:
     """Remove expired backups. ``clock_offset`` is how far the local clock is ahead."""
-    # A local clock that has jumped ahead would make every backup look expired.
+    # If the local clock is ahead of the cluster's, keep backups longer by the difference. Otherwise
+    # a clock that has jumped ahead would make every backup look expired.
     retention = keep.delta + (clock_offset if clock_offset > CLOCK_TOLERANCE else timedelta())
     try:
         with _file_errors_as(folder, CommandFailed):

@@ -53,7 +53,8 @@ class ClusterTracker:
     def refresh(self) -> None:
         """Update the list of members, because all nodes can be replaced between two backups."""
         if monotonic() - self._tried_at >= REFRESH_SECONDS:
-            with suppress(KvorumError):  # If the failure persists, the next backup reports it.
+            # Ignore errors here. If the cluster stays unreachable, the next backup reports that.
+            with suppress(KvorumError):
                 self.connect().close()
 
     def _candidates(self) -> list[str]:

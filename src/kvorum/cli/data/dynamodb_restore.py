@@ -33,7 +33,7 @@ Key = tuple[bytes, bytes]  # The partition key and the sort key.
 
 
 def is_dynamodb_table(backup: Backup, name: str) -> bool:
-    """Return whether ``name`` refers to a DynamoDB table or to one of its storage tables."""
+    """Return whether ``name`` is a DynamoDB table, or a native table that stores its data."""
     tables = backup.manifest.tables
     for table in tables:
         if name in (table["name"], table["id"]):

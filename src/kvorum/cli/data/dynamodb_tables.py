@@ -121,7 +121,7 @@ def item_line(item: Item) -> bytes:
 
 
 def configure(client: Client, table: ItemTable, limits: dict[str, int]) -> TableDescription:
-    """Set the given rate limits of a table, and return the settings of its storage table."""
+    """Set a DynamoDB table's rate limits, and return the settings of its underlying table."""
     request = {"TableName": table.name, "Limits": encode_limits(limits)}
     body = run_operation(client, "ConfigureStorage", request, writes=bool(limits))
     return describe_tables(msgspec.json.decode(body, type=TableAnswer))[0]

@@ -15,8 +15,8 @@ def explain(record: RecordName, nodes: Nodes = DEFAULT_NODES) -> None:
     """Show which nodes own a key, and which versions each of them stores.
 
     Also shows the hints that other nodes hold for unreachable owners, and their age. This command
-    does not trigger read repair. The "dot" column identifies a write by the store that coordinated
-    it and a counter.
+    does not trigger read repair. The "dot" column shows the unique id of each version, which
+    consists of an id of the node's storage and a counter.
     """
     key, sort_key = record.keys
     with connect_to(nodes) as client:
@@ -59,7 +59,7 @@ def _rows(replica: ShownReplica) -> list[list[str]]:
 
 
 def dot_text(dot: bytes) -> str:
-    """Format a dot as ``store/stamp:counter``, abbreviated to fit into a table."""
+    """Format a dot (a version's unique id) as ``store/stamp:counter``, in abbreviated form."""
     if not dot:
         return ""
     return f"{dot[:4].hex()}/{int.from_bytes(dot[8:12], 'big')}:{counter_of(dot)}"

@@ -48,7 +48,9 @@ COLUMNS: Final = (*CELLS, "content_type", "expires_at", "sibling", "encoding")
 QUOTED: Final = "quoted"
 BASE64: Final = "base64"
 _ENCODING_WORDS: Final = frozenset((*CELLS, BASE64, QUOTED))
-# Also matches a formula that already has leading quotes, so that removing one is lossless.
+# Matches a cell that a spreadsheet would treat as a formula. Export prefixes such a cell with a
+# quote, and import removes one quote. Cells that already have leading quotes must match too, or
+# import would remove a quote that belongs to the data.
 _FORMULA: Final = re.compile(r"'*[=+\-@\t\r]")
 _QUOTED: Final = re.compile(r"'+[=+\-@\t\r]")
 _NUMBER: Final = re.compile(r"-[0-9]+(\.[0-9]+)?")

@@ -182,7 +182,7 @@ def no_value_error(record: RecordName, found: Found) -> NotFound:
 
 
 def _fallback_caveat(found: Found) -> str:
-    """Return a caveat for a "not found" error if an unreachable owner may have a value."""
+    """Return a warning to add to "not found" if an unreachable owner may have the key."""
     if not found.fallback_read:
         return ""
     return " on the nodes that responded, but too few of the key's owners were reachable to be sure"
@@ -448,9 +448,9 @@ def _reject_constant(constant: str) -> None:
 
 @contextmanager
 def explaining_read_failure(client: Client, table: str, alternative: str) -> Iterator[None]:
-    """Reword a quorum failure of the read that precedes a write, and suggest options that help.
+    """Explain a quorum failure of the read before a write, and suggest options that avoid it.
 
-    No option helps with an atomic table, because its reads and writes need the same majority.
+    Nothing is suggested for an atomic table, because its reads and writes need the same majority.
     """
     try:
         yield

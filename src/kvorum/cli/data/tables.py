@@ -145,7 +145,7 @@ def drop(
 
 
 def _show(client: Client, *tables: TableDescription) -> None:
-    """Show the tables that have one name. There can be two after a network partition."""
+    """Show the tables with the same name. A network partition can leave two of them."""
     topology = client.topology
     documents = [table_document(table, topology) for table in tables]
     out.json(documents[0] if len(documents) == 1 else documents)

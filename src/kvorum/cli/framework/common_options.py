@@ -26,7 +26,8 @@ NODES_VARIABLE: Final = "KVORUM_NODES"
 ZONE_VARIABLE: Final = "KVORUM_ZONE"
 REGION_VARIABLE: Final = "KVORUM_REGION"
 DEFAULT_TIMEOUT_SECONDS: Final = 10.0
-# Long enough to receive a node's own error, which it sends after 8 s if too few voters respond.
+# The timeout for changes to the cluster. If too few topology voters respond, a node reports that
+# after 8 s, and the command must wait long enough to receive this error.
 CHANGE_TIMEOUT_SECONDS: Final = 30.0
 
 
@@ -205,8 +206,8 @@ def connect_to(
 def tables_named(client: Client, name: str) -> "list[TableDescription]":
     """Describe the tables with this name. Read permission on the table is sufficient.
 
-    There can be several, if the name was created on both sides of a network partition. Raises
-    ``UnknownTable``.
+    There can be several, if a table with this name was created on both sides of a network
+    partition. Raises ``UnknownTable``.
     """
     from kvorum.client.inspection_results import (
         describe_tables,  # Imported here so that gets and puts start faster.

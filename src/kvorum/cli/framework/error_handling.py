@@ -35,7 +35,7 @@ class NodeFailed(KvorumError):
     """A node of a local cluster failed to start. The message ends with the tail of its log."""
 
     def __init__(self, message: str, exit_code: int = REFUSED) -> None:
-        """Adopt the node's ``exit_code`` only if it reports wrong usage or a resource in use."""
+        """Use the node's ``exit_code`` only if it means a usage error or a resource in use."""
         super().__init__(message)
         self.exit_code = exit_code if exit_code in (USAGE, IN_USE) else REFUSED
 
@@ -71,7 +71,7 @@ _REACHED_ADVICE: Final = (
 
 
 class _Progress:
-    """The progress of the running command, which decides the advice in an error message."""
+    """How far the running command has got. The advice in an error message depends on this."""
 
     has_reached_cluster = False
 

@@ -53,7 +53,10 @@ class Parameter(NamedTuple):
 
     @property
     def options(self) -> dict[str, bool]:
-        """Map each option name to whether it turns a flag on. Empty for a positional argument."""
+        """Map each spelling of the option to False if it turns a flag off, and otherwise True.
+
+        The result is empty for a positional argument.
+        """
         names: dict[str, bool] = {}
         for word in self.syntax.split():
             if word.startswith("-"):
@@ -285,7 +288,9 @@ def _value(parameter: Parameter, name: str, text: str) -> Any:
 def _number(parameter: Parameter, text: str) -> float:
     try:
         number: float = parameter.type(text)
-        if number - number:  # The difference is NaN, which is true, for infinity and for NaN.
+        # Reject infinity and NaN. Subtracting a finite number from itself gives 0, but these two
+        # give NaN, which counts as true.
+        if number - number:
             raise ValueError
     except ValueError:
         raise ValueError(f"must be a {'whole ' if parameter.type is int else ''}number") from None

@@ -47,7 +47,8 @@ class BackupChoice(str):
 
     def __new__(cls, text: str) -> Self:
         choice = super().__new__(cls, text)
-        # A name is also a valid time, but it is the time at which the backup began.
+        # Check for a backup's name first. A name can also be parsed as a time, but that is when the
+        # backup began, so it could select an earlier backup.
         name = text.strip().rpartition("/")[2].removesuffix(".json")
         choice.at = name if BACKUP_NAME.fullmatch(name) else Moment(text).time
         return choice
@@ -56,8 +57,8 @@ class BackupChoice(str):
 class Duration(float):
     """A duration in seconds, parsed from text such as ``90min``, ``1h`` or ``30d``."""
 
-    # The number, if it was typed with the unit ``m`` or ``M``, and otherwise 0. That unit is read
-    # as minutes, but other backup tools read it as months.
+    # If the duration was typed with the unit ``m`` or ``M``, the number before the unit. Otherwise
+    # 0. kvorum reads that unit as minutes, but other backup tools read it as months.
     ambiguous_count: int
 
     def __new__(cls, text: str) -> Self:

@@ -134,8 +134,8 @@ def import_records(
             written = sum(earlier.progress.written for earlier in imports)
             imports.append(_FileImport(data_file, identity))
             imports[-1].run(target, format, encoding, from_start, written)
-    # Resume points are removed only now, so that a rerun after an interruption skips finished
-    # files.
+    # Delete the saved progress only after all files are done, so that a rerun after an interruption
+    # skips the finished files.
     for finished in imports:
         finished.resume_point.remove()
     _report(imports)
@@ -188,7 +188,7 @@ class _FileImport:
     """The import of one file, and its outcome."""
 
     def __init__(self, file: str, identity: bytes) -> None:
-        """``identity`` distinguishes imports of the same file by cluster, table and options."""
+        """``identity`` stands for the cluster, table and options, to match saved progress."""
         self._file = file
         self.name = "standard input" if file == "-" else file
         self.resume_point = ResumePoint(file if file != "-" else "", identity)
@@ -341,7 +341,8 @@ def _open_input(file: str) -> BinaryIO:
 
 
 def _table_named(client: Client, name: str) -> TableSettings:
-    # There can be two tables with this name after a network partition.
+    # The result is a list, because both sides of a network partition may have created a table with
+    # this name.
     tables = client._run(make_table_request(name)).tables
     return min(tables, key=lambda table: (table.dropped, table.id))
 

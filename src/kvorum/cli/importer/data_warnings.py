@@ -20,7 +20,8 @@ CELL_LENGTH_MAX: Final = 30  # Longer cells are not checked for number or date f
 EXCEL_CELL_LIMIT: Final = 32_767
 # Spreadsheets store a date as the number of days since this day (a "serial date").
 SERIAL_DATE_EPOCH: Final = date(1899, 12, 30)
-# A column that contains nothing but possible serial dates needs this many to cause a warning.
+# Warn about a column if all its cells look like spreadsheet serial dates (such as 45321), and there
+# are at least this many.
 MIN_SERIAL_DATES: Final = 3
 _CELL: Final = re.compile(
     r"""
@@ -67,7 +68,7 @@ class _ColumnStats(msgspec.Struct):
     """Counts of the date formats that were seen in one column."""
 
     dates: int = 0
-    serials: int = 0  # Numbers that may be serial dates.
+    serials: int = 0  # The number of cells that look like spreadsheet serial dates, such as 45321.
     line: int = 0  # The line of the first possible serial date.
     serial: str = ""
 

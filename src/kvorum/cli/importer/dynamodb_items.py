@@ -124,8 +124,8 @@ class ItemReader:
             )
         try:
             item: dict[str, Any] = fields
-            # A key attribute is never a map, so its form distinguishes DynamoDB JSON from plain
-            # JSON.
+            # In DynamoDB JSON, every attribute is an object such as {"S": "a"}. A key is never an
+            # object in plain JSON, so the key attributes show which format this is.
             if not all(_has_type(fields[name]) for name in self._key_types):
                 item = {name: self._attribute(name, field) for name, field in fields.items()}
             key = {name: _key_value(encode(item[name])) for name in self._key_types}
@@ -154,7 +154,10 @@ def _has_type(field: object) -> bool:
 
 
 def _wraps_item(fields: Fields) -> bool:
-    """Return whether a document is ``{"Item": ...}``, even if the key is also called ``Item``."""
+    """Return whether a document is the wrapper ``{"Item": ...}`` around an item.
+
+    The result is correct even if the table has a key attribute named ``Item``.
+    """
     item = fields.get("Item")
     is_object = isinstance(item, Raw) and bytes(item)[:1] == b"{"
     return len(fields) == 1 and is_object and not _has_type(item)
@@ -196,7 +199,9 @@ class ItemWriter(RowWriter):
         refused: dict[tuple[bytes, bytes], RefusedRow] = {}
         while latest := {(row.key, row.sort_key): row for row in islice(rows, ROWS_PER_ROUND)}:
             for key in latest.keys() & refused.keys():
-                del refused[key]  # A retry of the earlier row must not overwrite the later one.
+                # Do not retry an earlier row with the same key, because the retry would overwrite
+                # this row.
+                del refused[key]
             batches = list(_batches(latest.values()))
             requests = [self._batch_request(batch) for batch in batches]
             responses = self._client._run_many(requests, True, BATCHES_IN_FLIGHT)

@@ -19,7 +19,8 @@ _TYPES: Final = {
     "S": b'"', "N": b'"', "B": b'"', "M": b"{", "L": b"[", "SS": b"[", "NS": b"[", "BS": b"[",
     "BOOL": b"tf", "NULL": b"tf",
 }  # fmt: skip
-# MongoDB annotates only types that JSON lacks. Annotations that are not listed here are kept.
+# MongoDB wraps values whose types JSON lacks, as in {"$oid": ...}. These wrappers are converted to
+# plain strings. Unknown wrappers are imported unchanged.
 _MONGO_TEXT: Final = ("$oid", "$date", "$symbol")
 _MONGO_NUMBER: Final = ("$numberInt", "$numberLong", "$numberDouble", "$numberDecimal")
 _NUMBER: Final = re.compile(r"-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?")

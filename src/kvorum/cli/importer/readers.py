@@ -40,7 +40,8 @@ UNSUPPORTED_FILE_TYPES: Final = (
     (rb"REDIS\d", "a Redis snapshot. Export its keys as JSON lines or CSV"),
     (rb"\s*<(?:!DOCTYPE|\?xml|html)", "HTML or XML. Save the data as CSV"),
 )
-# A bracket alone is not enough, because a CSV file may begin with a title such as [Stock].
+# Matches the start of a JSON file. An opening bracket alone is not enough, because a CSV file may
+# begin with a title such as [Stock].
 BEGINS_JSON: Final = re.compile(r'\s*(?:\{\s*(?:["\x27}]|$)|\[\s*(?:["{[\]]|$))')
 _JSON_AFTER_TEXT: Final = re.compile(r'\s*([^,;\t|"[{]*[^,;\t|"[{\s])\s*\[?\s*\{\s*"[^"]*"\s*:')
 DELIMITERS: Final = ",;\t|"
@@ -94,7 +95,8 @@ def _decompressed(file: Any) -> io.BufferedReader:
 def _detect_encoding(head: bytes) -> str:
     if head.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
         return "utf-16"
-    # Text does not begin with NUL characters, so a zero byte is half of a UTF-16 code unit.
+    # A zero byte at the start of a text file indicates UTF-16, in which every ASCII character
+    # contains one.
     if head[1:2] == b"\0":
         return "utf-16-le"
     return "utf-16-be" if head[:1] == b"\0" else "utf-8-sig"

@@ -115,7 +115,7 @@ class ResumePoint:
             self.write()
 
     def write(self) -> None:
-        """Save the progress atomically. If this fails, the next import only repeats more rows."""
+        """Save the progress atomically. A failure is harmless: a rerun just repeats more rows."""
         if self._path is None or not self._latest:
             return
         self._written_at = monotonic()

@@ -62,8 +62,10 @@ class Row(msgspec.Struct, gc=False):
     line: int
     key: bytes
     sort_key: bytes
-    values: list[RowValue]  # Several values are siblings.
-    is_change: bool = False  # Whether the only value is an encoded change to a set or map.
+    # The record's values. If there are several, they are written as siblings.
+    values: list[RowValue]
+    # Whether ``values`` holds an encoded update of a set or map instead of a plain value.
+    is_change: bool = False
 
 
 class Columns(NamedTuple):
@@ -71,12 +73,14 @@ class Columns(NamedTuple):
 
     key: str = "key"
     sort_key: str | None = "sort_key"
-    value: str | None = "value"  # If None, the value is a JSON object of all remaining fields.
+    # The column that holds the value. If None, the value is a JSON object of all remaining fields.
+    value: str | None = "value"
     content_type: str | None = "content_type"
     expires_at: str | None = "expires_at"
-    # The fields to store as numbers instead of strings in that object.
+    # The fields to store as numbers instead of strings when the value is built as a JSON object.
     numbers: tuple[str, ...] = ()
-    # The names that the user specified. If there are none, an unknown field is an error.
+    # The column names that the user gave as options. If there are none, an unknown field is an
+    # error.
     chosen: tuple[str, ...] = ()
 
     @property
@@ -338,7 +342,7 @@ def _pop_optional(fields: Fields, name: str | None) -> Field | None:
 
 
 def _is_text(value: Raw, is_kvorum_export: bool) -> bool:
-    """Return whether a JSON value is a string or, in a kvorum export, wrapped text or bytes."""
+    """Return whether a JSON value is a string, or an export's wrapper for text or bytes."""
     json = bytes(value)
     if json[:1] != b"{" or not is_kvorum_export:
         return json[:1] == b'"'

@@ -32,14 +32,16 @@ from kvorum.errors import (
 from kvorum.wire.client_frames import ABSOLUTE_EXPIRY, READ_FIRST
 
 STALL_TIMEOUT_SECONDS: Final = 600.0
-# The shorter timeout that applies until the first record has been written.
+# How long to keep retrying if the cluster has not accepted any record yet. This is shorter than the
+# limit for later stalls.
 FIRST_WRITE_TIMEOUT_SECONDS: Final = 60.0
 # Short stalls are not reported, because a restarting node needs a few seconds.
 REPORT_STALL_AFTER_SECONDS: Final = 10.0
 FIRST_PAUSE_SECONDS: Final = 0.1
 LONGEST_PAUSE_SECONDS: Final = 5.0
 GROUP_ROWS: Final = 250  # Rows are deduplicated by key within groups of this size.
-# The longest time for which a step starts new puts before it waits for them to complete.
+# Rows are written in steps, after each of which the progress can be saved. A step starts new puts
+# for at most this long, and then waits for them to complete.
 STEP_SECONDS: Final = 3.0
 STEP_BYTES: Final = 32 << 20
 # The maximum number of puts in flight. Concurrent puts share disk syncs on the nodes.
@@ -143,7 +145,7 @@ class RowWriter:
         self.done = done
 
     def write(self, rows: Iterator[Row | BadRow]) -> bool:
-        """Write one step of rows. Returns False if there were no more rows.
+        """Write the next few seconds' worth of rows. Return False if there were no more rows.
 
         If the file cannot be read any further, the preceding rows are written and then
         ``CommandFailed`` is raised.
@@ -152,7 +154,8 @@ class RowWriter:
         refused = self._write_once(self._next_rows(rows))
         count = 1
         while refused:
-            # Probe a struggling cluster with one row, and send more after each success.
+            # The cluster has just rejected writes, so retry a single row first, and send more rows
+            # after each success.
             first, error = refused[0]
             if count == 1:
                 self._backoff.pause(first.line, error, self.done.written > 0)
@@ -205,8 +208,9 @@ class RowWriter:
                 return
 
     def _write_once(self, rows: Iterator[Row]) -> list[RefusedRow]:
-        """Write rows once, and return those to retry with their errors. ``ItemWriter`` overrides
-        this.
+        """Try once to write the rows, and return the rows to retry, each with its error.
+
+        ``ItemWriter`` overrides this method.
         """
         single: list[Row] = []
         siblings: dict[tuple[bytes, bytes], Row] = {}
@@ -248,8 +252,9 @@ class RowWriter:
                 self.done.expired += 1
 
     def _write_siblings(self, rows: list[Row]) -> list[RefusedRow]:
-        """Read each key, then write all its values with that context so that they
-        become siblings.
+        """Write rows that have several values, so that the values become siblings.
+
+        Each key is read first, and all its values are written with the context of that read.
         """
         reads = self._client._run_many([self._get(row) for row in rows], True)
         now = time_ns() // 1000
@@ -300,8 +305,8 @@ class RowWriter:
             )
         try:
             if row.is_change:
-                # No retry, because a repeated change could undo a concurrent change by another
-                # client.
+                # An update of a set or map is not retried, because applying it twice could undo a
+                # concurrent update by another client.
                 options = PutOptions(ttl=ttl)
                 put = make_change(self._table, row.key, row.sort_key, value.data, options)
             else:

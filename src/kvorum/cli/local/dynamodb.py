@@ -37,7 +37,8 @@ from kvorum.server.process import NodeOptions, RunningNode, Service, run_node
 from kvorum.server.signals import Signals
 
 NODE: Final = "a"
-PARTITIONS: Final = 4  # A Scan reads every partition, so a single node is fastest with few.
+# The number of partitions. It is small because a Scan has to read every partition.
+PARTITIONS: Final = 4
 POLL_SECONDS: Final = 0.02
 
 ApiAddress = Annotated[
@@ -103,10 +104,12 @@ def dynamodb(
                 "--allow-insecure-network"
             )
     seeds = [] if load is None else read_seeds(load)
-    # This node has no TLS, so the variable can only be meant for another cluster.
+    # Ignore KVORUM_SECURE. This node does not use TLS, so the variable must be meant for another
+    # cluster.
     os.environ.pop(SECURE_VARIABLE, None)
     loader = _Loader(lambda: load_seeds(seeds, str(addresses["--port"])))
-    # The ports open in this order, so the health check also waits until the tables are loaded.
+    # The admin port opens after the DynamoDB port, which waits for the tables to be loaded. The
+    # health check therefore succeeds only when loading has finished.
     services = [
         Service(addresses["--listen"], lambda node, address: _LoadedApi(node, address, loader)),
         Service(addresses["--admin"], AdminPort),

@@ -76,7 +76,9 @@ def local_topology(
     )
     topology = make_topology(
         members,
-        DEFAULT_N,  # With fewer nodes than this, every node is a replica until more nodes join.
+        # The replication factor. If there are fewer nodes, each node stores all data until more
+        # nodes join.
+        DEFAULT_N,
         partitions,
         os.urandom(ENTROPY_BYTES),
         default_durability=Durability.NONE if engine == "memory" else Durability.ONE,

@@ -25,7 +25,10 @@ DETECTION_TIMEOUT_SECONDS: Final = 20.0  # How long to wait for the nodes to rep
 
 
 def reset_cut_file(data: Path) -> Path:
-    """Remove a network partition left by an earlier run, and return the control file's path."""
+    """End any simulated network partition from an earlier run.
+
+    Returns the path of the file that controls the simulation.
+    """
     file = data.absolute() / CUT_FILE
     file.unlink(missing_ok=True)
     return file

@@ -168,7 +168,7 @@ def _request_nodes(data: Path, regions: list[str]) -> ScaleRequest:
 
 
 def _is_rebalanced(topology: Topology, planned: dict[int, int]) -> bool:
-    """Return whether rebalancing is complete: planned owners own data, and no node is leaving."""
+    """Return whether rebalancing is complete: new owners have taken over, and none is leaving."""
     if any(member.state for member in topology.members):
         return False
     owning = {owner for entry in topology.partitions for owner in entry.owners}
@@ -233,7 +233,7 @@ class Scaling:
         return cluster.add_node(name, address, ports, region)
 
     def _free_name(self) -> str:
-        """Return a name that was never used here, because a former node's data may still exist."""
+        """Return a node name that is new to this folder, which may hold former nodes' data."""
         folder = self._cluster.folder
         known = {member.name for member in self._cluster.topology.members}
         known |= self._cluster.processes.keys() | {file.stem for file in folder.iterdir()}

@@ -212,7 +212,7 @@ def _start(cluster: LocalCluster, stop: StopSignals) -> None:
 
 @contextmanager
 def locked(data: Path) -> Iterator[None]:
-    """Hold the folder's lock, which excludes other clusters and shows that this one is running."""
+    """Lock the cluster's folder, so that other processes can tell that it is in use."""
     with closing(DiskFolder(str(data))) as folder:
         folder.lock()
         yield
@@ -253,8 +253,8 @@ def _print_ready(cluster: LocalCluster) -> None:
         out.line(f"DynamoDB's API: {scheme}://{ports}")
     out.line("Ready. In another terminal:")
     if (first.host, first.port) != (HOST, FIRST_PORT):
-        # List only one region, because a client stays in the region of the node that responds
-        # first.
+        # List the nodes of only one region, because a client keeps using the region of the node
+        # that responds first.
         local_nodes = [
             process
             for process in cluster.processes.values()

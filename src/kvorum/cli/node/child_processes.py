@@ -69,8 +69,8 @@ class NodeProcess:
         self.data = data
         self.log = data.with_name(f"{member.name}.log")
         self.pid_file = data.with_name(f"{member.name}.pid")
-        # Whether the node should be running: it was started, and not stopped or killed through this
-        # object since.
+        # Whether the node should be running. This is true from ``start`` until the node is stopped
+        # or killed through this object.
         self.wanted = False
         self._command = list(command)
         self._parent = parent
@@ -288,8 +288,9 @@ class LocalCluster:
         )
 
     def _add(self, member: Member, origin: list[str], ports: NodePorts) -> NodeProcess:
-        """Register a node without starting it. ``origin`` has the options that
-        locate its cluster.
+        """Register a node without starting it.
+
+        ``origin`` has the command-line options that tell the node how to find its cluster.
         """
         data = self.folder / member.name
         command = [*started_by("kvorum"), "serve", *origin, "--name", member.name]
@@ -329,7 +330,8 @@ class LocalCluster:
             ) as client:
                 topology = client.learn_topology()
         except KvorumError:
-            return None  # This is harmless, because the nodes store the topology themselves.
+            # Failing to save the topology is harmless, because each node also stores it.
+            return None
         is_newer = topology.epoch > self.topology.epoch
         self.topology = topology
         for member in topology.members:
@@ -477,7 +479,7 @@ class StopSignals:
     def check(self) -> None:
         """Raise ``KeyboardInterrupt`` if a stop was requested."""
         if self.take_hangup():
-            # Keep the signal pending, because it has not been forwarded to the nodes yet.
+            # Put the SIGHUP back, because it still has to be forwarded to the nodes.
             self._hung_up = True
         if self.number:
             raise KeyboardInterrupt

@@ -162,7 +162,7 @@ def _check_region(topology: Topology, name: str, region: str) -> None:
 
 
 def warn_of_ignored_join_options(topology: Topology, name: str, place: JoinOptions) -> None:
-    """Warn if --zone or --weight differ from the topology, because they apply only to a join."""
+    """Warn if --zone or --weight are ignored, because the node has joined with other values."""
     member = topology.named(name)
     if member is None:
         return
@@ -210,14 +210,15 @@ def _join_as_new_member(
     region = _region_to_join(before, place.region)
     known = [region_name(existing) for existing in before.regions]
     _check_reachable(name, listen, before)
-    # Fetch the statuses before joining, because this node could not respond yet.
+    # Fetch the statuses before joining. Afterwards the request would also go to this node, which is
+    # not listening yet.
     statuses = client.statuses()
     wall = time.time_ns() // 1000
     options = place._replace(region=region)
     answer = client.add_member(name, listen, wall=wall, **options._asdict())
     topology = decode_topology(answer.document)
-    # The first member of a region owns all of its partitions at once, but still has to receive
-    # them.
+    # The first node of a new region becomes the owner of all partitions immediately, but it still
+    # has to receive their data.
     owned = sum(answer.member in entry.owners for entry in topology.partitions)
     copies = owned or planned_transfers(topology).get(answer.member, 0)
     seconds = seconds_to_move({answer.member: copies}, statuses)
@@ -240,7 +241,7 @@ def _join_as_new_member(
 
 
 def _identity_of(data: Path) -> Identity | None:
-    """Return the identity in a data directory, if any.
+    """Return the node identity that is stored in a data directory, if any.
 
     A missing directory is created now, so that an unusable path fails before the node joins.
     """

@@ -95,10 +95,11 @@ def further_ports(
     admin_port: int | None,
     dynamodb_port: int,
 ) -> list[NodePorts]:
-    """Choose the HTTP, admin and DynamoDB ports of all nodes. A first port of 0 disables a service.
+    """Choose the HTTP, admin and DynamoDB ports of all nodes.
 
-    If a default port is in use, that service is disabled on all nodes with a note. Only a conflict
-    on a port that was explicitly requested is an error.
+    A service is disabled if its port for the first node is 0. If one of a service's default ports
+    is in use, the service is disabled on all nodes, and a note is printed. A port in use is an
+    error only if it was explicitly requested.
     """
     first_http, first_admin = default_ports(port, len(members))
     saved = _saved_ports(folder)
@@ -152,4 +153,4 @@ def _saved_ports(folder: Path) -> dict[str, NodePorts]:
     try:
         return msgspec.json.decode((folder / PORTS_FILE).read_bytes(), type=dict[str, NodePorts])
     except (OSError, msgspec.DecodeError):
-        return {}  # The caller then chooses new ports.
+        return {}  # No usable ports were saved, so the caller chooses new ones.

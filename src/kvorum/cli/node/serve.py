@@ -251,7 +251,7 @@ def _to_options(**options: object) -> list[str]:
 
 
 def _cluster_options(topology: Path | None, join: str | None, place: JoinOptions) -> list[str]:
-    """Return the options that locate the node's cluster, with any credentials removed."""
+    """Return the options that tell the node how to find its cluster, without credentials."""
     if topology is not None:
         return _to_options(topology=topology.absolute())
     nodes = (join or "").rpartition("@")[2].partition("/")[0]
@@ -293,7 +293,7 @@ def _addresses(
 
 @contextmanager
 def _explain_already_running(data: Path | None) -> Iterator[None]:
-    """If a port is in use because this node is already running, report that instead."""
+    """Replace a "port in use" error with a clearer one if this node is already running."""
     try:
         yield
     except InUse:

@@ -137,8 +137,8 @@ def _converted(where: str, key: str, setting: object, *, strict: bool) -> Any:
             raise SettingsInvalid(
                 f'{where}: expected a string, got {setting!r}; write {key} = "{setting}"'
             ) from None
-        # All other settings are integers. Suggest the right form if the value was quoted or written
-        # as 5.0.
+        # The remaining settings are all integers. If the value was quoted or written as 5.0, show
+        # how to write it correctly.
         hint = ""
         with suppress(msgspec.ValidationError):
             hint = f"; write {key} = {msgspec.convert(setting, int, strict=False)}"

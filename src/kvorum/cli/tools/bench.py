@@ -74,7 +74,8 @@ def bench(
     with connect_to(nodes) as client:
         is_new_table = all(existing.name != table for existing in client.tables())
         addresses: str | list[str] = nodes
-        # Some of the default addresses may not belong to the cluster that was found.
+        # Use the addresses of the cluster's actual members, because some of the default addresses
+        # may belong to another cluster.
         if nodes == DEFAULT_NODES:
             addresses = [member.address for member in client._near.members]
         load = Load(
@@ -129,16 +130,17 @@ def run_load(load: Load) -> list[Measured]:
 
 @contextmanager
 def _quiet_start() -> Iterator[None]:
-    """Defer Ctrl-C while a child process starts. The child inherits this until it is ready.
+    """Block Ctrl-C while a child process starts. The child unblocks it when it is ready.
 
-    Otherwise, a child that is interrupted during its imports would print a traceback. This also
-    keeps the child from importing modules from the current folder, like
-    ``kvorum.build_info.started_by``.
+    Otherwise, a child that is interrupted during its imports would print a traceback. This function
+    also keeps the child from importing modules from the current folder, as
+    ``kvorum.build_info.started_by`` does.
     """
     safe_path = os.environ.get(SAFE_PATH, "")
     os.environ[SAFE_PATH] = "1"
     if IS_POSIX:
-        # Start the resource tracker now, because starting it unblocks SIGINT.
+        # Start multiprocessing's resource tracker before SIGINT is blocked, because starting the
+        # tracker would unblock it again.
         resource_tracker.ensure_running()
     try:
         with interrupts_deferred():

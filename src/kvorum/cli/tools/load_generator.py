@@ -184,8 +184,8 @@ class LoadGenerator:
                 (key, self.value(), context) for key, context in zip(keys, contexts, strict=True)
             )
             await table.put_many(puts, durability=self.load.durability, retry=True)
-            # Read the contexts back, because a retried put can leave a sibling that its own context
-            # omits.
+            # Read the keys to get their contexts. The context that a put returns is not enough,
+            # because a retried put can create a sibling that this context does not cover.
             for index, found in enumerate(await table.get_many(keys), start):
                 self.contexts[index] = found.context
             self.operations += len(keys)
@@ -210,9 +210,7 @@ class LoadGenerator:
         return Measured(levels, self.errors, self.not_found, self.siblings, seconds, cpu_seconds)
 
     async def work(self, table: AsyncTable) -> None:
-        """Send requests one after another until the time is up, filling one slot of
-        the pipeline.
-        """
+        """Send requests one at a time until the time is up. Several such tasks run at once."""
         read_share = self.load.read_share
         while time.perf_counter() < self.ends_at:
             index = self.free_key()

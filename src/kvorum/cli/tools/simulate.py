@@ -28,8 +28,12 @@ from kvorum.simulator.run import (
 FAILURES_SHOWN = 20
 SEEDS = 100
 PROCESSES_MAX = 256
-POINTS_REQUIRED_FROM = 1_000  # A run with fewer seeds can easily miss a fault point.
-COUNTERS_REQUIRED_FROM = 10_000  # Some counters count events that very few seeds reach.
+# With at least this many seeds, a run fails by default if some fault injection point was never
+# reached. Shorter runs can easily miss one.
+POINTS_REQUIRED_FROM = 1_000
+# With at least this many seeds, a run fails by default if some event counter stayed at zero. The
+# threshold is high because a few events are very rare.
+COUNTERS_REQUIRED_FROM = 10_000
 
 First = Annotated[int | None, "--from SEED", "The first seed to run. The default is 1.", {"min": 0}]
 Minutes = Annotated[
