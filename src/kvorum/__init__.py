@@ -68,6 +68,7 @@ if TYPE_CHECKING:
     from kvorum.client.locks.lock import Lock
     from kvorum.client.results import Ack, Found, Sibling, Stored
     from kvorum.client.sync_client import Client, Table
+    from kvorum.client.telemetry.spans import Spans
 
 # Maps each lazily imported public name to its module. Lazy imports keep a program that uses one
 # client from loading the dependencies of the other, and let commands that need no client start
@@ -125,6 +126,7 @@ def connect(
     secure: str | None = None,
     zone: str | None = None,
     region: str | None = None,
+    tracing: object = None,
 ) -> "Client":
     """Connect to a cluster, and return a blocking client that threads may share.
 
@@ -146,13 +148,18 @@ def connect(
     ``region`` is the region that receives the requests, by default ``KVORUM_REGION``, or else the
     region of the first address. Other regions are used only while no node of that region responds.
 
+    With ``tracing=True``, the client creates an OpenTelemetry span for each operation. Pass a
+    ``TracerProvider`` to use it instead of the global one. By default, tracing is on only if
+    ``KVORUM_TRACING`` is 1.
+
     Raises ``NoNodeReachable`` if no node responds, ``NotAllowed`` if TLS or authentication fails,
     and ``BadRequest`` if an argument is invalid.
     """
     from kvorum.client.sync_client import Client
 
     client_class: type[Client] = made_by.get(Client, Client)
-    return client_class(
+    spans = _spans(tracing)
+    client = client_class(
         _nodes(addresses),
         timeout_seconds=timeout_seconds,
         only_given=only_given,
@@ -161,6 +168,9 @@ def connect(
         zone=_zone(zone),
         region=_region(region),
     )
+    if spans is not None:
+        spans.instrument(client)
+    return client
 
 
 def aconnect(
@@ -171,6 +181,7 @@ def aconnect(
     secure: str | None = None,
     zone: str | None = None,
     region: str | None = None,
+    tracing: object = None,
 ) -> "AsyncClient":
     """Return an asyncio client. The arguments are the same as for ``connect``.
 
@@ -180,7 +191,8 @@ def aconnect(
     from kvorum.client.async_client import AsyncClient
 
     client_class: type[AsyncClient] = made_by.get(AsyncClient, AsyncClient)
-    return client_class(
+    spans = _spans(tracing)
+    client = client_class(
         _nodes(addresses),
         timeout_seconds=timeout_seconds,
         only_given=only_given,
@@ -189,6 +201,9 @@ def aconnect(
         zone=_zone(zone),
         region=_region(region),
     )
+    if spans is not None:
+        spans.instrument_async(client)
+    return client
 
 
 def _nodes(addresses: str | list[str] | None) -> str | list[str]:
@@ -213,6 +228,24 @@ def _region(region: str | None) -> str:
     if not isinstance(region, str):
         raise BadRequest(f"region must be the name of a region, as a str, not {region!r}")
     return region
+
+
+def _spans(tracing: object) -> "Spans | None":
+    if tracing is None:
+        setting = bare(os.environ.get("KVORUM_TRACING", "")).lower()
+        if setting not in ("", "0", "false", "1", "true"):
+            raise BadRequest(f"KVORUM_TRACING={setting}: must be 1 to enable tracing, or 0")
+        tracing = setting in ("1", "true")
+    if tracing is False:
+        return None
+    try:
+        from kvorum.client.telemetry.spans import Spans
+    except ModuleNotFoundError as error:
+        raise BadRequest(
+            "tracing is switched on by tracing= or KVORUM_TRACING, but OpenTelemetry is not "
+            "installed: run pip install opentelemetry-sdk, or switch tracing off"
+        ) from error
+    return Spans(None if tracing is True else tracing, __version__)
 
 
 def _secure_file(file: str | None) -> str:

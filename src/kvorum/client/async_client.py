@@ -31,6 +31,7 @@ from kvorum.client.net.sockets import Sockets
 from kvorum.client.ops import requests
 from kvorum.client.ops.requests import Call
 from kvorum.client.results import refer_to_tables
+from kvorum.client.telemetry.log import SessionLog
 from kvorum.errors import NoNodeReachable, Refused
 from kvorum.overrides import override
 
@@ -190,6 +191,7 @@ class AsyncClient(AsyncStoreCalls):
         session = ClientSession(
             sockets, self._addresses, os.urandom(8), self._software, self._timeout
         )
+        session.observer = SessionLog()
         self._watcher = watchers.watch(loop, sockets, partial(self._on_events, session))
         self._loop, self._sockets, self._session = loop, sockets, session
         self._pid = getpid()

@@ -31,6 +31,7 @@ from kvorum.client.net.sockets import Sockets, uses_greenlets
 from kvorum.client.ops import requests
 from kvorum.client.ops.requests import Request
 from kvorum.client.results import refer_to_tables
+from kvorum.client.telemetry.log import SessionLog
 from kvorum.errors import NoNodeReachable, Refused
 from kvorum.overrides import override
 
@@ -160,6 +161,7 @@ class Client(StoreCalls):
         session = ClientSession(
             sockets, self._addresses, os.urandom(8), self._software, self._timeout
         )
+        session.observer = SessionLog()
         return Driver(sockets, session)
 
     def _driver_for(self, caller: int) -> Driver:

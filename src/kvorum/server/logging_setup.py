@@ -152,6 +152,8 @@ def log_traceback(error: BaseException) -> None:
 
 def _capture_other_output() -> None:
     logging.basicConfig(handlers=[_LibraryLogHandler()], level=logging.WARNING, force=True)
+    # The commands that use a client report its failures as their own events.
+    logging.getLogger("kvorum.client").setLevel(logging.ERROR)
     logging.captureWarnings(True)
     sys.excepthook = _on_uncaught
     threading.excepthook = lambda end: _on_uncaught(

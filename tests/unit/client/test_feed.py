@@ -172,7 +172,7 @@ def test_feed_survives_an_outage(cluster, jobs, monkeypatch, caplog, fault, node
     failures = []
 
     def recover_after_first_failure(record):
-        if not failures:
+        if record.name == "kvorum.changes" and not failures:
             failures.append(record.getMessage())
             cluster.start(nodes)
             cluster.sleep(5)

@@ -104,7 +104,8 @@ def test_pages_without_a_session_work_during_an_outage(cluster, tmp_path, caplog
     assert browser.get("/plain").status_code == 200
     caplog.clear()
     assert browser.get("/").status_code == 500
-    assert [record.exc_info[0] for record in caplog.records] == [kvorum.NoNodeReachable]
+    records = [record for record in caplog.records if record.name != "kvorum.client"]
+    assert [record.exc_info[0] for record in records] == [kvorum.NoNodeReachable]
     cluster.start("a")
     assert browser.get("/").json["_user_id"] == "ann"
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from mypy_extensions import mypyc_attr
 
 from kvorum.client.core.node_connection import NodeConnection
+from kvorum.client.core.observer import SessionObserver
 from kvorum.client.core.routing import Routes
 from kvorum.client.net.addresses import Address
 from kvorum.client.ops.requests import Request
@@ -91,6 +92,7 @@ class ConnectionPool(ABC):
     def __init__(self, io: IoAdapter, addresses: list[Address], software: str) -> None:
         self.io = io
         self.closed = False
+        self.observer = SessionObserver()
         self.routes = Routes(addresses)
         self._software = software
         # ``user`` and ``key`` are the credentials, if any. They are sent only over TLS.
@@ -279,6 +281,7 @@ class ConnectionPool(ABC):
                 )
             else:
                 self.routes.add_member(connection)
+                self.observer.on_connected(connection)
                 self._on_ready(connection, reply)
 
     def close_outdated_connections(self) -> bool:
@@ -319,6 +322,9 @@ class ConnectionPool(ABC):
                 self.wake_by(silent.spare_after)
             return
         self._close_spare(connection)
+        # An idle connection that is not needed, such as a duplicate, is no loss.
+        if connection.wanted or connection.in_flight or not connection.ready:
+            self.observer.on_disconnected(connection, cause)
         orphaned = connection.lost(cause, self.io.now)
         if connection.wanted:
             self.wake_by(connection.retry_at)
@@ -418,7 +424,9 @@ class ConnectionPool(ABC):
         self.io.close(connection.channel)
         self._channels.pop(connection.channel, None)
         connection.spare = None
-        orphaned = connection.lost("the connection stopped responding", self.io.now)
+        cause = "the connection stopped responding"
+        self.observer.on_disconnected(connection, cause)
+        orphaned = connection.lost(cause, self.io.now)
         connection.opening(spare.channel, spare.opened_at)
         connection.reader, connection.tls = spare.reader, spare.tls
         self._channels[connection.channel] = connection

@@ -176,7 +176,10 @@ class TopologyUpdates:
         if isinstance(message, TopologyAnswer | JoinAnswer):
             routes = self._session.routes
             before = routes.removals
-            routes.learn(_decode(message.document))
+            known, topology = routes.topology, _decode(message.document)
+            routes.learn(topology)
+            if routes.topology is not known:
+                self._session.observer.on_topology(topology)
             self.refresh()
             if routes.removals != before:
                 # Defer the check, because it may close the connection that is being read right now.

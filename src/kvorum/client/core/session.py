@@ -500,6 +500,8 @@ class ClientSession(PendingRequests):
         self._open_wanted()
         if other is not None and (other in request.timed_out or other not in request.tried):
             request.elsewhere_until = 0
+            if request.tried:
+                self.observer.on_retry(request, request.tried[-1], type(request.refusal).__name__)
             self._send(request, other)
         elif now < request.elsewhere_until and self.routes.may_be_reached(request):
             self._waiting[request.sequence] = request
@@ -515,6 +517,7 @@ class ClientSession(PendingRequests):
         if not request.repeatable and not request.may_resend(now, connection.retry_window):
             self.fail_request(request, OutcomeUnknown(text, request.put_id))
             return
+        self.observer.on_retry(request, connection, "the outcome is unknown")
         request.resume_at = now + RESEND_DELAY_US
         self._waiting[request.sequence] = request
         self._schedule_check(request, request.resume_at)
@@ -550,6 +553,7 @@ class ClientSession(PendingRequests):
             request.connection = None
             request.in_doubt = True
             if request.repeatable:
+                self.observer.on_retry(request, connection, "the connection stopped responding")
                 self._waiting[request.sequence] = request
             else:
                 self._wait_for_reconnect(request, connection, "stopped responding")
@@ -562,6 +566,7 @@ class ClientSession(PendingRequests):
             request.connection = None
             request.in_doubt = True
             if request.repeatable:
+                self.observer.on_retry(request, connection, "the connection was lost")
                 request.tried.append(connection)
                 self.dispatch(request)
             else:
@@ -585,6 +590,7 @@ class ClientSession(PendingRequests):
         """
         request.tried.append(connection)
         if request.may_resend(self.io.now, connection.retry_window):
+            self.observer.on_retry(request, connection, f"the connection {what}")
             self._waiting[request.sequence] = request
             connection.wanted = True
             self._open_channel(connection)
@@ -655,6 +661,7 @@ class ClientSession(PendingRequests):
             request.attempt_deadline = min(stays_until, request.deadline)
             self._schedule_check(request, request.attempt_deadline)
             return
+        self.observer.on_retry(request, connection, "the response is overdue")
         # A late response from this node is still accepted if it arrives first.
         request.connection = None
         request.in_doubt = True

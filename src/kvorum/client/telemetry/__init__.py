@@ -1,0 +1,1 @@
+"""Reports what a client does, through ``logging`` and OpenTelemetry."""

@@ -1,0 +1,65 @@
+"""Logs a session's connections, retries and topology changes to the logger ``kvorum.client``.
+
+Messages contain addresses and the names of nodes and tables, but no keys, values or credentials.
+"""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Any, Final
+
+from kvorum.client.core.observer import SessionObserver
+from kvorum.client.telemetry.operation_names import operation_name
+from kvorum.overrides import override
+
+if TYPE_CHECKING:
+    from kvorum.client.core.node_connection import NodeConnection
+    from kvorum.client.ops.requests import Request
+    from kvorum.model.cluster.topology import Topology
+
+LOGGER_NAME: Final = "kvorum.client"
+# The levels of ``logging``, which this module does not import.
+DEBUG: Final = 10
+INFO: Final = 20
+WARNING: Final = 30
+
+
+def _log(level: int, message: str, *arguments: object) -> None:
+    # Importing ``logging`` would slow down the start of every script. If the application has not
+    # imported it, or another thread is still importing it, then no handler can exist.
+    get_logger = getattr(sys.modules.get("logging"), "getLogger", None)
+    if get_logger is not None:
+        logger = get_logger(LOGGER_NAME)
+        # Without a handler, Python would print warnings to stderr.
+        if logger.hasHandlers():
+            logger.log(level, message, *arguments, stacklevel=2)
+
+
+class SessionLog(SessionObserver):
+    """Logs the events of one session."""
+
+    @override
+    def on_connected(self, connection: NodeConnection) -> None:
+        _log(INFO, "connected to %s", str(connection.address))
+
+    @override
+    def on_disconnected(self, connection: NodeConnection, cause: str) -> None:
+        address = str(connection.address)
+        if connection.ready:
+            _log(WARNING, "lost the connection to %s: %s", address, cause)
+        else:
+            # The attempts are repeated for as long as a node is down.
+            level = DEBUG if connection.failures else INFO
+            _log(level, "cannot connect to %s: %s", address, cause)
+
+    @override
+    def on_retry(self, request: Request[Any], connection: NodeConnection, reason: str) -> None:
+        name = operation_name(request)
+        if request.table:
+            name += f" on table {request.table!r}"
+        _log(DEBUG, "retrying %s after an attempt at %s: %s", name, str(connection.address), reason)
+
+    @override
+    def on_topology(self, topology: Topology) -> None:
+        names = ", ".join(member.name for member in topology.members)
+        _log(INFO, "learned the topology of epoch %d, with the nodes %s", topology.epoch, names)
