@@ -178,7 +178,8 @@ class AsyncClient(AsyncStoreCalls):
             await self._run(session.updates.make_request())
             for problem in (session.routes.region_problem(), session.routes.zone_problem()):
                 if problem:
-                    warnings.warn(problem, stacklevel=4)  # Point at the caller of connect.
+                    # The stack level attributes the warning to the caller of connect.
+                    warnings.warn(problem, stacklevel=4)
         except BaseException:
             await self.close()
             raise
@@ -321,7 +322,9 @@ class AsyncClient(AsyncStoreCalls):
     def _release(self, puts: Iterable[requests.Put[Any]]) -> None:
         if self._session is not None:
             for put in puts:
-                if put.client_id == self._session.client_id:  # Skip puts from before a fork.
+                # Skip puts that the parent process made before a fork, because they belong to its
+                # session.
+                if put.client_id == self._session.client_id:
                     self._session.release(put)
 
     def _check_loop(self) -> None:

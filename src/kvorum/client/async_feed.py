@@ -38,22 +38,26 @@ from kvorum.overrides import override
 if TYPE_CHECKING:
     from kvorum.client.api.async_table_methods import AsyncCalls
 
-SAVE_INTERVAL_US: Final = 1_000_000  # Time between saves while a batch is being handled.
-# Kept short, so that an outage does not delay deliveries or a shutdown.
+# How often the feed's position is saved while the application works through a batch of changes.
+SAVE_INTERVAL_US: Final = 1_000_000
+# The timeout for saving the position. It is short, so that an outage does not delay deliveries or a
+# shutdown.
 SAVE_TIMEOUT_US: Final = 3_000_000
 SAVE_RETRY_INTERVAL_US: Final = 5_000_000
 FIRST_RETRY_PAUSE_US: Final = 50_000
 LONGEST_RETRY_PAUSE_US: Final = 1_000_000
-LONGEST_POLL_US: Final = 5_000_000  # Nodes respond after this time even if nothing has changed.
+# Nodes respond to a long poll after this time, even if nothing has changed.
+LONGEST_POLL_US: Final = 5_000_000
 
 T = TypeVar("T")
 logger: Final = logging.getLogger("kvorum.changes")
 
 
 class AsyncReader(Generic[V]):
-    """Fetches the changes of one consumer and saves its position.
+    """Fetches the changes for one consumer, and saves the consumer's position in the feed.
 
-    It is separate from the iterator so that it can still save after the iterator is discarded.
+    The reader is separate from the iterator, so that it can still save the position after the
+    application has discarded the iterator.
     """
 
     def __init__(self, client: AsyncCalls, consumer: Consumer[V], timeout: int | None) -> None:
@@ -66,14 +70,17 @@ class AsyncReader(Generic[V]):
         self._start_error: KvorumError | None = None
         self._save_due_at = 0
         self._save_postponed_until = 0
-        self._abandoned_position: list[int] | None = None  # The position whose final save failed.
-        self._retry_pause = 0  # Nonzero only while requests for changes are failing.
+        # The position that could not be saved when the feed was closed, if any.
+        self._abandoned_position: list[int] | None = None
+        # The pause before the next retry, in microseconds. It is 0 unless requests for changes are
+        # failing.
+        self._retry_pause = 0
 
     async def start(self, retry: bool) -> None:
-        """Determine the position from which an unnamed consumer receives changes.
+        """Determine the position from which a consumer without a name receives changes.
 
-        An error is not raised here but by the first ``next``, where applications expect it. Without
-        ``retry``, a transient error only postpones the start until then.
+        Errors are not raised here but by the first ``next``, where applications expect them. If
+        ``retry`` is false and the error is transient, the first ``next`` tries to start again.
         """
         deadline = self._deadline()
         try:
@@ -135,15 +142,16 @@ class AsyncReader(Generic[V]):
         self.client._submit([request], call)
         await self.client._wait(call, [request])
         if request.error is not None:
-            # The traceback of the original would form a reference cycle with the request. That
-            # would keep the iterator alive after a ``break``, and delay saving its position.
+            # Raise a copy of the error. The original's traceback would form a reference cycle with
+            # the request. The cycle would keep the iterator alive after a ``break``, and so delay
+            # saving its position.
             raise copy.copy(request.error)
         return request.outcome()
 
     # Fetching changes.
 
     async def _poll(self, deadline: int | None) -> bool:
-        """Fetch a batch; return False if the deadline has passed and no change is left to read."""
+        """Fetch a batch of changes. Return False if the deadline has passed and none are left."""
         if self._needs_position:
             await self._load_position()
         wait = LONGEST_POLL_US if deadline is None else max(0, deadline - self.client._now())
@@ -201,7 +209,7 @@ class AsyncReader(Generic[V]):
     # The stored position.
 
     async def _load_position(self) -> None:
-        """Load the stored position, after closed feeds with the same name have saved theirs."""
+        """Load the stored position, after waiting for closed feeds of this name to save theirs."""
         consumer = self.consumer
         for other in list(self.client._readers):
             if other.is_closed and other.consumer.key == consumer.key:
@@ -226,8 +234,8 @@ class AsyncReader(Generic[V]):
         now = self.client._now()
         if now < self._save_postponed_until:
             return
-        # Set before the save, so that a caller that keeps cancelling a slow save still gets
-        # changes.
+        # Postpone the next save before this one starts. Otherwise a caller that keeps canceling a
+        # slow save would start a new save each time, and never receive a change.
         self._save_postponed_until = now + SAVE_RETRY_INTERVAL_US
         try:
             await self.save(min(SAVE_TIMEOUT_US, self.client._timeout))
@@ -251,7 +259,8 @@ class AsyncReader(Generic[V]):
         except NotAllowed as refusal:
             if consumer.position_table:
                 raise
-            # Users that were set up for earlier releases may only write to the old table.
+            # Fall back to the table in which earlier releases stored positions, because a user that
+            # was created for such a release may have write access only to that table.
             try:
                 await self._write(LEGACY_CONSUMERS, position, timeout)
             except (NotAllowed, BadRequest):
@@ -272,8 +281,9 @@ class AsyncReader(Generic[V]):
         self.consumer.saved = position
 
     async def save_or_warn(self) -> None:
-        """Save the position a final time. A failure is only logged, since it only
-        repeats changes.
+        """Save the position for the last time, and log a warning if that fails.
+
+        A failure is not raised, because its only effect is that some changes are delivered again.
         """
         # A forked child must not overwrite the parent's progress with the state that it inherited.
         if self._needs_position or self._process != os.getpid():
@@ -363,7 +373,8 @@ class AsyncChangeFeed(AsyncLifecycle, AsyncGenerator[Change[V], None]):
             self._reader.acknowledge()
         await self.aclose()
 
-    # Earlier releases returned a generator, so its other methods remain.
+    # In earlier releases ``changes()`` returned a generator, so the generator methods are kept for
+    # compatibility.
 
     @override
     async def asend(self, value: None) -> Change[V]:

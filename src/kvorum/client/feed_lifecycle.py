@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from kvorum.client.async_feed import AsyncReader
     from kvorum.client.feed import Reader
 
-# Its ``is_running`` is true while this thread runs the cycle collector.
+# ``_collector.is_running`` is true while this thread runs Python's cyclic garbage collector.
 _collector = threading.local()
 
 
@@ -28,7 +28,7 @@ def _note_collection(phase: str, details: dict[str, int]) -> None:
 
 
 class Lifecycle:
-    """A blocking feed starts in its constructor, and saves as soon as it is discarded."""
+    """Starts a blocking feed in its constructor, and saves its position when it is discarded."""
 
     def _begin(self, reader: Reader[Any]) -> None:
         if not reader.consumer.key:
@@ -43,19 +43,20 @@ class Lifecycle:
 
 
 def _close_discarded(reader: Reader[Any]) -> None:
-    # The cycle collector can interrupt any code, including the client's own, so it must not send a
-    # request. The client then saves when it is closed, or when the name is used again.
+    # Do not save the position now. The garbage collector can interrupt any code, including the
+    # client's own, so sending a request is unsafe. The position is saved when the client is closed,
+    # or when another feed uses the same name.
     reader.is_closed = True
     if not getattr(_collector, "is_running", False):
         reader.close()
 
 
 class AsyncLifecycle:
-    """An asyncio feed starts and saves in tasks, because constructors and finalizers cannot await.
+    """Starts an asyncio feed, and saves its position, in background tasks.
 
-    The client holds back later requests until the feed has started. A write that follows
-    ``changes()`` in the program is therefore delivered, even if the program does not wait for the
-    start.
+    Tasks are needed because constructors and finalizers cannot await. The client delays later
+    requests until the feed has started. The feed therefore includes a write that the program makes
+    after calling ``changes()``, even if the program does not wait for the start.
     """
 
     _starting: asyncio.Task[None] | None = None
@@ -64,7 +65,8 @@ class AsyncLifecycle:
         import asyncio  # Imported here so that the blocking client does not load it.
 
         self._unstarted = None if reader.consumer.key else reader
-        self._loop: list[asyncio.AbstractEventLoop] = []  # Filled when the feed is first used.
+        # Holds the feed's event loop, once the feed has been used.
+        self._loop: list[asyncio.AbstractEventLoop] = []
         if reader.consumer.key:
             weakref.finalize(self, _schedule_close, self._loop, reader).atexit = False
             return
@@ -96,7 +98,8 @@ class AsyncLifecycle:
         return self
 
 
-_closing: set[asyncio.Task[None]] = set()  # Event loops keep only weak references to tasks.
+# Keeps the tasks that close feeds alive, because event loops hold only weak references to tasks.
+_closing: set[asyncio.Task[None]] = set()
 
 
 def _schedule_close(loops: list[asyncio.AbstractEventLoop], reader: AsyncReader[Any]) -> None:

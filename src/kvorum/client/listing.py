@@ -40,7 +40,8 @@ from kvorum.wire.messages.ranges import RangeAnswer, RangeQuery
 
 PAGE_KEYS: Final = 1000  # The largest page size that nodes accept.
 PAGE_ROWS: Final = 1000  # The page size of a range read.
-ATTEMPTS: Final = 4  # Attempts for one page without any progress.
+# The listing fails after this many consecutive attempts to fetch the same page.
+ATTEMPTS: Final = 4
 READ_FIRST_COUNT: Final = 32  # Records to read in the first batch, when their size is unknown.
 READ_COUNT_MAX: Final = 1000
 READ_BYTES: Final = 8 << 20  # Target size of the values that are held in memory at once.
@@ -116,7 +117,8 @@ class Listing:
         """Count a failure, and raise the error if it is permanent or no attempts are left."""
         self._failures += 1
         if not isinstance(error, TRANSIENT_ERRORS) or self._failures >= ATTEMPTS:
-            if isinstance(error, OutcomeUnknown):  # A listing writes nothing, so report a refusal.
+            # Report a refusal instead of an unknown outcome, because a listing changes nothing.
+            if isinstance(error, OutcomeUnknown):
                 raise NoNodeReachable(str(error)) from error
             raise error
 
@@ -176,8 +178,9 @@ class RecordWalk:
         self._page_requested = False
 
     def next_requests(self) -> list[Request[Any]]:
-        """Return the next requests, or an empty list at the end. Pass the results
-        to ``read_page``.
+        """Return the next requests, or an empty list when the listing is complete.
+
+        Pass their results to ``read_page``.
         """
         pairs = self._pairs[: self._count]
         del self._pairs[: self._count]

@@ -180,8 +180,8 @@ class Found(Generic[V]):
     def may_miss_acknowledged(self) -> bool:
         """Whether the result may lack acknowledged writes.
 
-        This happens when the read had to count an owner that is still catching up, for example
-        after a crash.
+        This happens when the read quorum included an owner that has not yet received the writes
+        that it missed, for example after a crash.
         """
         return self._flags & MAY_MISS != 0
 
@@ -249,9 +249,7 @@ class Found(Generic[V]):
 
     @property
     def deleted(self) -> bool:
-        """Whether the key has a tombstone and no value. It is false once the
-        tombstone is removed.
-        """
+        """Whether the key was deleted and has no value. False once its tombstone is removed."""
         return self.known and not self.data
 
     @property

@@ -34,8 +34,9 @@ from kvorum.client.results import refer_to_tables
 from kvorum.errors import NoNodeReachable, Refused
 from kvorum.overrides import override
 
-# Each level of nesting has its own connections, so a signal handler that keeps interrupting itself
-# must be stopped before it uses up the process's file descriptors.
+# The maximum depth of nested calls, such as those from signal handlers. Each level opens its own
+# connections, so a handler that keeps interrupting itself would otherwise use up the process's file
+# descriptors.
 NESTING_MAX: Final = 16
 NESTED_TOO_DEEPLY: Final = (
     f"calls of this client are nested too deeply: {NESTING_MAX} calls are in progress in this "
@@ -148,7 +149,8 @@ class Client(StoreCalls):
             self._run(session.updates.make_request())
             for problem in (session.routes.region_problem(), session.routes.zone_problem()):
                 if problem:
-                    warnings.warn(problem, stacklevel=4)  # Point at the caller of connect.
+                    # The stack level attributes the warning to the caller of connect.
+                    warnings.warn(problem, stacklevel=4)
         except BaseException:
             self.close()
             raise
@@ -183,10 +185,11 @@ class Client(StoreCalls):
         raise Refused(NESTED_TOO_DEEPLY)
 
     def _add_driver(self, context: _Context, caller: int) -> Driver:
-        """Create a driver that knows the cluster, and connects when it gets its first request.
+        """Create a driver with the cluster's topology. It connects at its first request.
 
-        No lock can protect this method, since a lock might be inherited in a locked state. If
-        several threads run it at once, the atomic ``setdefault`` decides whose driver is kept.
+        No lock can protect this method, because a forked process might inherit the lock in a locked
+        state. If several threads run the method at once, the atomic ``setdefault`` decides whose
+        driver is kept.
         """
         if not self._is_closed:
             created = self._new_driver()
@@ -292,7 +295,8 @@ class Client(StoreCalls):
         if call.driver is None:
             call.driver = self._driver_for(caller)
             if batch and isinstance(batch[0], requests.Put) and batch[0].counter:
-                # An update sends a put again. Its id is valid only in the session that issued it.
+                # ``update`` is resending a put. It must use the original driver, because the put's
+                # id is valid only in the session that issued it.
                 call.driver = self._driver_of(batch[0])
         self._continued(call, batch, caller).submit(batch, call, caller)
 

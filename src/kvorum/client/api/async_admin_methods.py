@@ -64,7 +64,7 @@ class AsyncStoreCalls(BaseClient, AsyncCalls):
         The table must have been created with ``resolution="set"``. ``values`` is the codec for the
         elements, which are stored as JSON by default. This call sends no request.
         """
-        # Imported here because few applications need them.
+        # Imported here because few applications use sets, maps or counters.
         from kvorum.client.api.crdt_types import (
             AsyncElementTable,
             AsyncSet,
@@ -156,7 +156,9 @@ class AsyncStoreCalls(BaseClient, AsyncCalls):
         If the request to a node fails, its entry is the exception, which is not raised.
         """
         results: dict[int, Any] = {}
-        while True:  # Repeat, because members may have joined during the previous round.
+        # Repeat until every member has been queried, because new members may join while the
+        # requests are running.
+        while True:
             members = self.topology.members
             unasked = [member.id for member in members if member.id not in results]
             if not unasked:
@@ -174,7 +176,8 @@ class AsyncStoreCalls(BaseClient, AsyncCalls):
         progress.
         """
         await self._run(self._entered().updates.make_request())
-        # Not the response itself, because another node may have sent a newer one.
+        # Return the client's current topology instead of the response, because another node may
+        # have sent a newer topology in the meantime.
         return self.topology
 
     async def _member_id(self, node: str | int) -> int:
@@ -339,11 +342,11 @@ class AsyncStoreCalls(BaseClient, AsyncCalls):
     async def list_aside(
         self, node: str | int, *, start: bytes = b"", limit: int = 256
     ) -> list[AsideCopy]:
-        """Return one page of the records that a node has set aside. See ``kvorum.AsideCopy``.
+        """Return one page of the stale records that a node has quarantined ("set aside").
 
-        ``node`` is the node's name or member id. The page starts at the position ``start``, and has
-        at most ``limit`` records. It never has more than 256, and can be shorter if the records are
-        large.
+        See ``kvorum.AsideCopy``. ``node`` is the node's name or member id. The page starts at the
+        position ``start``, and has at most ``limit`` records. It never has more than 256, and can
+        be shorter if the records are large.
 
         To get the next page, pass the last record's ``position`` followed by a zero byte as
         ``start``. An empty page marks the end of the list.
@@ -352,7 +355,7 @@ class AsyncStoreCalls(BaseClient, AsyncCalls):
         return decode_aside(await self._run(control_requests.make_list_aside(member, start, limit)))
 
     async def discard_aside(self, node: str | int, copies: Iterable[AsideCopy]) -> int:
-        """Permanently delete records that a node has set aside, and return how many it deleted.
+        """Permanently delete stale records that a node has quarantined, and return their number.
 
         ``node`` is the node's name or member id, and ``copies`` are results of ``list_aside``.
         Raises ``TooLarge`` if there are more than 256.

@@ -91,7 +91,10 @@ class AnyElementTable(Generic[E]):
         return self._kind(self._client, self._name, partition_key, sort_key, self._values)
 
     def __setitem__(self, key: RecordKey, changed: AnyElements[Any]) -> None:
-        """Accept the assignment that ends ``tags["alice"] |= {"vip"}``, and refuse any other."""
+        """Allow ``tags["alice"] |= {"vip"}``, which Python ends with an assignment.
+
+        Any other assignment is rejected.
+        """
         current: Any = self[key]
         if not isinstance(changed, AnyElements) or changed.place != current.place:
             name = f"{self._name}[{key!r}]"
@@ -210,9 +213,10 @@ class AnyElements(Generic[V]):
         return requests.make_get(table, key, sort_key, None, None, self._values)
 
     def _checked(self, found: Found[V]) -> Found[V]:
-        """Raise ``BadRequest`` if the response is from a table of another type, as a write would.
+        """Raise ``BadRequest`` if a read shows that the table is of the wrong type.
 
-        A response does not distinguish counters from plain values, so that mistake goes unnoticed.
+        Reading a table of plain values as a counter is not detected, because the responses look the
+        same.
         """
         actual = found.resolution.name.lower() if found.resolution >= Resolution.SET else ""
         wanted = self._kind.decode()

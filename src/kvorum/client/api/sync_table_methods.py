@@ -49,15 +49,15 @@ class Calls(Runtime):
 
     @abstractmethod
     def _submit(self, batch: list[Any], call: Any) -> None:
-        """Send requests, and add them to the call's count of open requests."""
+        """Send requests, and add them to the number of unfinished requests in ``call``."""
 
     @abstractmethod
     def _wait(self, call: Any, batch: list[Any]) -> None:
-        """Wait until at most ``call.enough`` of the requests are still open."""
+        """Wait until at most ``call.enough`` of the requests are unfinished."""
 
     @abstractmethod
     def _release(self, puts: Iterable[requests.Put[Any]]) -> None:
-        """Release held puts that will not be sent again."""
+        """Tell the session that these puts will not be resent, so their ids can be forgotten."""
 
     def _save_positions(self) -> None:
         """Save the positions of all change feeds. Called before the client is closed."""
@@ -398,8 +398,8 @@ class TableCalls(AnyTable[V]):
         started_at = -1
         poll = control_requests.make_wait_request(self.name, key, sort_key)
         while True:
-            # Fetch the key's change marker before the get, so that a write between the two requests
-            # is not missed.
+            # Fetch the key's change marker (a number that changes with each write) before reading
+            # the key. In the opposite order, a write between the two requests would be missed.
             mark = (self._client._run(poll)).mark
             started_at = poll.submitted_at if started_at < 0 else started_at
             get = requests.make_get(self.name, key, sort_key, r, sloppy, self._values)
@@ -675,16 +675,17 @@ class TableCalls(AnyTable[V]):
     ) -> ChangeFeed[V]:
         """Return an iterator over the changes of an atomic table, in order for each key.
 
-        Without a ``name`` it starts at this call. With a ``name`` it resumes from the position that
-        was saved under that name, or starts with the oldest stored change; ``anew`` starts there in
-        any case. Changes can be delivered twice, but none is skipped. Consumers with the same name
-        each receive every change: they do not share the work.
+        Without a ``name``, the iterator yields the changes that are made after this call. With a
+        ``name``, it resumes from the position that was saved under that name. It starts with the
+        oldest stored change if no position was saved, or if ``anew`` is true. Changes can be
+        delivered twice, but none is skipped. Consumers with the same name each receive every
+        change: they do not share the work.
 
         The iterator retries during an outage. With ``timeout_seconds`` the iteration ends when no
         change has arrived for that long, and can be resumed. If an outage lasts that long, its
         error is raised. Changes are kept for a day; an older position raises ``BadRequest``.
         """
-        # Imported here because few applications need them.
+        # Imported here because few applications use change feeds.
         from kvorum.client.changes import Consumer
         from kvorum.client.feed import ChangeFeed
 

@@ -28,19 +28,22 @@ from kvorum.wire.messages.changes import WaitQuery
 if TYPE_CHECKING:
     from kvorum.client.net.tls import TlsStream, Trust
 
-CONNECT_TIMEOUT_US: Final = 2_000_000  # From opening a connection until its Welcome arrives.
+# The time limit for connecting and receiving the node's handshake response (``Welcome``).
+CONNECT_TIMEOUT_US: Final = 2_000_000
 # A connection is closed if a request has been outstanding for this long and nothing has arrived.
 # Nodes always respond within 5 s, so the limit must be longer than that.
 SILENCE_LIMIT_US: Final = 7_000_000
 # How long to wait for a connection attempt before also trying the host name's next address.
 NEXT_ADDRESS_DELAY_US: Final = 250_000
 SPARE_RETRY_US: Final = (
-    250_000  # Pause between the end of one spare connection and the next attempt.
+    # The pause before another attempt to open a replacement for an unresponsive connection.
+    250_000
 )
 # If ``advance`` is called more than this late, the client itself was stalled, and deadlines are
 # extended.
 STALL_THRESHOLD_US: Final = 50_000
-# Client stalls stop postponing a request's retry on another node after this time.
+# When the client process itself stalls, a request's retry on another node is postponed, but by no
+# more than this in total.
 STALL_EXTENSION_MAX_US: Final = 2_000_000
 NEVER: Final = 1 << 62
 NO_TABLE: Final = b"\xff" * 8  # The nonexistent table id that liveness probes ask about.
@@ -66,8 +69,10 @@ class IoAdapter(ABC):
         """
 
     def try_next_address(self, channel: int) -> None:
-        """Also try the host name's next address, or the same one again. The first
-        to connect wins.
+        """Start a parallel attempt to connect, using the host name's next address.
+
+        If there is no other address, the same one is tried again. The first attempt to succeed
+        wins.
         """
 
     @abstractmethod
@@ -76,16 +81,14 @@ class IoAdapter(ABC):
 
     @abstractmethod
     def close(self, channel: int) -> None:
-        """Close a connection or cancel the attempt to open it. No more events are
-        reported for it.
-        """
+        """Close a connection, or cancel the attempt to open it, and report no more events."""
 
 
 class ConnectionPool(ABC):
     """Manages a ``NodeConnection`` for each known node, and the timers of these connections.
 
     ``_wake_at`` is never later than the earliest deadline of any connection. Code that sets a
-    deadline lowers it with ``wake_by``, and ``advance`` recomputes it.
+    deadline must call ``wake_by`` to keep this true, and ``advance`` recomputes ``_wake_at``.
     """
 
     def __init__(self, io: IoAdapter, addresses: list[Address], software: str) -> None:
@@ -93,7 +96,7 @@ class ConnectionPool(ABC):
         self.closed = False
         self.routes = Routes(addresses)
         self._software = software
-        # ``user`` and ``key`` are the credentials, if any. They are sent only over TLS.
+        # The user name for authentication, if any. The name and ``key`` are sent only over TLS.
         self.user = ""
         self.key = ""
         self.trust: Trust | None = None  # The CAs that the client trusts, or None without TLS.
@@ -118,7 +121,7 @@ class ConnectionPool(ABC):
 
     @abstractmethod
     def _on_replaced(self, connection: NodeConnection, orphaned: list[Request[Any]]) -> None:
-        """Called when a spare connection replaces a dead one, just before it becomes ready."""
+        """Called when a new connection replaces a dead one, just before it becomes ready."""
 
     def inherit_from(self, other: "ConnectionPool") -> None:
         """Copy the credentials, cluster id and topology from another session of the same client."""
@@ -157,11 +160,12 @@ class ConnectionPool(ABC):
         """Return the time by which ``advance`` must be called, or -1 if there is no deadline."""
 
     def _extend_deadlines(self, late: int, requests: Iterable[Request[Any]]) -> None:
-        """Extend deadlines by the time that ``advance`` is late, since the nodes are not at fault.
+        """Extend deadlines after a period in which the client did not read responses.
 
-        The client was idle, or its process was too busy to read responses. A process that is always
-        too busy must still fail over and time out, so retries are postponed only up to a limit, and
-        a quarter of the delay still counts toward a request's timeout.
+        The nodes are not at fault, because the client was idle or its process was too busy. But a
+        process that is always too busy must still fail over and time out. Retries are therefore
+        postponed only up to a limit, and a quarter of the delay still counts toward a request's
+        timeout.
         """
         now = self.io.now
         for connection in self._channels.values():
@@ -169,7 +173,8 @@ class ConnectionPool(ABC):
         for request in requests:
             more = min(late, now - request.submitted_at)
             if request.attempt_deadline < request.sent_at + STALL_EXTENSION_MAX_US:
-                # The margin keeps the attempt from expiring in this same call.
+                # Add a margin, so that the attempt does not time out during the current call of
+                # ``advance``.
                 request.attempt_deadline += more + STALL_THRESHOLD_US
             request.deadline += more - more // 4
 
@@ -227,7 +232,8 @@ class ConnectionPool(ABC):
                 software=self._software,
                 topology_epoch=self.routes.epoch,
                 follows=True,
-                # Makes the Welcome list the regions that were declared lost.
+                # This format makes the node's handshake response list the regions that were
+                # declared lost.
                 topology_format=REGIONS_FORMAT,
                 user=self.user,
                 key=self.key,
@@ -282,11 +288,11 @@ class ConnectionPool(ABC):
                 self._on_ready(connection, reply)
 
     def close_outdated_connections(self) -> bool:
-        """Close the connections whose handshakes disagree with the topology about lost regions.
+        """Close the connections that were opened before a region was declared lost.
 
-        Connections to nodes of a lost region are closed immediately. A connection to a surviving
-        node is reopened, for a new handshake, once it has no requests in flight. Returns whether
-        any connection still has to wait for that.
+        Connections to nodes of the lost region are closed immediately. A connection to a surviving
+        node is reopened for a new handshake, but only when it has no requests in flight. Returns
+        whether any connection still has to be reopened later.
         """
         waits = False
         topology = self.routes.topology
@@ -308,12 +314,14 @@ class ConnectionPool(ABC):
         if connection.spare_of is not None:
             silent = connection.spare_of
             self._forget_spare(silent)
-            # The spare never connected, so it cost the node nothing. Retry without a pause.
+            # The replacement connection was never established, so it put no load on the node. Retry
+            # without a pause.
             if connection.next_address_at:
                 silent.spare_after = self.io.now
             else:
                 silent.failures += 1
-            if refused:  # Nothing listens at the address, so the silent connection is dead too.
+            # Nothing listens at the address, so the original, unresponsive connection is dead too.
+            if refused:
                 self._drop(silent, cause, refused)
             else:
                 self.wake_by(silent.spare_after)
@@ -333,9 +341,7 @@ class ConnectionPool(ABC):
         self._channels.clear()
 
     def _check_connection(self, connection: NodeConnection, now: int) -> None:
-        """Handle a connection's timers: reconnection, the handshake timeout and the
-        silence limit.
-        """
+        """Handle a connection's timers for reconnecting, the handshake and missing responses."""
         if not connection.channel:
             if not connection.wanted:
                 return
@@ -392,7 +398,7 @@ class ConnectionPool(ABC):
                 self._probe(connection)
 
     def _check_silent_connection(self, connection: NodeConnection, now: int) -> None:
-        """Open a spare connection beside one that has not responded to its probe.
+        """Open a spare connection to a node that has not responded to a liveness probe.
 
         The old connection is kept until the handshake on the spare succeeds, because a node that is
         only busy or briefly paused will still respond on the old one.
@@ -414,7 +420,7 @@ class ConnectionPool(ABC):
         self._open_channel(spare)
 
     def _replace(self, connection: NodeConnection, spare: NodeConnection) -> NodeConnection:
-        """Replace a silent connection with its spare, on which a Welcome has just arrived."""
+        """Replace an unresponsive connection with ``spare``, whose handshake has just succeeded."""
         self.io.close(connection.channel)
         self._channels.pop(connection.channel, None)
         connection.spare = None
@@ -444,7 +450,7 @@ class ConnectionPool(ABC):
 
 
 def _other_cluster(connection: NodeConnection, cluster_id: bytes) -> str:
-    """Return the error text for a node that is not in the cluster that this client first met."""
+    """Return the error text for a node that belongs to a different cluster than before."""
     if not connection.start_id:
         return f"the node belongs to another cluster, {cluster_id.hex()}"
     # Never switch clusters automatically: the address may now belong to a cluster with unrelated

@@ -32,7 +32,8 @@ if TYPE_CHECKING:
 
 LEADER_HEDGE_DELAY_US: Final = 1_000_000
 CONNECTION_RECHECK_US: Final = 50_000
-# A stale topology is harmless meanwhile, because former owners forward requests.
+# The minimum time between two fetches of the topology. An outdated topology is harmless, because a
+# partition's former owners forward requests to the new owners.
 REFRESH_INTERVAL_US: Final = 1_000_000
 # The clients of one process share the most recently decoded topology.
 _decode: Final = lru_cache(maxsize=1)(decode_topology)
@@ -57,9 +58,10 @@ class TableNames:
             return False
         request.table_id = table_id
         if table_id in self._atomic and isinstance(request, Put):
-            # The Raft leader deduplicates puts, so the put can be retried on any node. But a
-            # refusal is certain only if no other node has the put, so a responsive node gets time
-            # to find the next leader first.
+            # The Raft leader deduplicates puts, so a put to an atomic table can be retried on any
+            # node. Wait longer than usual before that, so that the first node has time to find a
+            # new leader. Once two nodes have the put, a refusal by one of them no longer proves
+            # that the put was not applied.
             request.repeatable = True
             request.hedge_delay_us = LEADER_HEDGE_DELAY_US
         return True
@@ -108,9 +110,7 @@ class TableNames:
                 self._session.fail_request(request, error)
 
     def forget_waiting(self) -> None:
-        """Abandon all lookups. The waiting requests start new ones when they are
-        dispatched again.
-        """
+        """Abandon all table id lookups. Waiting requests start new lookups when they are resent."""
         self._waiting = {}
 
     def may_retry_unknown_table(self, request: Request[Any]) -> bool:
@@ -149,7 +149,8 @@ class TopologyUpdates:
         self._newest_epoch = 0
         self._requested_at = -REFRESH_INTERVAL_US
         self._request: ControlRequest[TopologyAnswer] | None = None
-        # Whether connections must be checked against a new list of lost regions.
+        # Set when a region was declared lost, until the connections that predate this have been
+        # closed.
         self._must_check_connections = False
 
     def make_request(self) -> ControlRequest[TopologyAnswer]:
@@ -164,9 +165,10 @@ class TopologyUpdates:
         self.refresh()
 
     def on_welcome(self, epoch: int) -> None:
-        """Record the epoch from a handshake, and fetch a newer topology without the usual delay.
+        """Record the topology epoch from a handshake, and fetch a newer topology immediately.
 
-        The delay is skipped because members may have moved to other addresses.
+        The usual delay between fetches is skipped, because members may have moved to other
+        addresses.
         """
         self._requested_at = -REFRESH_INTERVAL_US
         self.note_epoch(epoch)
@@ -179,7 +181,8 @@ class TopologyUpdates:
             routes.learn(_decode(message.document))
             self.refresh()
             if routes.removals != before:
-                # Defer the check, because it may close the connection that is being read right now.
+                # Check the connections later, because the check may close the connection that is
+                # being read right now.
                 self._must_check_connections = True
                 self._session.wake_by(self._session.io.now)
         elif isinstance(message, MemberChanged):

@@ -21,8 +21,8 @@ RESPONSE_BYTES_MAX: Final = (1 << 30) + (1 << 20)
 OVERDUE_AFTER_US: Final = 100_000
 # Other nodes are preferred for this long after a node has refused a request for lack of a quorum.
 QUORUM_FAILURE_PENALTY_US: Final = 1_000_000
-# The value of ``quorum_failed_at`` for a fenced node, which is avoided until it serves a request
-# again.
+# A special value of ``quorum_failed_at`` for a node that refuses all requests because its region
+# was declared lost. The node is avoided until it serves a request again.
 FENCED: Final = 1 << 62
 BACKOFF_FIRST_US: Final = 50_000
 BACKOFF_MAX_US: Final = 2_000_000
@@ -31,9 +31,11 @@ IDLE_AFTER_US: Final = 500_000
 # How long to wait for the response to a probe before opening a spare connection.
 PROBE_TIMEOUT_US: Final = 250_000
 PROBE_TIMEOUT_MAX_US: Final = 1_000_000  # The upper limit of the probe timeout, for distant nodes.
-# Extra probe time for each request byte in flight, which assumes half a megabit per second.
+# A liveness probe waits behind the requests in flight, so its timeout grows by this much for each
+# of their bytes. The value assumes half a megabit per second.
 UPLOAD_US_PER_BYTE: Final = 16
-# Even a node that is usually slow gets no more time than this before another node is tried.
+# The longest wait for a node's response before another node is tried, even if the first node is
+# usually slow.
 ADAPTIVE_TIMEOUT_MAX_US: Final = 300_000
 LAST_NUMBER: Final = 0xFFFF_FFFF
 
@@ -105,11 +107,14 @@ class NodeConnection:
         # Requests by number. The value is None if nobody is waiting for the response any more.
         self.in_flight: dict[int, Request[Any] | None] = {}
         self.number = 0
-        # Identifies the node's process: its store id, and a nonce that changes at each start.
+        # Identifies the node's current process. It consists of the id of the node's storage, and a
+        # random value that changes at each start.
         self.start_id = b""
         # The node's cluster id, followed by the regions that it knows were declared lost.
         self.lineage = b""
-        self.clock_offset = 0  # The node's put-id clock minus the client's ``now``.
+        # The offset from the client's clock (``now``) to the clock by which the node measures the
+        # age of retried puts.
+        self.clock_offset = 0
         self.frame_bytes_max = 0
         self.retry_window = 0
         self.supports_ranges = False  # Whether the node supports ``RangeQuery``.
@@ -121,18 +126,20 @@ class NodeConnection:
         self.next_address_at = 0  # When to try the host name's next address, or 0 once connected.
         self.last_received_at = 0
         self.latency = LatencyEstimator()
-        # When the first request since the last received data was sent, or 0 if there is none.
+        # When the oldest request was sent after which nothing has been received, or 0 if there is
+        # no such request.
         self.awaiting_since = 0
         # When an overdue request was sent, if nothing has arrived since. Otherwise 0.
         self.silent_since = 0
         # When the node last refused a request because it could not reach a quorum.
         self.quorum_failed_at = -QUORUM_FAILURE_PENALTY_US
         self.probed_at = 0  # When the pending liveness probe was sent, or 0 if there is none.
-        self.probe_number = 0  # The request number of that probe.
-        self.probe_deadline = 0  # When to open a spare connection if the probe is still unanswered.
+        self.probe_number = 0  # The request number of the pending liveness probe.
+        # When to open a second (spare) connection if the liveness probe is still unanswered.
+        self.probe_deadline = 0
         self.probe_timeout_us = PROBE_TIMEOUT_US
         self.spare: NodeConnection | None = None
-        self.spare_after = 0  # The earliest time for the next spare connection.
+        self.spare_after = 0  # The earliest time at which another spare connection may be opened.
         self.spare_of: NodeConnection | None = None
         self.failures = 0
         self.failed_at = -1  # When an attempt to connect last failed.
@@ -142,9 +149,7 @@ class NodeConnection:
         self.wanted = True  # Whether to reconnect after the connection is lost.
 
     def is_overdue(self, now: int) -> bool:
-        """Return whether requests are outstanding and the node has been silent for
-        unusually long.
-        """
+        """Return whether the node has left requests unanswered for unusually long."""
         return self.silent_since > 0 or 0 < self.awaiting_since < now - OVERDUE_AFTER_US
 
     def lacks_quorum(self, now: int) -> bool:
@@ -166,7 +171,7 @@ class NodeConnection:
         return min(4 * self.latency.mean, ADAPTIVE_TIMEOUT_MAX_US)
 
     def probed(self, number: int, now: int) -> None:
-        """Record a probe, and set its deadline to allow for the requests queued ahead of it."""
+        """Record a liveness probe, and allow extra time for the requests queued before it."""
         self.probe_number = number
         uploaded = sum(request.size for request in self.in_flight.values() if request is not None)
         self.probed_at = now

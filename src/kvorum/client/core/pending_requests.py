@@ -27,16 +27,16 @@ class PendingRequests(ConnectionPool):
 
     def __init__(self, io: IoAdapter, addresses: list[Address], software: str) -> None:
         ConnectionPool.__init__(self, io, addresses, software)
-        self._open: dict[int, Request[Any]] = {}  # All open requests, by sequence number.
-        # The open requests that are waiting to be sent.
+        self._open: dict[int, Request[Any]] = {}  # All unfinished requests, by sequence number.
+        # The requests that are waiting to be sent.
         self._waiting: dict[int, Request[Any]] = {}
         self._timers: list[tuple[int, int]] = []  # Pairs of time and sequence number.
-        # Open puts by counter. With a plain dict, finding the first item would scan all deleted
-        # slots.
+        # The puts that may still be resent, by the counter in their ids. This is an OrderedDict
+        # because finding the first item of a plain dict scans all deleted slots.
         self._open_puts: OrderedDict[int, Put] = OrderedDict()
 
     def release(self, put: Put) -> None:
-        """Release a held put, which will not be sent again."""
+        """Forget a put that was kept for resending, because it will not be sent again."""
         put.held = False
         if put.done:
             self._open_puts.pop(put.counter, None)
@@ -59,7 +59,7 @@ class PendingRequests(ConnectionPool):
         return due if due != NEVER else -1
 
     def abandon(self, request: Request[Any]) -> None:
-        """Forget a request whose caller has stopped waiting. If it was sent, it may still apply."""
+        """Forget a request whose caller has stopped waiting. A node may still execute it."""
         if not request.done:
             request.on_done = None
             request.fail(

@@ -25,9 +25,12 @@ REGION_GRACE_US: Final = 500_000
 # node.
 HEDGED_REQUESTS_MAX: Final = 64
 HEDGE_RECHECK_US: Final = (
-    10_000  # How long an overdue request waits before it checks that limit again.
+    # How long an overdue request waits before it tries to hedge again, if ``HEDGED_REQUESTS_MAX``
+    # has been reached.
+    10_000
 )
-HEDGE_RECHECK_PER_REQUEST_US: Final = 20  # Added to that wait for each open request.
+# ``HEDGE_RECHECK_US`` is extended by this much for each unfinished request.
+HEDGE_RECHECK_PER_REQUEST_US: Final = 20
 
 
 class Routes:
@@ -45,17 +48,19 @@ class Routes:
         self.connections = [NodeConnection(address) for address in addresses]
         self.given = self.connections[:]
         self._by_address = {connection.address: [connection] for connection in self.connections}
-        # Send requests only to the given addresses, even if they are not owners. This is useful for
-        # testing a single node.
+        # If true, requests go only to the addresses that the application gave, even if those nodes
+        # do not own the key. This is useful for testing a single node.
         self.only_given = False
         self.zone = ""  # The client's zone, if any. Gets prefer owners in this zone.
         # The configured region, or empty for the region of the first address.
         self.wanted_region = ""
         self.region: str | None = None  # The region in use, or None until the topology is known.
-        # The region that each given address led to when that first became known. It is kept, so
-        # that a load balancer in front of several regions does not move the client back and forth.
+        # For each address that the application gave, the region of the first node that was found
+        # there. Entries never change, so that a load balancer in front of several regions does not
+        # move the client back and forth.
         self._region_at: dict[Address, str] = {}
-        # Given addresses of unknown region that would take precedence over the current choice.
+        # Connections to the application's addresses whose region is not known yet, and which could
+        # still change the client's choice of region.
         self.undecided: list[NodeConnection] = []
         self.remote_members: dict[int, None] = {}  # The ids of the members in remote regions.
         # The ids of the atomic tables. Their gets go to the Raft leader instead of the nearest
@@ -71,7 +76,8 @@ class Routes:
         self._leaders: dict[tuple[bytes, int], int] = {}
         self.topology: Topology | None = None
         self._partition_shift = 0
-        # For each table id, the hash state from which the hashing of each key continues.
+        # For each table id, a hasher that is already initialized for the table. Each key is hashed
+        # with a copy of it.
         self._hashes: dict[bytes, blake2b] = {}
         self._round_robin = 0
         # Overdue requests that were also sent to another node.
@@ -111,10 +117,11 @@ class Routes:
             self.learn(other.topology)
 
     def problem_with(self, lineage: bytes) -> str:
-        """Return why a node with this list of lost regions cannot be used, or "" if it can.
+        """Return why a node cannot be used, given the regions that it considers lost, or "".
 
-        Clients choose between topologies by the same rule as nodes. If two sides have declared each
-        other lost, a client stays with the side whose topology it learned first.
+        Clients choose between topologies by the same rule as nodes. If the two sides of a network
+        partition have declared each other lost, a client stays with the side whose topology it
+        learned first.
         """
         if self.topology is None:
             return ""
@@ -133,9 +140,11 @@ class Routes:
     # The client's region.
 
     def _preferred_region(self, topology: Topology) -> str:
-        """Return the wanted region, or else that of the first given address that has a known one.
+        """Return the region to which the client should send its requests.
 
-        Regions that have left the cluster or were declared lost are skipped.
+        This is the configured region, or else the region of the first of the application's
+        addresses whose region is known. Regions that have left the cluster or were declared lost
+        are skipped.
         """
         regions = topology.regions
         self.undecided = []
@@ -152,9 +161,10 @@ class Routes:
         return current if current is not None and current in regions else regions[0]
 
     def _region_of(self, connection: NodeConnection, topology: Topology) -> str | None:
-        """Return the region behind a given address, or None if it is not known yet.
+        """Return the region of the node at one of the application's addresses, if it is known.
 
-        An address that is not in the topology, such as a DNS alias, has to respond first.
+        For an address that is not in the topology, such as a DNS alias, the region is known only
+        after a node has responded there.
         """
         address = connection.address
         known = self._region_at.get(address)
@@ -189,11 +199,12 @@ class Routes:
                 self._use_region(topology, region)
 
     def hold_until(self, request: Request[Any], chosen: NodeConnection) -> int:
-        """Return until when a request should wait instead of going to ``chosen``; 0 if not at all.
+        """Return until when to delay a request instead of sending it to ``chosen``, or 0.
 
-        It waits while the first connection to a node of the preferred region is being made, or to
-        an address that may decide the region. Otherwise a race at start-up would send a client's
-        first writes to another region, where its next reads would miss them.
+        A request is delayed while the client is still making its first connection to a node of the
+        preferred region, or to an address that may decide which region is preferred. Otherwise a
+        race at startup could send the client's first writes to another region, and its next reads
+        would miss them.
         """
         if request.tried or request.target or not request.partition_key:
             return 0
@@ -209,14 +220,15 @@ class Routes:
         for connection in awaited:
             if connection.channel and not connection.ready and not connection.failures:
                 until = max(until, connection.opened_at + REGION_GRACE_US)
-        # Most of the request's time is left for the other regions.
+        # Wait for at most a quarter of the request's timeout, so that there is still time to try
+        # other regions.
         return min(until, request.submitted_at + (request.deadline - request.submitted_at) // 4)
 
     def region_problem(self) -> str:
-        """Return a warning if the wanted region was declared lost, and otherwise nothing.
+        """Return a warning if the configured region was declared lost, and otherwise "".
 
-        That is not an error, because programs must be able to restart after a failover. Raises
-        ``BadRequest`` if the cluster does not know the region.
+        A lost region is not an error, because programs must be able to restart after a failover.
+        Raises ``BadRequest`` if the cluster does not know the region.
         """
         wanted = region_from_text(self.wanted_region)
         topology = self.topology
@@ -265,7 +277,7 @@ class Routes:
         )
         if connection is None:
             connection = NodeConnection(address, member.id)
-            connection.wanted = False  # It is opened when a request needs it.
+            connection.wanted = False  # Do not open the connection until a request needs it.
             self.connections.append(connection)
             at_address.append(connection)
         return connection
@@ -378,8 +390,9 @@ class Routes:
         """Return any healthy node in the client's region, or else the best remaining choice.
 
         The remaining choices are, in order: a local node that recently lacked a quorum, a node of a
-        remote region, and an overdue or fenced node. The arguments are the owners that ``choose``
-        has found in the first and last of these states.
+        remote region, and a node that is unresponsive or whose region was declared lost.
+        ``without_quorum`` and ``overdue`` are owners of the key in the first and the last of these
+        groups, if ``choose`` found any.
         """
         connections = self.given if self.only_given else self.connections
         remote: NodeConnection | None = None
@@ -451,7 +464,10 @@ class Routes:
         return best
 
     def _local_region_responds(self, now: int) -> bool:
-        """Return whether any unfenced node of the client's region responds, even with refusals."""
+        """Return whether a usable node of the client's region responds, even if only with errors.
+
+        A node is not usable if its region was declared lost.
+        """
         return any(
             connection.ready
             and connection.member not in self.remote_members
@@ -487,7 +503,7 @@ class Routes:
         return [connection] if connection is not None else []
 
     def may_be_reached(self, request: Request[Any]) -> bool:
-        """Return whether a first connection attempt to an untried candidate is in progress.
+        """Return whether the client is connecting for the first time to a node it could still try.
 
         Nodes that have already failed are not worth waiting for, because they may stay unreachable.
         """
@@ -498,10 +514,11 @@ class Routes:
         )
 
     def all_unreachable(self, request: Request[Any]) -> bool:
-        """Return whether connecting to every candidate has failed since the request was submitted.
+        """Return whether every node that could serve the request has been found unreachable.
 
-        The result is false while a given address outside the topology is still connecting, because
-        the wanted member may respond there.
+        Only failures since the request was submitted count. The result is false while the client is
+        still connecting to an address that is not in the topology, because the required member may
+        respond there.
         """
         for connection in self.candidates(request):
             if connection.channel or connection.failed_at < request.submitted_at:

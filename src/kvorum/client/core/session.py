@@ -77,7 +77,7 @@ from kvorum.wire.messages import STOPPING, ControlRefused, Reject, TopologyNews,
 
 REQUEST_TIMEOUT_US: Final = 10_000_000
 RESEND_DELAY_US: Final = 50_000  # Pause before resending a put whose outcome is unknown.
-# Refusals that another node may not give.
+# Refusals after which the request is sent to another node, which may be able to serve it.
 RETRYABLE: Final = (OVERLOADED, QUORUM_NOT_MET, NOT_OWNER)
 # How long a refused request waits for connections to other nodes to open.
 FAILOVER_WAIT_US: Final = 500_000
@@ -109,7 +109,8 @@ class ClientSession(PendingRequests):
     def submit(self, request: Request[Any]) -> None:
         """Start a request. It always finishes eventually, with a result or an error.
 
-        Submitting a held put that has already finished sends it again with the same put id.
+        A finished put with ``held`` set can be submitted again. It is then resent with the same put
+        id, so that it still counts as one write.
         """
         if request.done:
             request.done = False
@@ -167,8 +168,8 @@ class ClientSession(PendingRequests):
                 self._forget(request)
                 continue
             is_lost = connection is None and request.sequence not in self._waiting
-            # The interruption lost track of the only node to which the write could safely be
-            # resent.
+            # The write may have been applied, so it can safely be resent only to the same node. But
+            # the interruption has erased the record of which node that was.
             if is_lost and request.is_pinned:
                 self.fail_request(request, OutcomeUnknown("a call was interrupted", request.put_id))
                 continue
@@ -178,7 +179,9 @@ class ClientSession(PendingRequests):
                 request.tried.append(connection)
                 request.connection = None
                 connection.wanted = True
-            request.check_at = NEVER  # Its timer may already have been removed from the heap.
+            # Schedule the request's timer again, because the interrupted code may have removed it
+            # from the heap.
+            request.check_at = NEVER
             self._schedule_check(request, now)
 
     def advance(self) -> None:
@@ -225,7 +228,7 @@ class ClientSession(PendingRequests):
             self._send(request, connection)
 
     def _send_or_hold(self, request: Request[Any], connection: NodeConnection) -> None:
-        """Send a request that may leave the client's region, unless a local node is connecting."""
+        """Send a request, or delay it if it would leave the region while a local node connects."""
         until = self.routes.hold_until(request, connection)
         if until <= self.io.now:
             self._send(request, connection)
@@ -241,10 +244,11 @@ class ClientSession(PendingRequests):
             if not connection.probed_at:
                 self._probe(connection)
             if request.is_write and not request.in_doubt:
-                # Hold the write until the probe is answered. If the node is dead, an unsent write
-                # can go elsewhere, whereas a sent one would be in doubt.
+                # Delay the write until the node answers the liveness probe. If the node is dead, a
+                # write that was never sent can go to another node, whereas the outcome of a sent
+                # write would be unknown.
                 self._waiting[request.sequence] = request
-                # Choose again when this node becomes overdue, or when another node may have
+                # Choose a node again when the probe becomes overdue, or when another node may have
                 # recovered.
                 overdue_at = connection.probed_at + OVERDUE_AFTER_US + 1
                 self._schedule_check(
@@ -312,8 +316,9 @@ class ClientSession(PendingRequests):
         connection.silent_since = 0
         was_probed = connection.probed_at
         if was_probed:
-            # Keep the probe pending. This data may predate a network partition that still blocks
-            # outgoing packets.
+            # Received data does not replace the answer to the liveness probe, and only extends its
+            # deadline. The node may have sent the data before a network partition that still blocks
+            # the client's packets.
             connection.probe_deadline = max(
                 connection.probe_deadline, self.io.now + connection.probe_timeout_us
             )
@@ -335,8 +340,8 @@ class ClientSession(PendingRequests):
     def on_unread(self, channel: int, size: int) -> None:
         """Called before ``on_closed`` if the node never received the last ``size`` bytes.
 
-        The writes in those bytes can safely go to another node. So a put is not in doubt if its
-        node was killed before the put was sent.
+        The writes in those bytes can safely go to another node. For example, if a node was killed
+        just before a put was sent to it, the put does not fail with an unknown outcome.
         """
         connection = self._channels.get(channel)
         if connection is not None:
@@ -365,7 +370,9 @@ class ClientSession(PendingRequests):
                 coordinator = coordinator_of(payload)
                 if coordinator != connection.member:
                     self.tables.on_forwarded(request, coordinator)
-                request.finish(result)  # Finish before unregistering; ``_forget`` explains why.
+                # Mark the request as done before unregistering it. If Ctrl-C struck between the two
+                # steps in the opposite order, the caller would wait forever.
+                request.finish(result)
                 self._unregister_answered(request, connection)
                 return
         self._on_other_response(connection, payload)
@@ -425,8 +432,8 @@ class ClientSession(PendingRequests):
     def _on_late_refusal(self, request: Request[Any], refused: ControlRefused) -> None:
         """Record a refusal that arrived after the request was also sent to another node.
 
-        The refusal is reported if no better response arrives. For a distant client every response
-        can be this late, so the second "unknown table" refusal is final.
+        The refusal is reported if no better response arrives. A second "unknown table" refusal
+        fails the request immediately, because for a distant client every response can be this late.
         """
         request.refusal = error = error_of(refused.code, refused.text)
         if refused.code == UNKNOWN_TABLE and not request.is_write:
@@ -448,7 +455,8 @@ class ClientSession(PendingRequests):
         else:
             code, text = decode_failure(payload)
             wait_ms = unpack_failure(payload, 0)[2]
-        # OUT_OF_TIME is handled by ``_handle_clock_jump``.
+        # OUT_OF_TIME means that the node considers the put too old. ``_handle_clock_jump`` deals
+        # with that case.
         request.in_doubt |= is_unknown and code != OUT_OF_TIME
         request.connection = None
         connection.failures = 0
@@ -520,11 +528,11 @@ class ClientSession(PendingRequests):
         self._schedule_check(request, request.resume_at)
 
     def _handle_clock_jump(self, request: Request[Any], connection: NodeConnection) -> bool:
-        """Handle a node's claim that a recent put is too old, which means that a clock has jumped.
+        """Handle a node that rejects a recent put as too old, which means that a clock has jumped.
 
-        This happens when one of the two machines was suspended. The connection is reopened, so that
-        the handshake measures the clock offset again. Returns True if the put waits for that, which
-        is safe only if no node can have applied it.
+        This happens when the client's or the node's machine was suspended. The connection is
+        reopened, so that the handshake measures the clock offset again. Returns True if the put
+        will be resent after the handshake, which is safe only if no node can have applied it.
         """
         if not isinstance(request, Put) or not request.is_in_retry_window(
             self.io.now, connection.retry_window
@@ -570,7 +578,8 @@ class ClientSession(PendingRequests):
             if request.done or request.connection is not None:
                 continue
             if request.is_pinned:
-                # If nothing listens at the address, the process that had the put has ended.
+                # If nothing listens at the address, the node process that received the put has
+                # exited.
                 if refused and connection is request.tried[-1]:
                     text = f"the node at {connection.address} has stopped: {connection.cause}"
                     self.fail_request(request, OutcomeUnknown(text, request.put_id))
@@ -580,8 +589,9 @@ class ClientSession(PendingRequests):
     def _wait_for_reconnect(
         self, request: Request[Any], connection: NodeConnection, what: str
     ) -> None:
-        """Queue a put that is in doubt until its node reconnects, or fail it if resending is
-        unsafe.
+        """Queue a put with an unknown outcome until the client has reconnected to its node.
+
+        The put fails instead if resending it would be unsafe.
         """
         request.tried.append(connection)
         if request.may_resend(self.io.now, connection.retry_window):

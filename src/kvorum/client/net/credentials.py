@@ -21,12 +21,13 @@ if TYPE_CHECKING:
 
 SCHEME: Final = "kvorum://"
 SECURE_VARIABLE: Final = "KVORUM_SECURE"
-# The labels of the PEM blocks in a ``cluster.pem``.
-# The secret from which users' keys are derived. The current one comes first.
+# The label of the PEM blocks in ``cluster.pem`` that hold the secrets from which users' keys are
+# derived. The block with the current secret comes first.
 USERS_KEY: Final = "KVORUM USERS KEY"
-# These certificates have their own labels, so that no program mistakes them for a trusted CA.
-BRIDGE: Final = "KVORUM BRIDGE"  # The new CA's certificate, cross-signed by the old CA.
-# Followed by the cross-signed certificate, if there is one.
+# The certificates below use custom PEM labels, so that no program mistakes them for a trusted CA.
+# During a CA rotation: the new CA's certificate, signed by the old CA.
+BRIDGE: Final = "KVORUM BRIDGE"
+# The label of a node's certificate. The cross-signed CA certificate follows it, if there is one.
 NODE: Final = "KVORUM NODE CERTIFICATE"
 KEY_LENGTH: Final = 27  # The length of a user's key, in characters.
 USERS_KEY_BYTES: Final = 32
@@ -99,7 +100,8 @@ def read_connection_config(
     # Imported here because most clients do not need it.
     from kvorum.model.users import OWNER, key_of
 
-    # During a key rotation, some nodes may know only the old key, which is the last one.
+    # Use the oldest secret, which is last in the file, because some nodes may not know the new one
+    # yet during a rotation.
     return ConnectionConfig(addresses, True, ca, OWNER, key_of(users_keys[-1], OWNER, 0))
 
 
@@ -234,8 +236,8 @@ def _read_url(text: str) -> ConnectionConfig:
     except BadRequest as error:
         if at:
             raise BadRequest(f"{error}: {COPY_ADVICE}") from None
-        # If the URL was truncated before the @, NAME:KEY looks like HOST:PORT, and the original
-        # error would quote the key.
+        # Do not quote the address in the error. If the URL was truncated before the @, then
+        # NAME:KEY was parsed as HOST:PORT, and the error would reveal the key.
         raise BadRequest(
             f"a {SCHEME} URL must contain HOST:PORT or NAME:KEY@HOST:PORT: {COPY_ADVICE}"
         ) from None

@@ -33,7 +33,8 @@ from kvorum.client.ops.requests import Call, Put, Request
 from kvorum.errors import KvorumError, OutcomeUnknown, Refused
 from kvorum.overrides import override
 
-# After contention between threads, this many requests are made without trying the shortcut.
+# After threads have competed for the client, this many requests skip ``run_alone``, the fast path
+# for a single thread.
 SHORTCUT_PAUSE_REQUESTS: Final = 100
 FORKED: Final = "the process forked during this call, which continues only in the parent process"
 
@@ -67,17 +68,23 @@ class Driver:
     def __init__(self, sockets: Sockets, session: ClientSession) -> None:
         self.sockets = sockets
         self.session = session
-        self.pid = getpid()  # Set to 0 in a child that has released the inherited descriptors.
-        # Changes when gevent or eventlet patches the module.
+        # The process that owns this driver. Set to 0 in a forked child that has released the
+        # inherited descriptors.
+        self.pid = getpid()
+        # The socket class at the time of creation, to detect that gevent or eventlet has patched
+        # the module since.
         self.socket_class: object = socket.socket
         self.callers: dict[int, None] = {}
         self._mutex = threading.Lock()
         self._leader: BlockingCall | None = None
         self._followers: dict[BlockingCall, None] = {}
-        self._watch_until = NEVER  # When the leader wakes up if nothing arrives.
-        # If this is still set when a turn begins, the previous turn was interrupted.
+        # When the thread that watches the sockets (the leader) will wake up if nothing arrives.
+        self._watch_until = NEVER
+        # True while a thread works on the session. If the next thread finds it still set, an
+        # exception such as Ctrl-C interrupted that work.
         self._in_turn = False
-        self._shortcut_pause = 0  # The number of requests until the shortcut is tried again.
+        # The number of requests until ``run_alone``, the single-thread fast path, is tried again.
+        self._shortcut_pause = 0
         self._is_closing = False
         release_after_fork(self.leave_to_parent)
 
@@ -90,14 +97,16 @@ class Driver:
             self.pid = 0
             self.sockets.leave()
             if self.callers:
-                # A signal handler may have forked while its thread slept as a follower.
+                # Wake the waiting calls. If a signal handler forked while its thread was waiting
+                # for a response, that thread exists in the child too.
                 for follower in list(self._followers):
                     follower.wake()
 
     def close(self, caller: int) -> None:
-        """Close all connections, and fail the open requests.
+        """Close all connections, and fail the unfinished requests.
 
-        If ``caller`` has interrupted its own turn, the interrupted call does that when it resumes.
+        If ``caller`` is a nested call, such as a signal handler, that interrupted its own thread's
+        work on the session, the interrupted call closes the driver when it resumes.
         """
         self._is_closing = True
         if caller not in self.callers:
@@ -121,7 +130,8 @@ class Driver:
             return
         self.session.close()
         if self._leader is not None:
-            self.sockets.wake()  # The leader may be waiting on the sockets, so let it close them.
+            # Another thread may be blocked on the sockets, so wake it and let it close them.
+            self.sockets.wake()
         else:
             self.sockets.shut()
 
@@ -133,8 +143,9 @@ class Driver:
     # Running requests.
 
     def run_alone(self, request: Request[Any], caller: int) -> bool:
-        """Run a request to completion by the shortcut. Returns False if that is not
-        possible now.
+        """Run a request on the fast path for a single thread, or return False if that fails.
+
+        The fast path sends the request and waits directly on its connection.
         """
         sockets = self.sockets
         if not sockets.is_direct:
@@ -152,8 +163,9 @@ class Driver:
                 sockets.now = monotonic_ns() // 1000
                 if self._leader is not None or self._in_turn or not session.is_idle():
                     return False
-                # Sending and receiving are one turn, so that an exception between the arrival of
-                # the response and its processing is noticed by the next turn.
+                # Keep the flag set from sending until the response is processed. If an exception
+                # strikes after the response was read but before it was processed, the next call
+                # then notices the interruption.
                 self._in_turn = True
                 session.submit(request)
                 connection = request.connection
@@ -178,7 +190,7 @@ class Driver:
         return True
 
     def submit(self, batch: list[Any], call: BlockingCall, caller: int) -> None:
-        """Send requests, and add them to the call's count of open requests."""
+        """Send requests, and add them to the number of unfinished requests in ``call``."""
         self.callers[caller] = None
         try:
             with self._mutex:
@@ -204,7 +216,7 @@ class Driver:
                 self._exit_closing(caller)
 
     def wait(self, call: BlockingCall, batch: list[Any], caller: int) -> None:
-        """Wait until at most ``call.enough`` of the requests are still open."""
+        """Wait until at most ``call.enough`` of the requests are unfinished."""
         self.callers[caller] = None
         try:
             self._wait(call, batch)
@@ -217,7 +229,7 @@ class Driver:
                 self._exit_closing(caller)
 
     def release(self, puts: Iterable[Put[Any]], caller: int) -> None:
-        """Release held puts that will not be sent again."""
+        """Tell the session that these puts will not be resent, so their ids can be forgotten."""
         self.callers[caller] = None
         try:
             with self._mutex:
@@ -233,19 +245,23 @@ class Driver:
             signal = call.signal
             if self._leader is call:
                 self._lead(batch)
-            elif signal is not None:  # Without a signal, the call has already been woken.
+            elif signal is not None:  # If ``signal`` is None, the call has already been woken.
                 signal.acquire()
 
     def _has_to_wait(self, call: BlockingCall, batch: list[Any]) -> bool:
-        """Return whether the call must keep waiting. If so, make it the leader or a follower."""
+        """Return whether the call must keep waiting, and if so register it as waiting.
+
+        The call becomes the leader, which watches the sockets for all threads, or a follower, which
+        sleeps until it is woken.
+        """
         if not self.pid:
             raise _forked(batch)
         with self._mutex:
             if self._is_closing:
                 self._close_now()
             if self._leader is not call:
-                # Recount, because a turn may have been interrupted before it counted a finished
-                # request.
+                # Count the unfinished requests again, because an exception such as Ctrl-C may have
+                # struck before a finished request was counted.
                 call.open = sum(not request.done for request in batch)
             if call.open <= call.enough:
                 self._leave(call)
@@ -254,7 +270,8 @@ class Driver:
                 self._followers.pop(call, None)
                 self._leader = call
             if self._leader is call:
-                # After an interrupted turn the next one must begin at once.
+                # If an exception interrupted the work on the session, do not wait, because the
+                # session must be repaired first.
                 deadline = 0 if self._in_turn else self.session.next_deadline()
                 self._watch_until = deadline if deadline >= 0 else NEVER
             else:
@@ -278,7 +295,9 @@ class Driver:
             self._end_turn()
 
     def _leave(self, call: BlockingCall) -> None:
-        """Remove a call from the waiting threads, and wake a follower if there is no leader now."""
+        """Remove a call from the waiting calls. Wake another one if no thread
+        watches the sockets.
+        """
         self._followers.pop(call, None)
         if self._leader is call:
             self._leader = None
@@ -293,7 +312,8 @@ class Driver:
     def _withdraw(self, call: BlockingCall, batch: list[Any], error: BaseException) -> None:
         """End a call that an exception has interrupted."""
         if self.pid != getpid():
-            # A signal handler forked during the call, and its sockets were closed under it.
+            # Such an error can mean that a signal handler forked during the call, and that the
+            # call's sockets were closed in the child.
             if isinstance(error, OSError | ValueError):
                 raise _forked(batch) from error
             return
@@ -302,8 +322,11 @@ class Driver:
             for request in batch:
                 self.session.abandon(request)
             if self._in_turn and not self.session.closed:
-                self.sockets.wake()  # The leader, if there is one, reopens the connections.
-            # Their requests may have finished without waking them.
+                # Wake the thread that watches the sockets, if there is one, so that it reopens the
+                # connections.
+                self.sockets.wake()
+            # Wake all sleeping threads, because the exception may have struck after a thread's
+            # request finished but before that thread was woken.
             for follower in self._followers:
                 follower.wake()
 
@@ -316,8 +339,8 @@ class Driver:
     def _look_up(self) -> None:
         """Process the events that arrived while no thread was watching the sockets.
 
-        A node may have stopped in the meantime, and a write sent to it would have an unknown
-        outcome.
+        This detects nodes that have stopped in the meantime. A write that was sent to such a node
+        would have an unknown outcome.
         """
         if not self.session.closed:
             self.sockets.deliver_events(self.sockets.watch(0), self.session)

@@ -12,12 +12,13 @@ import weakref
 from collections.abc import Callable
 
 _registered: set[weakref.WeakMethod[Callable[[], None]]] = set()
-# Objects that would close their descriptor if they were garbage collected, but must not.
+# Objects that are kept alive forever, because their finalizers would close a descriptor that must
+# stay open.
 _kept: list[object] = []
 
 
 def release_after_fork(method: Callable[[], None]) -> None:
-    """Call a bound method in every child that Python forks while the method's object exists."""
+    """Call a bound method in the child after each fork, as long as its object is alive."""
     _registered.add(weakref.WeakMethod(method, _registered.discard))
 
 

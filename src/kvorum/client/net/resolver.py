@@ -63,7 +63,8 @@ def text_of_code(code: int) -> str:
     if sys.platform == "win32":
         import ctypes
 
-        if code >= FIRST_WINSOCK_CODE:  # os.strerror() calls all of these "Unknown error".
+        # os.strerror() returns "Unknown error" for all Windows socket error codes.
+        if code >= FIRST_WINSOCK_CODE:
             return ctypes.FormatError(code).rstrip(".")
     return os.strerror(code)
 

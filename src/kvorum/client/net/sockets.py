@@ -39,12 +39,13 @@ from kvorum.overrides import override
 RECEIVE_BYTES = 1 << 16
 CLOSED: Final = "the node closed the connection"
 Event = tuple[selectors.SelectorKey, int]
-# Sockets are blocking where ``exchange`` is used. This flag makes all other calls return at once.
+# ``exchange`` needs blocking sockets. All other calls pass this flag, so that they return
+# immediately on such a socket.
 DONT_WAIT: Final = getattr(socket, "MSG_DONTWAIT", 0)
-# The receive timeout in ``exchange``, which Linux rounds up to one timer tick. It must not be
-# longer: Python repeats a recv() that a signal has interrupted, and the timeout then starts again,
-# so frequent signals would keep two ticks from ever passing within one call. A single tick always
-# falls into one of the calls. poll() has no such problem, but adds 4% to a request's CPU time.
+# The receive timeout in ``exchange``. Linux rounds it up to one timer tick, and it must not be
+# longer than that. When a signal interrupts recv(), Python repeats the call with a fresh timeout.
+# With frequent signals, a timeout of two ticks might therefore never expire, whereas every single
+# tick ends some call. poll() has no such problem, but adds 4% to a request's CPU time.
 EXCHANGE_MICROSECONDS = 1000
 # What a non-blocking connect returns unless it has failed. Windows returns WSAEWOULDBLOCK.
 CONNECTING: Final = (0, errno.EINPROGRESS, errno.EWOULDBLOCK)
@@ -80,10 +81,11 @@ class Sockets(IoAdapter):
     """All connections of one client, and the selector that watches them."""
 
     def __init__(self, is_direct: bool = False) -> None:
-        """``is_direct`` enables ``exchange``, if the platform supports it."""
+        """``is_direct`` lets ``exchange`` wait on a single socket, if the platform allows it."""
         self.now = monotonic_ns() // 1000
-        # Only Linux reports how much of a request the node has not received (``_unread_bytes``).
-        # With greenlets, waiting for one socket would keep all other greenlets out of the client.
+        # Waiting directly on one socket needs Linux, because only Linux reports how much of a
+        # request the node has not received (``_unread_bytes``). It is also disabled with greenlets,
+        # because the wait would keep all other greenlets from using the client.
         self.is_direct = (
             is_direct and sys.platform == "linux" and DONT_WAIT != 0 and not uses_greenlets()
         )
@@ -108,7 +110,8 @@ class Sockets(IoAdapter):
         fileno = getattr(self._selector, "fileno", None)
         self._descriptor: int = -1 if fileno is None else fileno()
         self._changes = 0  # Counts the changes to the set of watched sockets.
-        # What each descriptor referred to when it was opened, for ``leave``.
+        # The file that each descriptor referred to when it was opened. After a fork, ``leave`` uses
+        # this to detect descriptor numbers that the child has reused.
         self._selector_identity = file_identity(self._descriptor)
         self._identities: dict[socket.socket, object] = {
             self._waker_in: socket_identity(self._waker_in),
@@ -151,7 +154,7 @@ class Sockets(IoAdapter):
     @override
     def send(self, channel: int, frame: bytes) -> None:
         connection = self._connections.get(channel)
-        # If the connection has just failed, the session is notified next.
+        # The connection is missing if it has just failed. The session is about to be told so.
         if connection is not None:
             connection.queue.append(frame)
             self.unflushed[channel] = connection
@@ -171,9 +174,7 @@ class Sockets(IoAdapter):
     # Methods called by the client.
 
     def watch(self, timeout_seconds: float | None) -> list[Event]:
-        """Wait until a socket is readable or writable. Call this without holding
-        the client's lock.
-        """
+        """Wait until a socket is readable or writable. Do not hold the client's lock meanwhile."""
         changes = self._changes
         try:
             return self._selector.select(timeout_seconds)
@@ -269,8 +270,8 @@ class Sockets(IoAdapter):
         identities, self._identities = self._identities, {}
         if not identities:
             return  # Everything is closed already.
-        # All epoll descriptors have the same inode, so the selector is considered intact only if
-        # the sockets are too.
+        # All epoll descriptors have the same inode, so the inode cannot prove that this is still
+        # the client's selector. The sockets must therefore be unchanged as well.
         is_intact = file_identity(self._descriptor) == self._selector_identity
         for inherited, identity in identities.items():
             if socket_identity(inherited) == identity:
@@ -294,9 +295,7 @@ class Sockets(IoAdapter):
             self.wake()
 
     def _try_next(self, connection: SocketConnection) -> None:
-        """Start connecting to the next endpoint, or report a failure if all
-        attempts have failed.
-        """
+        """Start connecting to the next endpoint, or report that all attempts have failed."""
         while connection.endpoints:
             endpoint = connection.endpoints.pop(0)
             try:
@@ -321,9 +320,7 @@ class Sockets(IoAdapter):
             self.wake()
 
     def _note_failure(self, connection: SocketConnection, endpoint: Endpoint, code: int) -> None:
-        """Record why connecting to an endpoint failed, and cancel all attempts for
-        that endpoint.
-        """
+        """Record why connecting to an endpoint failed, and cancel other attempts to reach it."""
         connection.causes.append(text_of_code(code))
         connection.refused |= code == errno.ECONNREFUSED
         self._close_attempts(connection, endpoint)
@@ -331,9 +328,7 @@ class Sockets(IoAdapter):
     def _finish_connect(
         self, connection: SocketConnection, sock: object, session: ClientSession
     ) -> None:
-        """Handle the result of a connection attempt, unless another attempt has
-        already succeeded.
-        """
+        """Handle the result of a connection attempt, unless another one has already succeeded."""
         if not isinstance(sock, socket.socket) or sock not in connection.attempts:
             return
         code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
@@ -346,7 +341,9 @@ class Sockets(IoAdapter):
         del connection.attempts[sock]
         connection.mask = selectors.EVENT_WRITE
         self._close_attempts(connection)
-        self._identities[sock] = socket_identity(sock)  # Its local address is final now.
+        # Record the socket's identity again, because it includes the local address, which is final
+        # only now.
+        self._identities[sock] = socket_identity(sock)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if self.is_direct:
             sock.setblocking(True)
@@ -386,13 +383,14 @@ class Sockets(IoAdapter):
         except (BlockingIOError, InterruptedError):
             sent = 0
         except OSError:
-            # Do not report the failure yet. Responses that have already arrived must be read first,
-            # and the reader then sees the end of the connection.
+            # Do not report the write error yet, because responses that have already arrived must be
+            # read first. The failure is reported when reading reaches the end of the connection.
             connection.unsent += sum(map(len, queue))
             connection.queue = []
             self._watch_for(connection, selectors.EVENT_READ)
             with contextlib.suppress(OSError):
-                # Make sure that the reader sees the end, whatever the error was.
+                # Make sure that reading reaches the end of the connection, whatever the write error
+                # was.
                 connection.socket.shutdown(socket.SHUT_RDWR)
             return
         if sent == len(data) and connection.mask == selectors.EVENT_READ and not alone:
@@ -458,7 +456,7 @@ def _set_receive_timeout(opened: socket.socket, microseconds: int) -> None:
 
 
 def _unread_bytes(connection: SocketConnection, is_complete: bool) -> int:
-    """Return how many of the last bytes queued for the node it has certainly not received.
+    """Return how many bytes at the end of the output certainly never reached the node.
 
     ``is_complete`` means that the node closed the connection cleanly. Its FIN acknowledges
     everything that it received, so any bytes that are still unacknowledged never arrived.
@@ -469,7 +467,9 @@ def _unread_bytes(connection: SocketConnection, is_complete: bool) -> int:
             # Imported here because they are needed at most once per connection.
             from fcntl import ioctl
             from termios import TIOCOUTQ
-        except ImportError:  # Both are optional parts of Python, and imports fail during shutdown.
+        except ImportError:
+            # Some Python builds lack fcntl or termios, and imports also fail during interpreter
+            # shutdown.
             return unread
         assert connection.socket is not None
         unconfirmed = ioctl(connection.socket, TIOCOUTQ, bytes(4))

@@ -64,7 +64,8 @@ class TlsStream:
         self._tls = context.wrap_bio(
             self._incoming, self._outgoing, server_side=accepted, server_hostname=host
         )
-        # Whether the check that the peer uses TLS is done or unnecessary.
+        # Whether the peer is assumed to speak TLS. A client sets this once it has checked the first
+        # bytes from the server.
         self._peer_uses_tls = accepted
         self.is_open = False  # Whether the handshake has succeeded.
         self.ended = False  # Whether the peer has ended the TLS stream.

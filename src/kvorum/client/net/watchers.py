@@ -72,7 +72,8 @@ class _ThreadWatcher:
                 self._loop.call_soon_threadsafe(self._handle)
             except RuntimeError:
                 return  # The program has closed the event loop without closing the client.
-            # The sockets stay ready until the event loop has read them.
+            # Wait until the event loop has read the sockets. Until then they stay ready, so
+            # watching them again would spin.
             self._handled.acquire()
 
     def _handle(self) -> None:

@@ -75,15 +75,17 @@ if TYPE_CHECKING:
     from kvorum.client.core.node_connection import NodeConnection
     from kvorum.client.inspection_results import AsideCopy
 
-# Control requests can take real work, so a responsive node gets more time before another is tried.
+# How long to wait for a responsive node before a control request is also sent to another node. This
+# is longer than for gets and puts, because control requests can take more work.
 CONTROL_HEDGE_DELAY_US: Final = 200_000
 MEMBER_CHANGE_HEDGE_DELAY_US: Final = (
-    9_000_000  # The voters have 8 s to agree on a membership change.
+    9_000_000  # Longer than the 8 s that the topology voters have to agree on a membership change.
 )
-# The node may have to wait for unreachable members. Even a silent node gets an eighth of this time,
-# one second, before another node is tried.
+# How long to wait before a read-your-writes get is also sent to another node. The delay is long
+# because the first node may be waiting for unreachable members. A node that sends nothing at all
+# gets an eighth of this time, which is one second.
 AFTER_HEDGE_DELAY_US: Final = 8_000_000
-# A node responds to a long poll after 5 s, even if nothing has changed.
+# Longer than the 5 s after which a node responds to a long poll even if nothing has changed.
 LONG_POLL_HEDGE_DELAY_US: Final = 7_000_000
 
 Answer = TypeVar("Answer", bound=ClientAnswer)
@@ -102,9 +104,7 @@ class ControlRequest(Request[Answer]):
         key: bytes = b"",
         target: int = 0,
     ) -> None:
-        """``query`` must have a field ``request``, and a field ``table_id`` if
-        ``table`` is given.
-        """
+        """``query`` needs a field ``request``, and also ``table_id`` if ``table`` is given."""
         # These requests must not be repeated on another node. For example, creating a table on both
         # sides of a network partition would create two tables.
         changes = isinstance(query, TableCreate | TableSet | TableDrop | UserChange) or (
@@ -125,7 +125,8 @@ class ControlRequest(Request[Answer]):
         query.request = number
         if self.table:
             query.table_id = self.table_id
-        # A node that is too old for range reads would silently ignore rate limits too.
+        # Rate limits must go to a node that supports them, because an older node would silently
+        # ignore them. Support for range reads shows that a node is new enough.
         has_limits = isinstance(query, TableCreate | TableSet) and query.limits
         if (isinstance(query, RangeQuery) or has_limits) and not connection.supports_ranges:
             return b""

@@ -32,13 +32,14 @@ from kvorum.wire.client_frames import READ_FIRST
 
 WINDOW: Final = 256  # The maximum number of requests in flight.
 BATCHES_PER_WINDOW: Final = (
-    16  # The smallest batch of requests is the window divided by this number.
+    16  # Requests are submitted in batches of at least ``WINDOW`` divided by this number.
 )
 # The maximum bytes of the requests in flight and their expected responses.
 WINDOW_BYTES: Final = 8 << 20
 # The assumed size of a get's response, until responses have arrived.
 ASSUMED_RESPONSE_BYTES: Final = 512 << 10
-# Limits of the random pause after a conflict, in microseconds. The limit doubles each time.
+# The initial upper limit of the random pause after a conflict, in microseconds. The limit doubles
+# with each conflict.
 FIRST_BACKOFF_US: Final = 4_000
 LONGEST_BACKOFF_US: Final = 500_000
 
@@ -52,8 +53,8 @@ class Update(Generic[V]):
     False. If a put's outcome is unknown, the key is read again to find out whether the put was
     applied.
 
-    Each put is *held*: the session keeps its put id open, so that it can be resent to any owner and
-    still counts as one write.
+    The session remembers the id of each put until the update ends (``Put.held``). A put can
+    therefore be resent to any owner and still counts as one write.
     """
 
     def __init__(self, get: Get[V], merge: Merge[V], options: PutOptions, attempts: Given) -> None:
@@ -66,7 +67,8 @@ class Update(Generic[V]):
         self._attempts = attempts
         self._conflicts = 0
         self.backoff_us = 0  # The upper bound of the next pause, in microseconds.
-        self.puts: list[Put[Any]] = []  # All puts so far. They are released when the update ends.
+        # All puts of this update. The session remembers their ids until the update ends.
+        self.puts: list[Put[Any]] = []
         self._put_in_doubt: Put[V] | None = None  # The last put whose outcome was unknown.
         self._get = get  # The first get, from which later gets are copied.
         self.request: Get[V] | Put[V] = get
@@ -86,7 +88,9 @@ class Update(Generic[V]):
         if isinstance(request.error, Conflict):
             self._conflicts += 1
             if self._retries_conflicts:
-                self._attempts += 1  # These retries are limited only by the timeout.
+                # Do not count this attempt, because retries after a conflict are limited only by
+                # the timeout.
+                self._attempts += 1
             if not self._attempts or (self._retries_conflicts and not is_in_time):
                 return False
             self.backoff_us = min(
@@ -107,8 +111,8 @@ class Update(Generic[V]):
         applied_ids = found.put_ids
         for put in self.puts[::-1]:
             if put.put_id in applied_ids:
-                # The put was applied. Resend it, so that the response confirms the requested
-                # quorum.
+                # The put was applied, but perhaps on too few replicas. Resend it with the same id,
+                # so that the response confirms the requested quorum.
                 self.request = put
                 return
         table, key, sort_key = request.table, request.partition_key, request.sort_key
@@ -146,9 +150,7 @@ class Update(Generic[V]):
         return request.outcome()
 
     def _check_doubt(self, error: KvorumError) -> None:
-        """Raise ``OutcomeUnknown`` in place of ``error`` if an earlier put may have
-        been applied.
-        """
+        """Raise ``OutcomeUnknown`` instead of ``error`` if an earlier put may have been applied."""
         doubted = self._put_in_doubt
         if doubted is not None and not isinstance(error, OutcomeUnknown):
             what = (
@@ -178,12 +180,13 @@ class Pipeline(Generic[T]):
         self._batch_min = max(1, window // BATCHES_PER_WINDOW)
         self._source: Iterator[Request[T] | KvorumError] = iter(requests)
         self._results: list[T | KvorumError | None] = []
-        self._open: dict[int, Request[T]] = {}  # Keyed by the index in the results.
+        # The unfinished requests, by their index in the results.
+        self._open: dict[int, Request[T]] = {}
         self._exhausted = False
-        self._gets = 0  # The number of open gets.
+        self._gets = 0  # The number of unfinished gets.
         # A request that waits for an earlier write of the same key to finish.
         self._next: Request[Any] | KvorumError | None = None
-        # The keys of the open puts that read before they write.
+        # The keys that have an unfinished ``set``, which is a put that first reads the key.
         self._replaced: set[tuple[bytes, bytes]] = set()
         self._answer_bytes = ASSUMED_RESPONSE_BYTES
 
@@ -206,8 +209,8 @@ class Pipeline(Generic[T]):
                 self._exhausted = True
                 break
             if isinstance(candidate, Put) and candidate.flags & READ_FIRST:
-                # Two concurrent sets of one key would not see each other, and would create
-                # siblings.
+                # Do not run two ``set`` calls for one key at once. Neither would replace the
+                # other's value, so they would create siblings.
                 record_key = (candidate.partition_key, candidate.sort_key)
                 if record_key in self._replaced:
                     self._next = candidate
@@ -229,9 +232,9 @@ class Pipeline(Generic[T]):
             yield batch
 
     def _take_results(self) -> int:
-        """Collect the results of finished requests to free their memory.
+        """Collect the results of finished requests, to free their memory.
 
-        Returns the bytes still open.
+        Returns the total size in bytes of the unfinished requests.
         """
         size = 0
         for index, request in list(self._open.items()):

@@ -64,10 +64,11 @@ if TYPE_CHECKING:
     from kvorum.client.core.node_connection import NodeConnection
 
 VALUE_BYTES_MAX: Final = 1 << 30
-# After these timeouts, a repeatable request is also sent to the next node. A late response still
-# counts. A node that is usually slow gets longer (``NodeConnection.adaptive_timeout_us``).
-FIRST_ATTEMPT_TIMEOUT_US: Final = 120_000  # For the first attempt.
-RETRY_ATTEMPT_TIMEOUT_US: Final = 100_000  # For later attempts.
+# After these timeouts, a request that is safe to repeat is also sent to the next node. A late
+# response from the first node is still accepted. The timeout is longer for a node that is usually
+# slow (see ``NodeConnection.adaptive_timeout_us``).
+FIRST_ATTEMPT_TIMEOUT_US: Final = 120_000  # The timeout of the first attempt.
+RETRY_ATTEMPT_TIMEOUT_US: Final = 100_000  # The timeout of each later attempt.
 # The shared result of bulk puts whose callers do not need the details.
 WRITTEN: Final[Stored[Any]] = Stored(b"", (), 0, 0, b"")
 
@@ -80,7 +81,7 @@ T = TypeVar("T")
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Call:
-    """A caller that waits until at most ``enough`` of its requests are still open."""
+    """A caller that waits until at most ``enough`` of its requests are unfinished."""
 
     __slots__ = ("enough", "open")
 
@@ -94,7 +95,7 @@ class Call:
             self.wake()
 
     def wake(self) -> None:
-        """Wake the caller. Called whenever a request finishes and few enough remain open."""
+        """Wake the caller. Called when a request finishes and at most ``enough`` remain."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -157,13 +158,13 @@ class Request(Generic[T]):
         self.submitted_at = 0
         self.deadline = 0
         self.attempt_deadline = 0
-        self.check_at = 0  # The latest time at which the session checks this request next.
+        self.check_at = 0  # The time by which the session must next check this request's timeouts.
         self.resume_at = 0  # The earliest time at which the request may be resent.
         # Until when a refused request waits for other nodes to connect, or 0 if it is not waiting.
         self.elsewhere_until = 0
         self.sent_at = -1
         self.connection: NodeConnection | None = None  # The connection of the current attempt.
-        self.number = 0  # The request number on that connection.
+        self.number = 0  # The request's number on the connection of the current attempt.
         self.frame_bytes = 0  # The size of the frame that was last sent.
         self.to_owner = False
         self.tried: list[NodeConnection] = []
@@ -202,8 +203,9 @@ class Request(Generic[T]):
     def fail(self, error: KvorumError) -> None:
         """End the request with an error.
 
-        Every failure passes through here, so that a write which an earlier attempt may have applied
-        is never reported as refused. A conflict is decided for all attempts, and stays a conflict.
+        Every failure passes through here, so that a write is never reported as refused if an
+        earlier attempt may have applied it. ``Conflict`` is the exception, because it proves that
+        no attempt was applied.
         """
         may_be_applied = self.is_write and self.in_doubt
         if may_be_applied and isinstance(error, Refused) and not isinstance(error, Conflict):
@@ -218,7 +220,10 @@ class Request(Generic[T]):
         return self.in_doubt and not self.repeatable
 
     def is_only_with(self, connection: NodeConnection) -> bool:
-        """Return whether a late refusal counts, because this read is pending on no other node."""
+        """Return whether this is a read that no node other than ``connection`` may still answer.
+
+        If so, a late refusal on ``connection`` still counts.
+        """
         others = [self.connection, *[other for other in self.timed_out if other.ready]]
         return not self.is_write and all(other in (None, connection) for other in others)
 
@@ -231,13 +236,13 @@ class Request(Generic[T]):
         return result
 
     def may_resend(self, now: int, window: int) -> bool:
-        """Return whether a request that is in doubt can safely be resent to the same node."""
+        """Return whether a request with an unknown outcome can safely be resent to its node."""
         return False
 
     def mark_unsent(self) -> None:
         """Treat the request as never sent, because the node has not executed it and never will.
 
-        This has no effect if an earlier attempt is in doubt.
+        This has no effect if the outcome of an earlier attempt is unknown.
         """
         return  # Only puts have state to reset.
 
@@ -316,14 +321,18 @@ class Put(Request[Stored[V]]):
         self.codec: Codec[Any] = BYTES  # Decodes the current value in a conflict response.
         self.given: V | None = None  # The value before encoding, for ``Stored.value``.
         self.brief = False  # If true, the response is not decoded, and the result is ``WRITTEN``.
-        # If true, the put id stays open after the put is done, so that the put can be resent.
+        # If true, nodes keep remembering the put's id after the put is done, so that it can be
+        # resent without being applied twice.
         self.held = False
         self.client_id = b""
         self.counter = 0
         # The time of the first attempt on the client's clock, or -1 if no node can have the put.
         self.first_sent_at = -1
-        self.first_sent = 0  # The same time on the clock of the node that was last sent the put.
-        self.first_sent_to = b""  # The process id (``NodeConnection.start_id``) of that node.
+        # The time of the first attempt, converted to the clock of the node to which the put was
+        # last sent.
+        self.first_sent = 0
+        # Identifies the node process to which the put was last sent (``NodeConnection.start_id``).
+        self.first_sent_to = b""
 
     @property
     @override
@@ -336,14 +345,16 @@ class Put(Request[Stored[V]]):
         return len(self.partition_key) + len(self.value)
 
     def is_in_retry_window(self, now: int, window: int) -> bool:
-        """Return whether a node that remembers puts for ``window`` microseconds still knows this
-        one.
+        """Return whether the put is recent enough for a node to recognize it as a retry.
+
+        Nodes remember puts for ``window`` microseconds.
         """
         return not window or now - self.first_sent_at < window
 
     @override
     def may_resend(self, now: int, window: int) -> bool:
-        # Only an owner is safe, because another node might forward the put to a different owner.
+        # Resending is safe only if the node owns the key. Any other node forwards the put, possibly
+        # to a different owner that would apply it again.
         return self.to_owner and self.is_in_retry_window(now, window)
 
     @override
@@ -412,7 +423,8 @@ def make_get(
     sloppy: Given,
     codec: Codec[Any] = BYTES,
 ) -> Get[Any]:
-    # Avoid calling the validation functions, which are not compiled.
+    # Skip the validation function in the common case. Calling it is slow, because it is not
+    # compiled with mypyc.
     wanted = 0 if r is None else quorum("r", r)
     code = DEFAULT if sloppy is None else sloppy_code(sloppy)
     return Get(table, _key_of(key), _sort_key_of(sort_key), wanted, code, codec)
@@ -428,7 +440,7 @@ def make_put(
     flags: int = 0,
     codec: Codec[Any] = BYTES,
 ) -> Put[Any]:
-    """Return a put. With ``READ_FIRST`` in ``flags``, it replaces what the coordinator reads."""
+    """Build a put. With the flag ``READ_FIRST``, it replaces the key's current values."""
     data = value if codec is BYTES and value.__class__ is bytes else codec.encoded(value)
     if len(data) > VALUE_BYTES_MAX:
         raise TooLarge(f"the value has {len(data)} bytes; the limit is {VALUE_BYTES_MAX}")

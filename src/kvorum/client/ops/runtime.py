@@ -22,7 +22,8 @@ class BaseRuntime(ABC):
     def __init__(self) -> None:
         # Readers of named change feeds, whose positions are saved when the client is closed.
         self._readers: dict[Any, None] = {}
-        # Tasks that start change feeds, which later requests wait for. Only asyncio has them.
+        # The tasks that are starting change feeds. Later requests wait for them. Always empty in
+        # the blocking client.
         self._starting_feeds: dict[Any, None] = {}
 
     @abstractmethod
@@ -47,7 +48,7 @@ class Runtime(BaseRuntime):
         time.sleep(duration / 1_000_000)
 
     def _idle(self, duration: int) -> None:
-        """Pause in the background. Unlike ``_sleep``, this does not drive a simulated clock."""
+        """Pause a background wait. In tests, unlike ``_sleep``, this does not skip virtual time."""
         self._sleep(duration)
 
     def _wait_for_feeds(self) -> None:
@@ -55,7 +56,10 @@ class Runtime(BaseRuntime):
 
 
 class AsyncRuntime(BaseRuntime):
-    """Waits in the event loop. The blocking client does not load asyncio, hence the imports."""
+    """Waits in the event loop.
+
+    The methods import asyncio locally, so that the blocking client does not have to load it.
+    """
 
     async def _sleep(self, duration: int) -> None:
         import asyncio
@@ -63,7 +67,7 @@ class AsyncRuntime(BaseRuntime):
         await asyncio.sleep(duration / 1_000_000)
 
     async def _idle(self, duration: int) -> None:
-        """Pause in the background. Unlike ``_sleep``, this does not drive a simulated clock."""
+        """Pause a background wait. In tests, unlike ``_sleep``, this does not skip virtual time."""
         await self._sleep(duration)
 
     async def _wait_for_feeds(self) -> None:
