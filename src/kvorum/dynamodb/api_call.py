@@ -73,7 +73,8 @@ INVALID_TOKEN: Final = "The security token included in the request is invalid"
 RIGHTS_PREFIX: Final = "dynamodb."
 # Maximum number of requests that a call sends to the node before it yields to the event loop.
 REQUESTS_PER_YIELD: Final = 32
-# The lower limit that applies at the start of a call, and while its responses are large.
+# Replaces ``REQUESTS_PER_YIELD`` at the start of a call, and for as long as the call's responses
+# are large.
 LARGE_REQUESTS_PER_YIELD: Final = 3
 # A conservative estimate of a node's throughput, used to convert elapsed time into bytes.
 BYTES_PER_SECOND: Final = 300 << 20
@@ -128,8 +129,8 @@ class ApiCall(HttpExchange):
         # The connection to which the node sends its responses. It is the client's connection,
         # unless ``outlive_connection`` has replaced it.
         self._response_connection = connection
-        # The earliest time at which the request may have arrived, by the monotonic clock and by the
-        # wall clock.
+        # The earliest time at which the request may have arrived, by the monotonic clock.
+        # ``_arrived_wall`` is the same moment by the wall clock.
         self._arrived = 0
         self._arrived_wall = 0
         self._steps: Steps[bytes] | None = None
@@ -191,7 +192,10 @@ class ApiCall(HttpExchange):
         self.pay = partial(access.count_bytes, self._caller)
 
     def check(self, level: AccessLevel, table: str) -> None:
-        """Raise ``Failure`` unless the caller has ``level`` on a table, or on ``MONITOR``."""
+        """Raise ``Failure`` unless the caller has the access ``level`` on a table.
+
+        ``table`` can also be ``MONITOR``, for the right to monitor the cluster.
+        """
         if self._caller is None:
             return
         access = self.api.access
@@ -219,7 +223,7 @@ class ApiCall(HttpExchange):
             refusal, status = self.api.failure_for(problem)
             self._fail(refusal, status)
         except AssertionError:
-            raise  # A broken invariant stops the node.
+            raise  # Re-raise the error, because a broken invariant must stop the node.
         except Exception as error:
             self.connection.report_fault(error)
             self._fail(Failure("InternalServerError", INTERNAL_ERROR_MESSAGE))
@@ -294,9 +298,12 @@ class ApiCall(HttpExchange):
         self._responses_pending = len(requests)
         for number, request in zip(numbers, requests, strict=True):
             if self._should_yield:
-                yield from self.pause(0)  # This also lets the first responses arrive.
+                # Let other work run. The responses to the requests that were already sent can also
+                # arrive during this pause.
+                yield from self.pause(0)
             self._send(request(number))
-            # A small request can still cause work on a large item from the call's body.
+            # Count a share of the HTTP body as work, because even a small request to the node may
+            # involve a large item from that body.
             self._work_bytes += len(self.body) // len(requests)
         yield
         answers, self._responses = self._responses, {}
@@ -361,8 +368,8 @@ class ApiCall(HttpExchange):
             return done.result()
         if isinstance(error, Failure):
             raise error
-        # Pure work cannot corrupt the node's state, so even an AssertionError must not stop the
-        # node.
+        # Convert the error, so that even an AssertionError does not stop the node. A pure function
+        # cannot have corrupted the node's state.
         raise RuntimeError("a computation in a worker thread failed") from error
 
     @override
@@ -376,7 +383,10 @@ class ApiCall(HttpExchange):
             self._leave_queue()
 
     def run_exclusively(self, steps: Steps[T]) -> Steps[T]:
-        """Run ``steps`` after all earlier calls of this method on this node have finished."""
+        """Run ``steps`` while no other API call on this node is inside this method.
+
+        Calls wait in the order of their arrival.
+        """
         queue = self.api.exclusive_calls
         queue.append(self)
         try:
@@ -461,7 +471,7 @@ class ApiCall(HttpExchange):
         return lambda number: get_frame(number, 0, table, partition_key, sort_key, 0, DEFAULT)
 
     def scan_request(self, table: bytes, start: bytes, end: bytes, reverse: bool) -> NodeRequest:
-        """Build a request that reads the next records between two engine keys of one partition."""
+        """Build a request that reads the next records of one partition, in a storage key range."""
         return lambda number: get_frame(number, LEADER_SCAN, table, start, end, reverse, DEFAULT)
 
     def change_request(
@@ -473,7 +483,7 @@ class ApiCall(HttpExchange):
         put_id: bytes = b"",
         age: int = 0,
     ) -> NodeRequest:
-        """Build a request that makes the leader apply one of its functions to a value.
+        """Build a request that makes the key's Raft leader apply a registered function to a value.
 
         With a ``put_id`` from ``next_put_id``, the change is applied once, no matter how often the
         client retries its call. Without such an id, the change must be idempotent.
@@ -528,15 +538,15 @@ class ApiCall(HttpExchange):
         return match[1].decode() if match is not None else "us-east-1"
 
     def new_put_id(self) -> bytes:
-        """Return a random put id, for a write that is safe to repeat."""
+        """Return a random deduplication id (put id), for a write that is safe to repeat."""
         return self.connection.turns.env.entropy(PUT_ID_BYTES)
 
     def next_put_id(self) -> bytes:
-        """Return a put id that is the same when the client retries this call.
+        """Return a deduplication id (put id) that stays the same if the client retries this call.
 
-        The id depends on how many ids the call has taken before. Use it only for writes that every
-        attempt makes, and not for writes that depend on other clients, such as resolving their
-        locks.
+        The id depends on how many ids the call has requested before. Use it only for writes that
+        every attempt makes. Do not use it for writes that depend on other clients, such as removing
+        their locks.
         """
         call_id = self._headers.get(b"amz-sdk-invocation-id")
         if not call_id:
@@ -544,8 +554,8 @@ class ApiCall(HttpExchange):
         self._writes += 1
         if self._writes == 1:
             hashing = blake2b(call_id, digest_size=PUT_ID_BYTES)
-            # Include the body, so that different requests with the same invocation id count as
-            # different calls.
+            # Hash the body too, so that two different requests get different ids even if the SDK
+            # sent the same invocation id for both.
             hashing.update(xxh3_128_digest(self.body))
             self._call_id = hashing.digest()
             return self._call_id
@@ -570,7 +580,8 @@ class ApiCall(HttpExchange):
 def internal_connection(api: "ApiServerState") -> HttpConnection:
     """Return a socketless connection that receives the node's responses and never closes."""
     connection = HttpConnection(api)
-    # The limit protects against a peer that does not read, and there is no peer here.
+    # Disable the output limit. It protects against a client that does not read, and this connection
+    # has no client.
     connection.output_bytes_max = sys.maxsize
     return connection
 
@@ -605,7 +616,8 @@ def value_of(payload: bytes) -> bytes | None:
         return None if value.tombstone else value.data
     text = payload[FAILURE_HEAD_BYTES:].partition(b"\0")[0]
     if payload[0] == REFUSED:
-        # These codes mean that a leader function has rejected the request.
+        # These codes mean that the function which the Raft leader ran on the item has rejected the
+        # request.
         if failure_code(payload) in (CONFLICT, BAD_CONTEXT):
             name, message, fields = msgspec.json.decode(text)
             raise Failure(name, message, **fields)

@@ -16,8 +16,8 @@ _PREFIXES: Final = {
     )
 }  # fmt: skip
 _DEFAULT_PREFIX: Final = "com.amazonaws.dynamodb.v20120810#"
-# Error codes that differ from the exception's name without the suffix "Exception" (see
-# ``Failure.code``).
+# The short error code is normally the exception's name without the suffix "Exception". These
+# exceptions have a different code (see ``Failure.code``).
 _CODES: Final = {"ValidationException": "ValidationError", "ThrottlingException": "ThrottlingError"}
 INVALID_PARAMETER: Final = "One or more parameter values were invalid: "
 # The bodies of these errors have the key "Message" instead of "message".
@@ -78,9 +78,9 @@ def invalid_parameter(message: str) -> Failure:
 
 
 def malformed(message: str) -> Failure:
-    """Return a ValidationException for a request that no table could accept.
+    """Return a ValidationException for a request that is invalid regardless of its table.
 
-    Single-item writes report such errors in a different form (see ``with_error_count``).
+    PutItem, UpdateItem and DeleteItem word such errors differently (see ``with_error_count``).
     """
     failure = invalid(message)
     failure.is_malformed = True

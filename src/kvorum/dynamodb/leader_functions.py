@@ -77,9 +77,11 @@ COMPARISONS_PER_COPY: Final = (
     5  # This many comparisons take about as long as copying the value once.
 )
 _EXPRESSION: Final = re.compile(rb'"(Condition|Update)Expression":"([^"]*)')
-# An outcome that matches no value, so that the leader responds with the current value.
+# An argument for ``store_outcome`` that matches no stored value. The leader responds to it with the
+# item's current value.
 NO_OUTCOME: Final = msgspec.msgpack.encode([b"", None, None])
-# The functions that the leader may reject with ``LONG_WORK``.
+# The functions that the leader may refuse to run (with ``LONG_WORK``), because they could block its
+# event loop on a large item.
 _POTENTIALLY_SLOW: Final = (
     PUT_ITEM, DELETE_ITEM, UPDATE_ITEM, CHECK_ITEM, WRITE_INDEXED, LOCK_ITEM,
 )  # fmt: skip
@@ -104,7 +106,7 @@ def decode_item(value: bytes) -> Item:
 
 
 def tokens_of(value: bytes) -> Tokens:
-    """Return the tokens of an item's index claims, which are stored after the item's JSON."""
+    """Return the tokens that link an item to its index entries. They follow the item's JSON."""
     tokens = value.partition(ITEM_END)[2]
     return _decode_tokens(tokens) if tokens else {}
 
@@ -138,7 +140,10 @@ def _estimate_passes(argument: bytes) -> int:
 
 
 def outcome_of(name: bytes, argument: bytes, binary: str | None) -> bytes:
-    """Run a leader function on a Base64 value, and encode the result for ``store_outcome``."""
+    """Run a leader function outside the leader, on a Base64-encoded value.
+
+    The result is encoded as an argument for ``store_outcome``.
+    """
     value = None if binary is None else b64decode(binary)
     changed, refusal = None, None
     try:
@@ -175,8 +180,8 @@ def leader_function(
 
 def _refusal(failure: Failure) -> NotWritten:
     details: list[Any] = [failure.name, failure.message, failure.fields]
-    # These errors are not final: the calling node removes the cause, and then sends the same put
-    # again.
+    # These errors are temporary. The calling node removes the cause, for example by resolving a
+    # lock, and then sends the same put again.
     code = BAD_CONTEXT if failure.name in (ENTRIES_MISSING, LOCKED, LONG_WORK) else CONFLICT
     return NotWritten(code, encode(details).decode())
 
@@ -360,7 +365,8 @@ _ITEM_FUNCTIONS: Final = {
 def write_indexed(value: bytes | None, argument: bytes) -> Changed:
     """Write an item of a table that has indexes or a time to live.
 
-    The claims that the caller should release are appended to the response.
+    The response also lists the index entries that the item no longer needs, so that the caller can
+    release them.
     """
     write = msgspec.msgpack.decode(argument, type=IndexedWrite)
     old, tokens = json_of(value or b""), tokens_of(value or b"")
@@ -369,7 +375,8 @@ def write_indexed(value: bytes | None, argument: bytes) -> Changed:
     if item is not None and write.function != TOUCH_ITEM:
         for index in write.indexes:
             if write.function == UPDATE_ITEM and index.schema.has_other_types(item):
-                # The values in the request itself were validated earlier.
+                # The update has computed an index key of the wrong type. Constant values in the
+                # request were already validated.
                 raise invalid(UNSUPPORTED_KEY)
             check_keys(index.name, index.schema, item, write.function == UPDATE_ITEM)
         check_total_size(write.indexes, item, len(new or b""), write.function == UPDATE_ITEM)
@@ -418,7 +425,7 @@ def unlock_item(value: bytes | None, argument: bytes) -> Changed:
 
 @leader_function(STORE_OUTCOME, accepts_locked=True)
 def store_outcome(value: bytes | None, argument: bytes) -> Changed:
-    """Apply the result of ``outcome_of``, provided that the value has not changed since."""
+    """Store a result that ``outcome_of`` computed, unless the item has changed since."""
     expected_digest, changed, refusal = msgspec.msgpack.decode(argument)
     if not expected_digest or expected_digest != xxh3_128_digest(value or b""):
         raise Failure(LONG_WORK, "", Value=value)
@@ -441,7 +448,7 @@ def set_expiry(value: bytes | None, argument: bytes) -> Changed:
 
 @leader_function(CLAIM_ENTRY)
 def claim_entry(value: bytes | None, argument: bytes) -> Changed:
-    """Add a claim to an index entry, creating the entry if necessary."""
+    """Reserve (claim) an index entry for a write, creating the entry if necessary."""
     key, token, at = msgspec.json.decode(argument)
     entry = claim(decode_entry(value) if value else None, key, token, at)
     return Changed(encode(entry), expiry=expiry_of_entry(entry))
@@ -449,7 +456,7 @@ def claim_entry(value: bytes | None, argument: bytes) -> Changed:
 
 @leader_function(RELEASE_ENTRY)
 def release_entry(value: bytes | None, argument: bytes) -> Changed:
-    """Remove claims from an index entry, and delete the entry if none remain."""
+    """Remove reservations (claims) from an index entry, and delete the entry if none remain."""
     remaining = release(decode_entry(value) if value else None, msgspec.json.decode(argument))
     return (
         Changed(None)

@@ -99,9 +99,9 @@ class NativeCalls:
         request: TableDrop,
         drop: Callable[[ClientChannel, TableDrop], None],
     ) -> None:
-        """Call ``drop`` if no DynamoDB table uses the storage table, and refuse otherwise.
+        """Call ``drop`` unless the native table stores the data of an existing DynamoDB table.
 
-        An interrupted DeleteTable or restore can leave such an unused table behind.
+        An interrupted DeleteTable or restore can leave an unused native table behind.
         """
 
         def on_checked(status: int, body: bytes) -> None:
@@ -152,6 +152,7 @@ class NativeCalls:
 def _caller_of(client: ClientChannel) -> Caller | None:
     """Return the user of a native connection, or None if it needs no authentication."""
     if not isinstance(client, InboundConnection) or not isinstance(client.session, InboundSession):
-        # Without the session there is no way to know whose rights apply.
+        # The user is stored in the connection's session. Without a session, access rights cannot be
+        # checked.
         raise Overloaded("this node cannot run DynamoDB operations at the moment; try again")
     return client.session.caller

@@ -87,15 +87,15 @@ class NativePort(Feature):
         return any(parsed is not None and PREFIX + parsed.table == name for parsed in stored)
 
     def _on_table_query(self, client: ClientChannel, query: TableQuery) -> None:
-        """Look up a table. Don't advise creating it if the name is that of a DynamoDB table."""
+        """Look up a native table, with a specific error if the name belongs to a DynamoDB table."""
         name = query.name
         if self._means_dynamodb_table(name):
             raise UnknownTable(
                 f"{name} is a DynamoDB table, which native requests cannot read or write. Use the "
                 "DynamoDB API, or kvorum get, keys, import and export"
             )
-        # Skip this hint on a secure cluster, because the caller may have no rights on the DynamoDB
-        # table.
+        # Point out a DynamoDB table of this name only if the cluster has no authentication.
+        # Otherwise the caller may not be allowed to know about that table.
         is_missing = self._turns.accepted.access is None and self._registry.by_name(name) is None
         if is_missing and self._means_dynamodb_table(PREFIX + name):
             raise UnknownTable(
@@ -104,13 +104,13 @@ class NativePort(Feature):
         self._core_handlers[TableQuery].handle(client, query)
 
     def _on_table_create(self, client: ClientChannel, request: TableCreate) -> None:
-        """Create a table, unless its name would hide a DynamoDB table from the commands."""
+        """Create a native table, unless its name is the one by which a DynamoDB table is known."""
         if not is_storage_name(request.name) and self._means_dynamodb_table(request.name):
             raise BadRequest(f"{request.name} is the name of a DynamoDB table; choose another name")
         self._core_handlers[TableCreate].handle(client, request)
 
     def _on_table_set(self, client: ClientChannel, request: TableSet) -> None:
-        """Change a table's settings. For a storage table, only the rate limits can be changed."""
+        """Change a table's settings. If it stores DynamoDB data, only rate limits may change."""
         settings = self._storage_table(request.name)
         if settings is not None:
             changed = [
@@ -128,9 +128,10 @@ class NativePort(Feature):
         self._core_handlers[TableSet].handle(client, request)
 
     def _on_table_drop(self, client: ClientChannel, request: TableDrop) -> None:
-        """Drop a table, unless it is a storage table that a DynamoDB table still uses."""
+        """Drop a native table, unless it stores the data of an existing DynamoDB table."""
         drop = self._core_handlers[TableDrop].handle
-        # The API drops a storage table only after it has removed it from the description.
+        # Requests from the DynamoDB API need no check, because the API drops a table only after no
+        # DynamoDB table refers to it.
         if self._storage_table(request.name) is None or self._calls.is_api(client):
             drop(client, request)
         else:

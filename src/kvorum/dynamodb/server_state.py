@@ -18,7 +18,7 @@ from kvorum.http.server import HttpServer
 from kvorum.overrides import override
 from kvorum.server.node_driver import NodeDriver
 
-# HTTP errors that are not the client's fault. They are reported so that SDKs retry.
+# HTTP errors that are not the client's fault. They are translated to errors that AWS SDKs retry.
 TRANSIENT_PROBLEMS: Final = ("stopping", "overloaded", "request_timeout")
 REQUEST_ID_BYTES: Final = 25
 CORS_HEADERS: Final = (
@@ -42,7 +42,8 @@ class ApiServerState(HttpServer):
         # The request id counter starts at a random value, so that ids differ between nodes and
         # restarts.
         self.last_request_id = int.from_bytes(turns.env.entropy(REQUEST_ID_BYTES))
-        # The CORS header lines of every response, which let the allowed web pages read it.
+        # The CORS header lines that are added to every response, so that web pages from the allowed
+        # origins can read it.
         self.cors_headers = b""
         if config.dynamodb_cors_origin:
             self.cors_headers = CORS_HEADERS % config.dynamodb_cors_origin.encode()

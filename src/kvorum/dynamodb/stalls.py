@@ -15,7 +15,7 @@ DRAIN_TIME_US: Final = 2_000_000
 
 
 class StallDetector:
-    """Notices when the event loop has not run for longer than the retry window."""
+    """Notices when the event loop was frozen for longer than nodes remember retried writes."""
 
     def __init__(self, turns: NodeDriver) -> None:
         self._turns = turns
@@ -34,7 +34,7 @@ class StallDetector:
         self._turns.loop.call_later(TICK_SECONDS, self._tick)
 
     def possible_wait(self) -> int:
-        """Return how long a request that starts now may have waited unread, in microseconds."""
+        """Return how many microseconds a new request may have waited in the kernel's buffers."""
         if not self._is_started:
             return 0
         self._check_for_stall()

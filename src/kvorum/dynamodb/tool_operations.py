@@ -150,10 +150,10 @@ def _put_of(table: DynamoTable, item: msgspec.Raw) -> ItemWrite | Failure:
 def _put_unindexable(
     call: ApiCall, record: TableRecord, table: DynamoTable, item: msgspec.Raw
 ) -> Steps[Failure | None]:
-    """Restore an item that is older than an index, and whose attributes don't fit that index.
+    """Restore an item whose attributes are invalid for an index that was added after it.
 
-    PutItem would refuse the item. So it is written without indexes first, and then gets the entries
-    that it can have, in the same way as when an index is added to a table.
+    PutItem would refuse the item. It is therefore written without indexes first, and then added to
+    the indexes that it fits, as when an index is added to a table.
     """
     write = yield from call.compute(
         bytes(item), partial(_put_of, DynamoTable(record, table.id, [], 0), item)
@@ -186,7 +186,7 @@ def _restored_record(call: ApiCall, request: TableRequest) -> TableRecord:
 
 
 def _storage_fingerprint(call: ApiCall, table: DynamoTable) -> str:
-    """Return a fingerprint that changes if the storage tables may have lost restored items."""
+    """Return a value that changes if the items that were restored so far may have been lost."""
     ids = b"".join([table.id, *(index.id for index in table.indexes)])
     lost_regions = len(call.connection.turns.node.ring.topology.removals)
     return f"{ids.hex()}/{lost_regions}"
@@ -233,7 +233,7 @@ def finish_restore(call: ApiCall) -> Steps[bytes]:
 
 
 def check_unused(call: ApiCall) -> Steps[bytes]:
-    """Raise ``Failure`` if a DynamoDB table uses the storage table that the body names."""
+    """Raise ``Failure`` if the native table in the request stores a DynamoDB table's data."""
     name = call.body.decode()
     parts = parse_storage_name(name)
     # Start just before the first table whose name can match the storage table's name.

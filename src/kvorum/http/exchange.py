@@ -110,8 +110,9 @@ class HttpExchange(ABC):
             self._timer = None
 
     def limit_time(self, timeout_ms: int, on_timeout: Callable[[], None]) -> None:
-        """Start a timer unless ``timeout_ms`` is 0. The node's own request timeout
-        applies anyway.
+        """Call ``on_timeout`` after ``timeout_ms``, unless that is 0.
+
+        The node's own request timeout applies in either case.
         """
         if timeout_ms:
             loop = self.connection.turns.loop

@@ -79,9 +79,9 @@ def is_plain(text: bytes) -> bool:
 def may_be_json(headers: Headers) -> bool:
     """Return whether the body of a request should be parsed as JSON.
 
-    A client's default content type says nothing about the body, so it is accepted, except from
-    browsers. A web page can send those types to any address without a CORS preflight, whereas JSON
-    requires one.
+    The content types that clients send by default say nothing about the body, so they are accepted
+    as JSON. They are not accepted from browsers, because a web page can send those types to any
+    address without a CORS preflight check.
     """
     kind = headers.get(b"content-type", b"").partition(b";")[0].strip().lower()
     from_browser = b"origin" in headers or b"sec-fetch-site" in headers
@@ -118,8 +118,8 @@ def without_authority(target: bytes) -> tuple[bytes, bytes]:
 def is_local_host(host: bytes) -> bool:
     """Return whether a Host header is an IP address or localhost.
 
-    The owner of any other name could point it at this machine, so that a web page in a local
-    browser can send requests to the node (DNS rebinding).
+    Any other name is unsafe. Its owner could point it at this machine, and so let a web page in a
+    local browser send requests to the node (DNS rebinding).
     """
     name = host_of(host)
     return name == "localhost" or name.endswith(".localhost") or is_address(name)

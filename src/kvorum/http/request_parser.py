@@ -74,8 +74,9 @@ class RequestReader:
         # Whether the client is waiting for "100 Continue" before it sends the body.
         self.continue_wanted = False
         self._in_head = False
-        self._fresh = False  # Whether the current request began in the read that is being parsed.
-        # Bytes received for the current request after the read in which it began.
+        # Whether the current request began in the chunk of input that is being parsed.
+        self._fresh = False
+        # Bytes received for the current request, not counting the chunk of input in which it began.
         self._raw_bytes = 0
         self._head_bytes = 0
         self._url = b""
@@ -113,7 +114,8 @@ class RequestReader:
                 self._on_malformed(str(error))
         if self.in_message and not self.ended:
             if self._fresh:
-                # Do not count this read, because much of it may belong to earlier requests.
+                # Do not count this chunk of input toward the request's size, because much of it may
+                # belong to earlier requests.
                 self._fresh = False
             else:
                 self._raw_bytes += len(data)
@@ -383,7 +385,8 @@ class RequestReader:
         if self.body_bytes:
             body = self.body
             request.body = body if isinstance(body, bytes) else body.getvalue()
-            # From now on, these bytes are released when the request finishes.
+            # The request takes over the body's share of the server's memory limit, and releases it
+            # when it finishes.
             request.body_bytes = self.body_bytes
             self.body_bytes = 0
             self.body = b""

@@ -44,7 +44,8 @@ class HttpServer(ABC):
         self.turns = turns
         self.config = config
         self.access = turns.accepted.access  # None if no authentication is required.
-        # Whether the port listens on loopback, so that requests for other host names are rejected.
+        # Whether the port listens on a loopback address. If so, requests with other host names are
+        # rejected, to prevent DNS rebinding.
         self.loopback = loopback
         self.closing = False
         self.connections_max = config.clients_max
@@ -58,7 +59,8 @@ class HttpServer(ABC):
         self._threads: ThreadPoolExecutor | None = None
         self._accept: Callable[[], object]  # ``accept``, wrapped in TLS if the node uses it.
         self._listening: list[tuple[asyncio.Server, socket.socket]] = []
-        # Tasks that adopt the connections that were in the backlog when the shutdown began.
+        # Tasks that accept the connections that were waiting in the listen backlog when the
+        # shutdown began.
         self._backlog_tasks: list[asyncio.Task[None]] = []
 
     # Startup and shutdown.
@@ -190,9 +192,7 @@ class HttpServer(ABC):
     # Memory accounting for request bodies.
 
     def reserve_body_bytes(self, size: int) -> bool:
-        """Reserve ``size`` bytes for a request body. Returns False if the limit
-        would be exceeded.
-        """
+        """Reserve memory for a request body, or return False if that would exceed the limit."""
         if self._body_bytes + size > self.config.http_body_bytes_max:
             self.turns.env.counters.overloads += 1
             return False

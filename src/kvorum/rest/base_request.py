@@ -46,7 +46,8 @@ class NodeRequest(HttpExchange):
     def on_answer(self, number: int, frame: bytes) -> None:
         """Respond with the error in ``frame``.
 
-        A control message gets a data frame as its response only if it exceeds a limit.
+        The node normally answers a control message with another control message. It sends a data
+        frame only to report that the request exceeded a limit.
         """
         self.finish(answer_failure(frame, "", ""))
 

@@ -54,8 +54,8 @@ BODY_BYTES_MAX: Final = 4 << 20
 # Once the results of the gets exceed this total size, the remaining gets fail with ``too_large``.
 RESPONSE_BYTES_MAX: Final = 16 << 20
 WINDOW: Final = 64
-# The initial limit on operations in flight for gets. It is small because the size of the values is
-# not yet known.
+# How many gets may be in flight at the start of a batch. The limit is low because the size of the
+# values is not known yet.
 GET_WINDOW: Final = 8
 LARGE_RESPONSE_BYTES: Final = 65_536
 
@@ -193,8 +193,8 @@ class Batch(NodeRequest):
             _fill_problem(result, code, text, put_id)
         self._in_flight.clear()
         for index in range(self._next, len(self._operations)):
-            # If the client supplied a put id, this write may be a retry of a write that was already
-            # applied. Its outcome is then unknown.
+            # A write with a client-supplied put id may be a retry of a write that was already
+            # applied. Its outcome must therefore be reported as unknown.
             supplied_id = self._operations[index].put_id or ""
             code = "outcome_unknown" if supplied_id else "overloaded"
             _fill_problem(
@@ -216,8 +216,8 @@ class Batch(NodeRequest):
         super().cancel()
         for _, sent in self._in_flight.values():
             if sent is not None:
-                # The client disconnected without learning the put id, so it cannot retry with that
-                # id.
+                # The put's id can be forgotten. The client disconnected without learning the id, so
+                # it cannot retry with it.
                 sent.end(True)
         self._in_flight.clear()
 

@@ -157,8 +157,8 @@ class TableChanges(NodeRequest):
     def _on_refused(self, refusal: ControlRefused) -> None:
         if refusal.code == BAD_REQUEST and self._position[0] >= 0:
             self._has_restarted = True
-            # If the position was not the cause, the node rejects this request too, and that error
-            # is reported.
+            # Retry from the oldest change. If the node rejected the request for a reason other than
+            # its position, it rejects the retry too, and that error is reported.
             self._position = [OLDEST]
             self._send_next()
         elif self._last_id and FAILURES[problem_code(refusal.code)].status in TRANSIENT_STATUSES:

@@ -26,17 +26,18 @@ SINGLE_HEADERS: Final = (
 # The precondition headers that apply to writes. If-Modified-Since and If-Range apply only to reads
 # (RFC 9110, section 13.1).
 CONDITIONS: Final = (b"if-match", b"if-none-match", b"if-unmodified-since")
-# The length of an atomic table's ETag: a context without dots as base64url, in quotes.
+# The length of an ETag in an atomic table. The ETag is the key's context, which has a fixed size in
+# such tables, encoded as base64url and enclosed in quotes.
 ETAG_CHARS: Final = 2 + -(-4 * (HEAD_BYTES + CHECKSUM_BYTES) // 3)
 
 
 class PutId(NamedTuple):
-    """The id of a put, in the three fields that native frames use."""
+    """The id with which a node recognizes a retried put, as the three fields of the wire format."""
 
     client: bytes
     counter: int
-    # Time of the first attempt, in microseconds on the node's put id clock, which is close to the
-    # wall clock.
+    # The time of the first attempt in microseconds, on the clock by which the node measures the age
+    # of puts. That clock is close to the wall clock.
     first_sent: int
 
     @override

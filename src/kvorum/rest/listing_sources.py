@@ -68,7 +68,7 @@ class RowSource(ABC):
         return zlib.crc32(position, seed).to_bytes(CHECKSUM_BYTES, "little")
 
     def _subject(self) -> bytes:
-        """Return the bytes that distinguish this listing's cursors from others of the table."""
+        """Return the bytes that identify what is being listed, for the cursor's checksum."""
         return b""
 
 

@@ -16,7 +16,7 @@ from kvorum.wire.messages.union import Control
 
 
 class WaitingGet(KeyGet):
-    """A get that is repeated until it finds something new to the client, or the wait ends."""
+    """A long poll: a get that is repeated until the key has changed or the time is up."""
 
     __slots__ = ("_is_reading", "_mark", "_unchanged_response", "_until")
 
@@ -28,10 +28,11 @@ class WaitingGet(KeyGet):
                 "a GET with the parameter wait cannot be traced; remove X-Kvorum-Trace",
             )
         self._mark: int | None = None
-        # True if the current native request reads the key, False if it fetches the change token.
+        # True if the current request to the node reads the key. False if it waits for the key's
+        # change token, a number that changes with each write.
         self._is_reading = False
         self._until = self.connection.turns.env.now + options.wait * 1_000_000
-        # The latest response, which contained nothing new to the client.
+        # The latest response that showed no change. It is sent if the wait ends without a change.
         self._unchanged_response: HttpResponse | None = None
 
     @override
@@ -51,7 +52,8 @@ class WaitingGet(KeyGet):
             self._mark = message.mark
             self._is_reading = True
             self._send_next()
-        elif self._unchanged_response is not None:  # The node is shutting down.
+        elif self._unchanged_response is not None:
+            # The node refused to wait because it is shutting down, so send the unchanged value now.
             self.finish(self._unchanged_response)
         else:
             super().on_message(message)
@@ -69,7 +71,8 @@ class WaitingGet(KeyGet):
     def _is_unchanged(self, answer: HttpResponse) -> bool:
         if self._condition is None:
             return answer.status == 404
-        # If-None-Match does not turn a 300 into a 304, so compare the ETags here.
+        # A response with siblings (status 300) is never converted to 304 Not Modified, so compare
+        # the ETags here.
         if answer.status == 300:
             etag = answer.fields.partition(b"\r\nETag: ")[2].partition(b"\r\n")[0]
             return etag_matches(self._condition, etag)

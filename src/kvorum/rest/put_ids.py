@@ -36,13 +36,14 @@ class SentPut:
 
     def __init__(self, ids: "PutIds", put_id: PutId, open_ids: dict[int, None] | None) -> None:
         self._ids = ids
-        # The unsettled counters of the same client id, or None if the HTTP client supplied the id.
+        # The counters of the puts with the same client id that may still be retried. None if the
+        # HTTP client supplied this put's id.
         self._open = open_ids
         self.put_id = put_id
 
     @property
     def lowest_open(self) -> int:
-        """The counter below which all ids of the same client are settled."""
+        """The lowest put counter that may still be retried. Nodes can forget all lower ones."""
         return 0 if self._open is None else next(iter(self._open))
 
     def frame(
@@ -117,7 +118,8 @@ class PutIds:
         """Switch to a new random client id, and restart the counter."""
         self._client = self._entropy(CLIENT_ID_BYTES)
         self._last = REPEATABLE
-        self._open: dict[int, None] = {}  # The unsettled counters, in increasing order.
+        # The counters of the puts that may still be retried, in increasing order.
+        self._open: dict[int, None] = {}
 
     def send(self, supplied_id: PutId | None, now: int) -> SentPut:
         """Register a put under the id that the client supplied, or under a newly generated id."""
@@ -128,8 +130,9 @@ class PutIds:
         return SentPut(self, PutId(self._client, counter, now), self._open)
 
     def retire_client_id(self, open_ids: dict[int, None]) -> None:
-        """Stop using the client id of ``open_ids``, because one of its puts has an
-        unknown outcome.
+        """Switch to a new client id, because a put in ``open_ids`` has an unknown outcome.
+
+        Nodes are then never told to forget that put, so the HTTP client can safely retry it.
         """
         if open_ids is self._open:
             self._switch_client_id()

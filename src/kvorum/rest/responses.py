@@ -115,7 +115,7 @@ def _second_text(second: int) -> bytes:
 
 
 def etag_of(context: bytes, dots: bytes) -> bytes:
-    """Return the ETag of a record from its context and the dots of its current versions.
+    """Return a record's ETag, computed from its context and its current version ids (dots).
 
     For a key of an atomic table, ``dots`` is empty. The ETag is then the context itself, so that it
     can be used in If-Match.

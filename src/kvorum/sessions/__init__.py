@@ -67,8 +67,9 @@ class SessionTable:
             return None
         stored = self._maps[key].read()
         saved, is_begun = stored.pop(SAVED, b""), stored.pop(SAVED_FIRST, None) is not None
-        # Older releases did not write ``_saved_first``. Their sessions are recognized by a
-        # ``_saved`` in whole seconds.
+        # A session without ``_saved_first`` consists of fields that were saved after a logout, and
+        # is ignored. The exception is a session from an older release, which never wrote that
+        # field. It is recognized by a ``_saved`` time in whole seconds.
         if not is_begun and (b"." in saved or not (saved or stored)):
             return None
         return Saved(stored, float(saved or 0), is_begun)

@@ -74,7 +74,9 @@ class SessionStore(SessionBase):
     def load(self) -> dict[str, Any]:
         loaded = self._table.load(self.session_key, self._end)
         if loaded is None:
-            self._session_key = None  # Never adopt a key that the browser may have chosen.
+            # The session does not exist, so discard its key. Reusing a key that the browser may
+            # have chosen would allow session fixation.
+            self._session_key = None
             return {}
         fields, self._before = loaded
         return fields
@@ -96,7 +98,8 @@ class SessionStore(SessionBase):
             raise CreateError
         if stored is None and not must_create:
             raise UpdateError
-        # A session that was never read, for example before ``clear()``, is replaced entirely.
+        # If the session was never read, for example because the view only called ``clear()``, all
+        # its stored fields are replaced.
         self._write(stored and (self._before or stored), fields)
 
     def _write(self, before: Saved | None, fields: dict[Any, Any]) -> None:

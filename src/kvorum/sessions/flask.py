@@ -26,13 +26,15 @@ VALUES: Final = Codec[Any](
 )
 # A session that is in use but unchanged is saved at least this often, to extend its lifetime.
 REFRESH_INTERVAL_MAX_SECONDS: Final = 60
-# After a failure, requests that do not use their session skip extending its lifetime for this long.
+# After a failure to extend a session's lifetime, requests that do not use their session stop trying
+# for this long.
 REFRESH_PAUSE_SECONDS: Final = 30
 # The fields in which Flask-Login and Flask's tutorial store the user.
 LOGIN_FIELDS: Final = ("_user_id", "user_id")
 FRESH: Final = "_fresh"  # Flask-Login sets this field when a user has entered the password.
-# Flask-Login looks for this field after every request, even for a static file. It sets and removes
-# the field within one request, so the lookup does not need the stored session.
+# Flask-Login looks for this field after every request, even for a static file. The field never
+# outlives the request that sets it, so looking it up does not require reading the session from the
+# cluster.
 REMEMBER: Final = "_remember"
 
 logger: Final = logging.getLogger("kvorum.sessions")
@@ -81,7 +83,9 @@ class Session(SecureCookieSession):
             self._load_error = error
             raise
         if loaded is None:
-            self._token = ""  # Never adopt a token that the browser may have chosen.
+            # The session does not exist, so discard its token. Reusing a token that the browser may
+            # have chosen would allow session fixation.
+            self._token = ""
         else:
             dict.update(self, loaded[0])  # This does not mark the session as modified.
             self.before = loaded[1]
@@ -128,7 +132,8 @@ def _loading_first(name: str) -> Callable[..., Any]:
     return call
 
 
-# A session has to remain a dict for existing programs, so each method of dict is wrapped.
+# Wrap each dict method so that it loads the session first. The class must remain a subclass of
+# dict, because existing programs rely on that.
 for _name in (
     *("__getitem__", "__setitem__", "__delitem__", "__iter__", "__reversed__", "__len__"),
     *("__eq__", "__ne__", "__or__", "__ror__", "__ior__", "__repr__", "__reduce_ex__"),
@@ -201,7 +206,9 @@ class Sessions(SessionInterface):
         if session.accessed:
             response.vary.add("Cookie")
         if session.has_failed:
-            return  # The view has already received the error, and cannot have changed the session.
+            # Reading the session failed. The view has already received that error, and cannot have
+            # changed the session.
+            return
         if session.is_loaded or session.modified:
             self._store(app, session, response)
         elif not _is_static_file() and time.monotonic() >= self._refresh_paused_until:

@@ -26,10 +26,11 @@ CLUSTER_ENDED: Final = (
     "this client belongs to the simulated cluster of a test that has ended: connect in each "
     "test, and reload any module that connects when it is imported"
 )
-# The virtual time, in microseconds, that may pass without delay while only long polls are waiting.
-# Granted after a poll is sent, because the response may be immediate.
+# While only long polls are waiting, virtual time normally runs no faster than real time. After a
+# poll is sent, this much virtual time may pass immediately, because the response may be ready.
 POLL_ALLOWANCE_US: Final = 10_000
-# Granted after a write to a polled table, so that the nodes can report the change.
+# After a write to a table that a client is polling, this much virtual time may pass immediately, so
+# that the nodes can report the change.
 DELIVERY_ALLOWANCE_US: Final = 120_000
 
 

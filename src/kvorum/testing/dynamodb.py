@@ -15,9 +15,11 @@ from kvorum.errors import BadRequest, UnknownTable
 from kvorum.model.dynamodb_names import CATALOG_TABLE
 from kvorum.testing.processes import running
 
-PARTITIONS: Final = 4  # A Scan reads every partition, so a single node is fastest with few.
+# The number of partitions. It is small because a Scan has to read every partition.
+PARTITIONS: Final = 4
 DEFAULT_REGION: Final = "us-east-1"
-# These would make an SDK use real credentials, or ignore the endpoint of the node.
+# Environment variables that are unset during a test, because they would make an SDK use real
+# credentials or ignore the node's endpoint.
 UNSET_VARIABLES: Final = (
     "AWS_PROFILE",
     "AWS_DEFAULT_PROFILE",
@@ -73,7 +75,8 @@ class DynamoDB:
             while names := _table_names(client):
                 for name in names:
                     _delete_table(client, name)
-            # The catalog would keep the streams of deleted tables, and the tokens, for a while.
+            # Drop the catalog table too, because it would keep the streams of deleted tables and
+            # the client tokens of transactions for a while.
             with suppress(UnknownTable):
                 client.drop_table(CATALOG_TABLE)
 

@@ -30,9 +30,9 @@ SLEEP_POLL_SECONDS: Final = 0.00005
 BUSY_THREAD_SECONDS: Final = 1.0
 TICKS_PER_SECOND: Final = os.sysconf("SC_CLK_TCK") if hasattr(os, "sysconf") else 100
 FOREVER: Final = 1 << 62
-# During idle waits, virtual time advances in steps of this length, each after the same amount of
-# real time. A shorter pause in a test does not advance virtual time at all, so it cannot make runs
-# differ.
+# While threads wait only for long polls, virtual time advances in steps of this length, each after
+# the same amount of real time. A shorter pause in a test does not advance virtual time at all, so
+# it cannot make runs differ.
 IDLE_STEP_SECONDS: Final = 0.25
 IDLE_CHECK_SECONDS: Final = 0.01
 TASKS: Final = "/proc/self/task"
@@ -81,7 +81,8 @@ class ThreadScheduler:
         # The threads that existed before the cluster started.
         self._bystanders: set[threading.Thread] = set()
         self._arrival = threading.Event()  # Set when a thread begins to wait.
-        self._idle_limit = 0  # The virtual time up to which idle waits may advance the clock.
+        # The virtual time up to which the clock may advance while threads wait only for long polls.
+        self._idle_limit = 0
         # The current virtual time, and the real time at which it was first observed.
         self._standstill = (-1, 0.0)
 
@@ -106,11 +107,11 @@ class ThreadScheduler:
         self._simulation_lock.release()
 
     def allow_idle(self, duration: int) -> None:
-        """Let idle waits advance the clock by ``duration`` microseconds without delay."""
+        """Let ``duration`` microseconds pass immediately, even if only long polls are waiting."""
         self._idle_limit = max(self._idle_limit, self._schedule.now + duration)
 
     def idle_limit(self) -> int | None:
-        """Return the virtual time up to which idle waits may advance, or None if they must wait."""
+        """Return how far virtual time may advance for long polls, or None if it must not yet."""
         now = self._schedule.now
         if now >= self._idle_limit:
             if now != self._standstill[0]:
@@ -121,7 +122,7 @@ class ThreadScheduler:
         return self._idle_limit
 
     def has_free_threads(self) -> bool:
-        """Return whether another thread of the test is not waiting for the cluster."""
+        """Return whether the test has another thread that is not blocked on the cluster."""
         return any(
             thread not in self._waiting and thread not in self._bystanders
             for thread in threading.enumerate()
@@ -132,7 +133,8 @@ class ThreadScheduler:
         """Return at a virtual time, or earlier if the condition holds."""
         schedule = self._schedule
         with self:
-            # Conditions are checked only after events, so schedule an empty event.
+            # The simulator checks its stop condition only after an event, so schedule an empty
+            # event at the target time.
             schedule.at(max(time, schedule.now), lambda: None)
         self.wait_until(lambda: schedule.now >= time or condition())
 
@@ -160,7 +162,7 @@ class ThreadScheduler:
                         self._driver.signal.release()
 
     def _drive(self, own: _Waiter) -> None:
-        """Release other threads and advance virtual time until it is the driver's own turn."""
+        """Advance virtual time and release other threads, until this thread can continue."""
         while True:
             while not self._is_quiet():
                 sleep(SLEEP_POLL_SECONDS)
@@ -195,9 +197,9 @@ class ThreadScheduler:
         """Return whether every other thread has slept continuously since the previous check.
 
         One check is not enough, because a thread that waits for the GIL also appears to sleep.
-        Between two checks, that thread or another one gets the GIL and runs. This can be a thread
-        that has just begun to wait for its turn, or one that is about to exit, so all threads are
-        checked.
+        Between two checks, some such thread gets the GIL and runs, which the second check detects.
+        All threads are checked, because even one that is about to block on the cluster or to exit
+        can hold the GIL.
         """
         if threading.active_count() == 1:
             return True
@@ -207,7 +209,8 @@ class ThreadScheduler:
         try:
             tasks = [task for task in os.listdir(TASKS) if task != own]
         except OSError:
-            return True  # This is not Linux.
+            # Only Linux reports which threads are sleeping. On other systems, assume that all are.
+            return True
         before, self._asleep = self._asleep, {task: self._sleep_state(task) for task in tasks}
         return all(seen and seen == before.get(task) for task, seen in self._asleep.items())
 

@@ -125,7 +125,7 @@ class KeyCondition:
         return KeyRange(partition, low=value, low_included=operator == ">=", equal=equal)
 
     def _check_ranges(self, schema: KeySchema) -> None:
-        """Reject a condition on a sort key attribute unless all earlier ones have an equality."""
+        """Reject a condition on a sort key attribute unless all attributes before it use "="."""
         names = [attribute.name for attribute in schema.ranges]
         last = max(
             [position for position, name in enumerate(names) if name in self.tests], default=0

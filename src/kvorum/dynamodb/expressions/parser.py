@@ -24,7 +24,8 @@ SIZE_MAX: Final = 4096
 OPERATORS_MAX: Final = 300
 INDEX_MAX: Final = 2**32 - 2
 PATH_MAX: Final = 32
-# Half of ``OPERATORS_MAX``, because each useful level of nesting needs two operators.
+# The maximum nesting depth. It is half of ``OPERATORS_MAX``, because each useful level of nesting
+# needs two operators.
 DEPTH_MAX: Final = 150
 CACHED_EXPRESSIONS: Final = 400  # The number of parsed expressions of each kind that are cached.
 CACHED_SIZE_MAX: Final = 500
@@ -257,9 +258,7 @@ class _OperandReader(_Reader, ABC):
         return Call(name, operands)
 
     def value_of(self, operand: Operand) -> Operand:
-        """Check that an operand which was just parsed is a value, not a condition,
-        and return it.
-        """
+        """Return a parsed operand, after checking that it is a value and not a condition."""
         if type(operand) is Call:
             if operand.name in _PRECEDENCE or operand.name == "NOT":
                 raise self.unexpected()
@@ -268,7 +267,7 @@ class _OperandReader(_Reader, ABC):
         return operand
 
     def misused(self, function: str) -> None:
-        """Record that a function is used as a value but is a condition, or vice versa."""
+        """Record the error that a function is used as the wrong kind: value or condition."""
         text = "The function is not allowed to be used this way in an expression; function: "
         self.faults.setdefault("misused", text + function)
 
@@ -319,9 +318,7 @@ class _ConditionReader(_OperandReader):
         return (left, low, self.value_of(self.operand()))
 
     def condition_of(self, operand: Operand) -> Operand:
-        """Check that an operand which was just parsed is a condition, not a value,
-        and return it.
-        """
+        """Return a parsed operand, after checking that it is a condition and not a value."""
         if type(operand) is not Call:
             raise self.unexpected()
         if operand.name == "size":

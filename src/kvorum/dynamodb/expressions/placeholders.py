@@ -36,7 +36,7 @@ class Placeholders:
         self.values = values or {}
         self.unused_names = dict.fromkeys(self.names)
         self.unused_values = dict.fromkeys(self.values)
-        # Top-level attributes into which some expression has a nested path.
+        # The top-level attributes that an expression uses as a map or list, such as "a" in "a.b".
         self.nested: set[str] = set()
 
     def path(self, path: Path) -> Path:
@@ -164,7 +164,7 @@ def check_parameters(
         missing = f": {' and '.join(with_values)} {'are' if len(with_values) > 1 else 'is'} null"
         raise malformed(
             "ExpressionAttributeValues can only be specified when using expressions"
-            # DynamoDB adds this detail only for reads.
+            # DynamoDB names the missing expressions only in errors for read operations.
             f"{missing if 'ProjectionExpression' in expressions else ''}"
         )
 

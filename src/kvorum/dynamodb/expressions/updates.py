@@ -57,14 +57,14 @@ class Update:
 
     def __init__(self, changes: list[UpdateAction], mismatch: str = WRONG_OPERAND) -> None:
         self.changes = changes
-        # Upper bound on the number of values that make up the updated item, counting the old item
-        # as one value.
+        # The updated item consists of at most this many parts: the old item, and one value for each
+        # action. This is used to bound its size.
         self.parts = 1 + len(changes)
         self.mismatch = mismatch
         self.touched = Projection(change.path for change in changes)
 
     def known_values(self) -> Item:
-        """Return a sample value for each attribute whose new type does not depend on the item."""
+        """Return a sample value for each attribute whose type after the update is already known."""
         known: Item = {}
         for change in self.changes:
             operand = change.operand

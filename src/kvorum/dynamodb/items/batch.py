@@ -46,7 +46,7 @@ WRITES_MAX: Final = 25
 RESPONSE_BYTES_MAX: Final = 16 << 20
 WRITE_CHUNK_BYTES: Final = 1 << 20  # The total size in bytes of the writes that are sent together.
 # The number of keys that are read together. It is small, so that few reads are wasted when the
-# response is full.
+# response reaches its size limit.
 READ_CHUNK_KEYS: Final = 25
 DUPLICATES: Final = "Provided list of item keys contains duplicates"
 
@@ -222,7 +222,9 @@ def batch_write_item(call: ApiCall) -> Steps[bytes]:
             totals.add(name, answer)
     answer = encode({"UnprocessedItems": unprocessed} | totals.response_members())
 
-    def forget() -> None:  # Freeing a million values is also slow enough to block the event loop.
+    # The request is freed piece by piece, because freeing a million values at once would block the
+    # event loop.
+    def forget() -> None:
         for container in (unprocessed, item_writes, request.request_items):
             container.clear()
         while requested:
@@ -233,10 +235,10 @@ def batch_write_item(call: ApiCall) -> Steps[bytes]:
 
 
 def _next_writes(writes: list[ItemWrite]) -> list[ItemWrite]:
-    """Return the leading writes that may be sent together.
+    """Return as many writes from the start of the list as may be sent together.
 
-    If many large writes were sent together, they would delay each other until all timed out, and so
-    would every retry.
+    If many large writes were sent together, they would delay each other until all timed out. The
+    same would happen on every retry.
     """
     size = 0
     for number, write in enumerate(writes):

@@ -47,8 +47,8 @@ OPTIONS: Final = (
     "condition_expression", "expected", "conditional_operator", "return_values",
     "return_consumed_capacity", "return_item_collection_metrics",
 )  # fmt: skip
-# The projection of a read (None for all attributes), and the attributes into which it has nested
-# paths.
+# The projection of a read (None for all attributes), and the top-level attributes that it uses as
+# maps or lists.
 ReadProjection: TypeAlias = tuple[Projection | None, Collection[str]]
 _options_of: Final = attrgetter(*OPTIONS)
 PLACEHOLDERS: Final = ("ExpressionAttributeNames", "ExpressionAttributeValues")
@@ -58,7 +58,7 @@ PLACEHOLDERS: Final = ("ExpressionAttributeNames", "ExpressionAttributeValues")
 def _members(
     kind: type[Shape], names: tuple[str, ...]
 ) -> tuple[list[str], Callable[[Shape], tuple[Any, ...]]]:
-    """Return those of ``names`` that a request type has, and a getter for their values."""
+    """Return the fields in ``names`` that a request type has, and a getter for their values."""
     fields = dict(zip(kind.__struct_encode_fields__, kind.__struct_fields__, strict=True))
     present = [name for name in names if name in fields]
     return present, attrgetter(*[fields[name] for name in present])
@@ -188,7 +188,7 @@ class WriteExpressions(NamedTuple):
     """The parts of a write's expressions that must still be checked against the table's keys."""
 
     update: Update | None = None
-    # Top-level attributes into which the expressions have nested paths.
+    # The top-level attributes that the expressions use as maps or lists, such as "a" in "a.b".
     nested: Collection[str] = ()
 
 
@@ -267,8 +267,8 @@ def _check_returned(request: request_types.Write) -> None:
 def check_size(item: Item, json_size: int) -> None:
     """Reject an item that is too large.
 
-    ``json_size`` is the size of JSON that contains the item. It is an upper bound, so small items
-    need not be measured.
+    ``json_size`` is the size of a JSON document that contains the item. The item cannot be larger
+    than that document, so it is measured only if the document exceeds the limit.
     """
     if json_size > ITEM_BYTES_MAX and size_of(item, ITEM_BYTES_MAX) > ITEM_BYTES_MAX:
         raise invalid("Item size has exceeded the maximum allowed size")

@@ -93,7 +93,8 @@ class _PageBuilder:
         self.table = table
         self.index = index
         self.filter = condition
-        # Set if the range that is read may contain items that do not meet the key condition.
+        # The key condition, if it must be checked for each item because the scanned range may
+        # contain items that do not meet it.
         self.keys: KeyCondition | None = None
         self.projection = projection
         # 0 means that only the page size limits the number of items.
@@ -105,17 +106,18 @@ class _PageBuilder:
         # Total size of the evaluated items, counting only the attributes that the table or index
         # holds.
         self.size = 0
-        # Bytes that count toward the page size, including items fetched from the table for an
-        # index.
+        # The bytes that count toward the page's size limit. When an index is read, this includes
+        # the items that were fetched from the base table.
         self.read = 0
-        self.fetched = 0.0  # Capacity units consumed by fetching items from the table for an index.
+        # The capacity units consumed by fetching items from the base table while reading an index.
+        self.fetched = 0.0
         self.fetches = _fetches(request, index, condition, projection)
         self.last: Item | None = None  # The last evaluated item.
         self.is_full = False
 
     @property
     def room(self) -> int:
-        """The number of items that may be fetched at once for the entries of an index."""
+        """The number of items that may be fetched in the next batch when reading an index."""
         return min(ITEMS_AT_ONCE, self.limit - self.scanned_count) if self.limit else ITEMS_AT_ONCE
 
     def read_items(self, values: Iterable[bytes]) -> bool:
@@ -148,9 +150,7 @@ class _PageBuilder:
         return self.is_full
 
     def _returned_json(self, value: bytes, item: Item, entry: Item) -> msgspec.Raw:
-        """Return the JSON to include for an item. ``entry`` holds its projected
-        index attributes.
-        """
+        """Return an item's JSON for the response. ``entry`` has the attributes in the index."""
         if self.projection is not None:
             return msgspec.Raw(encode(self.projection.of(item)))
         if entry is item or self.request.select == "ALL_ATTRIBUTES":
@@ -271,7 +271,8 @@ def _add_to_page(
     """Add the items of a scan result to a page, and return whether the page is full.
 
     For an index, the result holds index entries, and their items are fetched from the table. If
-    ``partition_key`` is given, abandoned claims on stale entries are released.
+    ``partition_key`` is given, stale entries that an interrupted write left in the index are also
+    cleaned up.
     """
     table, index = page.table, page.index
     if index is None:
@@ -462,7 +463,7 @@ def _checked_scan(body: bytes) -> tuple[Scan, _Checked]:
 
 
 def _segment(request: Scan) -> tuple[bytes, bytes]:
-    """Return the range of engine keys that the requested segment covers."""
+    """Return the range of storage keys that the requested segment of a parallel Scan covers."""
     total, segment = request.total_segments, request.segment
     if total is None and segment is None:
         total, segment = 1, 0
@@ -493,7 +494,7 @@ def _scan_after(
     low: bytes,
     high: bytes,
 ) -> bytes:
-    """Return the engine key at which a Scan continues after its starting key."""
+    """Return the storage key at which a Scan continues after its ExclusiveStartKey."""
     source = table.id if index is None else index.id
     place = storage_key_of_start(table, index, start, is_scan=True)
     key = call.connection.turns.node.requests.locator.engine_key(source, *place)
@@ -506,7 +507,7 @@ def _scan_after(
 
 
 def _read_ring(call: ApiCall, page: _PageBuilder, low: bytes, high: bytes) -> Steps[None]:
-    """Fill a page with the items between two engine keys, in ring order."""
+    """Fill a page with the items between two storage keys, in the order of the hash ring."""
 
     def take(read: LeaderScanResult) -> Steps[bool]:
         return (yield from _add_to_page(call, page, read))

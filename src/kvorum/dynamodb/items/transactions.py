@@ -119,10 +119,11 @@ def transact_write_items(call: ApiCall) -> Steps[bytes]:
     if not any(failures) and not raft_groups.support_any_start_index(list(node.ring.member_ids)):
         proposal = yield from _legacy_commit_record(
             call, request
-        )  # Some nodes run an earlier release.
+        )  # Use the old format of the commit record, because some nodes run an earlier release.
     if (yield from _conclude(call, pending, table, decision, proposal)):
         for entry in pending:
-            # There is no response if a duplicate of this call committed first.
+            # A write has no response here if a retry of the same call committed the transaction
+            # first.
             if isinstance(entry.answer, bytes):
                 totals.add(entry.write.table.name, entry.answer)
         return encode(totals.response_members("Write", CAPACITY_FACTOR))
@@ -135,7 +136,7 @@ def transact_write_items(call: ApiCall) -> Steps[bytes]:
 def _conclude(
     call: ApiCall, pending: list[PendingWrite], table: bytes, decision: bytes, proposal: bytes
 ) -> Steps[bool]:
-    """Propose a decision, unlock the items, and return whether the transaction is committed.
+    """Try to commit or abort the transaction, unlock its items, and return if it committed.
 
     Raises ``Failure`` with status 500 if the client has to retry.
     """
@@ -146,15 +147,17 @@ def _conclude(
         (state,) = yield from call.try_send_all([commit])
     commit_failure = state if isinstance(state, Failure) else None
     if not isinstance(state, bytes):
-        # The first decision is final, so proposing an abort also reveals whether a failed commit
-        # took effect.
+        # It is unknown whether the commit was recorded. Propose an abort to find out: the first
+        # recorded decision is final, and the response contains it.
         (state,) = yield from call.send_all([call.change_request(table, place, DECIDE, ABORTED)])
     committed = is_committed(state)
-    # After this time, a retry at another node may have committed and its decision expired.
+    # If the call is older than the lifetime of a client token, a retry on another node may have
+    # committed the transaction, and its commit record may have expired since.
     may_have_expired = not committed and call.age >= TOKEN_LIFETIME_US
     if committed or may_have_expired:
-        # All duplicates of a call claim index entries with the same tokens. A duplicate that failed
-        # must not release the claims that a successful one relies on.
+        # Keep the index entries that this attempt has reserved (claimed). All attempts of a call
+        # share their reservations, so a failed attempt must not release those that a successful
+        # attempt relies on.
         for pending_write in pending:
             pending_write.claimed = []
     yield from _unlock(call, pending, table, decision, committed)
@@ -182,7 +185,9 @@ def _contents(items: bytes) -> bytes:
 
 
 def _legacy_commit_record(call: ApiCall, request: TransactWriteItems) -> Steps[bytes]:
-    """Return the commit record as earlier releases wrote it, without sorting members or sets."""
+    """Return the commit record in the format of earlier releases, which did not
+    sort the request.
+    """
 
     def state() -> bytes:
         original = msgspec.to_builtins(decode(TransactWriteItems, call.body).transact_items)
@@ -274,9 +279,9 @@ def _writes(
 def _unlock(
     call: ApiCall, pending: list[PendingWrite], table: bytes, decision: bytes, committed: bool
 ) -> Steps[None]:
-    """Apply the decision to all items and unlock them.
+    """Commit or roll back the write to each item, and remove its lock.
 
-    If an item is unreachable now, a later request that finds its lock applies the decision.
+    If an item is unreachable now, the next request that finds its lock does this instead.
     """
     argument = msgspec.msgpack.encode([decision, committed])
     requests = [
@@ -297,7 +302,7 @@ def _unlock(
 
 
 def _reason(failure: Failure) -> Failure:
-    """Return a validation error as a cancellation reason, or raise it if it is not one."""
+    """Return an error as a reason for canceling the transaction, or raise it if it is not one."""
     if "cannot contain an empty" in failure.message:
         raise failure  # This error rejects the whole request instead of canceling the transaction.
     return failure

@@ -86,8 +86,9 @@ def _read_statement(call: ApiCall, request: BatchStatementRequest) -> Steps[Stat
 
 
 def _run_operation(call: ApiCall, operation: Operation, request: dict[str, Any]) -> Steps[bytes]:
-    """Run another API operation and return its response. Members that are None or
-    {} are omitted.
+    """Run another API operation and return its response.
+
+    Members of ``request`` that are None or {} are omitted.
     """
     call.body = encode({name: value for name, value in request.items() if value not in (None, {})})
     return (yield from operation(call))

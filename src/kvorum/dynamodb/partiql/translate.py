@@ -33,7 +33,7 @@ class Statement(NamedTuple):
     returning: str = "NONE"  # The RETURNING clause, as a ReturnValues value of UpdateItem.
 
     def row(self, item: Item) -> Item:
-        """Return the selected columns of an item. A column is named after its path's last name."""
+        """Return the selected columns of an item. The column for the path ``a.b`` is named "b"."""
         if not self.columns:
             return item
         row = {}
@@ -44,7 +44,7 @@ class Statement(NamedTuple):
         return row
 
     def attributes(self, names: Iterable[str]) -> list[str]:
-        """Return the names of the attributes to read. ``names`` are those of ``SELECT *``."""
+        """Return the names of the attributes to read. For ``SELECT *``, these are ``names``."""
         columns = [str(path[0]) for path in self.columns] or names
         return list(dict.fromkeys([*columns, *(self.where.attributes if self.where else ())]))
 

@@ -22,11 +22,12 @@ from kvorum.dynamodb.schema.attribute_values import (
 from kvorum.dynamodb.schema.request_types import AttributeValue
 
 INLINE_BYTES_MAX: Final = 1 << 20  # JSON above this size is parsed incrementally.
-# The longest valid string, if JSON escapes each of its bytes with six characters.
+# The maximum length of a string in JSON: a whole item in which every byte is written as a
+# six-character escape.
 TEXT_BYTES_MAX: Final = 6 * ITEM_BYTES_MAX
 VALUES_MAX: Final = 300_000  # The maximum number of JSON values in one request.
-# The maximum JSON nesting depth. Each level of an attribute value needs two, and the request adds a
-# few more.
+# The maximum JSON nesting depth. Each level of an attribute value takes two levels of JSON, and the
+# request around it adds a few more.
 LEVELS_MAX: Final = 2 * DEPTH_MAX + 10
 SPACE: Final = ord(" ")
 _SPACES: Final = re.compile(rb"[ \t\r\n]{1,100000}+")

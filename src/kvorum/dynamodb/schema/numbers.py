@@ -11,7 +11,8 @@ from typing import Final
 from kvorum.dynamodb.errors import invalid
 
 DIGITS_MAX: Final = 38
-# ``HIGHEST`` and ``LOWEST`` bound the decimal exponent of the first significant digit.
+# The highest allowed decimal exponent of a number's first significant digit. ``LOWEST`` is the
+# lowest.
 HIGHEST: Final = 125
 LOWEST: Final = -130
 _FORM: Final = re.compile(r"([+-]?)([0-9]*)(?:\.([0-9]*))?(?:[eE]([+-]?)0*([0-9]+))?")
@@ -31,8 +32,8 @@ def normal(text: str) -> str:
     if not digits:
         if "e" not in text.lower():
             return "0"
-        # For zero written with an exponent, the zero itself counts as the first digit in the range
-        # check.
+        # Zero has no significant digit. If it is written with an exponent, as in 0e200, the range
+        # check uses the position of the zero itself.
         first += 1
     if first > HIGHEST:
         raise invalid(
@@ -64,7 +65,7 @@ def _parts(text: str) -> tuple[str, int, str]:
     sign, whole, fraction, exponent_sign, exponent = form.groups("")
     digits = (whole + fraction).lstrip("0")
     first = len(whole) - 1 - (len(whole) + len(fraction) - len(digits))
-    # Nine digits are enough, because such an exponent is out of range anyway.
+    # Parse at most nine digits of the exponent, because a longer exponent is out of range anyway.
     power = int(exponent[:9] or "0")
     first += -power if exponent_sign == "-" else power
     return sign.strip("+"), first, digits.rstrip("0")

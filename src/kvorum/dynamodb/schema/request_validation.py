@@ -88,7 +88,7 @@ def decode(kind: type[T], body: bytes) -> T:
 def _reported_violations(
     kind: type[Shape], document: dict[str, Any], complaints: list[str]
 ) -> list[str]:
-    """Return the violations that DynamoDB would report. Some of its checks stop at the first."""
+    """Return the violations that DynamoDB would report, which is not always all of them."""
     if kind is BatchWriteItem:
         return [complaint for complaint in complaints if ENUM in complaint] or complaints
     if kind not in (PutItem, UpdateItem):

@@ -37,14 +37,15 @@ from kvorum.wire.messages import TableAnswer, TableCreate, TableDrop
 
 CATALOG: Final = "dynamodb"
 DESCRIPTIONS_KEY: Final = b"tables"  # The partition key of all table descriptions.
-# A storage table's name includes at most this many characters of the DynamoDB table's name.
+# The name of the native table that stores a DynamoDB table's items includes at most this many
+# characters of the DynamoDB table's name.
 NAME_PREFIX_LENGTH: Final = 95
 GIGABYTE: Final = 1 << 30
 DESCRIPTION_CACHE_US: Final = 1_000_000  # A cached table description is read again after this time.
 # Maximum number of attempts to update a description that other calls keep changing.
 UPDATE_ATTEMPTS: Final = 8
-# An upper bound on the growth of one Raft log. A recreated log starts at an index that is farther
-# away.
+# No Raft log ever grows by this many entries. If two log indexes are farther apart, the log must
+# have been recreated, for example by a restore.
 LOG_GROWTH_MAX: Final = 1 << 48
 
 
@@ -66,7 +67,8 @@ class IndexRecord(msgspec.Struct, omit_defaults=True):
     on_demand: dict[str, int] = {}  # The OnDemandThroughput limits, if any are set.
     warm: dict[str, int] = {}  # The requested WarmThroughput, in units per second.
     created: float = 0.0  # When the index was added to an existing table, in seconds since 1970.
-    # The position that the backfill has reached, in hex, or None if the index is complete.
+    # The position, in hex, up to which existing items have been added to the index (the backfill).
+    # None if the index is complete.
     filled_to: str | None = None
     hashes: int = 1  # Number of leading attributes in ``keys`` that form the partition key.
 
@@ -84,14 +86,18 @@ class StreamRecord(msgspec.Struct, omit_defaults=True):
     # When the stream was disabled, in seconds since 1970, or 0 while it is enabled.
     ended: float = 0.0
     ends: list[int] = []  # For each partition, the first log index after the end of the stream.
-    # The id of the cluster that these log indexes refer to, in hex. Earlier releases left it empty.
+    # The id of the cluster whose Raft logs ``starts`` and ``ends`` refer to, in hex. Earlier
+    # releases left it empty.
     cluster: str = ""
-    # For a stream from an earlier release: the first log index in each partition whose sequence
-    # number has the current format.
+    # Only for a stream that an earlier release created: for each partition, the first log index
+    # whose record has a sequence number in the current format.
     ordered: list[int] = []
 
     def belongs_to(self, cluster: str, ends: list[int]) -> bool:
-        """Return whether the stream belongs to the cluster with this id and these log ends."""
+        """Return whether the stream was recorded in this cluster, and not restored from a backup.
+
+        ``cluster`` is this cluster's id, and ``ends`` are the end indexes of its Raft logs.
+        """
         if self.cluster:
             return self.cluster == cluster
         return len(self.starts) == len(ends) and all(
@@ -131,7 +137,8 @@ class TableRecord(msgspec.Struct, omit_defaults=True):
     expiry: str = ""  # The name of the time-to-live attribute, or "" if time to live is disabled.
     # When time to live was last enabled or disabled, in seconds since 1970.
     expiry_set: float = 0.0
-    # The position that the time-to-live backfill has reached, in hex, or None if it is complete.
+    # The position, in hex, up to which existing items have been updated after a change of the
+    # time-to-live setting. None if all items are up to date.
     expiry_filled_to: str | None = None
     indexes: list[IndexRecord] = []
     last_index: int = 0  # The highest index number ever assigned, so that numbers are not reused.
@@ -141,16 +148,20 @@ class TableRecord(msgspec.Struct, omit_defaults=True):
     on_demand_from: float = 0.0
     # The requested point-in-time recovery period. It is only reported back to clients.
     recovery_days: int = 0
-    # The lineage in which the indexes and backfill positions are valid. Earlier releases stored
-    # none.
+    # Identifies the last restore or failover that the indexes and backfill positions take into
+    # account. Earlier releases did not store this.
     lineage: Lineage | None = None
     # Whether the pending backfill was caused by a restore or a failover.
     is_repairing: bool = False
-    # When the cleanup after a repair is due, in seconds since 1970, or 0 if none is pending.
+    # When to remove the orphaned index entries that a restore or failover may have left, in seconds
+    # since 1970. 0 if no such cleanup is pending.
     cleanup_at: float = 0.0
-    # The number of the index that the cleanup has reached, or 0 while it checks the items.
+    # The number of the index from which orphaned entries are being removed, or 0 while the cleanup
+    # is still checking the table's items.
     cleanup_index: int = 0
-    cleanup_position: str = ""  # The cleanup's position in that index or in the items, in hex.
+    # The position, in hex, that the cleanup has reached in the index ``cleanup_index`` or in the
+    # table's items.
+    cleanup_position: str = ""
 
     @property
     def needs_backfill(self) -> bool:
@@ -160,16 +171,16 @@ class TableRecord(msgspec.Struct, omit_defaults=True):
 
     @property
     def has_pending_work(self) -> bool:
-        """Whether a backfill or a cleanup has yet to finish."""
+        """Whether background work on the table's indexes or expiry times has yet to finish."""
         return self.needs_backfill or self.cleanup_at > 0
 
     @property
     def stored_in(self) -> str:
-        """The name of the storage table that holds the items."""
+        """The name of the native table that stores the items."""
         return f"{CATALOG}.{self.name[:NAME_PREFIX_LENGTH]}.{self.id[-12:]}"
 
     def entries_in(self, index: IndexRecord) -> str:
-        """Return the name of the storage table that holds the entries of an index."""
+        """Return the name of the native table that stores the entries of an index."""
         return f"{self.stored_in}.{index.number}"
 
     @property
@@ -193,14 +204,14 @@ class SecondaryIndex:
     def __init__(
         self, record: IndexRecord, table: TableRecord, table_id: bytes, gigabytes: int
     ) -> None:
-        self.id = table_id  # The id of the storage table that holds the index entries.
+        self.id = table_id  # The id of the native table that stores the index entries.
         self.number = record.number
         self.name = record.name
         self.schema = table.schema_of(record.keys, record.hashes)
         self.is_global = record.is_global
         self.is_filled = record.filled_to is None
         self.is_repairing = table.is_repairing and not self.is_filled
-        self.gigabytes = gigabytes  # An upper bound on the size of the table.
+        self.gigabytes = gigabytes  # An upper bound on the size of the table, in gigabytes.
         # The names of the projected attributes, or None if all attributes are projected.
         self.attributes: dict[str, None] | None = None
         if record.projection != "ALL":
@@ -208,7 +219,7 @@ class SecondaryIndex:
 
     @property
     def keys(self) -> IndexKeys:
-        """The definition of the index that is sent to the leader with each write."""
+        """The definition of the index, as it is sent to the Raft leader with each write."""
         attributes = None if self.attributes is None else list(self.attributes)
         return IndexKeys(
             self.number, self.name, self.schema, self.is_global, attributes, self.gigabytes
@@ -223,7 +234,7 @@ class DynamoTable:
     def __init__(
         self, record: TableRecord, table_id: bytes, indexes: list[SecondaryIndex], read_at: int
     ) -> None:
-        self.id = table_id  # The id of the storage table.
+        self.id = table_id  # The id of the native table that stores the items.
         self.name = record.name
         self.schema = record.schema
         self.indexes = indexes
@@ -239,7 +250,10 @@ class DynamoTable:
             check_keys(index.name, index.schema, item, is_update)
 
     def check_scalars(self, nested: Collection[str]) -> None:
-        """Raise ``Failure`` if a key is in ``nested``, the attributes used as maps or lists."""
+        """Raise ``Failure`` if an expression uses a key attribute as a map or list.
+
+        ``nested`` has the names of all attributes that are used in that way.
+        """
         if not nested:
             return
         schemas = [self.schema, *[index.schema for index in self.indexes]]
@@ -270,7 +284,7 @@ class DynamoTable:
 
 
 def not_found(name: str = "") -> Failure:
-    """Return the error for a missing table. As in AWS, only table operations pass its name."""
+    """Return the error for a missing table. As in AWS, item operations omit the table's name."""
     text = f": Table: {name} not found" if name else ""
     return Failure(RESOURCE_NOT_FOUND, f"Requested resource not found{text}")
 
@@ -300,7 +314,9 @@ class Catalog:
         name = table_named(name)
         call.check(level, name)
         epoch = self._node.ring.topology.epoch
-        if epoch != self._epoch:  # The lineage may have changed.
+        # Clear the cache when the topology changes, because a failover may have left indexes
+        # incomplete.
+        if epoch != self._epoch:
             self._epoch = epoch
             self._open.clear()
         cached = self._open.get(name)
@@ -340,8 +356,8 @@ class Catalog:
     def _ensure_storage_table(self, call: ApiCall, name: str) -> Steps[bytes]:
         settings = self._node.registry.by_name(name)
         if settings is None:
-            # A restore ends by renaming its tables one by one. An empty table that was created
-            # under the same name now would hide the restored items.
+            # Do not create the table while a restore is about to give one of its temporary tables
+            # this name. The new, empty table would hide the restored items.
             working_name = f"{name[:90]}.restoring-"
             if any(table.name.startswith(working_name) for table in self._node.registry.tables()):
                 raise Failure(
@@ -388,14 +404,15 @@ class Catalog:
 
     @property
     def lineage(self) -> Lineage | None:
-        """The current lineage of the cluster's tables, or None if no table was ever created."""
+        """A value that changes with each restore or failover. None if no table was ever created."""
         settings = self._node.registry.by_name(CATALOG)
         return None if settings is None else lineage_of(self._node.ring.topology, settings)
 
     def in_current_lineage(self, record: TableRecord) -> TableRecord:
-        """Adjust a description to the current lineage, returning the same object if unchanged.
+        """Mark a table's indexes as incomplete if a restore or failover has happened.
 
-        After a restore or a failover, all indexes need a backfill from the beginning.
+        Such indexes must be rebuilt from the beginning. If nothing has changed, the same
+        description object is returned.
         """
         settings = self._node.registry.by_name(CATALOG)
         if settings is None:
@@ -404,7 +421,9 @@ class Catalog:
         if before is None:
             is_suspect = may_have_lost_writes_since(record.created, now, settings)
         elif before == now or now.precedes(before):
-            return record  # In the second case, this node's topology is outdated.
+            # Either nothing has changed, or the description was written under a newer topology than
+            # this node knows.
+            return record
         else:
             is_suspect = may_have_lost_writes(before, now)
         if not is_suspect:
@@ -424,17 +443,18 @@ class Catalog:
     def stream_cluster(self) -> str:
         """The value of ``StreamRecord.cluster`` for a new stream.
 
-        It is empty while any node runs an earlier release, because such a node understands neither
-        the shard order nor the sequence numbers and iterators that are based on it.
+        It is empty while any node runs an earlier release. Such a node does not know the stored
+        order of changes (``shard_order.py``), or the sequence numbers and iterators that are based
+        on that order.
         """
         ring, groups = self._node.ring, self._node.feature(AtomicTables).groups
         return ring.cluster_id.hex() if groups.support_any_start_index([*ring.member_ids]) else ""
 
     @property
     def _is_upgraded(self) -> bool:
-        """Whether every other node has announced that it does not run an earlier release.
+        """Whether all other nodes have announced that they support the current stream format.
 
-        Peers that are connected only on demand are assumed to be upgraded (see
+        Peers that are connected only on demand are assumed to support it (see
         ``PeerFeatures.resolutions_of``).
         """
         node = self._node
@@ -445,10 +465,10 @@ class Catalog:
     def _adopt_streams(
         self, call: ApiCall, stored: bytes, record: TableRecord, cluster: str
     ) -> Steps[None]:
-        """Assign a table's streams to this cluster, before anything is written to the table.
+        """Record this cluster's id in a table's streams, before anything is written to the table.
 
-        The stream of a restored table restarts at the current ends of the logs, because its earlier
-        changes are in the logs of another cluster.
+        The stream of a restored table restarts at the current ends of the Raft logs, because its
+        earlier changes are in the logs of another cluster.
         """
         ends = yield from log_ends(call)
         streams = []
@@ -472,12 +492,14 @@ class Catalog:
 
         Without a ``put_id``, all retries of the call count as the same write.
         """
-        # Storage tables are created or dropped after the description changes.
+        # Finish this call even if the client disconnects, because the underlying native tables are
+        # created or dropped only after the description has changed.
         call.outlive_connection()
         self._open.pop(name, None)
         table_id = yield from self._ensure_storage_table(call, CATALOG)
         if record is not None and record.lineage is None:
-            record = msgspec.structs.replace(record, lineage=self.lineage)  # The table is new.
+            # Only the description of a new table has no ``lineage`` at this point.
+            record = msgspec.structs.replace(record, lineage=self.lineage)
         encoded = None if record is None else msgspec.json.encode(record)
         argument = msgspec.msgpack.encode([expected, encoded])
         key, put_id = (DESCRIPTIONS_KEY, name.encode()), put_id or call.next_put_id()
@@ -517,7 +539,7 @@ class Catalog:
                     raise
 
     def drop(self, call: ApiCall, record: TableRecord) -> Steps[None]:
-        """Drop the storage tables of a table and of its indexes."""
+        """Drop the native tables that store a DynamoDB table's items and index entries."""
         self._open.pop(record.name, None)
         for name in (record.stored_in, *[record.entries_in(index) for index in record.indexes]):
             yield from self.drop_table(call, name)

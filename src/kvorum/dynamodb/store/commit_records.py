@@ -21,10 +21,10 @@ def commit_record_key(decision: bytes) -> StorageKey:
 
 
 def read_decisions(call: ApiCall, lock_times: dict[bytes, int]) -> Steps[dict[bytes, bytes]]:
-    """Return the decisions of transactions, given a map from transaction ids to lock times.
+    """Return whether each transaction has committed or aborted.
 
-    An undecided transaction is omitted from the result, unless it has timed out. In that case this
-    function tries to abort it.
+    ``lock_times`` maps transaction ids to the times of their locks. A transaction that is still
+    running is omitted from the result. If it has timed out, this function tries to abort it.
     """
     table = yield from call.api.catalog.catalog_table_id(call)
     keys = [commit_record_key(decision) for decision in lock_times]
@@ -35,8 +35,9 @@ def read_decisions(call: ApiCall, lock_times: dict[bytes, int]) -> Steps[dict[by
         if value is not None
     }
     wall = call.connection.turns.env.wall
-    # A lock from the future was made with a wrong clock, perhaps in the cluster that a backup came
-    # from. Waiting for that time could block the item for years, and an abort is always safe.
+    # A lock with a timestamp in the future also counts as timed out. It was made with a wrong
+    # clock, perhaps in the cluster that a backup came from, and waiting for it could block the item
+    # for years. Aborting is always safe.
     timed_out = [
         transaction
         for transaction, at in lock_times.items()
@@ -55,7 +56,7 @@ def read_decisions(call: ApiCall, lock_times: dict[bytes, int]) -> Steps[dict[by
 
 
 def resolve_locks(call: ApiCall, values: Sequence[bytes | None]) -> Steps[list[bytes | None]]:
-    """Replace each locked value by its new item if committed, and otherwise by its old item."""
+    """Replace each locked value by its new item if its transaction committed, else the old."""
     locks = {position: lock for position, value in enumerate(values) if (lock := lock_of(value))}
     items = list(values)
     if locks:

@@ -32,7 +32,8 @@ from kvorum.dynamodb.schema.key_encoding import (
 )
 from kvorum.model.key_hashing import blake2b
 
-# Separates an item's JSON, which contains no newline, from the tokens of its claims.
+# In a stored value, separates the item's JSON from the tokens that link it to its index entries.
+# The JSON never contains a newline.
 ITEM_END: Final = b"\n"
 # An index sort key is truncated to this many bytes, so longer keys are ordered only by this prefix.
 SORT_KEY_PREFIX_BYTES: Final = 960
@@ -42,14 +43,16 @@ FIVE_YEARS_SECONDS: Final = 5 * 366 * 86_400
 SECONDS_DIGITS: Final = 12
 # An item that is written with an expiry time in the past stays readable for this long.
 EXPIRY_GRACE_SECONDS: Final = 5
-# Claims outlive their item by this long, so that a small extension of its lifetime needs no new
-# claims.
+# An item's claims (reservations of index entries) expire this long after the item, so that a small
+# extension of its lifetime needs no new claims.
 CLAIM_GRACE_US: Final = 86_400_000_000
-# After this time, the write that made a claim can no longer arrive to use it.
+# An unused claim (reservation of an index entry) counts as abandoned after this time, because the
+# write that made it can no longer reach the item's leader.
 CLAIM_ABANDONED_AFTER_US: Final = 300_000_000
 
 StorageKey = tuple[bytes, bytes]  # The partition key and sort key of a stored item or index entry.
-Tokens = dict[int, str]  # The tokens of an item's claims, by index number.
+# For each index number, the token with which an item has claimed (reserved) its index entry.
+Tokens = dict[int, str]
 
 
 class IndexKeys(msgspec.Struct, array_like=True):
@@ -116,7 +119,9 @@ def index_entry_key(schema: KeySchema, item: Item | None, digest: bytes) -> Stor
     if len(partition_key) > HASH_BYTES_MAX or any(
         len(range_key) > RANGE_BYTES_MAX for range_key in ranges
     ):
-        return None  # Only an item that is older than the index can have such a long key.
+        # The key is too long for the index. Such an item can only have been written before the
+        # index was created.
+        return None
     if not ranges:
         return partition_key, digest
     sort_key = ATTRIBUTE_END.join(map(escaped, ranges))
@@ -148,20 +153,24 @@ def expiry_of(item: Item | None, attribute: str, now: int) -> int:
 
 
 def token_of(put_id: bytes, expiry: int) -> str:
-    """Return the token for a write's claims. ``expiry`` is the item's expiry time, or 0 for none.
+    """Return the token with which a write claims (reserves) index entries.
 
-    If the item expires, the token includes the time at which the claims expire.
+    ``expiry`` is the item's expiry time, or 0 for none. If the item expires, the token includes the
+    time at which the claims expire.
     """
     return f"{put_id.hex()}.{expiry + CLAIM_GRACE_US}" if expiry else put_id.hex()
 
 
 def token_expiry(token: str) -> int:
-    """Return when the claims with this token expire, in microseconds since 1970, or 0 for never."""
+    """Return when the index claims with this token expire (Unix microseconds), or 0 for never."""
     return int(token.partition(".")[2] or 0)
 
 
 def token_covers(token: str, expiry: int) -> bool:
-    """Return whether a token's claims outlast the item, and expire only if the item does."""
+    """Return whether the index claims with this token suit an item that expires at ``expiry``.
+
+    The claims must outlast the item. They must expire if the item expires, and only then.
+    """
     end = token_expiry(token)
     return expiry < end if expiry else not end
 
@@ -214,9 +223,10 @@ def check_total_size(
 def reconcile_claims(
     write: IndexedWrite, old: Item | None, tokens: Tokens, new: Item | None
 ) -> tuple[Tokens, list[list[Any]]]:
-    """Return the tokens of the new item's index entries, and the claims that can be released.
+    """Return the tokens of the index entries that the new item needs, and the obsolete claims.
 
-    Raises ``EntriesMissing`` if an entry has to be claimed first.
+    A claim is a write's reservation of an index entry. Raises ``EntriesMissing`` if the item needs
+    an entry that has not been claimed yet.
     """
     new_tokens: Tokens = {}
     missing: list[tuple[int, bytes, bytes]] = []
@@ -250,7 +260,8 @@ class IndexEntry(msgspec.Struct):
     """A stored index entry."""
 
     key: Item  # The primary key of the item.
-    # For each claim's token, when the claim was made, in microseconds since 1970.
+    # The claims (reservations by writes) that keep this entry alive. Maps each claim's token to the
+    # time at which it was made, in microseconds since 1970.
     claims: dict[str, int] = {}
 
 

@@ -16,8 +16,8 @@ from kvorum.model.cluster.regions import primary_region_of
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.tables import TableSettings
 
-# The first table description can be this much older than the catalog table that was created to hold
-# it.
+# The first DynamoDB table's creation time can precede that of the catalog table by this much,
+# because the catalog table is created on demand.
 CATALOG_CREATION_SECONDS: Final = 10
 
 
@@ -28,7 +28,8 @@ class Lineage(msgspec.Struct, frozen=True):
     catalog: str
     # The number of regions that have been declared lost.
     removals: int
-    # Changes whenever the primary region does, even if the role returns to a region of that name.
+    # Identifies the current primary region. The value changes with every change of the primary,
+    # even if an earlier primary region gets the role back.
     primary: str
     # How often ``kvorum topology recover`` has run. It is used after a majority of the voters is
     # lost, for example when the primary region comes back with empty disks and is refilled from
@@ -42,7 +43,7 @@ class Lineage(msgspec.Struct, frozen=True):
 
 
 def lineage_of(topology: Topology, catalog: TableSettings) -> Lineage:
-    """Return the current lineage of a cluster whose descriptions are in the table ``catalog``."""
+    """Return the cluster's current ``Lineage``. ``catalog`` stores the table descriptions."""
     region = primary_region_of(topology.members, topology.voters)
     moved_in = 0 if topology.home_change is None else topology.home_change.epoch
     primary = f"{region}/{moved_in}/{topology.removals.count(region)}"
@@ -52,9 +53,10 @@ def lineage_of(topology: Topology, catalog: TableSettings) -> Lineage:
 
 
 def may_have_lost_writes(before: Lineage, now: Lineage) -> bool:
-    """Return whether a restore or a failover may have happened between two lineages.
+    """Return whether a restore or a failover may have happened between ``before`` and ``now``.
 
-    Neither a planned move of the primary region nor the loss of another region loses writes.
+    A planned change of the primary region loses no writes to atomic tables, and neither does the
+    loss of a secondary region.
     """
     if before.catalog != now.catalog or before.recoveries < now.recoveries:
         return True
@@ -62,10 +64,10 @@ def may_have_lost_writes(before: Lineage, now: Lineage) -> bool:
 
 
 def may_have_lost_writes_since(created: float, now: Lineage, catalog: TableSettings) -> bool:
-    """Return whether a table without a lineage, from an earlier release, may have lost writes.
+    """Return whether a table may have lost writes, if an earlier release stored no lineage.
 
-    ``created`` is the table's creation time in seconds since 1970. If the table is older than the
-    settings of the catalog table, a restore has created the catalog table.
+    ``created`` is the table's creation time in seconds since 1970. A table that is older than the
+    catalog table must have been restored, because a restore creates a new catalog table.
     """
     is_restored = catalog.version[0] / 1_000_000 > created + CATALOG_CREATION_SECONDS
     return is_restored or now.removals > 0 or now.recoveries > 0

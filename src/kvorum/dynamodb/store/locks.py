@@ -25,7 +25,8 @@ class Lock(msgspec.Struct, array_like=True):
     decision: bytes  # The transaction's id, which identifies its commit record.
     at: int  # When the lock was requested, in microseconds since 1970.
     new: bytes | None
-    answer: bytes = b""  # The response of the leader function that computed ``new``.
+    # The response to the write that computed ``new``. It is returned when the lock is removed.
+    answer: bytes = b""
     new_expiry: int = 0
     old_expiry: int = 0
 

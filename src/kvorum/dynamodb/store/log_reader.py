@@ -13,7 +13,9 @@ from kvorum.wire.client_frames import DEFAULT, LEADER_SCAN, get_frame
 
 # Maximum number of logs that are read in parallel while the responses are small.
 LOGS_AT_ONCE: Final = 128
-FEW_LOGS: Final = 16  # The limit otherwise, because each log can return a megabyte.
+# Maximum number of logs that are read in parallel while the responses are large. Each log can
+# return a megabyte.
+FEW_LOGS: Final = 16
 RESPONSE_BYTES_MAX: Final = 1 << 20
 LOG_INDEX_MAX: Final = (1 << 63) - 1  # An index that no log ever reaches.
 
@@ -32,7 +34,7 @@ class LogEntryReader:
         self.at_once = at_once  # Number of logs that the caller should read in parallel next.
 
     def read(self, spans: Sequence[Span]) -> Steps[list[LeaderScanResult]]:
-        """Read the first entries of each span."""
+        """Read the first entries of each of the given Raft log ranges."""
         answers = yield from self._call.send_all(
             [log_request(self._table, *span) for span in spans]
         )
@@ -50,9 +52,10 @@ class LogEntryReader:
         return reads
 
     def _read_from_owners(self, spans: Sequence[Span]) -> Steps[list[LeaderScanResult]]:
-        """Read each span from the owner with the oldest entries, which the leader may lack.
+        """Read each log range from the replica that has kept the oldest entries.
 
-        Raises ``Failure`` if an owner that may have older entries does not respond.
+        The leader may no longer have those entries. Raises ``Failure`` if a replica that may have
+        older entries does not respond.
         """
         primary = self._call.connection.turns.node.feature(AtomicTables).groups.primary_region
         owners = [range(1, 1 + len(primary.owners(partition))) for partition, _, _ in spans]
@@ -66,8 +69,8 @@ class LogEntryReader:
         for (_, first_index, _), positions in zip(spans, owners, strict=True):
             results = [next(answers) for _ in positions]
             reads = [decode_scan_result(result) for result in results if isinstance(result, bytes)]
-            # Ignore owners that have not reached this index yet. Continuing from their position
-            # would deliver changes twice.
+            # Ignore replicas whose logs have not reached the requested index yet. Continuing from
+            # the end of such a log would deliver changes twice.
             reads = [read for read in reads if end_of(read) > first_index]
             read = min(reads, key=start_of, default=None)
             if read is None or start_of(read) > first_index:

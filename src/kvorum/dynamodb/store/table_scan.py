@@ -10,7 +10,8 @@ from kvorum.model.key_hashing import POSITION_BYTES, SPACE_RECORDS
 PARTITIONS_AT_ONCE: Final = 32  # Maximum number of partitions that are read in parallel.
 # While responses are small, the number of partitions read in parallel grows by this factor.
 GROWTH_FACTOR: Final = 4
-# Target size of the responses to one round of reads. For comparison, a DynamoDB page holds 1 MB.
+# The target total size of the responses to one set of parallel reads. For comparison, a DynamoDB
+# page holds 1 MB.
 BYTES_AT_ONCE: Final = 256 << 10
 ROWS_PER_YIELD: Final = 64  # The scan yields to the event loop after this many records.
 POSITIONS: Final = 1 << 8 * POSITION_BYTES
@@ -24,12 +25,13 @@ class _PendingRange:
     def __init__(self, start: bytes, end: bytes) -> None:
         self.start = start
         self.end = end
-        # The next slice of the range, buffered until all earlier ranges have been processed.
+        # The records that were last read from this range. They are buffered until all earlier
+        # ranges have been processed.
         self.read: LeaderScanResult | None = None
 
 
 def ring_segment_start(part: int, parts: int) -> bytes:
-    """Return the first engine key of segment ``part`` when the ring is split into ``parts``."""
+    """Return the first storage key of segment ``part`` when the ring is split into ``parts``."""
     position = int.from_bytes(SPACE_RECORDS, "big") * POSITIONS + POSITIONS * part // parts
     return position.to_bytes(1 + POSITION_BYTES, "big")
 
@@ -49,7 +51,8 @@ def walk_ring(
     waiting for the earlier partitions.
     """
     if low.ljust(len(high), b"\0") >= high:
-        # An earlier scan stopped exactly at the end, where the key may be shorter than ``high``.
+        # The range is empty, which happens if the previous page stopped exactly at its end. ``low``
+        # is padded for the comparison, because it may be shorter than ``high``.
         return
     ring = call.connection.turns.node.ring
     partition = ring.partition_of_engine_key(low)
@@ -85,7 +88,7 @@ def walk_ring(
 
 
 def _read(call: ApiCall, table: bytes, parts: list[_PendingRange]) -> Steps[int]:
-    """Read the next slice of each range, and return the total size of the responses."""
+    """Read the next records of each range, and return the total size of the responses."""
     answers = yield from call.send_all(
         [call.scan_request(table, part.start, part.end, False) for part in parts]
     )

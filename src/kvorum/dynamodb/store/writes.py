@@ -36,7 +36,8 @@ from kvorum.dynamodb.store.locks import LOCKED, LockRequest
 
 # Maximum number of attempts at a write whose item other requests keep locking or changing.
 ROUNDS_MAX: Final = 12
-# Maximum number of attempts at a slow write that writes from other nodes keep overtaking.
+# Maximum number of attempts at a write that is computed in a thread. It must be repeated whenever
+# another node changes the item during the computation.
 LONG_ROUNDS_MAX: Final = 40
 # Initial wait for a running transaction. Each further attempt waits longer.
 PAUSE_SECONDS: Final = 0.005
@@ -82,7 +83,8 @@ class PendingWrite:
             indexes = [index.keys for index in table.indexes]
             at = call.connection.turns.env.wall // 1_000_000
             if function == TOUCH_ITEM:
-                # No client expects to read this write, so its expiry is not postponed.
+                # Cancel the grace period that keeps an already expired item readable. This is a
+                # background rewrite, so no client expects to read it back.
                 at -= EXPIRY_GRACE_SECONDS
             indexed_write = IndexedWrite(
                 function,
@@ -104,16 +106,17 @@ class PendingWrite:
         )(number)
 
     def age(self, call: ApiCall) -> int:
-        """Return the write's age, which tells the leader if it may have forgotten the put id."""
-        # A touch is idempotent, so its age does not matter.
+        """Return the write's age, so that the leader can reject a retry too old to deduplicate."""
+        # Rewriting an item unchanged (a touch) is idempotent, so its age does not matter.
         return 0 if self.write.function == TOUCH_ITEM else call.age
 
 
 def write_all(call: ApiCall, writes: list[ItemWrite]) -> Steps[list[bytes | Failure]]:
     """Run independent writes, and return the response or the failure of each."""
     pending = [
-        # A touch gets a random id, because a retry may touch different items and touching twice is
-        # harmless.
+        # Rewriting an item unchanged (a touch) is safe to repeat, so it gets a random put id. An id
+        # derived from the call would be wrong, because a retry of the call may touch different
+        # items.
         PendingWrite(
             write, call.new_put_id() if write.function == TOUCH_ITEM else call.next_put_id()
         )
@@ -136,7 +139,7 @@ def write_one(call: ApiCall, write: ItemWrite) -> Steps[bytes]:
 
 
 def run_writes(call: ApiCall, writes: list[PendingWrite]) -> Steps[None]:
-    """Run writes, claiming index entries and resolving locks whenever a leader requires it."""
+    """Run writes, reserving index entries and resolving locks whenever a leader requires it."""
     if any(pending.lock is not None or pending.write.table.indexes for pending in writes):
         call.outlive_connection()
     waiting = writes
@@ -200,7 +203,7 @@ def _run_long_write(call: ApiCall, pending: PendingWrite) -> Steps[bytes | Failu
 
 
 def release_claims(call: ApiCall, writes: list[PendingWrite]) -> Steps[None]:
-    """Release the index claims that finished writes no longer need."""
+    """Release the index entries that finished writes have reserved but no longer need."""
     requests = [
         request
         for pending in writes
@@ -212,7 +215,7 @@ def release_claims(call: ApiCall, writes: list[PendingWrite]) -> Steps[None]:
 
 
 def _claim_requests(call: ApiCall, pending: PendingWrite, missing: Failure) -> list[NodeRequest]:
-    """Build the requests that claim the index entries which a write is missing."""
+    """Build the requests that reserve (claim) the index entries that a write still needs."""
     requests = []
     wall = call.connection.turns.env.wall
     expiry = missing.fields["Expiry"]
@@ -234,12 +237,13 @@ def _claim_requests(call: ApiCall, pending: PendingWrite, missing: Failure) -> l
 
 
 def _release_requests(call: ApiCall, pending: PendingWrite) -> list[NodeRequest]:
-    """Build the requests that release the claims which a finished write no longer needs."""
+    """Build the requests that release the index entries that a finished write no longer needs."""
     answer = pending.answer
     released: list[tuple[int, bytes, bytes, str]] = []
     if isinstance(answer, Failure):
         if answer.status >= 500:
-            return []  # The write may have been applied, so its claims must stay.
+            # The write may have been applied, so the index entries that it reserved must stay.
+            return []
         released = [(*entry_key, pending.token) for entry_key in pending.claimed]
     elif answer is not None and ITEM_END in answer:
         pending.answer, _, encoded = answer.partition(ITEM_END)

@@ -70,13 +70,14 @@ class PartitionLogCursor:
         self.begin()
 
     def begin(self, at_once: int = 1) -> None:
-        """Start a new round of fetches, the first of which asks for ``at_once`` entries."""
+        """Prepare to fetch the entries for one response, asking for ``at_once`` entries first."""
         self.at_once = at_once
         self.fetch_count = 0
         # Whether the last fetch returned fewer entries than requested, so that it probably reached
         # the end of the log.
         self.is_short = False
-        self.bound = self.end  # This round does not fetch entries at or after this index.
+        # Entries at or after this index are not fetched for the current response.
+        self.bound = self.end
         # Whether the log may have entries that have not been fetched yet.
         self.has_more = self.next_index < self.end
         self.is_blocked = False  # Whether reading is blocked by a transaction's lock.
@@ -166,8 +167,8 @@ class LogMerger:
         at_once: int,
     ) -> None:
         self.logs = logs
-        # Gaps are allowed for a consumer that starts at the oldest entries, because these are being
-        # trimmed.
+        # Whether to skip trimmed entries instead of failing. This is set for a consumer that starts
+        # at the oldest entries, because those are continuously being trimmed.
         self.may_have_gaps = may_have_gaps
         self.has_gap = False
         self._is_exact = False
@@ -184,8 +185,8 @@ class LogMerger:
     def next(self, limit: int, until: int, is_exact: bool = False) -> Steps[list[StreamLogEntry]]:
         """Return up to ``limit`` next entries in timestamp order, without consuming them.
 
-        Unless ``is_exact`` is set, the other logs do not wait for a log that is blocked by a
-        transaction, or for one that has probably reached its end.
+        If ``is_exact`` is false, the merge does not wait for a log that is blocked by a
+        transaction, or that has probably been read to its end.
         """
         self._is_exact = is_exact
         yield from self._read(limit, until)
@@ -260,7 +261,10 @@ class LogMerger:
                 yield from self._block_at_lock(log, locked)
 
     def _limit_to_current_ends(self, logs: Sequence[PartitionLogCursor]) -> Steps[None]:
-        """Stop this round at the logs' current ends, because other tables may keep growing."""
+        """Stop fetching at the current end of each log.
+
+        Otherwise writes to other tables, which share the Raft logs, could keep the request reading.
+        """
         if logs:
             ends = yield from log_ends(self._call, [log.partition for log in logs])
             for log, end in zip(logs, ends, strict=True):
@@ -275,10 +279,11 @@ class LogMerger:
                 raise trimmed()
 
     def _block_at_lock(self, log: PartitionLogCursor, items: Iterable[LockedItem]) -> Steps[None]:
-        """Block a log at the first of ``items`` that a transaction still has locked, if any.
+        """Stop reading a log at the first of ``items`` that a transaction still has locked.
 
-        The transaction's change may not be in the log yet. If the transaction has been decided, the
-        item is unlocked here, because the node that ran the transaction may have crashed.
+        The transaction's change may not be in the log yet. If the transaction has already committed
+        or aborted, the item is unlocked here, because the node that ran the transaction may have
+        crashed.
         """
         for locked in items:
             key = self._table.schema.key_of(locked.key)
@@ -288,7 +293,8 @@ class LogMerger:
             if isinstance(value, Failure):
                 if value.name != RESOURCE_NOT_FOUND:
                     raise value
-                continue  # Nothing changes in a deleted table.
+                # The table has been deleted, so the transaction can no longer change the item.
+                continue
             lock = lock_of(value)
             if lock is not None and lock.decision == locked.lock.decision:
                 yield from unlock(self._call, self._table.id, key, lock.decision, lock.at)

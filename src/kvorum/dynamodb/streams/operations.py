@@ -82,8 +82,8 @@ class ShardPosition(msgspec.Struct, array_like=True):
     created: int  # When the iterator was issued, in seconds since 1970.
     # For each log, the number of entries consumed since the start of the stream.
     passed: list[Annotated[int, Meta(ge=0, le=LOG_INDEX_MAX // 2)]]
-    # The log index of the last delivered page, or -1 in an iterator from an earlier release, which
-    # had no pages.
+    # Identifies the last batch of changes (page) that was delivered, by its Raft log index. It is
+    # -1 in an iterator from an earlier release, which had no pages.
     page: int = -1
     is_fresh: bool = False
     at_once: Annotated[int, Meta(ge=1, le=LOGS_AT_ONCE)] = FEW_LOGS
@@ -196,7 +196,9 @@ def list_streams(call: ApiCall) -> Steps[bytes]:
     catalog = call.api.catalog
     records: list[TableRecord] = []
     wanted = None if request.table_name is None else table_named(request.table_name)
-    if wanted or after[0]:  # The table at which the previous page ended may have more streams.
+    # Start with the table at which the previous response ended, because that table may have more
+    # streams.
+    if wanted or after[0]:
         _, record = yield from catalog.read(call, wanted or after[0], AccessLevel.READ)
         records = [] if record is None else [record]
     streams = _stream_summaries(call, records, after)
@@ -208,7 +210,8 @@ def list_streams(call: ApiCall) -> Steps[bytes]:
         streams += _stream_summaries(call, records, after)
         name = records[-1].name
     deleted = _stream_summaries(call, (yield from list_deleted_tables(call, wanted)), after)
-    # After a failed DeleteTable, a stream can appear in both lists.
+    # Skip duplicates. After a failed DeleteTable, a stream can be listed for both the existing
+    # table and the deleted table.
     streams += [stream for stream in deleted if stream not in streams]
     streams.sort(key=itemgetter("TableName", "StreamLabel"))
     response: dict[str, Any] = {"Streams": streams[:limit]}

@@ -32,13 +32,15 @@ NEW_IMAGES: Final = ("NEW_IMAGE", "NEW_AND_OLD_IMAGES")
 OLD_IMAGES: Final = ("OLD_IMAGE", "NEW_AND_OLD_IMAGES")
 TTL_USER_IDENTITY: Final = {"Type": "Service", "PrincipalId": "dynamodb.amazonaws.com"}
 EVENT_ID_BYTES: Final = 16
-# A sequence number has at most 40 digits, and consists of a page, a run and a log index.
-PAGE_DIGITS: Final = 16  # Identifies the page that contains the change (see ``shard_order.py``).
+# A sequence number has at most 40 digits, in three fields. They identify a page (a stored batch of
+# changes), a run (consecutive entries of one Raft log within the page), and the Raft log index of
+# the change.
+PAGE_DIGITS: Final = 16  # The width of the page field (see ``shard_order.py``).
 RUN_DIGITS: Final = 5
 INDEX_DIGITS: Final = 19
-# In sequence numbers from earlier releases, the page field holds a timestamp and the run field
-# holds a partition.
-# Higher than any partition number, so that the two formats can be told apart.
+# The lowest value of a sequence number's run field. Earlier releases stored a partition number in
+# that field, and a timestamp in the page field. This value is higher than any partition number, so
+# that the two formats can be told apart.
 FIRST_RUN: Final = 70_000
 
 
@@ -56,7 +58,7 @@ class StreamLogEntry(NamedTuple):
 
     # The entry's timestamp, adjusted so that it is not before that of the previous entry.
     time: int
-    key: bytes  # The entry's engine key.
+    key: bytes  # The key under which the storage engine stores the entry.
     content: bytes
 
     @property
@@ -74,7 +76,7 @@ def sequence_number(page: int, run: int, row: int) -> str:
 
 
 def parse_sequence_number(number: str) -> tuple[int, int, int]:
-    """Return the page, run and log index in a sequence number. Raises ``ValueError`` if invalid."""
+    """Split a sequence number into its three fields. Raises ``ValueError`` if it is invalid."""
     if not (number.isascii() and number.isdigit()):
         raise ValueError(number)
     suffix_digits = RUN_DIGITS + INDEX_DIGITS
@@ -86,7 +88,10 @@ def parse_sequence_number(number: str) -> tuple[int, int, int]:
 
 
 def locked_in(entries: Iterable[StreamLogEntry], schema: KeySchema) -> list[LockedItem]:
-    """Return the items that are still locked for a change after these entries, in log order."""
+    """Return the items that these entries lock for a transaction and do not unlock again.
+
+    The items are in log order.
+    """
     locked: dict[bytes, LockedItem] = {}
     for entry in entries:
         for key, stored in changes_of(entry.content):

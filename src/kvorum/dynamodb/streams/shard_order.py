@@ -29,9 +29,11 @@ from kvorum.model.records.causal_context import context_clock
 
 SHARD_PARTITIONS: Final = 1024  # Maximum number of partitions whose logs form one shard.
 DAY_US: Final = 86_400_000_000
-# At least one in this many pages is a checkpoint, which records the position in every log.
+# At least one in this many pages (stored batches of changes) is a checkpoint, which records the
+# position in every Raft log.
 CHECKPOINT_EVERY: Final = 16
-# A page that follows its predecessor by more than this time is always a checkpoint.
+# A page (stored batch of changes) is always a checkpoint if more than this time has passed since
+# the previous page.
 CHECKPOINT_GAP_US: Final = 600_000_000
 
 
@@ -43,15 +45,15 @@ Run = tuple[int, int, int]
 class Page(msgspec.Struct, array_like=True):
     """The stored order of a batch of changes."""
 
-    # The sequence numbers of a page start with the sum of this value and the page's log index.
+    # The first field of this page's sequence numbers is this value plus the page's Raft log index.
     base: int
     first: int  # The log index of the shard's first page, or 0 if this is the first page.
     before: int  # The log index of the previous page, or 0 if there is none.
     time: int  # The timestamp of the page's last change, in microseconds since 1970.
     runs: list[Run]
     since: int = 0  # Number of pages since the last checkpoint.
-    # In a checkpoint: for each log, the number of entries covered by this page and all earlier
-    # pages.
+    # Set only in checkpoint pages. For each Raft log, the number of entries in this page and all
+    # earlier pages.
     passed: list[int] = []
 
 
@@ -68,7 +70,7 @@ _decode: Final = msgspec.json.Decoder(Page).decode
 
 
 class ShardOrder:
-    """Reads and appends the pages of one shard."""
+    """Reads and appends the pages (batches of changes) that fix the order of one shard."""
 
     __slots__ = (
         "_call",
@@ -114,8 +116,8 @@ class ShardOrder:
             before.since + 1 >= CHECKPOINT_EVERY or time - before.time > CHECKPOINT_GAP_US
         )
         page = Page(
-            # Start a day ahead, to exceed the sequence numbers of earlier releases, which begin
-            # with a timestamp from any node's clock.
+            # Start the sequence numbers a day in the future. They must exceed those of earlier
+            # releases, which begin with a timestamp from a node whose clock may be ahead.
             before.base or self._call.connection.turns.env.wall + DAY_US,
             before.first or last.log_index,
             last.log_index,
@@ -138,7 +140,7 @@ class ShardOrder:
         return StoredPage(log_index, page, stored) if log_index else None
 
     def expire(self, ended: float) -> Steps[None]:
-        """Make the latest page expire after the stream has become unreadable."""
+        """Give the stored order an expiry time, so that it is removed once the stream is gone."""
         until = encode(int(ended + 2 * STREAM_RETENTION_SECONDS) * 1_000_000)
         yield from self._call.send_all(
             [self._call.change_request(self._table, self._storage_key, SET_EXPIRY, until)]
@@ -188,9 +190,9 @@ class ShardOrder:
         return pages
 
     def positions_after(self, target: StoredPage, last: StoredPage) -> Steps[list[int] | None]:
-        """Return for each log the number of entries covered by a page and all earlier pages.
+        """Return, for each Raft log, the number of entries in ``target`` and all earlier pages.
 
-        Return None if the pages back to the previous checkpoint are no longer all available.
+        Return None if a page between the previous checkpoint and ``target`` has been trimmed.
         """
         pages: list[Page] = []
         current: StoredPage | None = target
@@ -231,7 +233,10 @@ def order_of(call: ApiCall, table: bytes, stream: StreamRecord, shard: int) -> S
 
 
 def expire_orders(call: ApiCall, table: str, stream: StreamRecord) -> Steps[None]:
-    """Make an ended stream's shard orders expire. ``table`` is the storage table id in hex."""
+    """Make the stored order of each shard expire, because the stream has ended.
+
+    ``table`` is the id, in hex, of the native table that stores the items.
+    """
     for shard in shards_of(stream):
         order = yield from order_of(call, bytes.fromhex(table), stream, shard)
         yield from order.expire(stream.ended)

@@ -68,15 +68,19 @@ class ShardReader:
             PartitionLogCursor(stream, *start)
             for start in zip(order.partitions, positions, strict=True)
         ]
-        # For each log, the number of legacy entries. These predate the shard order, and keep the
-        # sequence numbers of an earlier release.
+        # For each log, the number of legacy entries: changes from before an upgrade, whose order
+        # was not stored. They keep the sequence numbers that the earlier release gave them.
         self._legacy_counts = [
             stream.ordered[log.partition] - log.first if stream.ordered else 0 for log in logs
         ]
-        self.has_order = stream.cluster != ""  # Without an order, all entries are legacy entries.
+        # Whether the order of the stream's changes is stored. If not, all changes are delivered by
+        # timestamp, as in earlier releases.
+        self.has_order = stream.cluster != ""
         if not self.has_order:
             self._legacy_counts = [LOG_INDEX_MAX] * len(logs)
-        self.page = page  # The log index of the last delivered page, or 0 if there is none.
+        # The Raft log index of the last page (stored batch of changes) that was delivered, or 0 if
+        # there is none.
+        self.page = page
         # Whether the consumer has received nothing yet. If so, trimmed entries are skipped without
         # an error.
         self.is_fresh = is_fresh
@@ -159,14 +163,15 @@ class ShardReader:
 
     @property
     def _has_legacy_entries(self) -> bool:
-        """Whether there are unconsumed legacy entries, which predate the shard order."""
+        """Whether unconsumed changes remain whose order an earlier release did not store."""
         return any(map(lt, self.passed, self._legacy_counts))
 
     def _consume_legacy_entries(self, limit: int, until: int) -> Steps[list[NumberedEntry]]:
-        """Consume the next legacy entries in timestamp order, with their old sequence numbers.
+        """Consume the next changes that have no stored order because they predate an upgrade.
 
-        While the stream has no order, new legacy entries can still appear. Only entries from before
-        this search began are returned, so that no older entry can turn up later.
+        They are returned in timestamp order, with their old sequence numbers. New changes of this
+        kind can appear until the stream gets a stored order. Only changes from before this search
+        began are returned, so that no older change can turn up later.
         """
         logs, begun = self._logs.logs, self._env.wall
         ends = [log.end for log in logs]
@@ -184,16 +189,20 @@ class ShardReader:
             for entry in entries
         ]
 
-    # Changes that have no order yet.
+    # Changes whose order has not been stored yet.
 
     def _consume_as_new_page(
         self, last: StoredPage, entries: list[StreamLogEntry]
     ) -> Steps[list[NumberedEntry]]:
-        """Append entries as a new page and consume them, unless another request was first."""
+        """Store the order of entries as a new page, and consume them.
+
+        Nothing is consumed if another request has stored a page first.
+        """
         logs, begin = self._logs.logs, self._order.partitions[0]
         visible = [entry for entry in entries if may_yield_record(entry.content)]
         runs: list[Run] = []
-        run_numbers: list[int] = []  # For each entry, the number of the run that contains it.
+        # For each entry, the number of its run (a group of consecutive entries from one log).
+        run_numbers: list[int] = []
         for entry in visible:
             log_number = entry.partition - begin
             passed = entry.number - logs[log_number].first
@@ -236,7 +245,8 @@ class ShardReader:
         has_room = True
         while has_room and self.page != last.log_index and self._env.now < until:
             if last.log_index < self.page:
-                # The stored order has restarted, so the consumer's page no longer exists.
+                # The stored order of changes was lost and has started again, so the consumer's
+                # position in it no longer exists.
                 raise trimmed()
             pages = yield from self._order.pages_after(self.page, last)
             if pages[0].page.before == self.page:
@@ -296,7 +306,7 @@ class ShardReader:
         self._set_position(available[0].page.before, map(max, positions, self.passed))
 
     def _positions_after(self, target: StoredPage, last: StoredPage) -> Steps[list[int]]:
-        """Return for each log the number of entries covered by a page and all earlier pages."""
+        """Return, for each Raft log, the number of entries in ``target`` and all earlier pages."""
         positions = yield from self._order.positions_after(target, last)
         if positions is None:
             # The earlier pages were trimmed, because the stream had no consumer for a day. Estimate
@@ -315,7 +325,7 @@ class ShardReader:
     # Seeking to a start position.
 
     def go_to_latest(self) -> Steps[None]:
-        """Move past all existing changes, appending pages for those that have no order yet."""
+        """Skip all existing changes, first storing the order of those that no consumer has read."""
         until = self._env.now + SEARCH_TIME_US
         while self.has_order:
             last = yield from self._order.last()
@@ -349,7 +359,9 @@ class ShardReader:
         page, run, log_index = parse_sequence_number(number)
         if log_index >= LOG_INDEX_MAX:
             raise ValueError(number)
-        if run < FIRST_RUN:  # The number is from an earlier release, which had no pages.
+        # The sequence number has the format of an earlier release, which did not store the order of
+        # changes.
+        if run < FIRST_RUN:
             yield from self._logs.go_to(page, run, log_index + is_after)
             yield from self.join_order()
             return
@@ -365,10 +377,9 @@ class ShardReader:
         self._set_position(target.page.before, positions)
 
     def join_order(self) -> Steps[None]:
-        """Join the shard order at the current log positions, regardless of other consumers.
+        """Start following the stored order of changes from this reader's current log positions.
 
-        Entries before these positions that have no order yet are appended as one page, with one run
-        for each log.
+        Earlier entries whose order has not been stored yet are appended as one page, log by log.
         """
         own_positions = self.passed
         while any(map(gt, own_positions, self._legacy_counts)):
@@ -394,7 +405,7 @@ class ShardReader:
 
 
 def _rewind(positions: list[int], runs: list[Run]) -> None:
-    """Rewind the log positions to where they were before ``runs``."""
+    """Move the log positions back by the entries that ``runs`` contain."""
     for log, first, _ in reversed(runs):
         positions[log] = first
 

@@ -46,13 +46,15 @@ from kvorum.dynamodb.tables.index_repair import Claim, remove_orphans, restore_c
 from kvorum.features.atomic.leader_scan import LeaderScanResult
 from kvorum.model.users import AccessLevel
 
-STEP_DURATION_US: Final = 2_000_000  # The duration of one backfill step.
+# How long a backfill (the pass that indexes existing items) works before it saves its position.
+STEP_DURATION_US: Final = 2_000_000
 INDEX_WAIT_US: Final = 20_000_000  # How long a read waits for an incomplete index.
 # A request for a table's status runs the backfill itself if the table has at most this many items.
 SMALL_TABLE_ITEMS: Final = 1_000
 # A read of an incomplete index fails without waiting if the table has at least this many items.
 LARGE_TABLE_ITEMS: Final = 100_000
-WAIT_SECONDS: Final = 0.05  # Interval between checks whether another call has finished its step.
+# How often to check whether another call has finished its backfill step on the same table.
+WAIT_SECONDS: Final = 0.05
 # Delay before retrying writes that were throttled or blocked by a transaction.
 RETRY_SECONDS: Final = 0.5
 # A step fails after this many consecutive attempts in which no write succeeds.
@@ -82,7 +84,8 @@ def index_of(call: ApiCall, table: DynamoTable, name: str) -> Steps[SecondaryInd
         if _is_readable(record, name) or env.now >= deadline:
             break
     table = yield from catalog.open(call, record)
-    # Do not cache the table: until the change has settled, the result is valid only for this call.
+    # Do not cache the table. Other nodes may still be writing items without the new index, so the
+    # index is known to be complete only for this call.
     catalog.forget(table.name)
     return table.index(name)
 
@@ -108,7 +111,7 @@ def fill_if_small(call: ApiCall, record: TableRecord) -> Steps[TableRecord]:
 
 
 def _assist(call: ApiCall, record: TableRecord, duration: int) -> Steps[TableRecord]:
-    """Work on the backfill for a request, and return the description that it should use."""
+    """Run the backfill for a waiting request, and return the table description to use."""
     if _is_settled(call, record):
         return (yield from run_step(call, record, min(duration, STEP_DURATION_US))) or record
     position = yield from _visit_items(call, record, "", duration)
@@ -119,7 +122,7 @@ def _assist(call: ApiCall, record: TableRecord, duration: int) -> Steps[TableRec
 
 
 def is_due(call: ApiCall, record: TableRecord) -> bool:
-    """Return whether the table has a backfill or a cleanup whose next step can run now."""
+    """Return whether the table has background work on its indexes or items that can run now."""
     if record.needs_backfill:
         return _is_settled(call, record)
     return 0 < record.cleanup_at <= call.connection.turns.env.wall / 1_000_000
@@ -177,13 +180,14 @@ def _with_progress_of(advanced: TableRecord, stored: TableRecord) -> TableRecord
 
 
 def _is_settled(call: ApiCall, record: TableRecord) -> bool:
-    """Return whether enough time has passed for every node to use this description."""
+    """Return whether the table changed so long ago that no node still caches its old state."""
     turns = call.connection.turns
     changes = [index.created for index in record.indexes if index.filled_to is not None]
     if record.expiry_filled_to is not None:
         changes.append(record.expiry_set)
     delay = DESCRIPTION_CACHE_US + turns.node.config.request_timeout_ms * 1000
-    # A change that lies far in the future was made with a wrong clock, and is not waited for.
+    # Do not wait for a change whose timestamp is far in the future, because it was made with a
+    # wrong clock.
     earliest, latest = turns.env.wall - delay, turns.env.wall + CLAIM_ABANDONED_AFTER_US
     return not any(earliest < at * 1_000_000 < latest for at in changes)
 
@@ -238,11 +242,12 @@ def _clean_up(call: ApiCall, record: TableRecord, duration: int) -> Steps[TableR
 
 
 class _Findings:
-    """The writes, claims and unlocks that the items of one slice need."""
+    """The repairs that a batch of scanned items needs: rewrites, index entries and unlocks."""
 
     def __init__(self) -> None:
         self.writes: list[ItemWrite] = []
-        self.claims: list[Claim] = []  # Claims whose index entries should exist already.
+        # The index entries that the items rely on. Any that are missing are recreated.
+        self.claims: list[Claim] = []
         self.locks: list[tuple[StorageKey, Lock]] = []
 
 
@@ -293,7 +298,8 @@ def _examine(
             item, tokens = decode_item(version), tokens_of(version)
             key = table.schema.only(item)
             storage_key = table.schema.key_of(key)
-            # Once time to live is disabled, its attribute is unknown, so any item may have had it.
+            # If time to live was just disabled, rewrite every item. The name of the expiry
+            # attribute is no longer known, so any item may have an expiry time.
             is_outdated = sets_expiry and (not table.expiry or table.expiry in item)
             for index in indexes:
                 entry = index_entry_key(index.schema, item, digest_of(storage_key))

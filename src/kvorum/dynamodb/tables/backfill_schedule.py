@@ -22,7 +22,7 @@ class BackfillSchedule:
         return list(self._scheduled)
 
     def schedule(self, name: str) -> None:
-        """Have the next background round work on a table, without waiting for a poll to find it."""
+        """Schedule a table's backfill now, instead of waiting for the periodic check to find it."""
         self._scheduled[name] = None
 
     def unschedule(self, name: str) -> None:

@@ -27,7 +27,7 @@ class DeletedTable(msgspec.Struct):
     """The stored description of a deleted table with one of its streams."""
 
     record: TableRecord
-    table_id: str  # The id of the former storage table, in hex.
+    table_id: str  # The id, in hex, of the native table that stored the items.
 
 
 _decode: Final = msgspec.json.Decoder(DeletedTable).decode
@@ -46,12 +46,13 @@ def delete(call: ApiCall, stored: bytes | None, record: TableRecord) -> Steps[No
         streams = []  # The storage table was never created, so there are no changes to read.
     table_id = "" if settings is None else settings.id.hex()
     for stream in streams:
-        # This comes first, so that the table is not deleted if it fails.
+        # Save the stream before deleting the table, so that the table still exists if saving fails.
         yield from _retain_stream(call, record, table_id, stream)
     yield from catalog.replace(call, record.name, stored, None)
     yield from catalog.drop(call, record)
     if streams and not streams[-1].ended:
-        # Save the stream's end again, because other clients may have written until the drop.
+        # Save the stream's end position again, because other clients may have written to the table
+        # until it was dropped.
         yield from _retain_stream(call, record, table_id, streams[-1])
 
 

@@ -37,7 +37,7 @@ PAGE_ENTRIES: Final = REQUESTS_PER_YIELD
 
 
 class Claim(NamedTuple):
-    """A claim that a stored item relies on."""
+    """A reservation (claim) of an index entry, which a stored item relies on."""
 
     index_id: bytes  # The id of the storage table that holds the index entries.
     place: StorageKey
@@ -46,7 +46,7 @@ class Claim(NamedTuple):
 
 
 def restore_claims(call: ApiCall, claims: Sequence[Claim]) -> Steps[None]:
-    """Recreate any of these claims that are missing from their indexes."""
+    """Recreate the index entries and reservations in ``claims`` that are missing."""
     entries = yield from call.send_all(
         [call.get_request(claim.index_id, claim.place) for claim in claims]
     )
@@ -65,9 +65,9 @@ def restore_claims(call: ApiCall, claims: Sequence[Claim]) -> Steps[None]:
 def remove_orphans(
     call: ApiCall, table: DynamoTable, index: SecondaryIndex, position: str, duration: int
 ) -> Steps[str | None]:
-    """Release the unused claims of an index from ``position`` on, for ``duration`` microseconds.
+    """Remove index entries that no item needs, working for ``duration`` microseconds.
 
-    Return the position to continue from, or None at the end of the index.
+    Start at ``position``. Return the position to continue from, or None at the end of the index.
     """
     env = call.connection.turns.env
     until = env.now + duration
@@ -125,15 +125,18 @@ def _unused_tokens(
     value: bytes | None,
     wall: int,
 ) -> list[str]:
-    """Return the tokens of an entry that can be released, given the stored value of its item."""
+    """Return the reservations of an index entry that its item does not use, as tokens."""
     if lock_of(value) is not None:
-        return []  # It is not known yet which version of the item will stay.
+        # A transaction has locked the item, so it is not known yet which version the index must
+        # reflect.
+        return []
     used = None
     digest = digest_of(table.schema.key_of(entry.key))
     if value is not None and index_entry_key(index.schema, decode_item(value), digest) == entry_key:
         used = tokens_of(value).get(index.number)
         if used not in entry.claims:
-            # The item's own claim is missing, so only the other claims keep the item in the index.
+            # The item needs this entry, but its own reservation is missing. Releasing the other
+            # reservations would remove the item from the index.
             return []
     return [
         token

@@ -16,14 +16,15 @@ from kvorum.dynamodb.tables import backfill
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.users import AccessLevel
 
-TICK_SECONDS: Final = 1.0  # Each tick starts a round, unless the previous round is still running.
+# How often background work is started, unless the previous work is still running.
+TICK_SECONDS: Final = 1.0
 POLL_INTERVAL_US: Final = 5_000_000  # Interval between reads of all table descriptions.
 PAGE_TABLES: Final = 100
 ALL_TABLES: Final = "*"  # Logged in place of a table name when the descriptions cannot be read.
 
 
 class Maintenance:
-    """The API's background work on one node. Each round runs one step for each scheduled table."""
+    """Runs the DynamoDB API's background work on one node, one step per table at a time."""
 
     def __init__(self, api: ApiServerState) -> None:
         self._api = api
@@ -33,7 +34,9 @@ class Maintenance:
         self._progress: dict[str, object] = {}
         # The last failure that was logged for each table, so that it is not logged repeatedly.
         self._failures: dict[str, str] = {}
-        self._lineage: Lineage | None = None  # The lineage at the last successful poll.
+        # The ``Lineage`` when the table descriptions were last read. A change means that a restore
+        # or failover may have happened.
+        self._lineage: Lineage | None = None
         self._poll_at = 0
         self._is_in_round = False
 
@@ -55,7 +58,9 @@ class Maintenance:
         lineage = self._api.catalog.lineage
         if lineage is None or self._turns.env.now < self._poll_at:
             return False
-        # Outside the primary region, polls would cross regions forever, mostly to find nothing.
+        # Nodes outside the primary region poll only if work is pending or a failover may have
+        # happened. Otherwise they would keep sending requests across regions, mostly to find
+        # nothing.
         is_primary = self._turns.node.feature(AtomicTables).groups.primary_region.is_here
         return is_primary or bool(self._progress) or lineage != self._lineage
 
@@ -78,7 +83,7 @@ class Maintenance:
         try:
             yield from steps
         except AssertionError:
-            raise  # A broken invariant stops the node.
+            raise  # Re-raise the error, because a broken invariant must stop the node.
         except Exception as error:
             if isinstance(error, Failure) and error.name == RESOURCE_NOT_FOUND:
                 return  # The table or an index was deleted; a later poll finds any other work.
@@ -115,8 +120,11 @@ class Maintenance:
         """Run the next step of a table, and keep the table scheduled if another step follows."""
         catalog = self._api.catalog
         self._backfills.unschedule(name)
-        self._progress.setdefault(name, None)  # Keeps polls going, in case this step fails.
-        # An update without changes stores the current lineage.
+        # Record the table as having pending work, so that polling continues and retries if this
+        # step fails.
+        self._progress.setdefault(name, None)
+        # This update changes no setting. It stores the description as adjusted for any restore or
+        # failover.
         record = yield from catalog.update(
             call, name, AccessLevel.READ, lambda stored: stored, is_repeatable=True
         )

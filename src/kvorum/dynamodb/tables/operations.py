@@ -326,7 +326,9 @@ def delete_table(call: ApiCall) -> Steps[bytes]:
         try:
             return (yield from _delete(call, name))
         except Failure as failure:
-            if failure.name != TABLE_CHANGED:  # A backfill may have saved its position.
+            # Retry if the description has changed, for example because an index backfill saved its
+            # position.
+            if failure.name != TABLE_CHANGED:
                 raise
     return (yield from _delete(call, name))
 
