@@ -41,14 +41,16 @@ class NodeDriver:
         self.node = node
         self.under_way = False
         self.arrived: list[tuple[Connection, bytes]] = []
-        # Connections with work to do after all input has been processed.
+        # Connections with deferred work, which runs after all input of the event loop iteration has
+        # been processed.
         self.deferred: list[Connection] = []
         self.dirty: list[Connection] = []
         self.accepted = Listener(self, node.config)
         self._timer: TimerHandle | None = None
         self._timer_deadline = -1
         self._last_refusal = ""
-        self._quarantines = 0  # Number of quarantined records that have been logged.
+        # The number of damaged records that have been reported in the log so far.
+        self._quarantines = 0
         self._refused_writes = RefusedWrites()
         # Histogram of event loop lag (how late timers fire), with the buckets of counters.py.
         self.lags = OperationCounts().durations
@@ -58,7 +60,7 @@ class NodeDriver:
         )
 
     def begin(self) -> None:
-        """Start an iteration, unless one is already in progress."""
+        """Start an event loop iteration of the node, unless one is already in progress."""
         if not self.under_way:
             self.under_way = True
             self.env.read_clocks()
@@ -87,7 +89,8 @@ class NodeDriver:
             self._flush()
         self.under_way = False
         if self.deferred:
-            self.begin()  # Flushing has deferred more work, which needs another iteration.
+            # Sending the output has deferred more work, so start another iteration to run it.
+            self.begin()
         self.committer.wake()
         self._schedule_timer()
 
@@ -105,7 +108,7 @@ class NodeDriver:
             connection.flush()
 
     def _on_refused_write(self) -> None:
-        """Report a failed log write, and prevent its acknowledgments from being sent."""
+        """Report a failed write to the write-ahead log, and drop the acks for the lost entries."""
         env = self.env
         refusal = self.node.store.refusal
         if refusal != self._last_refusal:
@@ -148,7 +151,7 @@ class NodeDriver:
         node.on_durable()
 
     def call_turn(self, job: Callable[[], None]) -> None:
-        """Schedule a job to run in an iteration. Safe to call from any thread."""
+        """Schedule a job to run in an event loop iteration. Safe to call from any thread."""
         self.loop.call_soon_threadsafe(self._run_in_turn, job)
 
     def _run_in_turn(self, job: Callable[[], None]) -> None:

@@ -23,7 +23,8 @@ import structlog
 from kvorum.server.logging_setup import LogFile
 
 EXIT_INTERRUPTED: Final = 130
-# The kernel may detach the terminal shortly after it sends the signal, so wait before checking.
+# The kernel may detach a closed terminal shortly after it sends SIGHUP, so wait this long before
+# checking whether the terminal is gone.
 HANGUP_SECONDS: Final = 0.1
 
 
@@ -79,10 +80,13 @@ class Signals:
     ) -> bool:
         for number, handler in self._previous_handlers.items():
             signal.signal(number, handler)
-        return kind is StoppedEarly  # Exit quietly, because the node has not started anything yet.
+        # Suppress ``StoppedEarly`` and exit quietly, because the node has not started anything that
+        # needs cleaning up.
+        return kind is StoppedEarly
 
     def _on_early_stop(self, number: int, frame: FrameType | None) -> None:
-        # Also set a flag, because Python discards an exception that is raised in a destructor.
+        # Set a flag in addition to raising ``StoppedEarly``, because Python discards the exception
+        # if the signal interrupts a destructor.
         self._stopped_early = True
         raise StoppedEarly
 
@@ -90,8 +94,9 @@ class Signals:
         self._hung_up = True
 
     def watch(self, loop: asyncio.AbstractEventLoop, stop: Callable[[str], None]) -> None:
-        """Handle signals on ``loop`` from now on. ``stop`` is called with the
-        reason for stopping.
+        """Handle signals on ``loop`` from now on.
+
+        ``stop`` is called with the reason for stopping.
         """
 
         def on_stop() -> None:

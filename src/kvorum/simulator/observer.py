@@ -42,7 +42,11 @@ class SimulationObserver:
         """Called when a process ends. ``power`` is true if its machine lost power."""
 
     def on_generations_adopted(self, process: "Process") -> None:
-        """Called when replicas of a node have adopted a reap generation and become writable."""
+        """Called when new replicas of a node have finished initializing and become writable.
+
+        A replica is initialized once it has learned the partition's reap generation (the counter of
+        tombstone removal rounds).
+        """
 
     def on_restored(self, machine: "Machine", taken_at: int) -> None:
         """Called when a disk has been restored from a backup that was taken at ``taken_at``."""

@@ -76,7 +76,7 @@ def _members_of(plan: Plan) -> tuple[Member, ...]:
 
 
 class World:
-    """The cluster, clients and checkers of one plan."""
+    """One simulation: its cluster, clients and checkers."""
 
     def __init__(self, plan: Plan, trace: Trace, until: str = "", is_judged: bool = True) -> None:
         """Build the world. The run ends at the first failure of the checker named by ``until``.
@@ -92,7 +92,9 @@ class World:
         self.counters: Counter[str] = Counter()  # The sums of the node counters of all processes.
         self.faults: Counter[str] = Counter()
         self.points: Counter[str] = Counter()  # How often each fault point was triggered.
-        self.points_open = False  # Fault points trigger only while the workload runs.
+        # Whether the fault points in the nodes' code may trigger. This is true only while the
+        # workload runs.
+        self.points_open = False
         self.operations = 0
         self.fault_injected = False  # Whether any fault has been injected.
         self.crowded = False  # Whether any node's write buffer has been full.
@@ -134,8 +136,8 @@ class World:
         ] = []  # The membership changes that have been requested.
         # By partition: when its latest move began, and when the new owners took over.
         self.moved_at: dict[int, tuple[int, int]] = {}
-        # By partition: when it last moved to owners that all have no disk, and which owners these
-        # were.
+        # By partition: when it last moved to a set of owners of which none has a disk, and those
+        # owners.
         self.without_disk: dict[int, tuple[int, tuple[int, ...]]] = {}
         # By epoch: the hash of the topology, and when each machine applied it.
         self._topologies: dict[int, tuple[bytes, dict[Machine, int]]] = {}
@@ -232,7 +234,8 @@ class World:
             gives_up = topology.removals != self.ring.topology.removals
             self.lost_regions.on_topology(self.ring.topology, topology)
             self.ring.apply_topology(topology)
-            # The lost region may have just admitted a node that the survivors do not know.
+            # The lost region may have just accepted a new node that the surviving regions do not
+            # know.
             if gives_up:
                 self._remove_unknown_machines()
             self.remote_rings = self._make_remote_rings()
@@ -245,8 +248,9 @@ class World:
     def _follow_entry(
         self, last: Ring | None, number: int, entry: PartitionEntry, epoch: int
     ) -> None:
-        """Record the nodes that gain or lose a partition. ``last`` is the region's
-        previous ring.
+        """Record the nodes that gain or lose a partition in a new topology.
+
+        ``last`` is the region's ring under the previous topology.
         """
         # A member that never learned that its join succeeded has no machine.
         machines, now = self.all_machines, self.schedule.now
@@ -291,7 +295,8 @@ class World:
     def has_missed_its_removal(self, machine: Machine, partition: int) -> bool:
         """Return whether a machine missed the topology that removed it from a partition.
 
-        Reap rounds did not wait for the machine after that, so its remaining records may be stale.
+        After that topology, tombstones were removed without waiting for the machine, so its
+        remaining records may be stale.
         """
         _, heard = self._topologies.get(
             machine.released_in_epoch.get(partition, 0), (b"", {machine: 0})
@@ -299,7 +304,7 @@ class World:
         return machine not in heard
 
     def _replace_lost_topology(self, topology: Topology) -> None:
-        """Switch to a topology that replaces one that all nodes have lost.
+        """Switch to a new topology after all nodes have lost the previous newest one.
 
         Members that existed only in the lost topology are unknown to the cluster now, so they are
         shut down and wiped, as an operator would do.
@@ -325,8 +330,8 @@ class World:
     def agrees_since(self, at: int) -> bool:
         """Return whether all running nodes have been using the newest topology since ``at``."""
         _, holders = self._topologies.get(self.ring.epoch, (b"", {}))
-        # The epoch is compared too, because a node without a disk restarts with the initial
-        # topology.
+        # Check each node's current epoch as well as the time, because a node without a disk falls
+        # back to the initial topology when it restarts.
         return all(
             process.node.ring.epoch == self.ring.epoch and holders.get(process.machine, 0) <= at
             for process in self.running
@@ -340,7 +345,7 @@ class World:
 
     @property
     def has_lost_removals(self) -> bool:
-        """Whether regions were declared lost, and no member has the newest topology any more."""
+        """Whether a region was declared lost, but no member has the topology that says so."""
         return bool(self.ring.topology.removals) and self.has_lost_topology
 
     def depart(self, machine: Machine) -> None:
@@ -351,7 +356,7 @@ class World:
     def add_client(
         self, knows_all: bool = False, only: int = 0, region: str | None = None
     ) -> SimulatedClient:
-        """Start a client that knows the addresses of some members, of all, or of ``only`` one.
+        """Start a client. It knows the addresses of all members, of some, or of one (``only``).
 
         The addresses are all in one region: ``region`` if it is given, or else the client's own.
         """
@@ -433,8 +438,9 @@ class World:
         )
 
     def read_behind(self, found: Found) -> list[Machine]:
-        """Return the replicas that served a get if it may have missed writes, or else an empty
-        list.
+        """Return the replicas that served a get, if the get reported that it may miss writes.
+
+        Otherwise the list is empty.
         """
         return [
             self.all_machines[member] for member in found.replicas if found.may_miss_acknowledged
@@ -442,14 +448,12 @@ class World:
 
     @property
     def may_lie_about_disks(self) -> bool:
-        """Whether a disk was rolled back or corrupted, which may invalidate its durability acks."""
+        """Whether a disk was rolled back or corrupted, so that synced writes may have been lost."""
         return any(fault in self.faults for fault in ("rolled_back_disk", "rot"))
 
     @property
     def is_crowded(self) -> bool:
-        """Whether a write buffer has been full, or a running node has refused a request as
-        overload.
-        """
+        """Whether any write buffer has been full, or any running node has reported overload."""
         return self.crowded or any(process.env.counters.overloads for process in self.running)
 
     @property

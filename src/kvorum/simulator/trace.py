@@ -33,13 +33,13 @@ class Trace:
             self.lines.append(line)
 
     def stamp(self, now: int, text: str) -> None:
-        """Add a line to the hash only."""
+        """Add a line to the trace's hash, but not to its readable text."""
         self._pending.append(f"{now} {text}")
         if len(self._pending) >= FLUSH_LINES:
             self._flush()
 
     def remark(self, now: int, text: str) -> None:
-        """Add a line to the text only."""
+        """Add a line to the trace's readable text, but not to its hash."""
         self.lines.append(f"{now} {text}")
 
     def _flush(self) -> None:

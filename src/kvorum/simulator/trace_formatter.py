@@ -256,7 +256,7 @@ class TraceFormatter:
         return f"Get {self._learn(table, payload[GET_HEAD_BYTES:key_end], sort_key)}{relayed}"
 
     def _after(self, message: Control) -> str:
-        """Return the line for a get with ``after=``, with the latest dots of its context."""
+        """Describe a get with ``after=``, including the latest writes in its context."""
         if not isinstance(message, AfterQuery):
             return ""
         name = self._learn(message.table_id, message.partition_key, message.sort_key)
@@ -265,8 +265,9 @@ class TraceFormatter:
         return f"Get {name} after {', '.join(dots)}"
 
     def _learn(self, table: bytes, partition_key: bytes, sort_key: bytes) -> str:
-        """Return the readable name of a key, and remember it for lines that have only the engine
-        key.
+        """Return the readable name of a key.
+
+        The name is remembered for later messages that contain only the engine key.
         """
         name = partition_key.decode("utf-8", "replace")
         name += f"/{sort_key.decode('utf-8', 'replace')}" if sort_key else ""
@@ -477,7 +478,7 @@ def _text(key: bytes) -> str:
 
 
 def _reaping(message: Control, key: Callable[[bytes], str], host: Host) -> str:
-    """Return the line for a message of a reap round. ``key`` and ``host`` format names."""
+    """Describe a message about tombstone removal. ``key`` and ``host`` format names."""
 
     def generation(of: int) -> str:
         return (

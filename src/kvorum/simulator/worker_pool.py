@@ -71,7 +71,9 @@ class _Worker(Generic[Outcome]):
     def _try(self, task: int) -> Outcome | Exception:
         try:
             return self._work(task)
-        except Exception as error:  # ``outcome`` raises the error again in the parent process.
+        except Exception as error:
+            # Send the exception to the parent process, where the method ``outcome`` raises it
+            # again.
             error.add_note(f"{self._what.format(task)}: {traceback.format_exc()}")
             return error
 
@@ -80,7 +82,8 @@ class _Worker(Generic[Outcome]):
             self.end()
             self._start()
         self._task = task
-        with suppress(ConnectionError):  # The worker has died, which ``outcome`` will report.
+        # The worker has died. The method ``outcome`` reports that, so the error is ignored here.
+        with suppress(ConnectionError):
             self.pipe.send(task)
 
     def outcome(self) -> Outcome:

@@ -32,7 +32,7 @@ RETRANSMITS_OFFSET: Final = 2
 
 
 class OutboundConnection(FrameConnection):
-    """An outbound connection to one member, for one role."""
+    """An outbound connection to one member, for one kind of traffic (its role)."""
 
     __slots__ = ("connected", "connecting", "connector")
 
@@ -51,8 +51,9 @@ class OutboundConnection(FrameConnection):
         super().connection_lost(error)
 
     def _read_rest(self) -> None:
-        """Process the responses that arrived before a write failed, because they
-        are still valid.
+        """After a failed write, process the responses that had already arrived.
+
+        These responses are still valid.
         """
         assert self.transport is not None
         decrypt = self.transport.get_extra_info("decrypt")
@@ -98,13 +99,17 @@ class OutgoingPeers(PeerConnections):
     def __init__(
         self, turns: NodeDriver, moved: dict[int, Member], security: "Security | None" = None
     ) -> None:
-        """``moved`` holds the members whose address was changed by editing the topology file."""
+        """Create the connections.
+
+        ``moved`` holds the members whose address was changed by editing the topology file.
+        """
         super().__init__(turns.node)
         # Simulated network partitions, or None if they are not enabled.
         self.cuts: NetworkSplits | None = None
         self._turns = turns
         self._security = security  # None if TLS is not configured.
-        # Connectors whose next attempt is unencrypted, because TLS failed and is optional.
+        # The peers to which the next connection attempt is unencrypted, because TLS failed and is
+        # optional.
         self._plain: dict[Connector, None] = {}
         self._connecting: dict[asyncio.Task[None], None] = {}
         ring = turns.node.ring

@@ -41,8 +41,9 @@ from kvorum.errors import SettingsInvalid
 if TYPE_CHECKING:
     from kvorum.server.process import SecureOptions
 
-# The CA's validity period is wide enough for any wrong clock. A node's certificate is renewed
-# daily, but must remain valid for as long as the node may run without access to its file.
+# The CA is valid for so long that even a node with a wrong clock accepts it. A node's own
+# certificate is renewed daily, but must stay valid for as long as the node may run without access
+# to ``cluster.pem``.
 _CA_NOT_BEFORE: Final = datetime.datetime(2020, 1, 1, tzinfo=datetime.UTC)
 _CA_NOT_AFTER: Final = datetime.datetime(2120, 1, 1, tzinfo=datetime.UTC)
 CLOCK_SKEW_MARGIN: Final = datetime.timedelta(days=2)
@@ -63,7 +64,8 @@ class ClusterFile(NamedTuple):
     users_keys: tuple[bytes, ...]
     # The previous CA, which is still trusted during a rotation.
     old_ca: x509.Certificate | None = None
-    # A certificate for ``ca`` that is cross-signed by the old CA.
+    # During a CA rotation, a certificate for the new CA that is signed by the old CA. It lets peers
+    # that trust only the old CA accept new certificates.
     bridge: x509.Certificate | None = None
 
     @property
@@ -95,7 +97,7 @@ class Credentials(NamedTuple):
 
     issued: IssuedCertificate
     trusted: bytes  # The trusted CA certificates, in DER format.
-    ca: bytes  # The CAs that new connection URLs refer to.
+    ca: bytes  # The CA certificates that clients are told to trust in newly issued connection URLs.
     users_keys: tuple[bytes, ...]
     ends: datetime.datetime  # When the certificate expires.
     is_own: bool  # Whether the node issued the certificate itself, and can therefore renew it.

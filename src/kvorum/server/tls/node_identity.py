@@ -51,11 +51,12 @@ class Security:
         # Open the audit log now, so that the node does not start if it cannot be written.
         self._audit = None if options.audit is None else AuditFile(options.audit, member)
         self.turns: NodeDriver  # The node's driver. Set by ``start``.
-        self.access: Access  # Set by ``start``.
+        self.access: Access  # The access control for clients. Set by ``start``.
         # How many times changed files have been reloaded since the node started.
         self.new_files = 0
         self._users_keys: tuple[bytes, ...] = ()
-        self._ca = b""  # The CAs that new connection URLs refer to.
+        # The CA certificates that clients are told to trust in newly issued connection URLs.
+        self._ca = b""
         # Context for the native port, which requests a certificate to authenticate members.
         self.native_context: ssl.SSLContext
         self.http_context: ssl.SSLContext  # Context for the HTTP ports.
@@ -78,8 +79,9 @@ class Security:
     def _renew(self, signatures: list[tuple[int, int, int] | None]) -> None:
         """Issue or load the certificate that future connections will use.
 
-        ``signatures`` must be taken before the files are read, so that a concurrent change triggers
-        another reload.
+        ``signatures`` identify the current versions of the certificate files. They must be computed
+        before the files are read, so that a file that changes during the read triggers another
+        reload.
         """
         credentials = certificates.credentials_of(self._options, self.member, self._hosts)
         self._users_keys, self._ca = credentials.users_keys, credentials.ca
@@ -140,9 +142,7 @@ class Security:
     def open(
         self, connection: "OutboundConnection", member: str, on_plain: Callable[[], None]
     ) -> object:
-        """Return the asyncio protocol that wraps an outbound ``connection`` to
-        ``member`` in TLS.
-        """
+        """Return the asyncio protocol that adds TLS to an outbound connection to ``member``."""
         return OutboundTls(connection, self, member, on_plain)
 
     # Methods called by connections.
@@ -184,13 +184,15 @@ def _context(
 ) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # Peers are verified by their member name instead.
+    # Peers are verified by the member name in their certificate, not by their host name.
+    context.check_hostname = False
     context.verify_mode = verify
     context.load_verify_locations(cadata=ca)
     if protocol == ssl.PROTOCOL_TLS_SERVER:
         # Issuing session tickets costs more time than resumption would save.
         context.num_tickets = 0
-    # The ssl module loads keys only from files, and the key must never be on a disk in plain text.
+    # The ssl module loads private keys only from files. Encrypt the key with a one-time password,
+    # so that it is never on a disk in plain text.
     password = os.urandom(32).hex().encode()
     with private_file(issued.certificate + certificates.encrypt_key(issued.key, password)) as path:
         context.load_cert_chain(path, password=password)

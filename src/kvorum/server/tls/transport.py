@@ -28,8 +28,8 @@ if TYPE_CHECKING:
 
 Accept = Callable[[], object]  # Creates the asyncio protocol for an accepted connection.
 SNIFFED_BYTES: Final = 3
-# The first bytes of a TLS handshake. They cannot begin a native handshake, because as a frame
-# length each of them exceeds its size limit.
+# The first bytes of a TLS handshake. They cannot be confused with kvorum's own handshake, where
+# they would be a frame length that exceeds the limit.
 TLS_PREFIXES: Final = (b"\x16\x03\x01", b"\x16\x03\x02", b"\x16\x03\x03", b"\x16\x03\x04")
 # Time budget for handshakes per event loop iteration. A handshake takes about a millisecond. When
 # thousands of clients reconnect at once, the node must still respond to other members, or they
@@ -180,10 +180,13 @@ class InboundTls(TlsTransport):
         self._early: list[bytes] = []  # Output that was written before the handshake finished.
         self._arrived = b""  # Input that is buffered for protocol detection or for the handshake.
         self._is_plain = False
-        self._is_tls = False  # Both flags are false until the protocol has been detected.
+        # Whether the connection uses TLS. This flag and the next are both false until the first
+        # bytes have arrived.
+        self._is_tls = False
         # When the connection entered the handshake queue, or 0 if it is not queued.
         self._waits_since = 0.0
-        # When the connection last left the handshake queue after a long wait.
+        # When this node last resumed the handshake after keeping it queued for a long time. The
+        # handshake timeout is extended from this time.
         self._kept_until = 0.0
 
     @override
@@ -231,7 +234,8 @@ class InboundTls(TlsTransport):
     @override
     def write(self, data: bytes | bytearray | memoryview) -> None:
         stream = self._stream
-        if stream.is_open:  # Checked first, because this is the path of every response.
+        # Test for an established TLS stream first, because every response takes this path.
+        if stream.is_open:
             self._transport.write(stream.encrypt(data))
         elif self._is_plain:
             self._transport.write(data)
@@ -257,8 +261,8 @@ class InboundTls(TlsTransport):
         if transport.is_closing():
             return
         now = monotonic()
-        # Only a long wait extends the timeout. Otherwise a client could keep the connection open by
-        # sending one byte at a time.
+        # Extend the handshake timeout only after a long wait in the queue. Otherwise a client could
+        # keep the connection open by sending one byte at a time.
         if now - self._waits_since > LONG_WAIT_SECONDS:
             self._kept_until = now
         self._waits_since = 0.0
@@ -317,9 +321,9 @@ class OutboundTls(TlsTransport):
     @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        # Do not notify the wrapped connection until the handshake has finished, because it uses the
-        # round-trip time of its first request to compare clocks. It needs the transport now so that
-        # it can abort.
+        # The wrapped connection gets its transport now, so that it can abort. It is told that it is
+        # connected only after the TLS handshake, because it times its first request to compare
+        # clocks, and the handshake would distort that time.
         self._connection.transport = self
         self._transport.write(self._stream.start())
 

@@ -52,7 +52,7 @@ def record_at(machine: "Machine", key: bytes) -> bytes:
 
 
 def _pending_repairs(world: "World", machine: "Machine", process: "Process") -> list[str]:
-    """Describe the pending repairs of one node, and any errors in its derived indexes."""
+    """Describe the repairs that a node still has to do, and errors in its in-memory indexes."""
     node = process.node
     problems: list[str] = []
     if node.catch_up.count:

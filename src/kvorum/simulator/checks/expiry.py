@@ -22,7 +22,8 @@ class ExpiryChecker:
 
     def __init__(self, world: "World") -> None:
         self._world = world
-        # The furthest that any wall clock has been ahead of and behind the true time.
+        # The furthest that any node's wall clock has been ahead of the true time. The next
+        # attribute is the furthest that any has been behind.
         self._max_ahead_us = 0
         self._max_behind_us = 0
 
@@ -84,8 +85,9 @@ class ExpiryChecker:
     def check_discarded_data(
         self, process: "Process", before: dict[bytes, bytes], after: dict[bytes, bytes]
     ) -> None:
-        """Check that a node discards a value's data only after it has expired by
-        the node's clock.
+        """Check that a node discards a value's data only after the value has expired.
+
+        Expiry is judged by the node's own clock.
         """
         for dot, encoded in after.items():
             value = Value(encoded)

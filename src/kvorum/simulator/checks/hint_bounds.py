@@ -20,8 +20,9 @@ def check_hint_bounds(
     largest_backlog = max((backlog.bytes for backlog in hints.backlogs.values()), default=0)
     full = largest_backlog > config.hint_bytes_per_peer_max
     if full and has_moved:
-        # After a partition has moved, hints for a former owner are readdressed to the current
-        # owners, even if that exceeds the limit for these owners. No other hint may exceed it.
+        # Each node limits the size of the hints that it keeps for one owner. The only exception is
+        # a partition move: hints for a former owner are then readdressed to the current owners,
+        # even if that exceeds their limit.
         full = hint is not None and _grows_full_backlog(process, key, before, hint)
     if hints.bytes > config.hint_bytes_max or full:
         process.world.fail(
@@ -37,7 +38,8 @@ def _grows_full_backlog(process: "Process", key: bytes, before: Hint | None, hin
         process.node.ring.partition_of_engine_key(key)
     )
     if any(owner not in write_replicas for owner in former):
-        return False  # The hint is being readdressed to the current owners.
+        # The limit does not apply, because the hint is being readdressed to the current owners.
+        return False
     size = len(hint.encode())
     previous_size = len(before.encode()) if before is not None else 0
     hints = process.node.hints

@@ -48,7 +48,8 @@ class History(OutcomeObserver):
         self.dots: dict[bytes, WrittenVersion] = {}
         # The dots of the live values in each record that has been seen so far.
         self._records: dict[bytes, tuple[bytes, ...]] = {}
-        # When any node first entered a reap generation, by partition and generation.
+        # When the first node began each round of tombstone removal, by partition and reap
+        # generation (the round's number).
         self._generation_entered_at: dict[bytes, int] = {}
         self._laws = MergeLaws(world)
         # The hints that were delivered, by fallback node and key. Each item has the receiving owner
@@ -130,7 +131,7 @@ class History(OutcomeObserver):
                 delete(key)
                 if old:
                     self._on_hint(process, SPACE_RECORDS + key[1:], old, None)
-                # The eviction of a damaged hint must be noted, too.
+                # Update the eviction count even if the hint was too damaged to be checked.
                 process.hints_shed = process.env.counters.hints_shed
             else:
                 delete(key)
@@ -139,10 +140,10 @@ class History(OutcomeObserver):
         store.delete = watched_delete
 
     def _on_record_removed(self, process: "Process", key: bytes, old: bytes) -> None:
-        """Check a record that a store has removed.
+        """Check that a store had a valid reason to remove a record.
 
         The valid reasons are that its table was dropped, that the replica was stale, or that the
-        record was reaped because it held only tombstones and expired values.
+        record held only tombstones and expired values.
         """
         history = self.keys.get(key)
         if history is None or not old or process.machine.is_declared_lost:
@@ -180,7 +181,11 @@ class History(OutcomeObserver):
             history.reaped_order = max(history.reaped_order, order_of(old))
 
     def _write_only_on(self, machine: "Machine", history: KeyHistory) -> str:
-        """Describe a write that only this machine has, and acknowledged on its current disk."""
+        """Describe a write that would be lost with this machine's data, if there is one.
+
+        Such a write was acknowledged by this machine on its current disk, and no other machine has
+        it.
+        """
         for write in history.acked:
             left = [copy for copy in write.copies if copy.alive]
             if left and all(
@@ -190,9 +195,11 @@ class History(OutcomeObserver):
         return ""
 
     def _check_reap_is_safe(self, process: "Process", key: bytes, old: bytes) -> None:
-        """Check that all other owners had a reaped version when they entered the reap generation.
+        """Check that it was safe to remove a deleted record for good (to reap it).
 
-        Owners are exempt if they removed the record earlier, or if their disk has lost data since.
+        All other owners must have had the same version when they joined that round of tombstone
+        removal. Owners are exempt if they removed the record earlier, or if their disk has lost
+        data since.
         """
         let_go = self.keys[key].reaped_records
         let_go[process.machine.member, old] = None
@@ -202,8 +209,8 @@ class History(OutcomeObserver):
         stated_after = self._generation_entered_at.get(generation_key, self._world.schedule.now)
         for owner in self._world.owners_of(key):
             machine = self._world.all_machines.get(owner)
-            # The first member of a region owns its partitions immediately, possibly before it
-            # starts.
+            # Skip a member that has no machine yet. The first member of a region becomes an owner
+            # immediately, possibly before it starts.
             if machine is None or machine.role_changed_at.get(partition, -1) >= stated_after:
                 continue
             if machine.has_forgotten(stated_after):
@@ -240,10 +247,12 @@ class History(OutcomeObserver):
         number = ring.partition_of_engine_key(key)
         owners = before.owners
         if hint is None and process.node.partitions.get(number).role == ReplicaRole.NONE:
-            # The owners have taken over the hint with the rest of the partition.
+            # The partition has moved away from this node, so its current owners must have received
+            # the hinted record.
             owners = ring.owners(number)
         elif hint is None and process.node.partitions.current[number] < 0:
-            # The hint was set aside with the rest of the partition.
+            # The node's replica was stale, so the hint was quarantined with the rest of the
+            # partition.
             self.on_destroyed(process.machine, key)
             return
         if hint is None and process.env.counters.hints_shed != process.hints_shed:
@@ -267,11 +276,11 @@ class History(OutcomeObserver):
             self._end_copies(process.machine, key)
 
     def _check_evicted_hint(self, process: "Process", key: bytes, hint: Hint) -> None:
-        """Check that an evicted hint's record is on as many owners as its write quorum required.
+        """Check that a hint was evicted only after enough owners had its record.
 
-        The partition may have moved while the fallback node queried the owners. The nodes that
-        responded are then write replicas or draining replicas, which hand over their data, so they
-        count too.
+        The record must be on as many owners as its write quorum required. The partition may have
+        moved while the fallback node queried the owners. The nodes that responded then still hand
+        over their data to the new owners, so they count too.
         """
         record = record_of(hint.copy)
         write = self.keys[key].mints[0].write
@@ -283,12 +292,13 @@ class History(OutcomeObserver):
             machine = self._world.all_machines[owner]
             running = machine.process
             if running is None or machine.destroyed_at >= 0:
-                # The owner may have had the record when it was queried.
+                # Count this owner, because it may have had the record when the fallback node asked
+                # about it.
                 on_owners, on_disk = on_owners + 1, on_disk + 1
                 continue
             if self._missing_at(running, key, record):
-                # An owner without a disk may have lost the record in a restart after it was
-                # queried.
+                # Also count an owner without a disk that has restarted since it was asked, because
+                # it may have had the record then.
                 on_owners += machine.volatile and running.began_at > asked_at
                 continue
             on_owners += 1
@@ -307,7 +317,7 @@ class History(OutcomeObserver):
         self._end_copies(process.machine, key)
 
     def _end_copies(self, machine: "Machine", key: bytes) -> None:
-        """Mark the copies that a machine held in its hint for a key as gone."""
+        """Record that a machine no longer has the writes that were in its hint for a key."""
         for copy in machine.copies:
             if copy.mint.write.key == key:
                 copy.alive = False
@@ -340,7 +350,9 @@ class History(OutcomeObserver):
         deliveries = self.delivered_hints.setdefault((process.machine.member, key), [])
         if not intact:
             deliveries.append((None, record, 0))
-            return  # The owner may have lost the record again, so its copy cannot be relied on.
+            # The owner may have lost the record since the delivery, so do not count it as having a
+            # copy.
+            return
         deliveries.append((owner, record, self._world.schedule.now))
         self._record_delivered_copies(process.machine, key, record, owner)
 
@@ -353,9 +365,10 @@ class History(OutcomeObserver):
                 self.record_owner_copy(copy.mint, owner)
 
     def _missing_at(self, owner: "Process", key: bytes, record: bytes) -> int:
-        """Return the mask of the dots in a hinted record that its owner has not seen.
+        """Return the bit mask of the writes in a hinted record that the owner has not seen.
 
-        Dots that a reap round has removed, with a deleted key or a retired actor, are not required.
+        Writes that tombstone removal has already erased from the record's history do not count as
+        missing.
         """
         key_history = self.keys[key]
         stored = owner.stored(key)
@@ -412,14 +425,18 @@ class History(OutcomeObserver):
         held = process.dot_positions
         before = self._records.get(old, ())
         for dot in dots:
-            # Any other dot was stored earlier, possibly by an earlier process.
+            # Record the log position only for writes that are new in this record. The others were
+            # stored earlier, possibly before a restart.
             if dot not in before:
                 held.setdefault(dot, position)
 
     def _check_shrunk_record(
         self, process: "Process", key: bytes, old: bytes, record: bytes
     ) -> None:
-        """Check a record whose version vector has shrunk, which only retiring actors may cause."""
+        """Check a record whose version vector has shrunk.
+
+        This is allowed only when the entries of actors that will never write again are removed.
+        """
         history = self.keys[key]
         if not history.lww and values_by_dot(old) == values_by_dot(record):
             self._world.count("records with retired actors")
@@ -452,10 +469,10 @@ class History(OutcomeObserver):
         return tuple(dots)
 
     def _check_not_resurrected(self, process: "Process", key: bytes, mint: WrittenVersion) -> None:
-        """Check that a reaped value is not stored again.
+        """Check that a deleted value does not reappear after its tombstone was removed (reaped).
 
-        A node whose disk was rolled back to before the reap is exempt. It sets its stale replica
-        aside as soon as it learns of the reap.
+        A node whose disk was rolled back to before the removal is exempt. It quarantines its stale
+        replica as soon as it learns of the removal.
         """
         history = self.keys.get(key)
         value = Value(mint.encoded)
@@ -516,8 +533,8 @@ class History(OutcomeObserver):
     ) -> None:
         write = mint.write
         if write.read_first:
-            # The coordinator read the key before writing, so only the new record shows which
-            # versions the put had seen.
+            # The coordinator read the key before writing, so the client's context does not show
+            # which versions the put replaced. Take them from the new record.
             past = history.mask_of(dot_set_of(record)) & ~mint.bit
             for dot in values_by_dot(record):
                 known = self.dots.get(dot)
@@ -552,7 +569,9 @@ class History(OutcomeObserver):
     def holds(self, process: "Process", mint: WrittenVersion) -> bool:
         stored = process.stored(mint.write.key)
         if self.keys[mint.write.key].reaped & mint.bit:
-            return True  # A reap round has proven that all owners had the write.
+            # The write has been removed with its tombstone, which is only possible after all owners
+            # had seen it.
+            return True
         if stored and self.covers(record_of(stored), mint):
             return True
         hint = process.stored(SPACE_HINTS + mint.write.key[1:])
@@ -602,7 +621,8 @@ class History(OutcomeObserver):
             elif copy.durable:
                 continue
             elif process is None or copy.position < 0:
-                # An earlier process wrote this copy, and it has not been synced since.
+                # This copy was written before the last restart and has not been synced since, so a
+                # power loss destroys it.
                 copy.alive = copy.alive and not power
             else:
                 store = process.store
@@ -616,8 +636,10 @@ class History(OutcomeObserver):
 
     @override
     def on_destroyed(self, machine: "Machine", key: bytes = b"", since: int = -1) -> None:
-        """Record that a machine has lost all data, one key, or everything written
-        after ``since``.
+        """Record that a machine has lost data.
+
+        The loss covers one key if ``key`` is given, everything written after ``since`` if that is
+        given, and otherwise all data.
         """
         for copy in machine.copies:
             if (not key or copy.mint.write.key == key) and copy.taken_at > since:

@@ -110,7 +110,7 @@ FRAME_HEAD: Final = 4
 # The regions of a new cluster must become readable within this time.
 FIRST_SYNC_US: Final = 6_000_000
 LATE_MARGIN_US: Final = 1_000
-# Time allowed for the reaper to scan a partition again and complete a reap round.
+# The time that a node is given to scan a partition again and complete a round of tombstone removal.
 REAP_ROUND_US: Final = 10 * SECOND
 
 
@@ -123,9 +123,11 @@ class InvariantChecker:
         self.dropped_at: dict[str, int] = {}  # When all nodes had confirmed the drop of each table.
         # Tables whose drop has been requested, so that their records may disappear.
         self.drop_begun: dict[str, None] = {}
-        # Tables that no node knows any more, because of faults outside the guarantees.
+        # Tables whose settings no node has any more, because of faults that are allowed to lose
+        # data.
         self.lost_tables: dict[str, None] = {}
-        # By member and partition: when the member first adopted a reap generation for its replica.
+        # By member and partition: when the replica first became ready to serve. A new replica must
+        # first learn the partition's reap generation (the counter of tombstone removal rounds).
         self._initialized_at: dict[tuple[int, int], int] = {}
 
     def on_generations_adopted(self, process: "Process") -> None:
@@ -173,10 +175,10 @@ class InvariantChecker:
     def _acknowledged_version(
         self, member: int, write: Write, context: bytes
     ) -> WrittenVersion | None:
-        """Return the version that a put response refers to, identified by the clock in its context.
+        """Return the version that a put response acknowledges.
 
-        The coordinator either created this version, or found it stored by an earlier attempt of the
-        same put.
+        The version is identified by the timestamp in the response's context. The coordinator either
+        created it, or found it stored by an earlier attempt of the same put.
         """
         clock = context_clock(context)
         matching = [mint for mint in write.mints if mint.order[0] == clock]
@@ -187,7 +189,7 @@ class InvariantChecker:
     def _record_handed_off_copies(
         self, write: Write, mint: WrittenVersion, machine: "Machine"
     ) -> bool:
-        """Record the owners to which a fallback node has delivered the write since its ack."""
+        """Record the owners that received a write from a fallback node after it sent its ack."""
         process = machine.process
         if process is not None and self._history.holds(process, mint):
             return False
@@ -209,8 +211,8 @@ class InvariantChecker:
             )
         everybody = self._world.all_machines
         regions = self._world.ring.topology.regions
-        # Only local acks count, unless the coordinator's region is leaving and writes to the owners
-        # in another region.
+        # Only acks from the coordinator's own region count toward the quorum. The exception is a
+        # region that is leaving, whose coordinators write to the owners in another region.
         local_acks = acks
         if coordinator.region in regions:
             local_acks = [ack for ack in acks if everybody[ack[0]].region == coordinator.region]
@@ -240,7 +242,8 @@ class InvariantChecker:
         position = -1
         if process is not None and self._history.holds(process, mint):
             store = process.store
-            # The dot is unknown to the process if it received only a value that supersedes it.
+            # If the node received only a later value that replaced this write, the write has no log
+            # position of its own. Use the current position.
             position = process.dot_positions.get(mint.dot, store.position)
             missing = (
                 level == LEVEL_DISK
@@ -270,8 +273,9 @@ class InvariantChecker:
     def _record_copy_after_failure(
         self, write: Write, mint: WrittenVersion, machine: "Machine", level: int
     ) -> None:
-        """Record an acknowledged copy on a machine that has failed since the write,
-        if it survived.
+        """Record a copy on a machine that failed after it had acknowledged the write.
+
+        The copy is recorded only if it survived the failure.
         """
         process = machine.process
         if machine.volatile or machine.destroyed_at >= mint.minted_at:
@@ -368,10 +372,10 @@ class InvariantChecker:
     def _seen_by(
         self, history: KeyHistory, started_at: int, found: Found
     ) -> Iterator[AcknowledgedCopy]:
-        """Yield the copies that a get must have seen.
+        """Yield the acknowledged copies of writes that a get must have seen.
 
-        A get that reports that it may be incomplete need not see the copies of a new owner, because
-        that node may still hold them only as hints.
+        If the get reports that it may be incomplete, the copies on a new owner are excluded,
+        because that node may still hold them only as hints.
         """
         admitted = found.may_miss_acknowledged or found.fallback_read
         for copy in history.held_before(started_at, found.replicas):
@@ -387,7 +391,7 @@ class InvariantChecker:
         ring: Ring,
         r: int,
     ) -> None:
-        """Check that every key that a range read from ``r`` owners omitted has been deleted."""
+        """Check that a range read omitted only keys that have been deleted."""
         if table.ttl_seconds or table.name in self.drop_begun:
             return
         for key, history in self._history.keys.items():
@@ -409,7 +413,10 @@ class InvariantChecker:
         covered: int,
         by_present_owners: bool = False,
     ) -> None:
-        """Check that a read from ``asked`` owners saw each write whose write quorum it overlaps."""
+        """Check that a read returned every write whose quorum overlaps the read's quorum.
+
+        ``asked`` is the number of owners that were read.
+        """
         if self._world.may_lie_about_disks:
             return
         owners = ring.owners_of_engine_key(history.key)
@@ -417,8 +424,8 @@ class InvariantChecker:
         entry = ring.entries[partition]
         filled_from, turned_at = self._world.moved_at.get(partition, (0, 0))
         has_turned = by_present_owners and entry.last_owners and started_at >= turned_at
-        # An owner that a partition move skipped may be part of a write quorum that the read must
-        # overlap.
+        # A partition move can skip a dead owner. That owner may have been part of a write quorum,
+        # so it is counted along with the current owners.
         counted = owners
         if by_present_owners and started_at >= turned_at:
             counted += (entry.passed,)
@@ -434,8 +441,8 @@ class InvariantChecker:
                     if copy.mint is mint and copy.unbroken and copy.taken_at <= started_at
                 ]
                 holders = {c.machine.member for c in copies if c.machine.member in counted}
-                # Every new owner has fetched all writes that any previous owner had when the move
-                # began.
+                # The previous owners that had this write when the partition's move began. If there
+                # are any, every new owner has fetched the write from them.
                 fetched = {
                     copy.machine.member
                     for copy in copies
@@ -511,9 +518,9 @@ class InvariantChecker:
                 )
 
     def check_error(self, what: str, error: KvorumError, key: bytes, started_at: int) -> None:
-        """Check a request's error.
+        """Check that a request's error is justified.
 
-        Before the first fault, only limits and missing disks cause errors.
+        Before the first fault, the only valid causes are resource limits and a lack of disks.
         """
         world = self._world
         # Dropping a table fails its open requests with various errors. Reaching a limit can also
@@ -528,7 +535,7 @@ class InvariantChecker:
             world.fail(f"unavailable: {what} failed although no fault was injected: {error}")
 
     def _is_refused_before_first_sync(self, error: KvorumError) -> bool:
-        """Return whether a read was refused because new regions had not compared their replicas.
+        """Return whether a read was refused because a new cluster's regions had not synced yet.
 
         Nodes that are started by hand cannot tell a new cluster from a region that has lost its
         disks. They are right to refuse reads until the first round of anti-entropy has ended.
@@ -542,11 +549,11 @@ class InvariantChecker:
     def _is_refused_while_initializing(
         self, error: KvorumError, key: bytes, started_at: int
     ) -> bool:
-        """Return whether a request began while all of its owners in a region were initializing.
+        """Return whether a request began before any of its owners in a region was ready to serve.
 
-        A node that is started by hand serves an empty replica only after the other regions have
-        reported their reap generations, because only they may know of earlier deletes. The nodes
-        that started first reach the others only with their next connection attempt.
+        A node that is started by hand serves an empty replica only after it has heard from the
+        other regions, because only they may know of earlier tombstone removals. The nodes that
+        started first reach the others only with their next connection attempt.
         """
         world = self._world
         if not (world.plan.started_by_hand and world.remote_rings and key):
@@ -585,9 +592,7 @@ class InvariantChecker:
         return differences(self._world, self._history)
 
     def tombstones(self) -> list[str]:
-        """Describe the keys that owners still store although all their values are deleted or
-        expired.
-        """
+        """Describe the keys that owners still store although all values are deleted or expired."""
         problems: list[str] = []
         for key, history in self._history.keys.items():
             name, table = history.mints[0].write.name, history.mints[0].write.table.name
@@ -603,9 +608,7 @@ class InvariantChecker:
         return problems
 
     def _is_reapable(self, record: bytes) -> bool:
-        """Return whether all values of a record were deleted or expired long enough ago to be
-        reaped.
-        """
+        """Return whether a record has been deleted or expired for long enough to be removed."""
         skew = self._world.plan.config.max_clock_skew_ms * 1_000
         waits_until = reapable_at(record, skew) + skew + REAP_ROUND_US
         wall = EPOCH + self._world.schedule.now
@@ -614,7 +617,10 @@ class InvariantChecker:
     # Final checks.
 
     def check_final_state(self) -> int:
-        """Check the final state, and return the number of writes lost outside the guarantees."""
+        """Check the final state of the cluster.
+
+        Returns the number of writes that were lost to faults which are allowed to lose data.
+        """
         self._history.request_counts.check()
         outside = 0
         for key in sorted(self._history.keys):
@@ -631,7 +637,10 @@ class InvariantChecker:
         return outside
 
     def _check_survival(self, write: Write, record: bytes) -> bool:
-        """Check that an acknowledged write survived. Return True if it was lost, but excusably."""
+        """Check that an acknowledged write still exists.
+
+        Returns True if the write was lost to a fault that is allowed to lose data.
+        """
         reaped = self._history.keys[write.key].reaped
         covered = [
             mint
@@ -648,8 +657,9 @@ class InvariantChecker:
         return not covered
 
     def _was_lost_with_memory(self, copy: AcknowledgedCopy) -> bool:
-        """Return whether a copy was handed over to owners without disks, which all
-        restarted since.
+        """Return whether a write was lost because it moved to owners without disks.
+
+        This is the case if all of those owners have restarted since the move.
         """
         world = self._world
         partition = world.ring.partition_of_engine_key(copy.mint.write.key)
@@ -659,8 +669,7 @@ class InvariantChecker:
         )
 
     def is_corrupt_everywhere(self, name: str) -> bool:
-        """Return whether no owner has an intact record of a key, and at least one has a corrupt
-        one.
+        """Return whether a key's record is corrupt on some owner, and intact on none.
 
         Such a key cannot be read from all owners until it is written again.
         """
@@ -674,8 +683,9 @@ class InvariantChecker:
         return [self._world.all_machines[owner] for owner in self._world.owners_of(history.key)]
 
     def check_table_dropped(self, name: str) -> None:
-        """Check that no records of a dropped table remain, unless nodes may have forgotten the
-        table.
+        """Check that no records of a dropped table remain.
+
+        The check is skipped if nodes may have lost the table's settings.
         """
         if self._world.may_forget_tables:
             return
@@ -712,9 +722,10 @@ class InvariantChecker:
         return record
 
     def _comparable_content(self, history: KeyHistory, record: bytes) -> tuple[bytes, ...]:
-        """Return the content of a record for comparison, without the dots that an owner has reaped.
+        """Return a record's content without the writes that some owner has already reaped.
 
-        Owners reap one after another, and a reap round may still be in progress when the run ends.
+        Owners remove (reap) tombstones one after another, and a removal may still be in progress
+        when the simulation ends. Such differences must not make replicas count as unequal.
         """
         if not history.reaped or not record:
             return (record,) if record else ()

@@ -32,7 +32,7 @@ class AcknowledgedCopy:
 
     machine: "Machine"
     mint: "WrittenVersion"
-    # Position in the write-ahead log of the current process, or -1 if an earlier process wrote it.
+    # The write's position in the node's write-ahead log, or -1 if the node has restarted since.
     position: int
     durable: bool
     taken_at: int
@@ -120,22 +120,29 @@ class KeyHistory:
         self.lww = lww
         self.mints: list[WrittenVersion] = []
         self.acked: list[Write] = []
-        self.superseded = 0  # Mask of the dots that were in the context of any write.
+        # Bit mask of the writes that a later write has replaced, because they were in its causal
+        # context.
+        self.superseded = 0
         # Upper bound on the number of siblings. It counts each client's first write, and each write
         # whose context lacked an earlier write of the same client.
         self.sibling_limit = 0
-        # Mask of the dots that each client has written, by client name.
+        # Bit mask of the writes that each client has made, by client name.
         self.past_of_client: dict[str, int] = {}
-        # The pairs of a member and a record that the member has reaped.
+        # The records that were reaped (removed for good after a delete), each with the member that
+        # removed it.
         self.reaped_records: dict[tuple[int, bytes], None] = {}
-        # Mask of the dots that an owner has reaped, and that must therefore never reappear.
+        # Bit mask of the writes that an owner has reaped (removed with their tombstones). They must
+        # never reappear.
         self.reaped = 0
-        # For a last-write-wins key, the highest clock and dot that have been reaped.
+        # For a last-write-wins key: the timestamp and dot of the latest write whose record was
+        # removed for good.
         self.reaped_order = (0, b"")
-        self._every_reap: list[tuple[int, int]] = []  # The time and the mask of every reap.
-        # The reaps that are still recorded on the disk of some replica.
+        # Every tombstone removal, as its time and the bit mask of the removed writes.
+        self._every_reap: list[tuple[int, int]] = []
+        # The tombstone removals that the disk of some replica still knows of.
         self._reaps: list[tuple[int, int]] = []
-        # The time and the mask of reaps that were undone by data loss.
+        # The tombstone removals that were undone by data loss, each as a time and the bit mask of
+        # the removed writes.
         self._undone_reaps: list[tuple[int, int]] = []
 
     def reap(self, mask: int, now: int) -> None:
@@ -144,10 +151,10 @@ class KeyHistory:
         self.reaped |= mask
 
     def reaped_before(self, moment: int, behind: "Sequence[Machine]" = ()) -> int:
-        """Return the mask of the dots that were reaped before a request began.
+        """Return the bit mask of the writes whose tombstones were removed before ``moment``.
 
-        ``behind`` are the lagging replicas that served the request. A reap is omitted if all of
-        them have lost it with their disks.
+        ``behind`` are the out-of-date replicas that served the request that began at that time. A
+        removal is left out if all of them have lost it with their disks.
         """
         reaped = 0
         for time, mask in self._reaps:
@@ -157,12 +164,14 @@ class KeyHistory:
         return reaped
 
     def reaped_at(self, bit: int) -> int:
-        """Return when this dot was last reaped; -1 if it never was."""
+        """Return when this write was last removed with its tombstone, or -1 if it never was."""
         return max((time for time, mask in self._reaps if mask & bit), default=-1)
 
     def reaped_since(self, moment: int) -> int:
-        """Return the reaped dots that a response may lack, including reaps undone
-        after ``moment``.
+        """Return the bit mask of the writes that a response may lack because they were reaped.
+
+        Reaping removes deleted writes for good. The result includes removals that were undone by
+        data loss after ``moment``.
         """
         reaped = self.reaped
         for time, mask in self._undone_reaps:
@@ -172,10 +181,10 @@ class KeyHistory:
 
     @property
     def brought_back(self) -> int:
-        """The mask of the reaped dots that may exist again (see ``forget_reaps``).
+        """Bit mask of the removed writes that may exist again after a restore from old backups.
 
-        Such a value may appear as a sibling of the value that superseded it, because no record
-        shows their causal order after the actor has been retired.
+        See ``forget_reaps``. Such a value may appear as a sibling of the value that superseded it,
+        because the version vector entry that showed their causal order has been removed.
         """
         mask = 0
         for _, taken_back in self._undone_reaps:
@@ -183,11 +192,11 @@ class KeyHistory:
         return mask
 
     def forget_reaps(self, owners: "list[Machine]", others: "list[Machine]", now: int) -> None:
-        """Undo the reaps that are no longer recorded on any owner's disk.
+        """Undo the tombstone removals that no owner's disk knows of any more.
 
-        If all owners are restored from backups taken before a reap, the reaped values return.
+        If all owners are restored from backups taken before a removal, the removed values return.
         Restoring a later backup removes them again. ``others`` are the other nodes that hold the
-        partition during a move. They still know of the reap, but cannot prevent the owners from
+        partition during a move. They still know of the removal, but cannot prevent the owners from
         bringing the values back.
         """
         known = 0
@@ -205,8 +214,9 @@ class KeyHistory:
             self._undone_reaps.append((now, may_return))
 
     def mask_of_record(self, record: bytes) -> int:
-        """Return the dots that a record has seen, or for last-write-wins, all dots
-        up to its value.
+        """Return the bit mask of the writes that a record has seen.
+
+        A last-write-wins record has seen all writes up to the one that it holds.
         """
         if not self.lww:
             return self.mask_of(dot_set_of(record))
@@ -221,8 +231,9 @@ class KeyHistory:
         return mask
 
     def expected(self, covered: int) -> int:
-        """Return the covered dots that must be live, because no other covered dot
-        supersedes them.
+        """Return the writes that a record must hold if it has seen the writes in ``covered``.
+
+        These are the writes that no other write in ``covered`` replaces. Both sets are bit masks.
         """
         past = 0
         for mint in self.mints:
@@ -239,7 +250,10 @@ class KeyHistory:
         )
 
     def held_before(self, started_at: int, replicas: tuple[int, ...]) -> Iterator[AcknowledgedCopy]:
-        """Yield the copies that ``replicas`` acknowledged before a get began, which it must see."""
+        """Yield the writes that ``replicas`` acknowledged before a get began.
+
+        A get that reads these replicas must see all of them.
+        """
         for write in self.acked:
             if write.acked_at <= started_at:
                 for copy in write.copies:

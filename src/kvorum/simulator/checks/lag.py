@@ -48,12 +48,12 @@ class LagChecker:
 
     def __init__(self, world: "World") -> None:
         self._world = world
-        # By target region: its current processes, and the ids of the writes that were checked while
-        # these processes were running.
+        # By target region: its running processes, and the ids of the writes that have been found
+        # there since these processes started. Those writes need not be checked again.
         self._checked: dict[str, tuple[list[Process], set[bytes]]] = {}
 
     def start(self) -> None:
-        """Check the bound from now on, at short intervals."""
+        """Start checking at short intervals that the reported lag is never too small."""
         self.check_bound()
         self._world.schedule.after(CHECK_INTERVAL_US, self.start)
 
@@ -62,8 +62,8 @@ class LagChecker:
         for process in self._world.running:
             ring, lag = process.node.ring, process.node.anti_entropy.lag
             if ring.epoch != self._world.ring.epoch:
-                # With an outdated topology, the node may refer to an earlier region of the same
-                # name.
+                # Skip a node with an outdated topology, because its report may be about an earlier
+                # region of the same name.
                 continue
             for other in ring.topology.regions:
                 if other != ring.region:
@@ -91,10 +91,13 @@ class LagChecker:
         ]
         processes = [machine.process for machine in machines if machine.process is not None]
         if len(processes) < len(machines):
-            return  # The write may be on the disk of a node that is down.
+            # Skip the check while a node of the target region is down, because a write may be on
+            # that node's disk.
+            return
         checked_with, checked = self._checked.get(target, ([], set()))
         if checked_with != processes:
-            checked = set()  # A restart may have lost writes.
+            # A node has restarted and may have lost writes, so check all writes again.
+            checked = set()
         self._checked[target] = processes, checked
         destroyed_at = max(
             max(machine.destroyed_at, machine.stopped_at if machine.volatile else -1)
@@ -165,7 +168,10 @@ class LagChecker:
         return ""
 
     def check_recovery(self, load: Callable[[], None] | None = None) -> None:
-        """Run a healed cluster until the lag stays normal. ``load`` is called at each interval."""
+        """Run the cluster, with all faults healed, until its replication lag stays normal.
+
+        ``load`` is called at regular intervals to generate traffic.
+        """
         schedule = self._world.schedule
         deadline, normal_since = schedule.now + RECOVERY_TIMEOUT_US, schedule.now
         while (abnormal := self._abnormal()) or (

@@ -45,8 +45,9 @@ class HistoryOperation:
         return self.condition is None or self.condition[0] == held
 
     def fits(self, held: Held) -> bool:
-        """Return whether the response is valid in state ``held``, assuming that nothing was
-        written.
+        """Return whether the operation's response is correct if the key is in the state ``held``.
+
+        This assumes that the operation itself wrote nothing.
         """
         if self.kind == READ:
             return held == self.seen
@@ -76,7 +77,8 @@ def linearizability_error(
         if put_id.strip(b"\0") and put_id in positions:
             return "a put was written twice"
         positions[put_id] = position
-    # The end time of each placed operation, and its position among the writes.
+    # For each operation that has been given a position among the writes: its end time and that
+    # position.
     ended: list[tuple[int, int]] = []
     for operation in sorted(operations, key=lambda operation: operation.began):
         earliest = max((position for when, position in ended if when < operation.began), default=0)

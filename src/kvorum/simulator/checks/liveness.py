@@ -38,7 +38,9 @@ if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
     from kvorum.simulator.workloads.key_value import SimulatedClient, WorkloadOperation
 
-LIMIT_US: Final = 500_000  # Long enough to try three unresponsive nodes in a row.
+# The time within which an operation must complete. It is long enough to try three unresponsive
+# nodes in a row.
+LIMIT_US: Final = 500_000
 SAMPLE_INTERVAL_US: Final = (
     5_000  # Interval at which the checker samples which hosts can reach each other.
 )
@@ -53,16 +55,18 @@ class LivenessChecker:
         self._world = world
         # By host and member: since when the host has been able to reach the member, or ``NEVER``.
         self._reachable_since: dict[tuple[int, int], int] = {}
-        # By client host and number of nodes needed: since when the client has been entitled. This
-        # cache is cleared at every sample.
+        # By client host and number of nodes needed: since when the client has been able to reach
+        # that many nodes through one coordinator. This cache is cleared whenever reachability is
+        # sampled.
         self._entitled: dict[tuple[int, int], int] = {}
         self._failed_at = 0  # When a node last became unreachable.
-        # By host and member: since when only one direction between them has been cut.
+        # By host and member: since when traffic between the two has been blocked in only one
+        # direction.
         self._half_cut: dict[tuple[int, int], int] = {}
         # When each member was last seen without a running process.
         self._down_at: dict[int, int] = {}
-        # When each member was last allowed to delay requests while its replicas were being
-        # confirmed.
+        # When each member was last seen starting up and waiting for peers to confirm that its
+        # replicas are not stale. It may delay requests during that wait.
         self._waited_at: dict[int, int] = {}
         self._reported: dict[WorkloadOperation, None] = {}
         self._sample()
@@ -110,7 +114,7 @@ class LivenessChecker:
         world.schedule.after(SAMPLE_INTERVAL_US, self._sample)
 
     def _entitled_since(self, client: "SimulatedClient", needed: int) -> int:
-        """Return since when the client has reached a node that reaches enough other nodes."""
+        """Return since when the client has been connected to a node that can reach a quorum."""
         best = self._entitled.get((client.host, needed))
         if best is None:
             best = self._entitled[client.host, needed] = self._find_entitled_since(client, needed)

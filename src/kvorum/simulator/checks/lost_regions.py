@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from kvorum.simulator.runtime.process import Process
     from kvorum.simulator.simulation import World
 
-# Time after the faults are healed within which all nodes must learn of the declaration.
+# Once the faults are healed, all nodes must learn within this time that a region was declared lost.
 FENCING_TIMEOUT_US: Final = 30 * SECOND
 
 
@@ -30,8 +30,10 @@ class LostRegionChecker:
         self.machines: dict[int, Machine] = {}
         # The copies that each node had acknowledged when its region was declared lost.
         self._copies: dict[int, list[AcknowledgedCopy]] = {}
-        self._informed: dict[int, None] = {}  # The surviving members that know of the declaration.
-        self._known_at = -1  # When all surviving members knew of the declaration, or -1.
+        # The surviving members that know that a region was declared lost.
+        self._informed: dict[int, None] = {}
+        # When the last surviving member learned that a region was declared lost, or -1.
+        self._known_at = -1
         # Whether a lost region may have had tables that no surviving node knew.
         self.may_have_tables = False
 
@@ -42,8 +44,8 @@ class LostRegionChecker:
                 lost_machine = self._world.machines.get(member.id)
                 if member.region == region and lost_machine is not None:
                     self._mark_lost(lost_machine)
-            # Members that had left the region earlier handed their data to nodes that are now lost,
-            # too.
+            # Include members that had left the region earlier, because they handed their data to
+            # nodes that are now lost.
             for machine in self._world.all_machines.values():
                 if machine.region == region and machine.member not in self.machines:
                     _forget_copies(machine)
@@ -67,9 +69,7 @@ class LostRegionChecker:
             self._known_at = self._world.schedule.now
 
     def _mark_lost(self, machine: "Machine") -> None:
-        """Mark a machine's region as lost, so that the survivors are not expected
-        to have its data.
-        """
+        """Mark a machine as part of a lost region, whose data the survivors need not have."""
         machine.is_declared_lost = True
         del self._world.machines[machine.member]
         self.machines[machine.member] = machine
@@ -87,8 +87,9 @@ class LostRegionChecker:
             )
 
     def check_final_state(self) -> None:
-        """Check the running nodes of lost regions, once they have had time to learn of their
-        status.
+        """Check that the running nodes of lost regions have stopped serving and kept their data.
+
+        The nodes are first given time to learn that their region was declared lost.
         """
         if not self.machines:
             return

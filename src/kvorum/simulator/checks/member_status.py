@@ -13,7 +13,8 @@ from kvorum.simulator.plans.plan import SECOND
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
 
-RECOVERY_TIMEOUT_US: Final = 30 * SECOND  # Measured from the time when all faults are healed.
+# All members must consider each other alive within this time after all faults are healed.
+RECOVERY_TIMEOUT_US: Final = 30 * SECOND
 REFUTE_TIMEOUT_US: Final = 5 * SECOND
 POLL_INTERVAL_US: Final = SECOND // 2
 

@@ -24,7 +24,7 @@ class MergeLaws:
         self._sampled: dict[bytes, tuple[bytes, bytes]] = {}
 
     def on_record(self, key: bytes, record: bytes) -> None:
-        """Consider a record that no node has stored before for the sample."""
+        """Check the merge laws on a newly stored record, if it is selected for the sample."""
         self._seen += 1
         if self._seen % SAMPLE_EVERY:
             return

@@ -25,8 +25,9 @@ from kvorum.wire.batch_client import Link, ReplyHandler
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.process import Process
 
-MIN_AGE_US: Final = 50_000  # Requests that are younger than this are not checked.
-# Allowance for the metadata that one iteration writes: leases, reap generations and hint removals.
+MIN_AGE_US: Final = 50_000  # Requests that are younger than this are not checked for being stuck.
+# How far one event loop iteration may exceed the memtable limit, for the node's own metadata (clock
+# leases, tombstone removal state and hint removals).
 METADATA_BYTES: Final = 2_000
 TOPOLOGY_BYTES_PER_PARTITION: Final = (
     400  # Upper bound on the size of an encoded topology, per partition.
@@ -68,10 +69,11 @@ def check_not_stuck(process: "Process") -> None:
     if oldest is None or env.now - oldest.started_at < MIN_AGE_US:
         return
     if process.node.ring.epoch < process.world.ring.epoch:
-        # Replicas may have rejected the outdated epoch, so the request waits for the new topology.
+        # The request is not stuck: replicas may have rejected its outdated topology epoch, so it is
+        # waiting for the new topology.
         return
     if isinstance(oldest, ReadYourWritesGet) and oldest.is_between_rounds:
-        return  # A timer will start the next round of reads.
+        return  # The request is not stuck, because a timer will start its next round of reads.
     links = chain(env.links.values(), env.large_links.values())
     if any(_awaits_response(link, oldest) for link in links):
         return
@@ -79,7 +81,8 @@ def check_not_stuck(process: "Process") -> None:
         store = process.store
         own = oldest.replicas.my_bit & ~oldest.on_disk_mask
         syncs = own != 0 and not store.volatile and store.position > store.durable_position
-        # It is an error if the write is already on the local disk but the put has not counted it.
+        # A put is stuck if it is still waiting for the local disk although its write has already
+        # been synced.
         forgotten = own & oldest.acked and oldest.disk_needed and not store.volatile and not syncs
         skipped = oldest.put_fallbacks is not None and oldest.put_fallbacks.skipped
         if not forgotten and (syncs or oldest.lost or skipped):
@@ -92,7 +95,10 @@ def check_not_stuck(process: "Process") -> None:
 
 
 def _awaits_response(link: Link, request: ReplyHandler) -> bool:
-    """Return whether a request, or its read from a remote region, awaits a response on a link."""
+    """Return whether a request is waiting for a response from the peer at the end of ``link``.
+
+    A read that the request has sent to a remote region counts as well.
+    """
     batches = chain(link.in_flight, link.awaiting_sync_ack, link._unsent)
     waiting = chain(
         [handler for _, handler in link.waiters],

@@ -31,7 +31,7 @@ Send = Callable[[SimulatedClient, Request[Any]], bool]
 
 
 class RangeAgreement:
-    """Compares a range with gets for one partition key that clients have written."""
+    """Checks that a range read of one partition key returns the same values as single gets."""
 
     def __init__(self, world: "World", send: Send) -> None:
         self._world = world
@@ -76,7 +76,7 @@ class RangeAgreement:
         for _ in range(ATTEMPTS):
             by_gets = self._read_by_gets(client, records)
             if by_gets is None:
-                return  # A range read is not required to succeed where a get fails.
+                return  # The gets failed, so there is nothing to compare the range read with.
             by_range = self._read_by_range(client, records[0])
             if by_range == by_gets:
                 world.count(f"ranges compared with gets {situation}")

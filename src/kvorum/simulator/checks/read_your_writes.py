@@ -1,4 +1,7 @@
-"""Checks that a get with ``after=`` never misses the write while any node still has it."""
+"""Checks read-your-writes: a get with ``after=`` must include the writes in that context.
+
+This holds for as long as any node still has those writes.
+"""
 
 from typing import TYPE_CHECKING
 
@@ -35,7 +38,10 @@ def check_get_after(
 def _missing(
     history: KeyHistory, started_at: int, after: bytes, shown: bytes
 ) -> list[WrittenVersion]:
-    """Return the writes that ``after`` covers and ``shown`` does not, except for reaped ones."""
+    """Return the writes that are in the context ``after`` but not in ``shown``.
+
+    Writes that were deleted and whose tombstones have been removed do not count.
+    """
     reaped = history.reaped_since(started_at)
     if history.lww:
         times = range(context_clock(shown) + 1, context_clock(after) + 1)

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class RefusedWriteChecker:
-    """The refused and the stored puts of one simulated cluster."""
+    """Checks that no node stores a put that was reported to its client as refused."""
 
     def __init__(self, world: "World") -> None:
         self._world = world

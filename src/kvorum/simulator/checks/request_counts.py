@@ -31,8 +31,9 @@ if TYPE_CHECKING:
 
 Series = tuple[bytes, str]  # A metric series is identified by a table id and an operation.
 
-# The outcome of a refusal by its code; any other code is "refused". A request for an unknown table
-# is counted only if the node that received it knows the table, so it has no certain outcome.
+# Maps error codes to the ``outcome`` label of the metric. Any other code counts as "refused". A
+# request for an unknown table has no fixed outcome, because it is counted only if the node that
+# received it knows the table.
 OUTCOME_OF_CODE: Final = {
     CONFLICT: "conflict",
     NOT_ALLOWED: "denied",
@@ -59,9 +60,7 @@ class RequestCounts:
         self._open: dict[SimulatedInboundConnection, dict[int, Series]] = {}
 
     def watch(self, process: "Process") -> None:
-        """Track a new process, so that its counters are checked even if no client
-        connects to it.
-        """
+        """Track a new process, so that its counters are checked even if it gets no requests."""
         self._traffic[process] = Traffic()
 
     def on_request(self, port: "SimulatedInboundConnection", payload: bytes) -> None:
@@ -105,7 +104,10 @@ class RequestCounts:
 
 
 def _parse_request(payload: bytes) -> tuple[int, Series] | None:
-    """Return the number and series of a request; None if metrics do not count such requests."""
+    """Return a request's number and its metric series (table id and operation).
+
+    Returns None for requests that the metrics do not count.
+    """
     if payload[0] == GET:
         head = unpack_get(payload, 0)
         return head[3], (head[7], "get")

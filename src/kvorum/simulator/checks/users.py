@@ -24,7 +24,8 @@ if TYPE_CHECKING:
 
 # The permission that the test requests need.
 READING: Final = RequiredRight(AccessLevel.READ, DEFAULT_TABLE)
-# The table name and the pattern on which a grant gives that permission.
+# A grant on either this table name or this pattern gives the permission that the test requests
+# need.
 COVERING: Final = (DEFAULT_TABLE, "def*")
 
 
@@ -45,7 +46,9 @@ class UserEdit:
     refused: bool = False  # Whether the request was refused, and so certainly had no effect.
 
     def revokes(self, login: "UserKey") -> bool:
-        """Return whether the change revokes a key, provided that its node knew of the key."""
+        """Return whether this change revokes a key, assuming that the receiving
+        node knew the key.
+        """
         if self.user != login.user or self.refused:
             return False
         return self.what == "remove" or (self.what == "end" and self.serial >= login.serial)
@@ -55,8 +58,9 @@ class UserEdit:
 
 
 class UserKey(NamedTuple):
-    """A user's key and the change that issued it. ``issue`` is None for a key that
-    never existed.
+    """A user's key and the change that issued it.
+
+    ``issue`` is None for a key that never existed.
     """
 
     user: str
@@ -104,8 +108,10 @@ class UserChecks:
     def _check_decision(
         self, login: UserKey, witnesses: tuple[int, ...], asked_at: int, admitted: bool, name: str
     ) -> None:
-        """Check a decision against the changes that at least one of ``witnesses``
-        certainly knew.
+        """Check that a node was right to accept or refuse a key.
+
+        Only user changes that at least one of the members in ``witnesses`` certainly knew of are
+        binding.
         """
         if admitted:
             if reason := self._must_refuse(login, witnesses, asked_at):
@@ -155,9 +161,7 @@ class UserChecks:
         return False
 
     def _is_known(self, change: UserEdit, witnesses: tuple[int, ...], moment: int) -> bool:
-        """Return whether one of the members in ``witnesses`` certainly knew of a change at
-        ``moment``.
-        """
+        """Return whether any member in ``witnesses`` certainly knew of a change at ``moment``."""
         return 0 <= change.answered_at < moment and any(
             member in change.known_to and not self._may_have_lost(member, change.begun_at)
             for member in witnesses

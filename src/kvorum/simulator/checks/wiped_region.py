@@ -19,8 +19,8 @@ class WipedRegionChecker:
 
     def __init__(self, world: "World") -> None:
         self._world = world
-        # By region: when its disks were empty, and the dots of each key that the other regions had
-        # at that time.
+        # By region: when its disks were empty, and for each key the writes that the other regions
+        # had at that time.
         self._wiped: dict[str, tuple[int, dict[bytes, int]]] = {}
 
     def begin(self, region: str) -> None:
@@ -38,8 +38,9 @@ class WipedRegionChecker:
             del self._wiped[region]
 
     def _held_elsewhere(self, history: KeyHistory, region: str) -> int:
-        """Return the dots that all owners in other regions have, or none if such an
-        owner is down.
+        """Return the writes of a key that all owners outside ``region`` have, as a bit mask.
+
+        The result is empty if one of those owners is down.
         """
         world = self._world
         owners = [world.all_machines.get(owner) for owner in world.owners_of(history.key)]
@@ -55,7 +56,11 @@ class WipedRegionChecker:
     def check_get(
         self, history: KeyHistory, name: str, coordinator: int, started_at: int, seen: int
     ) -> None:
-        """Check the response to a get. ``seen`` are the dots that it covers or that were reaped."""
+        """Check that a get in a wiped or new region includes the writes of the other regions.
+
+        ``seen`` is the bit mask of the writes that the response covers, or that were deleted for
+        good.
+        """
         region = self._world.all_machines[coordinator].region
         since, known = self._wiped.get(region, (started_at, {}))
         if since >= started_at or history.key not in known:

@@ -35,17 +35,18 @@ if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
 
 PARTIAL_HEAL_SHARE: Final = (
-    0.6  # Share of the seeds in which some members stay unavailable at first.
+    # The share of simulations in which some members stay unavailable while the others are healed.
+    0.6
 )
-# Time for the nodes to learn which members are up, and the current reap generations. A node that
-# does not talk to a paused member directly keeps forwarding to it until gossip reports it dead,
-# which takes up to four seconds.
+# The time that nodes are given to learn which members are up, and to catch up on tombstone removal
+# rounds. A node that does not talk to a paused member directly keeps forwarding to it until gossip
+# reports it dead, which takes up to four seconds.
 FAILURE_DETECTION_US: Final = 5 * SECOND
 CONNECT_US: Final = SECOND // 2
 TIMEOUT_US: Final = 60 * SECOND
 TRIES: Final = 8
 KEYS: Final = 2  # Number of keys that are written in each table.
-# The default limit, which applies unless the plan restricts the space for hints.
+# The default limit on the size of hints. It applies unless the simulation plan sets a lower one.
 HINT_BYTES_MAX: Final = NodeConfig().hint_bytes_max
 DEAD: Final = "dead"
 STOPPED: Final = "stopped"
@@ -84,7 +85,8 @@ class WritabilityChecker:
         world.heal("all else")
         limit = world.schedule.now + TIMEOUT_US
         world.schedule.run_until(limit, lambda: world.writable)
-        # Responses queue behind data that was sent while a path was slow.
+        # Wait until all data in flight has arrived, because new responses would queue behind data
+        # that was sent while the network was slow.
         settled_at = max(world.schedule.now, world.network.all_arrived_at)
         world.schedule.run_until(settled_at + FAILURE_DETECTION_US)
         client = self._connect()
@@ -103,12 +105,13 @@ class WritabilityChecker:
 
     def _make_unavailable(self, away: "list[Machine]") -> None:
         world = self._world
-        # The other machines are gone permanently, and must not be restarted.
+        # Machines that are not meant to run are gone permanently, so they are left out and never
+        # restarted.
         self._unavailable = [machine for machine in away if machine.should_run]
         names = ", ".join(machine.name for machine in away)
         world.schedule.tell(f"{names} stays unavailable: {self._failure_kind}")
         if self._failure_kind == CUT_OFF:
-            # The client that connects later must not reach these members either.
+            # Also cut the unavailable members off from the test client, which is created later.
             client = FIRST_CLIENT + len(world.clients)
             hosts = [
                 *world.machines,
@@ -129,8 +132,9 @@ class WritabilityChecker:
                 machine.kill()
 
     def _bring_back(self) -> None:
-        """Make the unavailable members eligible to run and reconnect them;
-        ``World.heal`` does not.
+        """Reconnect the members that this checker made unavailable, and let them run again.
+
+        ``World.heal`` does not do this.
         """
         self._world.network.heal(self._cuts)
         for machine in self._unavailable:
@@ -162,14 +166,15 @@ class WritabilityChecker:
     def _may_be_put(self, ring: Ring, key: bytes, table: TablePlan, gone: list[int]) -> bool:
         world = self._world
         if table.doomed or (table.lww and "clock_far_off" in world.faults):
-            # A new put needs a later timestamp than the stored value, which may be hours in the
-            # future.
+            # The put may rightly fail: it needs a later timestamp than the stored value's, which
+            # may be hours in the future.
             return False
         partition = ring.partition_of_engine_key(key)
         listed = ring.preference_list(partition)
         present = [replica for replica in listed if self._comes_back(replica, gone)]
         if len(present) == 1 and len(listed) > 1 and self._is_new(present[0], partition):
-            # A node with an empty store must learn the reap generation from another replica.
+            # The put may rightly fail: a node with an empty store cannot accept writes until
+            # another replica has told it about past tombstone removals.
             return False
         if all(self._is_new(replica, partition) for replica in present) and (
             world.lost_regions.machines
@@ -178,8 +183,9 @@ class WritabilityChecker:
                 for remote_ring in world.remote_rings
             )
         ):
-            # All available replicas here are new, and another region is unavailable. That region
-            # may be the only one that knows the reap generation.
+            # The put may rightly fail: all available replicas in this region are new, and another
+            # region is unavailable. That region may be the only one that knows about past tombstone
+            # removals.
             return False
         owners = ring.owners(partition)
         counting = [member for member in present if member in owners]
@@ -196,11 +202,10 @@ class WritabilityChecker:
         return self._are_enough(counting, table, len(owners))
 
     def _comes_back(self, member: int, gone: list[int]) -> bool:
-        """Return whether a member will be running once all members but those in ``gone`` are
-        healed.
+        """Return whether a member will be running after the first stage of healing.
 
-        A machine may have been destroyed permanently, and a member that has just joined may not
-        have started yet.
+        That stage heals all members except those in ``gone``. A machine may also have been
+        destroyed permanently, and a member that has just joined may not have started yet.
         """
         machine = self._world.all_machines.get(member)
         return member not in gone and machine is not None and machine.should_run
@@ -251,7 +256,8 @@ class WritabilityChecker:
             source.contexts[like.name] for source in world.clients if like.name in source.contexts
         ]
         if world.lost_regions.machines:
-            # After a region was declared lost, a context may come from the other cluster.
+            # Do not reuse contexts after a region was declared lost, because a context may come
+            # from that region, which is now a separate cluster.
             contexts = []
         context = (
             self._random.choice(contexts) if contexts and self._random.random() < 0.5 else None
@@ -288,7 +294,9 @@ class WritabilityChecker:
         gone = [machine.member for machine in self._unavailable]
         rings = [self._world.ring, *self._rings_in_use(gone)]
         if not all(self._may_be_put(ring, write.key, write.table, gone) for ring in rings):
-            return  # The key's owners have changed, or not all nodes can know of the change.
+            # Do not report the failed put, because the key's owners have changed, or not all nodes
+            # can know of the change.
+            return
         names = ", ".join(machine.name for machine in self._unavailable)
         situation = (
             f"{names} is {self._failure_kind} and all else is healed" if names else "all is healed"

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 FIRST_OPERATOR_HOST: Final = (
     5001  # Host number of the first client that requests a membership change.
 )
-MEMBERS_MAX: Final = 12  # No more nodes join a cluster of this size.
+MEMBERS_MAX: Final = 12  # No more nodes join once the cluster has this many members.
 RETRY_US: Final = SECOND // 2
 
 
@@ -139,7 +139,9 @@ def add_member(world: "World") -> str:
         if topology.removals != newest.removals:
             member = newest.named(name)
             if member is None or member.id != answer.member:
-                return  # The region that accepted the node has been declared lost in the meantime.
+                # Do not start the node, because the region that accepted it has since been declared
+                # lost.
+                return
         machine = Machine(world, answer.member, False, topology)
         world.machines[answer.member] = world.all_machines[answer.member] = machine
         machine.start()
@@ -194,7 +196,10 @@ class DeclareLostRequest(MembershipRequest):
     def __init__(
         self, world: "World", by: int, regions: list[str], lost: Sequence[Machine]
     ) -> None:
-        """Send the request only to member ``by``, because two members could each apply it."""
+        """Send the request only to the member ``by``.
+
+        If it were retried on another member, both could apply it.
+        """
         self._regions = regions
         self._lost = lost
         request = partial(ControlRequest, RecoverQuery(0, [], regions), MemberChanged)
@@ -227,7 +232,10 @@ class DeclareLostRequest(MembershipRequest):
 
     @override
     def on_refused(self, error: KvorumError) -> None:
-        """Remove only the destroyed nodes, because new nodes may have joined their region."""
+        """The region could not be declared lost, so remove its destroyed nodes one by one.
+
+        The rest of the region is left alone, because new nodes may have joined it.
+        """
         world = self._world
         for machine in self._lost:
             if machine.member in world.machines:

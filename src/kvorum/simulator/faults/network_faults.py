@@ -16,7 +16,8 @@ from kvorum.simulator.plans.plan import PlannedFault
 from kvorum.simulator.simulation import World
 
 Pairs = list[tuple[int, int]]
-STALL_MAX_US: Final = 300_000  # The longest time for which a stalling path stops.
+# The longest time for which the ``stalls`` fault blocks a network path at once.
+STALL_MAX_US: Final = 300_000
 
 
 def _cut(world: World, fault: PlannedFault, pairs: Pairs) -> None:
@@ -41,7 +42,7 @@ def _pick_pair(world: World, fault: PlannedFault) -> tuple[int, int] | None:
 
 
 def cut_one_way(world: World, fault: PlannedFault, random: Random) -> str:
-    """Cut one direction between two members."""
+    """Block the traffic from one member to another, but not in the opposite direction."""
     pair = _pick_pair(world, fault)
     if pair is None:
         return ""
@@ -69,7 +70,7 @@ def isolate(world: World, fault: PlannedFault, random: Random) -> str:
 
 
 def _split_sides(world: World, fault: PlannedFault, sides: dict[int, int]) -> str:
-    """Cut all paths between hosts on different sides."""
+    """Block all traffic between hosts that ``sides`` assigns to different groups."""
     pairs = [
         (host, target)
         for host, side in sides.items()
@@ -124,7 +125,7 @@ def ring_of_paths(world: World, fault: PlannedFault, random: Random) -> str:
 
 
 def apart(world: World, fault: PlannedFault, random: Random) -> str:
-    """Isolate all members from each other, and then restore the paths one by one."""
+    """Isolate all members from each other, and then reconnect them pair by pair."""
     pairs = list(combinations(world.machines, 2))
     random.shuffle(pairs)
     step = fault.duration // (2 * len(pairs) or 1)
@@ -201,7 +202,7 @@ def slow_paths(world: World, fault: PlannedFault, random: Random) -> str:
 
 
 def stalls(world: World, fault: PlannedFault, random: Random) -> str:
-    """Stall one path repeatedly for short periods."""
+    """Block the traffic between two members repeatedly, for short periods."""
     pair = _pick_pair(world, fault)
     if pair is None:
         return ""

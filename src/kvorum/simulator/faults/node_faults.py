@@ -41,8 +41,9 @@ def _running(world: World, fault: PlannedFault) -> Machine | None:
 def _single_node_fault(
     strike: Callable[[Machine], None], heal: Callable[[Machine], None]
 ) -> FaultFunction:
-    """Build a fault that applies ``strike`` to one running node and later undoes it
-    with ``heal``.
+    """Build a fault that affects one running node.
+
+    ``strike`` injects the fault, and ``heal`` undoes it later.
     """
 
     def disaster(world: World, fault: PlannedFault, random: Random) -> str:
@@ -69,7 +70,7 @@ def _all_nodes_fault(strike: Callable[[Machine], None]) -> FaultFunction:
 
 
 def kill_in_turn(world: World, fault: PlannedFault, random: Random) -> str:
-    """Kill a process as an event loop iteration ends, around its log write and its responses."""
+    """Kill a process just before or after it writes its log or sends its responses."""
     machine = _running(world, fault)
     if machine is None or machine.process is None:
         return ""
@@ -154,7 +155,8 @@ def wiped_disk(world: World, fault: PlannedFault, random: Random) -> str:
     machine = world.pick(fault.node)
     machine.kill()
     machine.wipe()
-    # No node still has the topology that declared a region lost, so the operator supplies the file.
+    # Every node has lost the topology that declared a region lost. An operator would start the
+    # wiped node with a saved copy of that topology, so do the same.
     if world.has_lost_removals:
         machine.topology = world.ring.topology
     world.until_healed(fault.duration, machine.start)
@@ -164,8 +166,8 @@ def wiped_disk(world: World, fault: PlannedFault, random: Random) -> str:
 def rolled_back_disk(world: World, fault: PlannedFault, random: Random) -> str:
     """Take a backup of a disk, and restore it later.
 
-    If the fault's ``amount`` is not zero, the backup is a disk image of a cleanly stopped node, and
-    the restored node is started ``amount`` times before it contacts any peer.
+    If the fault's ``amount`` is not zero, the backup is a disk image of a cleanly stopped node. The
+    restored node is then started ``amount`` times before it contacts any peer.
     """
     machine = _running(world, fault)
     if machine is None or machine.volatile:

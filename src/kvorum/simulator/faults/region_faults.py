@@ -26,7 +26,8 @@ if TYPE_CHECKING:
 def _machines(world: "World", fault: PlannedFault) -> "list[Machine]":
     """Return the machines in the faulty member's region, or none if there is no other region."""
     if len(world.ring.topology.regions) == 1:
-        return []  # The plan may have had a second region, which has left or is leaving.
+        # No other region remains. There may have been a second one, which has left or is leaving.
+        return []
     region = world.pick(fault.node).region
     machines = [machine for machine in world.machines.values() if machine.region == region]
     return machines if len(machines) < len(world.machines) else []

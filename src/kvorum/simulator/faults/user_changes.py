@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 FIRST_VISITOR: Final = 7001  # Host number of the first client that this module creates.
 USERS: Final = ("shop", "till", "clerk", "guest")
 STRANGER: Final = UserKey("eve", 1, None)
-CHANGES: Final = 10  # Number of changes per user.
+CHANGES: Final = 10  # The number of random changes to make for each user.
 VISITS: Final = 50
 IMPOSTORS: Final = 3
 # The actions on an existing user, with their relative weights.
@@ -71,7 +71,8 @@ class UserWorkload:
         self._names = USERS[: world.plan.users]
         self._logins: list[UserKey] = [STRANGER]
         self.checks = UserChecks(world)
-        # The clients, by key name and by the only member that each connects to.
+        # The test clients. Each uses one key and connects to one member, and is stored under that
+        # key name and member id.
         self._clients: dict[tuple[str, int], SimulatedClient] = {}
         self._hosts = FIRST_VISITOR
 
@@ -188,8 +189,8 @@ class UserWorkload:
         refused = isinstance(request.error, NotAllowed)
         world.schedule.tell(f"{login.name} at {member}: {request.error or 'served'}")
         if any(contact.rejected for contact in client.session.routes.given):
-            # A rejected client does not reconnect, but its key may become valid later, so discard
-            # the client.
+            # Discard the rejected client. It would never reconnect, whereas its key may become
+            # valid later and must then be tested with a new client.
             if self._clients.get((login.name, member)) is client:
                 del self._clients[login.name, member]
             client.call_session(lambda session: session.close())

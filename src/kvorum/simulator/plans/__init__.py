@@ -1,1 +1,4 @@
-"""Plans describe one simulation. They are generated from a seed, stored and shrunk."""
+"""Simulation plans: generating them from a seed, storing them, and minimizing failing ones.
+
+A plan lists the cluster, faults and operations of one simulation.
+"""

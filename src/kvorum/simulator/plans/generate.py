@@ -17,8 +17,8 @@ from kvorum.fault_points import POINTS
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.plan import SECOND, Distance, Plan, PlannedFault, PlannedWork, TablePlan
 
-# The cluster must keep all guarantees under the ``INSIDE`` faults. The ``OUTSIDE`` faults go beyond
-# the fault model, and may lose data.
+# The faults inside the fault model, under which the cluster must keep all of its guarantees. The
+# faults in ``OUTSIDE`` are allowed to lose data.
 INSIDE: Final = (
     "kill", "kill_in_turn", "kill_all", "power_loss", "power_loss_of_all", "pause", "cut_one_way",
     "cut_pair", "isolate", "split", "cut_client", "slow_paths", "slow_disk", "reset",
@@ -27,16 +27,19 @@ INSIDE: Final = (
 )  # fmt: skip
 OUTSIDE: Final = ("wiped_disk", "rolled_back_disk", "rot", "flipped_bit", "clock_far_off")
 
-LIVE_SHARE: Final = 0.25  # Share of the fault points that are enabled in each plan.
+# The share of the fault points (places in the code that can inject a fault) that each simulation
+# enables.
+LIVE_SHARE: Final = 0.25
 MEMBERS: Final = (3, 3, 3, 3, 3, 4, 5, 5, 6, 7, 8, 9, 1, 2)
-MOVING_SHARE: Final = 0.25  # Share of the plans in which members join and leave.
-DISTANT_SHARE: Final = 0.1  # Share of the plans whose members are in distant zones.
+MOVING_SHARE: Final = 0.25  # The share of simulations in which members join and leave.
+DISTANT_SHARE: Final = 0.1  # The share of simulations whose members are in distant zones.
 ZONES: Final = ("north", "south", "west")
-# Share of the plans with so many members that they do not form a full mesh.
+# The share of simulations with so many members that not every pair stays connected.
 LARGE_CLUSTER_SHARE: Final = 0.05
-# Share of the plans in which clients connect only to the addresses that they were given.
+# The share of simulations in which clients connect only to the addresses that they were given.
 ONLY_GIVEN_SHARE: Final = 0.25
-STARTED_BY_HAND_SHARE: Final = 0.5  # Share of the plans that set ``Plan.started_by_hand``.
+# The share of simulations whose nodes start one after another, as an operator would start them.
+STARTED_BY_HAND_SHARE: Final = 0.5
 LARGE_CLUSTER_SIZES: Final = (11, 13, 16)
 SEED_RANGE: Final = 1 << 32
 MILLISECOND: Final = 1_000
@@ -59,7 +62,7 @@ SHARES: Final = tuple(MIX.values())
 
 
 def draw_plan(seed: int) -> Plan:
-    """Generate the plan for a seed. The same seed always gives the same plan."""
+    """Generate the simulation plan for a seed. The same seed always gives the same plan."""
     random = Random(f"{seed}/plan")
     members = random.choice(MEMBERS)
     crowd = Random(f"{seed}/crowd")
@@ -177,7 +180,8 @@ def _draw_config(random: Random) -> NodeConfig:
         exchange_interval_ms=random.choice((300, 2_000, 5_000)),
         scrub_interval_s=random.choice((5, 60, 7 * 24 * 3600)),
         background_latency_limit_ms=random.choice((1, 20)),
-        # Dead members are replaced automatically only in plans with membership changes.
+        # Disable the automatic replacement of dead members. Only simulations with membership
+        # changes enable it.
         replace_after_s=0,
     )
 
@@ -243,9 +247,9 @@ def draw_fault(plan: Plan, random: Random, kind: str) -> PlannedFault:
         "clock_step": (random.randint(-allowed, allowed),),
         "clock_far_off": (random.randint(-FAR_OFF_SKEW_US, FAR_OFF_SKEW_US),),
         "reset": (1, 2, 3, 4),
-        # Never restore the image of a cleanly stopped node; only scripted tests do that. If every
-        # node that saw the later starts has also lost its disk, the image cannot be distinguished
-        # from the current disk.
+        # Never restore the disk image of a cleanly stopped node; only scripted tests do that. Such
+        # an image is detected only by peers that saw the node's later starts, and random faults
+        # could destroy the disks of all those peers.
         "rolled_back_disk": (0, 0, 0),
         "rot": (1, 2, 3),
         "stalls": (2, 5, 10),

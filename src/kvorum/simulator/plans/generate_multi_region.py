@@ -24,21 +24,25 @@ from kvorum.simulator.plans.plan import SECOND, Distance, Plan, PlannedFault, Ta
 from kvorum.simulator.workloads.atomic_table import TABLE
 
 REGIONS: Final = ("eu", "us")
-# Region names if the second region is added later. The first region has no explicit name then.
+# The region names for simulations in which the second region is added later. The first region is
+# then the default region, whose name is empty.
 FOUNDED: Final = ("", "us")
 REGION_DELAYS_MS: Final = (40, 80, 150)  # One-way delays between the regions, in milliseconds.
 SIZES: Final = (1, 2, 3, 3, 3, 3, 4, 5)  # Possible numbers of members per region.
-LARGE_REGION_SIZE: Final = 8  # Members per region if ``draw_plan`` generated a large cluster.
-FOUNDING_SHARE: Final = 0.25  # Share of the plans in which the second region is added under load.
-LONG_SHARE: Final = 0.2  # Share of the plans with a long network partition between the regions.
-LEAVING_SHARE: Final = 0.1  # Share of the plans in which a region is decommissioned.
-DECLARED_LOST_SHARE: Final = 0.15  # Share of the plans in which a region is declared lost.
+LARGE_REGION_SIZE: Final = 8  # The number of members per region in simulations of a large cluster.
+# The share of simulations in which the second region is added under load.
+FOUNDING_SHARE: Final = 0.25
+# The share of simulations with a long network partition between the regions.
+LONG_SHARE: Final = 0.2
+LEAVING_SHARE: Final = 0.1  # The share of simulations in which a region is decommissioned.
+DECLARED_LOST_SHARE: Final = 0.15  # The share of simulations in which a region is declared lost.
 # Possible durations of the network partition during which a region is declared lost.
 ISOLATION_DURATIONS_US: Final = (3 * SECOND, 10 * SECOND)
 DISK_LOSSES: Final = ("wiped_disk", "wiped_region", "rolled_back_disk", "flipped_bit")
 INSIDE: Final = ("cut_regions", "cut_regions", "cut_regions", "power_loss_of_region")
 
-# The shares of seeds with an atomic table: if the second region is added later, and otherwise.
+# The share of simulations with an atomic table, among those in which the second region is added
+# later. ``ATOMIC_SHARE`` applies to all others.
 ATOMIC_SHARE_ADDED: Final = 0.8
 ATOMIC_SHARE: Final = 0.15
 # These faults may lose the Raft logs, after which an atomic table's history is not linearizable.
@@ -46,11 +50,11 @@ LOG_LOSSES: Final = ("wiped_region", "leave_region", "lose_region", "give_up_reg
 
 
 def draw_regions(seed: int) -> Plan:
-    """Generate a plan with two regions whose round-trip time is 80 to 300 ms."""
+    """Generate a simulation plan with two regions whose round-trip time is 80 to 300 ms."""
     plan = draw_plan(seed)
     random = Random(f"{seed}/regions")
     size = random.choice(SIZES)
-    # Keep the cluster large enough that its members do not form a full mesh.
+    # Keep a large cluster large enough that not every pair of members stays connected.
     if plan.members in LARGE_CLUSTER_SIZES:
         size, plan.partitions, plan.n = LARGE_REGION_SIZE, 2, min(plan.n, 3)
     plan.founds_region = random.random() < FOUNDING_SHARE
@@ -78,8 +82,8 @@ def draw_regions(seed: int) -> Plan:
         faults.append(draw_fault(plan, random, "leave_region"))
     if random.random() < DECLARED_LOST_SHARE:
         plan.inside = False
-        # Leave out disk losses if a single disk may hold the declaration, because the operator
-        # would have to repeat it after that disk is lost.
+        # The declaration that a region is lost may be stored on only one disk. Leave out the faults
+        # that destroy disks, because the operator would otherwise have to repeat the declaration.
         if plan.n == 1 or plan.founds_region:
             faults = [item for item in faults if item.kind not in DISK_LOSSES]
         kind = random.choice(("lose_region", "give_up_region", "give_up_region"))
@@ -108,7 +112,7 @@ def _add_atomic_table(plan: Plan, random: Random) -> None:
 
 
 def _draw_long_isolation(plan: Plan, random: Random) -> PlannedFault:
-    """Lengthen the run, and return a fault that isolates the regions for most of it."""
+    """Lengthen the simulation, and return a fault that isolates the regions for most of it."""
     factor = random.choice((3, 6))
     plan.duration *= factor
     plan.work = tuple(replace(work, at=work.at * factor) for work in plan.work)

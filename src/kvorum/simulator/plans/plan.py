@@ -104,15 +104,17 @@ class Plan:
     duration: int = 0  # How long the workload runs and faults are injected.
     client_timeout: int = 20 * SECOND
     timer_slack: int = 0  # How late timers fire, as they would on a busy machine.
-    # Delay between a process waking up and its event loop iteration, which handles all input that
-    # has arrived by then.
+    # The delay between a process waking up and the start of its event loop iteration. The iteration
+    # handles all input that has arrived by then.
     gather: int = 50
     message_cost: int = 0  # CPU time that a process needs for one message.
     # CPU time for one unit of background work (see ``protocol/background_scheduler.py``).
     unit_cost: int = 0
-    # Whether all delays are constant and data is never split in transit, as golden scripts need.
+    # Whether all delays are constant and data is never split in transit. Tests that compare traces
+    # with stored copies need this.
     steady: bool = False
-    inside: bool = True  # Whether the plan has only faults under which all guarantees must hold.
+    # Whether all faults are inside the fault model, so that none of them is allowed to lose data.
+    inside: bool = True
     # Number of users whose permissions change (``faults/user_changes.py``). With 0, the cluster has
     # no authentication.
     users: int = 0
@@ -122,7 +124,9 @@ class Plan:
     # Whether clients connect only to the addresses that they were given, so that nodes must forward
     # requests.
     only_given: bool = False
-    points: tuple[str, ...] = ()  # The names of the enabled fault points.
+    # The names of the enabled fault points, which are places in the node's code that can inject a
+    # fault.
+    points: tuple[str, ...] = ()
     faults: tuple[PlannedFault, ...] = ()
     work: tuple[PlannedWork, ...] = ()
 

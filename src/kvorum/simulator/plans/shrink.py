@@ -39,7 +39,10 @@ class Shrinker:
     """Searches for a smaller plan that fails in the same way as the given plan."""
 
     def __init__(self, plan: Plan, result: Result, tell: Callable[[str], None]) -> None:
-        """``result`` must be a failed run of ``plan``. ``tell`` receives progress messages."""
+        """Prepare to minimize ``plan``, whose simulation failed with ``result``.
+
+        ``tell`` receives progress messages.
+        """
         self.plan = plan
         self.kind = kind_of(result.failures[0])
         self.trials = 0
@@ -93,14 +96,15 @@ class Shrinker:
             size //= 2
 
     def _reduce(self, smaller: Callable[[Plan], Iterator[Plan]]) -> None:
-        """Set one field to the smallest value with which the plan still fails."""
+        """Reduce one parameter to the smallest value with which the simulation still fails."""
         for candidate in smaller(self.plan):
             # Stop at the current value, because the remaining candidates are not smaller.
             if candidate == self.plan or self._try(candidate):
                 return
 
 
-# Each of the following functions yields plans with one aspect reduced, the smallest first.
+# Each of the following functions yields smaller variants of a simulation plan, the smallest first.
+# Each function reduces one parameter.
 
 
 def _tables(plan: Plan) -> Iterator[Plan]:

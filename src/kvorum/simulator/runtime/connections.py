@@ -78,7 +78,7 @@ class Connection(SessionConnection, Receiver):
             session.on_invalid(str(error), data)
 
     def note(self, payload: bytes) -> None:
-        """Count the messages in a received frame, from which its CPU time is computed."""
+        """Count the messages in a received frame. The simulated CPU time depends on this count."""
         self.process.messages += messages_in(payload)
 
     def finish(self, data: bytes) -> None:
@@ -125,8 +125,8 @@ class Connection(SessionConnection, Receiver):
         self.process.put_off[self] = None
 
     def go_on(self) -> None:
-        """Hook that resumes deferred input after all new input of the iteration has
-        been handled.
+        """Resume deferred input, after all new input of the event loop iteration
+        has been handled.
         """
 
     def flush(self) -> None:

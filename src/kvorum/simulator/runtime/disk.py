@@ -32,14 +32,15 @@ class _Content:
         self.number = number
         self.bytes = bytearray(content)
         self.synced = len(content)  # The number of bytes that are durable.
-        # The durable content from before a truncation that has not been synced yet.
+        # If the file was truncated and not synced since, this is its last durable content.
         self.before: bytes | None = None
         # After a failed sync, the offset from which no byte can become durable. Otherwise -1.
         self.doomed = -1
 
     def settle(self, size: int) -> None:
-        """Mark the first ``size`` bytes as durable, unless they were truncated or
-        failed to sync.
+        """Mark the first ``size`` bytes as durable.
+
+        Bytes that were truncated, or whose sync failed, are excluded.
         """
         size = min(size, len(self.bytes))
         if self.doomed >= 0:
@@ -116,7 +117,7 @@ class Disk(FileSystem):
         self._names: dict[str, _Content] = {}
         # The last synced state of the directory, followed by its state after each later change.
         self._history: list[dict[str, _Content]] = [{}]
-        # The number of directory changes before the first state in ``_history``.
+        # The number of directory changes that happened before the first state in ``_history``.
         self._forgotten = 0
         self._as_of: Moment | None = None
 
@@ -201,7 +202,7 @@ class Disk(FileSystem):
         return Moment(self._forgotten + len(self._history) - 1, sizes)
 
     def as_of(self, moment: Moment, job: Callable[[], None]) -> None:
-        """Run a job whose syncs began at ``moment`` and end now."""
+        """Run a job whose disk syncs make only the data durable that existed at ``moment``."""
         self._as_of = moment
         try:
             job()

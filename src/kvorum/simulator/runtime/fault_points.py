@@ -23,8 +23,9 @@ RESTART_PAUSES_US: Final = (
     20_000,
     200_000,
     1_000_000,
-)  # Possible pauses before the node is restarted.
-# Limits on how often disruptive points trigger, so that the node runs most of the time.
+)  # The possible delays before a node that crashed at a fault point is restarted.
+# The maximum number of times that each disruptive fault point triggers, so that the node runs most
+# of the time.
 HITS_MAX: Final = {
     "log.sync_fails": 3, "log.write_refused": 30, "put.before_replicate": 3,
     "reap.before_commit": 3, "reap.before_state": 3,

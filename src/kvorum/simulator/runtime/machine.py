@@ -81,14 +81,18 @@ class Snapshot(NamedTuple):
     disk: Disk
     records: dict[bytes, bytes]
     taken_at: int
-    losses: list[tuple[int, int]]  # The disk's ``Machine.losses`` at the time of the backup.
+    # The time intervals whose writes the disk had already lost when the backup was taken.
+    losses: list[tuple[int, int]]
 
 
 class Machine:
     """A simulated computer. ``process`` is the node that runs on it, or None if it is down."""
 
     def __init__(self, world: "NodeWorld", member: int, volatile: bool, topology: Topology) -> None:
-        """The node is started with ``topology``, but uses the one in its store if that is newer."""
+        """Create a machine whose node will be started with ``topology``.
+
+        If the node's store has a newer topology, the node uses that one.
+        """
         self.world = world
         self.member = member
         self.topology = topology
@@ -112,11 +116,13 @@ class Machine:
         self.skew = 0  # The error of the wall clock, in microseconds.
         self.slowness = 1  # The factor by which disk syncs are slowed down.
         self.copies: list[AcknowledgedCopy] = []
-        # By partition: when the member last became, or ceased to be, one of its write replicas.
+        # By partition: when the member last started or stopped receiving the partition's writes as
+        # a replica.
         self.role_changed_at: dict[int, int] = {}
         # The topologies that this node has applied, each with the time.
         self._applied_topologies: list[tuple[int, Topology]] = []
-        # By partition: the epoch in which the member was last removed from all of its roles.
+        # By partition: the topology epoch in which the partition was last taken away from this
+        # member completely.
         self.released_in_epoch: dict[int, int] = {}
         self.stopped_at = -1  # When the machine's last process ended, or -1.
         self.power_lost_at = -1
@@ -130,8 +136,9 @@ class Machine:
         self._applied_topologies.append((self.world.schedule.now, topology))
 
     def fewest_owners(self, key: bytes, since: int) -> int:
-        """Return the smallest number of owners that a key had in the node's topologies since a
-        time.
+        """Return the fewest owners that a key has had since the time ``since``.
+
+        Only the topologies that this node has applied are considered.
         """
         rings = [
             Ring(topology, self.member) for at, topology in self._applied_topologies if at >= since
@@ -315,7 +322,8 @@ class Machine:
         self.disk.free_bytes = UNLIMITED_BYTES
         self.engine = SimulatedEngine(self)
         self.engine.commit([], [], sorted(snapshot.records.items()))
-        # The backup may contain data that the disk lost after the backup was taken.
+        # Restoring the backup undoes any data loss that happened after it was taken, so reset the
+        # list of losses to that time.
         self.losses = snapshot.losses[:]
         self._destroyed(snapshot.taken_at)
         self.world.observer.on_restored(self, snapshot.taken_at)
@@ -344,15 +352,14 @@ class Machine:
         return any(since < moment <= until for since, until in self.losses)
 
     def has_forgotten(self, moment: int) -> bool:
-        """Return whether the data written at ``moment`` has been lost, from the disk or from
-        memory.
-        """
+        """Return whether the data written at ``moment`` has been lost from the disk or memory."""
         return self.has_lost(moment) or (self.volatile and self.stopped_at >= moment)
 
     def took_over(self, key: bytes, since: int) -> bool:
-        """Return whether the member became, or ceased to be, a write replica of a key since a time.
+        """Return whether the member has gained or lost a key's partition since ``since``.
 
-        Until it has caught up, its earlier data for the key may be in a hint or on other nodes.
+        Until the member has caught up with such a change, its earlier data for the key may be in a
+        hint or on other nodes.
         """
         return self.role_changed_at.get(self.world.ring.partition_of_engine_key(key), -1) >= since
 

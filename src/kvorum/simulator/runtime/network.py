@@ -63,8 +63,9 @@ class Path:
     steady: bool
     distance: int = 0  # Additional delay between zones or regions.
     slowness: int = 1
-    cuts: int = 0  # The number of faults that currently cut this path.
-    # The connection ends whose data is blocked by a cut, each with the time since when.
+    cuts: int = 0  # The number of faults that currently block this path.
+    # The connection ends whose data is held up because this path is blocked, each with the time at
+    # which that began.
     waiting: "list[tuple[End, int]]" = field(default_factory=list)
 
     def delay(self) -> int:
@@ -88,7 +89,8 @@ class End:
     other: "End" = field(init=False)
     owner: Receiver | None = None
     closed: bool = False  # Whether this side has stopped sending.
-    # Whether a cut has blocked this side's data, which has not been retransmitted yet.
+    # Whether this side's data was blocked by a network partition, and has not been retransmitted
+    # yet.
     held_up: bool = False
     scheduled: bool = False
     last: int = 0  # The arrival time of the last data in the queue.
@@ -117,10 +119,11 @@ class End:
             schedule.at(self.last, self.deliver)
 
     def deliver(self) -> None:
-        """Deliver the queued data whose arrival time has come, unless the path is cut."""
+        """Deliver the queued data whose arrival time has come, unless the path is blocked."""
         path = self.path
         if path.cuts:
-            # ``scheduled`` stays set, because ``Network.heal`` schedules the next delivery.
+            # Leave ``scheduled`` set. ``Network.heal`` schedules the next delivery when the path is
+            # unblocked.
             path.waiting.append((self, self.network.schedule.now))
             self.held_up = True
             return
@@ -222,7 +225,7 @@ class Network:
         self._listeners: dict[int, Callable[[End], None]] = {}
         self._down: dict[int, None] = {}  # The hosts that have no power.
         self._number = 0
-        self.sent_bytes = 0  # The total that all hosts have sent.
+        self.sent_bytes = 0  # The total number of bytes that all hosts have sent.
         self.connections: dict[int, tuple[End, End]] = {}
 
     def path(self, host: int, target: int) -> Path:
@@ -239,7 +242,7 @@ class Network:
     # Hosts.
 
     def listen(self, host: int, listener: Callable[[End], None] | None) -> None:
-        """Pass new connections to ``host`` to ``listener``, or refuse them if it is None."""
+        """Make ``listener`` accept the connections to ``host``. If it is None, refuse them."""
         if listener is None:
             self._listeners.pop(host, None)
         else:
@@ -253,8 +256,9 @@ class Network:
         self._listeners.pop(host, None)
 
     def power_on(self, host: int) -> None:
-        """Power a host on. Its connections from before the power loss are reset
-        shortly afterward.
+        """Power a host on.
+
+        Its connections from before the power loss are reset shortly afterward.
         """
         self._down.pop(host, None)
         for ends in list(self.connections.values()):

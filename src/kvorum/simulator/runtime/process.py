@@ -45,10 +45,10 @@ from kvorum.storage.wal import WalSyncTicket
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
 
-FLUSH_SLICE_DELAY_US: Final = 200  # Delay between two slices of a memtable flush.
+FLUSH_SLICE_DELAY_US: Final = 200  # The delay between two chunks of a memtable flush.
 ENGINE_FULL_PAUSE_US: Final = 100_000
 
-# Events that no injected fault can explain, and that therefore fail the run.
+# Log events that no injected fault can explain. If a node logs one, the simulation fails.
 UNEXPECTED_EVENTS: Final = ("bad_frames", "client_cut_off")
 ALIVE: Final = 0
 DIES_BEFORE_LOG: Final = 1
@@ -124,12 +124,14 @@ class Process:
         self.stopping: CleanShutdown | None = None
         # The write-ahead log position at which this process stored each dot.
         self.dot_positions: dict[bytes, int] = {}
-        self.hints_shed = 0  # The value of the eviction counter when a hint was last removed.
+        # The node's count of evicted hints when a hint was last removed. An increase shows that the
+        # next removal is an eviction.
+        self.hints_shed = 0
         # Whether a checker is reading the store, during which no fault point may trigger.
         self.is_being_inspected = False
         # The point in the next event loop iteration at which the process will be killed, if any.
         self.dies = ALIVE
-        self.peers: SimulatedPeers  # Assigned by ``begin``.
+        self.peers: SimulatedPeers  # The connections to other members. Set by ``begin``.
         self.unsent: list[Connection] = []
         # Connections whose remaining input is deferred until all new input has been handled.
         self.put_off: dict[Connection, None] = {}
@@ -140,9 +142,10 @@ class Process:
         self._sync_is_slow = False  # Whether the sync in progress began while the disk was slow.
         self._flushing = False
         self._refused_writes = RefusedWrites()
-        self.logged_at = self.schedule.now  # The last time at which all writes had reached the log.
+        # The last time at which all writes had reached the write-ahead log.
+        self.logged_at = self.schedule.now
         self.messages = 0  # The number of messages received so far.
-        # Whether the simulated CPU time of the current iteration is still passing.
+        # Whether an event loop iteration has run, but its simulated CPU time has not elapsed yet.
         self._in_turn = False
         # Jobs that wait for the end of the current iteration.
         self._after_turn: list[Callable[[], None]] = []
@@ -189,7 +192,8 @@ class Process:
         self.world.network.listen(self.machine.member, self._on_accepted)
         self.env.peers = self.peers = SimulatedPeers(self)
         topology = self.node.ring.topology
-        # The previous process stored this topology, but died before it could report it.
+        # Report the topology to the simulation now, because the previous process stored it but died
+        # before reporting it.
         if topology.epoch > self.world.ring.epoch:
             self.world.on_topology(self.machine, topology)
         self.wake(self.schedule.now)
@@ -200,8 +204,9 @@ class Process:
         SimulatedInboundConnection(self, end).session.begin()
 
     def arrived(self, connection: Connection, job: Callable[[bytes], None], data: bytes) -> None:
-        """Queue input for the next iteration, which skips it if the connection has
-        closed by then.
+        """Queue input for the next event loop iteration.
+
+        The input is skipped if the connection has closed by then.
         """
         if self.alive:
             self._inbox.append((connection, job, data))

@@ -30,8 +30,9 @@ class Schedule:
         self._generators: dict[str, Random] = {}
 
     def random_for(self, name: str) -> Random:
-        """Return the random generator with this name, which depends only on the
-        seed and the name.
+        """Return the random generator with this name.
+
+        Its sequence depends only on the seed and the name.
         """
         generator = self._generators.get(name)
         if generator is None:

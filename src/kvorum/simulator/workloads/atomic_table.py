@@ -44,10 +44,12 @@ if TYPE_CHECKING:
 TABLE: Final = "seats"
 TABLE_ID: Final = b"seats\0\0\0"
 OPTIONS: Final = PutOptions(retry=True), PutOptions()  # Puts alternate between these options.
-# Two attempts per node, because connecting to a remote region may use up the first one.
+# The number of attempts for a final read. This allows two per node, because the first may time out
+# while a connection to a remote region is being opened.
 READ_TRIES: Final = 16
 TIMEOUT_US: Final = 60 * SECOND
-# The operation on the atomic table that each kind of planned operation stands for.
+# Maps each kind of operation in the simulation plan to the corresponding operation on an atomic
+# table.
 KINDS: Final = {
     "get": "read", "reread": "read", "put": "swap", "update": "read and swap", "blind": "put",
     "delete": "remove", "remove": "claim",
@@ -106,7 +108,9 @@ class AtomicWorkload:
         # By put id: the index of its record, and the first machine to apply it.
         self._first_applied: dict[bytes, tuple[int, Machine]] = {}
         self.acknowledged: list[AcknowledgedWrite] = []
-        self.reaped: dict[bytes, int] = {}  # The highest log index that was reaped, by engine key.
+        # By engine key: the highest Raft log index of a record that was removed for good after a
+        # delete.
+        self.reaped: dict[bytes, int] = {}
         self._feed: FeedConsumer | None = None
 
     def create(self, table: TablePlan) -> None:
@@ -175,7 +179,7 @@ class AtomicWorkload:
     ) -> None:
         """Put a value, or delete the key if ``value`` is None.
 
-        ``known`` makes the write conditional.
+        If ``known`` is given, the write succeeds only if the key is still in that state.
         """
         context = None if known is None else known[0]
         options = OPTIONS[self._world.operations % 2]
@@ -291,7 +295,10 @@ class AtomicWorkload:
             )
 
     def on_delete(self, key: bytes, stored: bytes | None) -> None:
-        """Note a record that an owner removes. A tombstone is reaped once all regions have it."""
+        """Note that an owner has removed a record.
+
+        An owner removes a tombstone once all regions have it.
+        """
         if stored and written_by(record_of(stored))[1] is None:
             self.reaped[key] = max(self.reaped.get(key, -1), order_of(record_of(stored))[0])
 

@@ -118,7 +118,9 @@ class SimulatedClient(SimulatedIoAdapter):
 
     @property
     def may_move_home(self) -> bool:
-        """Whether the client uses a remote region although its own region has been added by now."""
+        """Whether the client should switch to its own region, which has been added
+        since it began.
+        """
         return self.region != self.home and self.home in self.world.ring.topology.regions
 
     def work(self, work: PlannedWork) -> None:
@@ -328,7 +330,10 @@ class SimulatedClient(SimulatedIoAdapter):
             self.call_session(lambda session: self._put(operation, found.context, value))
 
     def _is_checked(self, coordinator: int) -> bool:
-        """Return whether to check a response, which is skipped if its region was declared lost."""
+        """Return whether the checkers should see a response from this coordinator.
+
+        Responses from a region that was declared lost are not checked.
+        """
         return not self.world.all_machines[coordinator].is_declared_lost
 
     def _check_range(
@@ -352,8 +357,9 @@ class SimulatedClient(SimulatedIoAdapter):
                 world.checks.check_get(prefix + sort_key, table, name, operation.started_at, found)
             self.contexts[name] = found.context
         world.schedule.tell(f"{self.name} range {operation.name}: {len(shown)} rows")
-        # An omitted key does not show which replicas were read. Unless all nodes agreed on the
-        # topology, they may have been former owners with outdated data.
+        # The response does not say which replicas were read for an omitted key, so the ring is
+        # needed to find them. Unless all nodes agreed on the topology, former owners with outdated
+        # data may have been read.
         ring = self._ring_that_answered(request)
         agreed = world.agrees_since(operation.started_at)
         if ring is None or not agreed:
@@ -363,10 +369,10 @@ class SimulatedClient(SimulatedIoAdapter):
             world.checks.check_omitted_keys(prefix, shown, table, operation.started_at, ring, r)
 
     def _ring_that_answered(self, request: Request[Any]) -> Ring | None:
-        """Return the ring of the region that answered a range, or None if it cannot be judged.
+        """Return the ring of the region that served a range read, or None if that is uncertain.
 
-        A range need only show the writes of its own region. An empty response names no node, and
-        the session may no longer know which connection it came from.
+        A range read only has to include the writes of its own region. An empty response names no
+        node, and the session may no longer know which connection it came from.
         """
         if not self.world.plan.regions:
             return self.world.ring
