@@ -17,7 +17,9 @@ from kvorum.storage.write_buffer import Memtable, WriteBuffer, add_checksum, str
 CHUNK_RECORDS: Final = 1024
 CHUNK_BYTES: Final = 1 << 20
 
-_flush_marker = Struct("<QQ")  # The flush marker: start count and WAL position.
+# The flush marker records in the engine how far the write-ahead log has been flushed. It consists
+# of the node's start count and a log position.
+_flush_marker = Struct("<QQ")
 
 
 class MemtableFlush:
@@ -43,7 +45,8 @@ class MemtableFlush:
         self._chunk: list[bytes] = []  # The keys of the chunk that is being committed.
         self._remaining = len(frozen.entries)
         self._trusted = engine.capabilities.trusted
-        # The flush marker is committed with the last chunk.
+        # The marker that records how far the write-ahead log has been flushed. It is committed with
+        # the last chunk.
         self._marker = (
             encode_flush_marker(frozen.start_count, frozen.position) if frozen.start_count else b""
         )
@@ -90,7 +93,7 @@ class MemtableFlush:
                 break
 
     def _step_drop(self) -> None:
-        """Remove one chunk of keys from the first dropped range."""
+        """Delete one chunk of keys from the first key range that the memtable has dropped."""
         lo, hi = self._drops[0]
         rows = self._engine.scan(lo, hi, CHUNK_RECORDS)
         if rows:
@@ -107,7 +110,10 @@ def encode_flush_marker(start_count: int, position: int) -> bytes:
 
 
 def flushed_up_to(engine: Engine) -> tuple[int, int]:
-    """Return the start count and WAL position of the engine's flush marker, or zeros if absent."""
+    """Return the start count and the WAL position up to which the engine has all writes.
+
+    Both are 0 if the engine has no flush marker.
+    """
     marker = strip_checksum(KEY_FLUSHED, engine.get(KEY_FLUSHED) or b"")
     if len(marker) != _flush_marker.size:
         return (0, 0)

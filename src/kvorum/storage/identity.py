@@ -33,11 +33,14 @@ CLEAN_STOP_FILE: Final = "clean-stop"
 CHECKPOINT_FILE: Final = "parting"
 MAGIC: Final = b"kvorum p"
 FORMAT: Final = 1
-# The format of an identity that names its engine, which is needed for any engine but the default.
+# The version of the identity file's format that includes the name of the storage engine. It is
+# needed for any engine but the default.
 FORMAT_WITH_ENGINE: Final = 2
 DEFAULT_ENGINE: Final = "lmdb"
 
-EARLIER_NONCES_MAX: Final = 200  # The number of earlier starts whose nonces are kept.
+# Each start of the node has a random nonce. The identity file keeps the nonces of this many earlier
+# starts.
+EARLIER_NONCES_MAX: Final = 200
 
 _checkpoint_header = Struct(
     "<8s8sQQ"
@@ -57,9 +60,12 @@ class Identity(msgspec.Struct, frozen=True, omit_defaults=True):
     cluster: str  # All ids in this file are hexadecimal.
     member: int
     name: str
-    # The data id, which is generated once per directory and also stored in the WAL and the engine.
+    # The random id of this data directory. The WAL and the engine store it too, so that files from
+    # another directory are detected.
     data: str
-    store: str  # The store id, which is replaced whenever the store may have lost a write.
+    # The random id under which this store creates versions. It is replaced whenever the store may
+    # have lost a write, so that no version id is used twice.
+    store: str
     start_count: int
     nonce: str
     engine: str = DEFAULT_ENGINE  # The engine that stores this directory's records.
@@ -86,7 +92,7 @@ def for_next_start(identity: Identity, name: str, nonce: bytes) -> Identity:
 
 
 class CleanStop(msgspec.Struct, frozen=True):
-    """The content of the clean-stop marker."""
+    """The content of the marker file that a node writes at the end of a clean shutdown."""
 
     format: int
     store: str
@@ -212,14 +218,17 @@ def write_clean_stop(
 
 
 def write_checkpoint(files: FileSystem, identity: Identity, position: int, content: bytes) -> None:
-    """Write ``content`` to the checkpoint file, for use by the next start."""
+    """Save in-memory state (``content``) at a clean shutdown, for use by the next start."""
     head = _checkpoint_header.pack(MAGIC, identity.store_id, identity.start_count, position)
     body = head + content
     files.replace(CHECKPOINT_FILE, body + crc32(body).to_bytes(4, "little"))
 
 
 def take_checkpoint(files: FileSystem, marker: CleanStop | None) -> bytes:
-    """Remove the checkpoint file. Return its content if it matches ``marker``, or else ``b""``."""
+    """Read and remove the file with the state that was saved at the last clean shutdown.
+
+    Returns ``b""`` unless the file belongs to the shutdown that ``marker`` describes.
+    """
     if CHECKPOINT_FILE not in files.names():
         return b""
     data = files.read(CHECKPOINT_FILE)

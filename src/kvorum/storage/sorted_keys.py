@@ -14,7 +14,8 @@ from collections.abc import Iterator
 from itertools import chain, islice
 from typing import Final
 
-# The initial length of a part. A part is split when it reaches twice this length.
+# The sorted keys are kept in sublists (parts) of this initial length. A part is split when it
+# reaches twice this length.
 PART_KEYS: Final = 512
 UNSORTED_KEYS_MAX: Final = (
     64  # The number of new keys that may remain unsorted until the next scan.

@@ -60,7 +60,7 @@ class WalSyncTicket:
         self._system = system
         self._files = files
         self._folder = folder
-        # This sync also completes a segment that is no longer being written.
+        # Whether this sync includes an older segment that is no longer being written.
         self.rotated = len(files) > 1
         self.position = position
         self.removable = removable
@@ -78,7 +78,9 @@ class WalSyncTicket:
             except FileNotFoundError:
                 pass  # The segment has already been removed.
             except OSError:
-                return  # An obsolete segment only wastes space, and the next sync tries again.
+                # Ignore a segment that cannot be removed. It only wastes space, and the next sync
+                # tries again.
+                return
             self.removed += 1
 
 
@@ -107,8 +109,8 @@ class WriteAheadLog:
         self._closing: list[LogFile] = []  # Completed segments that have not been synced yet.
         self._names = list(replayed.names)
         self._obsolete: list[str] = []  # Segments to remove, oldest first.
-        # The oldest obsolete segment could not be removed, so obsolete segments alone do not
-        # trigger another sync.
+        # Whether removing the oldest obsolete segment failed. While this is set, no sync is started
+        # just to remove segments.
         self._removal_failed = False
         self._in_flight = False
         self._folder_changed = False
@@ -223,9 +225,9 @@ class WriteAheadLog:
             for file in self._closing:
                 file.close()
             self._closing.clear()
-            # This empty frame records that the previous segment is durable. Without it, damage at
-            # the end of that segment would look like a tail torn by a power loss (see
-            # ``wal_replay.py``).
+            # Write an empty frame to record that the previous segment is on disk. Without it,
+            # replay would mistake corruption at the end of that segment for a write that a power
+            # loss interrupted (see ``wal_replay.py``).
             self._write_frame(b"", 0)
 
     def rotate(self) -> bool:
@@ -242,8 +244,9 @@ class WriteAheadLog:
         return True
 
     def retire_before(self, number: int) -> None:
-        """Schedule the removal of all segments below ``number``, whose entries have
-        been flushed.
+        """Schedule the removal of all segments below ``number``.
+
+        Their entries must have been flushed to the engine.
         """
         last = segment_name(number)
         while self._names and self._names[0] < last:

@@ -69,7 +69,8 @@ class Segment(NamedTuple):
     end: int  # The position of the segment's last valid entry.
     good_bytes: int
     frames: list[tuple[int, int]]  # The offset and length of the body of each valid frame.
-    durable: int  # The highest durable position that any of the frames records.
+    # The highest WAL position that any frame in the segment reports as synced to disk.
+    durable: int
 
 
 def segment_name(number: int) -> str:
@@ -87,7 +88,11 @@ def segment_number(name: str) -> int:
 
 
 def frame_crc(salt: int, first: int, durable: int, count: int, body: bytes) -> int:
-    """Return a frame's checksum. The salt prevents a frame inside a value from looking valid."""
+    """Return a frame's checksum.
+
+    The segment's random salt is included, so that a stored value that contains a copy of a frame is
+    not mistaken for a real frame.
+    """
     return crc32(body, crc32(frame_fields.pack(first, durable, count), salt))
 
 
@@ -110,7 +115,7 @@ def _frame_at(data: bytes, offset: int, salt: int) -> tuple[int, int, int, int] 
 
 
 def _find_later_frame(data: bytes, offset: int, salt: int, position: int) -> int:
-    """Return the offset of a later frame that records ``position`` as durable, or -1."""
+    """Return the offset of a later frame which says that ``position`` was synced, or -1."""
     candidate = data.find(FRAME_MAGIC, offset + 1)
     while candidate >= 0:
         frame = _frame_at(data, candidate, salt)
@@ -150,7 +155,7 @@ def read_segment(name: str, data: bytes, data_id: bytes) -> Segment | None:
         )
     if crc32(data[: SEGMENT_HEADER_BYTES - 4]) != crc or magic != SEGMENT_MAGIC:
         if FRAME_MAGIC not in data:
-            # The segment was torn while being created, before any frame reached the disk.
+            # A crash interrupted the creation of this segment, before any frame reached the disk.
             return None
         raise _damaged(name, 0, "the header's checksum is wrong")
     if header_data_id != data_id:
@@ -200,7 +205,8 @@ class ReplayResult(NamedTuple):
     position: int
     last_number: int  # The highest segment number in use.
     names: list[str]  # The names of the segments, oldest first.
-    cut_bytes: int  # The number of bytes of torn tails that were removed.
+    # The number of incompletely written bytes that were removed from the end of the WAL.
+    cut_bytes: int
 
 
 def replay(files: FileSystem, data_id: bytes, apply: Apply, known: int = 0) -> ReplayResult:
@@ -269,7 +275,9 @@ def _refuse_if_durable(
 def _discard(files: FileSystem, names: list[str]) -> int:
     """Remove segments that were never durable, newest first, and return their total size."""
     size = 0
-    for name in reversed(names):  # With this order, a crash between two removals leaves no gap.
+    # Remove the newest segment first, so that a crash between two removals leaves no gap in the
+    # log.
+    for name in reversed(names):
         size += len(files.read(name).rstrip(b"\0"))
         files.remove(name)
     return size

@@ -40,14 +40,17 @@ from kvorum.storage.sorted_keys import SortedKeys
 from kvorum.storage.wal import WalSyncTicket, WriteAheadLog
 from kvorum.storage.wal_replay import DELETE, DROP, PUT
 
-# A memtable value which means that the key was deleted. It masks the layers below.
+# A memtable value which means that the key was deleted. It hides any older value in the frozen
+# memtable or the engine.
 DELETED: Final = b""
 QUARANTINED: Final = b""  # The result of `get` for a record that exists but is damaged.
-# The number of quarantined keys that are remembered. Additional ones are only counted.
+# The maximum number of keys of damaged records that are remembered. Additional ones are only
+# counted.
 QUARANTINE_MAX: Final = 4096
 # Recent engine reads are cached, because most keys are read twice in quick succession: by a
 # client's get, and again by the following put.
-READ_CACHE_KEYS: Final = 4096  # The capacity of each of the cache's two generations.
+# The cache consists of a current and a previous dict, each with up to this many keys.
+READ_CACHE_KEYS: Final = 4096
 CACHED_RECORD_BYTES_MAX: Final = 1024  # Larger records are not cached.
 ABSENT: Final = b""  # A cache value which means that the engine has no such key.
 
@@ -131,10 +134,11 @@ class Memtable:
         # The remaining attributes are set when the memtable is frozen.
         self.position = 0  # The position of the last entry, which must be durable before the flush.
         self.next_segment = 0  # The memtable's entries are in the WAL segments below this number.
-        self.start_count = 0  # The store's start count, for the flush marker.
+        # How many times the store has been started. The flush records this number in the engine.
+        self.start_count = 0
 
     def hides(self, key: bytes) -> bool:
-        """Return whether this memtable masks the key in the layers below it."""
+        """Return whether this memtable overrides any older value of the key."""
         return key in self.entries or _is_dropped(self.drops, key)
 
 
@@ -178,18 +182,21 @@ class WriteBuffer:
         self.limit_bytes = limit_bytes
         self._engine_get = engine.get
         self._trusted = engine.capabilities.trusted
-        # A trusted engine is already an in-memory dict, so a cache would not help.
+        # An engine that is marked as trusted is an in-memory dict, so caching its reads would not
+        # help.
         self._caches_reads = not self._trusted
-        self._cache: dict[bytes, bytes] = {}  # The current generation of the read cache.
-        self._old_cache: dict[bytes, bytes] = {}  # The previous generation of the read cache.
+        # The most recently cached engine reads. When this dict is full, it becomes ``_old_cache``.
+        self._cache: dict[bytes, bytes] = {}
+        # The engine reads that were cached before the current ``_cache`` was started.
+        self._old_cache: dict[bytes, bytes] = {}
         self._active = Memtable()
         self.frozen: Memtable | None = None
         self.position = 0
-        # The store's start count, which is written to the engine in flush markers.
+        # How many times the store has been started. Each flush records this number in the engine.
         self.start_count = 0
-        # If the last engine read failed for a transient reason, so that the record may be intact,
-        # this is the reason. Callers cannot ask the engine instead, because it may have recovered
-        # since.
+        # The reason why the last engine read failed, if the failure was transient and the record
+        # may therefore be intact. It is saved here because the engine may have recovered by the
+        # time a caller asks.
         self.unavailable_reason = ""
         # The reason why the last flush failed, while the flush is being retried.
         self.flush_error = ""
@@ -251,7 +258,7 @@ class WriteBuffer:
     # Reading.
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the stored record, None if there is none, or ``b""`` if it is quarantined."""
+        """Return the stored record, None if there is none, or ``b""`` if it is damaged."""
         active = self._active
         entry = active.entries.get(key)
         if entry is not None:
@@ -310,7 +317,8 @@ class WriteBuffer:
         """
         rows: list[tuple[bytes, bytes]] = []
         size = 0
-        # The stride doubles at each step, so that long runs of deleted keys are skipped quickly.
+        # The number of keys to examine doubles at each step, so that long sequences of deleted keys
+        # are skipped quickly.
         stride = 1
         while lo < hi and len(rows) < limit:
             step_rows, low, high = self._scan_once(
@@ -331,9 +339,10 @@ class WriteBuffer:
     def _scan_once(
         self, lo: bytes, hi: bytes, limit: int, reverse: bool, most_bytes: int
     ) -> tuple[list[tuple[bytes, bytes]], bytes, bytes]:
-        """Merge all layers over the first part of a range, or the last part with ``reverse``.
+        """Scan the first part of a range, merging the memtables and the engine.
 
-        Returns the rows, and the start and end of the part for which the rows are complete.
+        With ``reverse``, the last part is scanned. Returns the rows, and the start and end of the
+        part for which the rows are complete.
         """
         engine_rows: Rows = []
         active, frozen = self._active, self.frozen
@@ -343,7 +352,9 @@ class WriteBuffer:
         ):
             engine_rows = self.engine.scan(lo, hi, limit, reverse, most_bytes)
         if len(engine_rows) == limit or sum(len(stored) for _, stored in engine_rows) > most_bytes:
-            lo, hi = _up_to(engine_rows[-1][0], lo, hi, reverse)  # The engine may have more rows.
+            # The engine may have more rows, so the result is complete only up to the last one that
+            # it returned.
+            lo, hi = _up_to(engine_rows[-1][0], lo, hi, reverse)
         active_keys = active.order.between(lo, hi, limit, reverse)
         if len(active_keys) == limit:
             lo, hi = _up_to(active_keys[-1], lo, hi, reverse)
@@ -379,7 +390,9 @@ class WriteBuffer:
             len(engine_rows) >= limit
             or sum([len(stored) for _, stored in engine_rows]) > most_bytes
         ):
-            end = engine_rows[-1][0] + b"\0"  # The engine may have more rows.
+            # The engine may have more rows, so the result is complete only up to the last one that
+            # it returned.
+            end = engine_rows[-1][0] + b"\0"
         merged = dict(engine_rows if self._trusted else self._checked(engine_rows))
         for memtable in (self.frozen, self._active):
             if memtable is None or not (memtable.entries or memtable.drops):
@@ -393,7 +406,9 @@ class WriteBuffer:
                     merged[key] = memtable.entries[key]
                     left -= 1
                     if not left:
-                        end = key + b"\0"  # The memtable may have more rows.
+                        # The memtable may have more rows, so the result is complete only up to this
+                        # key.
+                        end = key + b"\0"
         rows: Rows = []
         size = 0
         for key in sorted([key for key in merged if key < end and merged[key]]):
@@ -406,7 +421,8 @@ class WriteBuffer:
     def _checked(self, engine_rows: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
         """Verify and remove the checksums of rows from the engine.
 
-        Damaged rows are omitted. They are also quarantined, unless a memtable masks them.
+        Damaged rows are omitted. They are also quarantined, unless a memtable has a newer value or
+        a delete for their key.
         """
         intact = []
         for key, stored in engine_rows:
@@ -418,7 +434,7 @@ class WriteBuffer:
         return intact
 
     def _hidden(self, key: bytes) -> bool:
-        """Return whether a memtable masks the engine's value of a key."""
+        """Return whether a memtable has a newer value or a delete for a key in the engine."""
         frozen = self.frozen
         return self._active.hides(key) or (frozen is not None and frozen.hides(key))
 
@@ -515,13 +531,17 @@ class WriteBuffer:
 
     @property
     def wants_freeze(self) -> bool:
-        """Whether the active memtable is large enough to freeze, and no other
-        memtable is frozen.
+        """Whether the active memtable is full and can be frozen for flushing.
+
+        Only one memtable can be frozen at a time.
         """
         return self._active.bytes >= self.freeze_bytes and self.frozen is None
 
     def freeze(self) -> bool:
-        """Freeze the active memtable between two iterations. Return False if not possible now."""
+        """Freeze the active memtable for flushing. Return False if that is not possible now.
+
+        This must be called between two event loop iterations.
+        """
         if self.frozen is not None or self.empty:
             return False
         if self.log is not None and (

@@ -50,15 +50,20 @@ OP_HINT: Final = 3  # Keep the record in the body as a hint for an unreachable o
 # Merge all records in the body, which belong to one partition and are sorted by key.
 OP_RUN: Final = 4
 OP_RANGE: Final = 5  # Compare a range of records. The body is a ``RangeChunkQuery``.
-OP_BULK: Final = 6  # Like ``OP_RUN``, but responds with ``DIFFERS``. Only older releases send it.
+# Merge several records like ``OP_RUN``, but respond with the status ``DIFFERS``. Only older
+# releases send this operation.
+OP_BULK: Final = 6
 OP_APPEND_ENTRIES: Final = (
     7  # Raft's AppendEntries for the partition's log (``features/atomic/raft/``).
 )
 # A put from another region, which the receiver also replicates within its own region.
 OP_CROSS_REGION_PUT: Final = 8
 
-WANTS_SYNC_ACK: Final = 1  # Flag of a batch: a request is waiting for the sync ack.
-NO_SYNC_ACK: Final = 1  # Flag of a response: the requested sync ack will not be sent.
+# Flag of a batch: the sender wants a second acknowledgment (sync ack) once the writes are on disk.
+WANTS_SYNC_ACK: Final = 1
+# Flag of a response: the receiver will not send the requested acknowledgment that the writes are on
+# disk.
+NO_SYNC_ACK: Final = 1
 
 # The status codes in the response to a batch.
 OK: Final = 0  # A put was stored, or a get found no record.
@@ -67,22 +72,26 @@ LATER: Final = 2  # The operation was postponed, and the sender should retry it.
 RECORD_DAMAGED: Final = 3  # A get found that the receiver's record is damaged.
 OVERLOADED: Final = 4  # The receiver has reached a resource limit.
 UNWRITABLE: Final = 5  # The receiver's disk is full or has failed.
-# The sender's reap generation is out of date. The payload is the receiver's generation (u64) and
-# the last generation that removed data (u64).
+# The sender has missed a round of tombstone removal, so its record may contain deleted values. The
+# payload is the receiver's reap generation, which counts these rounds (u64), and the last
+# generation that removed data (u64).
 STALE_GENERATION: Final = 6
-# The receiver has a newer epoch of the partition, which is the payload (u32).
+# The sender's topology is out of date. The payload is the epoch in which the receiver's assignment
+# of the partition last changed (u32).
 OTHER_EPOCH: Final = 7
 NOT_ASSIGNED: Final = 8  # The partition is not assigned to the receiver, or the table was dropped.
 # The record is large, so the get must be repeated on the connection for large records.
 USE_LARGE_CONNECTION: Final = 9
 MALFORMED: Final = 10
 NOT_READY: Final = 11  # The receiver does not serve the partition yet. Try another replica.
-# Like ``RECORD``, but the receiver is catching up and may lack acknowledged writes.
+# A get found a record, but the receiver is still catching up on missed writes, so the record may be
+# outdated.
 RECORD_CATCHING_UP: Final = 12
-# A get found no record, but the receiver is catching up and may lack acknowledged writes.
+# A get found no record, but the receiver is still catching up on missed writes, so the record may
+# exist elsewhere.
 NO_RECORD_CATCHING_UP: Final = 13
-# The compared range differs, and the payload is a ``RangeChunkResponse``. If there are no
-# differences, the status is ``OK``.
+# The receiver's records in the requested key range differ from the sender's. The payload is a
+# ``RangeChunkResponse`` with the differences. If there are none, the status is ``OK``.
 RANGE_CHUNK: Final = 14
 # The records of an ``OP_BULK`` were stored, but may have been merged with other values.
 DIFFERS: Final = 15
@@ -113,12 +122,17 @@ _hint: Final = Struct("<HBB")
 _pack_hint: Final = _hint.pack
 unpack_hint: Final[Unpack[tuple[int, int, int]]] = _hint.unpack_from
 HINT_BYTES: Final = _hint.size
-# Size of the length and generation fields that precede each payload in a response.
+# The size of the two fields that precede each payload in a response: its length and its reap
+# generation.
 PAYLOAD_HEADER_BYTES: Final = 12
 
 
 def pack_put(key: bytes, copy: bytes, epoch: int, generation: int, op: int = OP_PUT) -> bytes:
-    """Encode a put of a stored record as a batch operation, omitting this node's local actor."""
+    """Encode a put of a stored record as a batch operation.
+
+    The header field for this node's own last write of the key is cleared, because it is private to
+    the store.
+    """
     writer = _start_op(op, key, len(copy), epoch, generation)
     write_i32_le(writer, read_i32_le(copy, 0))
     writer.write(NO_LOCAL_DOT)
@@ -159,8 +173,9 @@ def pack_range(key: bytes, query: bytes, epoch: int, generation: int) -> bytes:
 
 
 def pack_append_entries(key: bytes, body: bytes, epoch: int) -> bytes:
-    """Encode a Raft AppendEntries request as a batch operation. ``key`` identifies
-    the partition.
+    """Encode a Raft AppendEntries request as a batch operation.
+
+    ``key`` identifies the partition.
     """
     return _start_op(OP_APPEND_ENTRIES, key, len(body), epoch, 0).getvalue() + body
 
@@ -186,7 +201,11 @@ class ReplyHandler(ABC):
 
     @abstractmethod
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
-        """Called with the peer's record or ``RangeChunkResponse``, read under ``generation``."""
+        """Called with the peer's record, or with its response to a range comparison.
+
+        ``generation`` is the peer's reap generation (its count of tombstone removal rounds) when it
+        read the data.
+        """
 
     @abstractmethod
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
@@ -300,15 +319,16 @@ class Link:
         # peer is down.
         self.on_demand = False
         self.last_response_at = 0  # The time at which the last response arrived.
-        # For each owner, the time until which the peer is sent no hints for that owner, because it
-        # had no space for them.
+        # For each owner: the time until which this peer is sent no hints for that owner. The peer
+        # has refused such hints for lack of space.
         self.hints_refused_until: dict[int, int] = {}
         # The maximum size of the current batch, which is the queue limit minus the size of all
         # batches without a response. It is -1 while there is no connection.
         self._capacity = -1
         self.in_flight: deque[Batch] = deque()
         self.awaiting_sync_ack: deque[Batch] = deque()
-        # Handlers that received ``LATER``. They retry at the next sweep.
+        # Handlers whose operations the peer postponed. They retry at the next periodic call of
+        # ``sweep``.
         self.to_retry: list[ReplyHandler] = []
         # Handlers that are waiting for the peer to come back, each with the time at which it called
         # ``wait``.
@@ -319,8 +339,8 @@ class Link:
             False  # The peer has refused an operation because it has a newer topology.
         )
         self.ranges = False  # The peer supports ``OP_RANGE`` and ``OP_BULK``.
-        # Batches that were sent before this time are left out of the latency statistics, because
-        # they were delayed together with a batch that has already been counted.
+        # Batches that were sent before this time are left out of the latency statistics. They were
+        # held up by the same delay as a batch that has already been counted.
         self._late_until = 0
         self._dirty = dirty
         self._in_use = in_use
@@ -338,7 +358,7 @@ class Link:
         return self.queue_bytes_max - self._capacity + self._bytes if self.connected else 0
 
     def open(self, now: int) -> None:
-        """Reset the link's state for a newly opened connection."""
+        """Reset the state that belongs to a connection, because a new one has been opened."""
         assert not self.connected
         self._capacity = self.queue_bytes_max
         self.connected = True
@@ -356,14 +376,16 @@ class Link:
 
     @property
     def is_only_probed(self) -> bool:
-        """Whether no request is waiting for the peer. A ``probe`` may still be in flight."""
+        """Whether no request is waiting for the peer, apart from an empty test
+        batch (``probe``).
+        """
         return not (
             self.to_retry or self.waiters or any(batch.handlers for batch in self.in_flight)
         )
 
     @property
     def is_idle(self) -> bool:
-        """Whether the link has no pending work, so that it needs no periodic check."""
+        """Whether nothing is pending for this peer, so that its timeouts need not be checked."""
         return not (
             self.in_flight
             or self._handlers
@@ -381,9 +403,10 @@ class Link:
         return now - max(self.last_response_at, self.in_flight[0].sent_at) >= STALLED_AFTER_US
 
     def check_recovered(self) -> bool:
-        """Return True once when a peer that may have missed puts can accept them again.
+        """Return whether a peer that may have missed puts has just become able to accept them.
 
-        That is the case when the peer is responding and at least half of the queue is free.
+        That is the case when the peer is responding and at least half of the queue is free. Each
+        recovery is reported only once.
         """
         if (
             not self.missed_puts
@@ -395,8 +418,9 @@ class Link:
         return True
 
     def on_hint_refused(self, owner: int, now: int, until: int) -> None:
-        """Record that the peer has no space for hints for ``owner``, and send it none before
-        ``until``.
+        """Record that the peer has no space for hints for ``owner``.
+
+        The peer is sent no hints for that owner before ``until``.
         """
         refused = {other: end for other, end in self.hints_refused_until.items() if end > now}
         refused[owner] = until
@@ -409,7 +433,7 @@ class Link:
     def put(
         self, key: bytes, copy: bytes, epoch: int, generation: int, handler: ReplyHandler
     ) -> bool:
-        """Queue a put of an unmodified stored record. Return False if disconnected or full."""
+        """Queue a put of a stored record. Return False if disconnected or the queue is full."""
         writer = _start_op(OP_PUT, key, len(copy), epoch, generation)
         writer.write(copy)
         return self.send_put_op(writer.getvalue(), handler)
@@ -464,7 +488,10 @@ class Link:
         self._in_use[self.peer] = None
 
     def request_connection(self) -> None:
-        """Ask the driver to connect to an on-demand peer before any operation is queued."""
+        """Ask the event loop to connect to a peer that has no permanent connection.
+
+        This lets the connection be opened before any operation is queued.
+        """
         self._dirty.append(self)
 
     def divert(self, handler: ReplyHandler, to: ReplyHandler) -> bool:
@@ -481,7 +508,7 @@ class Link:
         return diverted
 
     def probe(self) -> None:
-        """Send an empty batch over an idle link, to test the connection and measure its latency."""
+        """Send an empty batch to an idle peer, to test the connection and measure its latency."""
         if self.connected and not self.in_flight and not self._handlers and not self._unsent:
             self._dirty.append(self)
             self._in_use[self.peer] = None
@@ -503,8 +530,8 @@ class Link:
         self._wants_sync_ack = False
 
     def take_frames(self, now: int) -> list[bytes]:
-        """Remove and return the queued frames, for the driver to write at the end
-        of the iteration.
+        """Remove and return the queued frames, which are sent when the event loop
+        iteration ends.
         """
         if self._handlers:
             self._close_batch()
@@ -556,7 +583,8 @@ class Link:
         handlers = batch.handlers
         position = HEAD_BYTES + len(statuses)
         size = len(payload)
-        acked: list[ReplyHandler] = []  # Handlers that may still receive a sync ack.
+        # The handlers of successful writes, which may still be told that their write is on disk.
+        acked: list[ReplyHandler] = []
         index = 0
         for status in statuses:
             handler = handlers[index]
@@ -601,9 +629,7 @@ class Link:
         self.in_flight.appendleft(batch)
 
     def on_sync_ack(self, payload: bytes) -> None:
-        """Handle a sync ack, which confirms that all batches up to its number are on the peer's
-        disk.
-        """
+        """Handle the peer's confirmation that all batches up to some number are on its disk."""
         if len(payload) != HEAD_BYTES:
             raise FrameInvalid("a peer's confirmation that writes are on disk has the wrong length")
         number = int(unpack_head(payload, 0)[3])
@@ -671,8 +697,9 @@ class Link:
                 handler.on_unresponsive(self.peer)
 
     def close(self) -> None:
-        """Handle a closed connection by notifying all handlers that await a
-        response or sync ack.
+        """Handle a closed connection: notify all handlers that are still waiting for a response.
+
+        This includes handlers that only wait for the confirmation that their write is on disk.
         """
         if not self.connected:
             return
@@ -693,5 +720,7 @@ class Link:
         handlers = [handler for batch in batches for handler in batch.handlers] + handlers
         waiting = {handler for _, handler in self.waiters}
         for handler in handlers:
-            if handler not in waiting:  # A waiting handler retries on the next connection instead.
+            # Do not fail a handler that is waiting for the peer to come back. It retries on the
+            # next connection.
+            if handler not in waiting:
                 handler.on_lost(self.peer)

@@ -39,12 +39,13 @@ FORWARDED: Final = 2
 READ_FIRST: Final = 4
 # Put flag: if the outcome is unknown at one node, the put may be retried at another.
 REPEATABLE: Final = 8
-# Put flag: the value is a complete record from a backup, which is to be merged. It is sent together
-# with ``TOMBSTONE``, so that older nodes refuse the request as a delete with a value.
+# Put flag: the value is a complete record from a backup, which is to be merged. The flag is sent
+# together with ``TOMBSTONE``. Older nodes, which do not know the flag, thus see an invalid delete
+# and refuse it.
 WHOLE_RECORD: Final = 16
-# Put flag: give the existing value a new time to live. It is sent together with ``TOMBSTONE``,
-# ``READ_FIRST`` and the value ``ANY_VALUE``, so that older nodes refuse the request as a delete
-# with a value. The response has no acks if the key had no value.
+# Put flag: give the existing value a new time to live. The response has no acks if the key had no
+# value. The flag is sent together with ``TOMBSTONE``, ``READ_FIRST`` and the value ``ANY_VALUE``.
+# Older nodes, which do not know the flag, thus see an invalid delete and refuse it.
 TOUCH: Final = 32
 ANY_VALUE: Final = b"\0"
 # Put flag, sent together with ``TOMBSTONE``: the value describes an update of a CRDT
@@ -61,13 +62,13 @@ AGAIN: Final = 1  # The put may have been sent before.
 RELAYED: Final = 64  # An owner of an atomic table has relayed this put or get to the Raft leader.
 DEFAULT: Final = 255  # The value of ``durability`` or ``sloppy`` that selects the table's setting.
 # Added to ``ttl`` to indicate that it is an absolute expiry time rather than a duration. Older
-# nodes refuse the result as too long a time to live.
+# nodes, which do not know this flag, refuse the request because the time to live is too long.
 ABSOLUTE_EXPIRY: Final = 1 << 61
 
 FOUND: Final = 1  # Get response flag: the key has a record, which may contain only tombstones.
 LWW: Final = 2  # Get response flag: the table uses last write wins.
-# Get response flag: acknowledged writes may be missing, because the quorum included an owner that
-# is catching up.
+# Get response flag: acknowledged writes may be missing, because one of the owners that were read is
+# still catching up on missed writes.
 MAY_MISS: Final = 4
 FALLBACK_READ: Final = 8  # Get response flag: a fallback node was read instead of an owner.
 # For sets, maps and atomic tables, the bits of the get response flags from this position up hold
@@ -128,9 +129,10 @@ WAIT_MS_MAX: Final = 0xFFFF
 
 _request_number: Final = Struct("<I")
 unpack_request_number: Final[Unpack[tuple[int]]] = _request_number.unpack_from
-REQUEST_NUMBER_OFFSET: Final = 4  # The same in every request and response.
-FLAGS_OFFSET: Final = 1  # In puts, gets and ``GET_OK`` responses.
-CODE_OFFSET: Final = 1  # In ``REFUSED`` and ``UNKNOWN`` responses.
+# The offset of the request number, which is the same in every request and response.
+REQUEST_NUMBER_OFFSET: Final = 4
+FLAGS_OFFSET: Final = 1  # The offset of the flags in puts, gets and ``GET_OK`` responses.
+CODE_OFFSET: Final = 1  # The offset of the error code in ``REFUSED`` and ``UNKNOWN`` responses.
 
 
 def put_frame(
@@ -205,15 +207,19 @@ class PutRequest:
     durability: int
     sloppy: int
     client_id: bytes
-    counter: int  # The client id and this counter form the put id.
-    # The time at which the client first sent this put, on this node's put-id clock.
+    # The client's sequence number for this put. Together with the client id it forms the put id,
+    # which identifies the put across retries.
+    counter: int
+    # The time at which the client first sent this put, on the monotonic clock that this node
+    # reported to the client.
     first_sent: int
     lowest_open: int  # The client no longer needs responses to its puts with a lower counter.
-    ttl: int  # In microseconds.
+    ttl: int  # The time to live in microseconds.
 
     def __init__(self, payload: bytes) -> None:
-        """Parse ``payload``. Raises ``FrameInvalid`` if it is shorter than its length fields
-        require.
+        """Parse ``payload``.
+
+        Raises ``FrameInvalid`` if it is shorter than its length fields require.
         """
         if len(payload) < PUT_HEAD_BYTES:
             raise FrameInvalid("a put request is truncated")
@@ -235,7 +241,7 @@ class PutRequest:
         self.ttl = u64(payload, 60)
         self.key_end: int = PUT_HEAD_BYTES + self.key_length
         self.sort_end: int = self.key_end + self.sort_length
-        # The offset of the content type, which the value follows.
+        # The offset of the content type. The value comes directly after it.
         self.value_at: int = self.sort_end + self.context_length
         self.type_end: int = self.value_at + type_length
         self.value_bytes: int = len(payload) - self.type_end
@@ -246,7 +252,7 @@ class PutRequest:
         self.put_id = payload[28:44]  # The client id and the counter, encoded as in a record.
         # The put only gives the existing value a new time to live.
         self.is_touch = self.flags & TOUCH != 0
-        # If the put rewrites an existing value, this is that value's clock. Otherwise it is 0.
+        # If the put rewrites an existing value, this is that value's timestamp. Otherwise it is 0.
         self.after = 0
         self.is_delete = self.flags & TOMBSTONE != 0 and not self.is_touch
         # Whether the value is a complete record to merge, or a CRDT update. Both are set later,

@@ -19,7 +19,10 @@ ROW_BYTES: Final = _row.size
 
 
 def pack_run(rows: list[tuple[bytes, bytes]], epoch: int, generation: int) -> bytes:
-    """Encode a run as a batch operation, whose key is that of the first record."""
+    """Encode sorted records of one partition as a single batch operation.
+
+    The operation's key is that of the first record.
+    """
     parts: list[bytes] = []
     for key, stored_record in rows:
         parts += (_pack_row(len(key), len(stored_record)), key, stored_record)
@@ -29,7 +32,10 @@ def pack_run(rows: list[tuple[bytes, bytes]], epoch: int, generation: int) -> by
 
 
 def unpack_run(body: bytes) -> list[tuple[bytes, bytes]]:
-    """Decode the records of a run. Raises ``FrameInvalid`` if the lengths do not add up."""
+    """Decode the records in a multi-record operation.
+
+    Raises ``FrameInvalid`` if the lengths do not add up.
+    """
     rows: list[tuple[bytes, bytes]] = []
     position, size = 0, len(body)
     while position + ROW_BYTES <= size:

@@ -74,13 +74,15 @@ class BdbEngine(Engine):
     )
 
     def __init__(self, folder: str) -> None:
-        """Open or create the database. Raises `EngineFailed` if its files are
-        damaged or unusable.
+        """Open or create the database.
+
+        Raises `EngineFailed` if its files are damaged or unusable.
         """
         self._folder = folder
         self._usable = False
         self._reopen_error = ""  # The error from the last failed attempt to reopen the environment.
-        # The earliest time for the next attempt. Attempts are spaced out because each can be slow.
+        # The earliest time for the next attempt to reopen the environment. Attempts are spaced out
+        # because each can be slow.
         self._opens_at = 0.0
         # Held during each read, and while the environment is being reopened.
         self._read_lock = Lock()
@@ -107,7 +109,8 @@ class BdbEngine(Engine):
             self._db.open(DATA_FILE, None, db.DB_BTREE, flags, 0o600)
             self._usable = True
         except db.DBError as error:
-            # Berkeley DB reports a full disk like corruption, so ``failure`` checks the free space.
+            # Berkeley DB reports a full disk with the same error as corruption. Pass the folder, so
+            # that ``failure`` can check its free space.
             raise failure(NAME, OPEN, error, self._folder) from error
 
     @contextmanager
@@ -285,7 +288,8 @@ def _size_of(file: "os.DirEntry[str]") -> int:
     try:
         return file.stat().st_size
     except FileNotFoundError:
-        return 0  # Berkeley DB may remove old log files at any time.
+        # The file no longer exists, because Berkeley DB may remove old log files at any time.
+        return 0
 
 
 def _sample_keys(cursor: Any, start: bytes) -> list[bytes]:

@@ -61,8 +61,8 @@ _IO_ERRORS: Final = frozenset((
 ))  # fmt: skip
 _PERMANENT: Final = {
     OPEN: _DAMAGE | _MISCONFIGURATION,
-    # A record that is unreadable because of misconfiguration is intact, and must not be treated as
-    # damaged.
+    # Misconfiguration is not a permanent error for reads. A permanent read error marks the record
+    # as damaged, but the record is intact in this case.
     READ: _DAMAGE | _IO_ERRORS,
     COMMIT: _DAMAGE | _MISCONFIGURATION | _IO_ERRORS,
 }
@@ -124,8 +124,8 @@ def _identifiers(error: Exception) -> set[str | int]:
     identifiers: set[str | int] = {type(error).__name__, text.partition(":")[0]}
     name = getattr(error, "sqlite_errorname", "")
     identifiers.add(name)
-    # Some SQLITE_IOERR subtypes are transient (locks, low memory), so they do not map to the base
-    # code.
+    # Do not add the general code SQLITE_IOERR for its subtypes, because some of them (locks, low
+    # memory) are transient.
     if "_IOERR_" not in name:
         identifiers.add("_".join(name.split("_")[:2]))
     number = error.args[0] if error.args else None

@@ -1,4 +1,6 @@
-"""Checks the length and, if damage is suspected, the pages of LMDB's data file before it is mapped.
+"""Checks LMDB's data file before it is mapped into memory.
+
+The file's length is always checked, and its pages are checked if damage is suspected.
 
 LMDB lists free pages in a separate tree that its API does not expose. The value of each record in
 that tree is a list of page numbers.
@@ -110,7 +112,8 @@ def check_pages(path: str) -> None:
     try:
         meta = read_meta(file)
         if meta is None:
-            return  # `check_and_fix_length` reports a damaged meta page.
+            # A meta page is damaged. `check_and_fix_length` reports that when the engine is opened.
+            return
         unvisited = [meta.root] if meta.root != NO_PAGE else []
         seen = bytearray(meta.last_page + 1)
         while unvisited:
@@ -125,8 +128,8 @@ def check_pages(path: str) -> None:
                     f"page {number} of {path} is damaged: {error}. {RECOVERY_ADVICE}"
                 ) from error
             except OSError as error:
-                # The error's own text is left out, because it would be classified as a transient
-                # disk problem.
+                # Leave the original error's text out of the message. Errors are classified by their
+                # text, and this one would be mistaken for a transient disk problem.
                 raise EngineFailed(
                     f"page {number} of {path} cannot be read. {RECOVERY_ADVICE}"
                 ) from error
@@ -199,7 +202,9 @@ def check_and_fix_length(path: str, read_only: bool = False) -> None:
         try:
             free = _count_free(file, meta, present)
         except (struct_error, ValueError, IndexError, EngineFailed):
-            free = 0  # The free list itself is damaged or is in the missing part.
+            # Count no page as free, because the list of free pages is damaged or lies in the
+            # missing part of the file.
+            free = 0
         if free < missing:
             raise EngineFailed(
                 f"{path} is truncated: it has {size} bytes and should have {meta.file_bytes}; "

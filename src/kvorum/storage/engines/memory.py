@@ -65,7 +65,7 @@ class MemoryEngine(Engine):
         records = self.records
         if not records:
             return EngineStats(0, 0, 0)
-        # Measuring all records would block the event loop.
+        # Estimate the size from a sample, because measuring all records would block the event loop.
         sample = list(islice(records.values(), SIZE_SAMPLE_RECORDS))
         return EngineStats(len(records), sum(map(len, sample)) * len(records) // len(sample), 0)
 

@@ -71,8 +71,9 @@ _TABLE: Final = (
     f"(k VARBINARY({MAX_KEY_BYTES}) NOT NULL PRIMARY KEY, v LONGBLOB NOT NULL) "
     "ENGINE=InnoDB ROW_FORMAT=DYNAMIC"
 )
-# Lock timeouts are short, because a failed operation is retried later. By default, MySQL caches
-# table statistics for a day. MariaDB treats the setting that disables this cache as a comment.
+# The settings of each connection. Lock timeouts are short, because a failed operation is retried
+# later. MySQL's cache of table statistics is disabled, because it would keep them for a day.
+# MariaDB lacks that setting, and reads it as a comment.
 _SESSION: Final = (
     "SET lock_wait_timeout = 1, innodb_lock_wait_timeout = 1 "
     "/*!80000 , information_schema_stats_expiry = 0 */"
@@ -238,7 +239,8 @@ class MysqlEngine(Engine):
                 cursor.close()
             except _ERRORS:
                 if cursor._result is not None:
-                    # Otherwise the cursor's finalizer would try to read from the lost connection.
+                    # Mark the result as finished, so that the cursor's finalizer does not try to
+                    # read from the lost connection.
                     cursor._result.unbuffered_active = False
                 raise
             return rows
@@ -258,7 +260,9 @@ class MysqlEngine(Engine):
         with suppress(*_ERRORS), closing(_connected(self._reader_template)) as other:
             other.query(f"KILL QUERY {connection.thread_id()}")
         try:
-            cursor.close()  # This reads up to the error with which the server ends the result.
+            # Closing the cursor reads the remaining rows, up to the error that the server sends for
+            # the killed query.
+            cursor.close()
         except pymysql.MySQLError as error:
             if error.args[0] != CANCELLED:
                 raise
@@ -313,7 +317,9 @@ class MysqlEngine(Engine):
             self._writer = _connected(self._writer_template)
             settings_error = self._settings_error()
         if settings_error:
-            _close(self._writer)  # Only a new connection sees changed settings.
+            # Close the connection, because only a new one will see the server's settings once they
+            # are corrected.
+            _close(self._writer)
             raise EngineFull(f"{settings_error}. Until then, no writes are flushed to the server")
 
     @override

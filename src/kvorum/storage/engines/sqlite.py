@@ -208,7 +208,9 @@ def check_length(path: str) -> None:
         return
     log = path + LOG_SUFFIX
     if os.path.exists(log) and os.path.getsize(log) > 0:
-        return  # A checkpoint may have been interrupted, and SQLite will redo it from its log.
+        # With a WAL file, a short database is not an error: a checkpoint may have been interrupted,
+        # and SQLite will redo it.
+        return
     with open(path, "rb") as file:
         head = file.read(_head.size)
     if len(head) == _head.size:

@@ -26,27 +26,32 @@ class AntiEntropyDigest(AntiEntropyMessage, tag=50):
 
     # The sender's topology epoch. In another epoch, the set of shared partitions may differ.
     epoch: int
-    digest: int  # One hash over the leaves of the shared partitions.
-    # False if the sender is still recomputing leaves, in which case ``digest`` is meaningless.
+    digest: int  # One hash over the Merkle tree leaves of all partitions that both nodes own.
+    # False if the sender is still rebuilding its Merkle trees, in which case ``digest`` is
+    # meaningless.
     is_valid: bool = True
-    # The sender is catching up, and wants the receiver to respond with its own digest.
+    # The sender may have missed writes, and wants the receiver to respond with its own digest.
     wants_digest: bool = False
 
 
 class CompleteReplicas(AntiEntropyMessage, tag=59):
-    """Reports which of the sender's replicas are complete.
+    """Reports for which partitions the sender has all data.
 
     In a cluster with several regions, this message precedes a requested digest. A replica that has
-    never been complete must run anti-entropy with a complete one.
+    never had all data must run anti-entropy with one that does.
     """
 
     complete: bytes  # Bitmap of the partitions for which the sender has all data.
-    # Bitmap of the partitions for which the sender lacks at most data that only other regions have.
+    # Bitmap of the partitions for which the sender has all data of its own region. Data that only
+    # other regions have may be missing.
     locally_complete: bytes
 
 
 class BlocksQuery(AntiEntropyMessage, tag=51):
-    """Asks which of some blocks of leaves differ. The response is ``BlocksResponse``."""
+    """Asks which of these blocks (groups of Merkle tree leaves) differ.
+
+    The response is ``BlocksResponse``.
+    """
 
     number: int
     blocks: list[int]  # Block numbers.
@@ -61,12 +66,13 @@ class BlocksResponse(AntiEntropyMessage, tag=52):
     unknown: list[int]  # Blocks that the responder cannot compare at the moment.
     supports_bulk: bool = False  # The responder supports ``RecordsQuery.bulk_records_max``.
     supports_subranges: bool = False  # The responder supports ``SubrangesQuery``.
-    # The responder accepts queries about leaves and keys of this many times the normal size.
+    # The responder accepts queries that list up to this many times the normal number of leaves or
+    # keys.
     size_factor: int = 1
 
 
 class LeavesQuery(AntiEntropyMessage, tag=53):
-    """Asks which of some leaves differ. The response is ``LeavesResponse``."""
+    """Asks which of these Merkle tree leaves differ. The response is ``LeavesResponse``."""
 
     number: int
     leaves: list[int]  # Leaf numbers.
@@ -95,8 +101,8 @@ class RecordsQuery(AntiEntropyMessage, tag=55):
     end: bytes  # The exclusive end of the range.
     keys: list[bytes]  # The engine keys of the sender's records.
     hashes: bytes  # The hash of each record.
-    # The number of records that the receiver may send back in bulk, as runs. If it is 0, the
-    # receiver sends only a few records, one at a time.
+    # The number of records that the receiver may send back in bulk, with many records per
+    # operation. If it is 0, the receiver sends only a few records, one at a time.
     bulk_records_max: int = 0
 
 
@@ -108,8 +114,8 @@ class RecordsResponse(AntiEntropyMessage, tag=56):
     wanted: list[bytes]  # Keys for which the responder has no record or a different record.
     sent: int  # The number of records that the responder delivered.
     failed: int  # The number of records that the responder failed to deliver.
-    # Hashes of the responder's records for the keys in ``wanted``. The keys for which it has a
-    # record come first in that list.
+    # The hashes of the responder's records for the keys in ``wanted``. Keys for which the responder
+    # has no record have no hash, and come last in ``wanted``.
     hashes: bytes = b""
 
 

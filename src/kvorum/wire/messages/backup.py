@@ -20,7 +20,8 @@ class HashesQuery(Message, tag=94):
     ended: int = 0  # The Unix time in seconds at which the backup ended.
     # The number of seconds until the next backup, or 0 to leave the interval unchanged.
     every: int = 0
-    # Replaces ``ended`` for an incomplete backup, which earlier releases therefore do not count.
+    # The Unix time at which an incomplete backup ended. It is sent in place of ``ended``, so that
+    # earlier releases do not mistake the backup for a complete one.
     incomplete_ended: int = 0
     missing_regions: list[str] = []  # The regions whose writes the incomplete backup may lack.
 
@@ -42,7 +43,7 @@ class CopyQuery(Message, tag=96):
     """
 
     request: int
-    leaves: list[int]  # In ascending order.
+    leaves: list[int]  # The Merkle tree leaves to read, in ascending order.
     # The engine key at which to resume, or empty to start at the beginning of the first leaf.
     start: bytes = b""
 

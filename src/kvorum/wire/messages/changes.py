@@ -9,15 +9,18 @@ from typing import Final
 
 from kvorum.wire.messages import Message
 
-NOW: Final = -1  # Special index in a position: start at the current end of the log.
-# Special index: the partition is not requested from this node, or the node cannot serve it.
+# A special Raft log index in a change feed position: start at the current end of the log.
+NOW: Final = -1
+# A special log index: the partition is not requested from this node, or the node cannot serve it.
 NO_ANSWER: Final = -2
-OLDEST: Final = -3  # Special index: start at the oldest log entry that is still on disk.
-GONE: Final = -4  # Special index: the node no longer has the entries after the requested position.
+OLDEST: Final = -3  # A special log index: start at the oldest log entry that is still on disk.
+# A special log index: the node no longer has the log entries after the requested position.
+GONE: Final = -4
 # The log index of a change that was read by an older node, which does not report indexes.
 UNKNOWN_ROW: Final = 0
 
-# A placeholder in refusals, which clients replace with the key of the consumer's stored position.
+# A placeholder in error messages. The client replaces it with the key under which the consumer's
+# position is stored.
 PLACE_KEY: Final = "TABLE/NAME"
 
 # Partition, record index, timestamp, whether the value has expired, engine key, stored record.
@@ -58,17 +61,20 @@ class ChangesAnswer(Message, tag=153):
 
 
 class WaitQuery(Message, tag=150):
-    """Client to node: waits until a key's change marker differs from ``mark``.
+    """Client to node: waits until a key's record may have changed.
 
-    It is sent only to nodes that set ``waits`` in ``Welcome``. The response is ``WaitAnswer``, or
-    ``ControlRefused`` if the node is shutting down.
+    ``mark`` identifies the version that the client saw last. The request is sent only to nodes that
+    set ``waits`` in ``Welcome``. The response is ``WaitAnswer``, or ``ControlRefused`` if the node
+    is shutting down.
     """
 
     request: int
     table_id: bytes
     partition_key: bytes
     sort_key: bytes
-    mark: int | None = None  # The marker from the previous response.
+    # The value of ``mark`` in the previous response, which identifies the version that the client
+    # saw last.
+    mark: int | None = None
     wait_ms: int = 0  # The maximum time to wait. The node may respond earlier.
 
 
@@ -76,4 +82,6 @@ class WaitAnswer(Message, tag=151):
     """The response to ``WaitQuery``. Either the record may have changed, or the wait timed out."""
 
     request: int
-    mark: int | None  # The key's current change marker, or None if this node does not own the key.
+    # A number that changes when the key's record changes, or None if this node does not own the
+    # key.
+    mark: int | None

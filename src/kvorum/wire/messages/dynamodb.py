@@ -19,9 +19,7 @@ class DynamoQuery(Message, tag=180):
 
 
 class DynamoAnswer(Message, tag=181):
-    """The response to ``DynamoQuery``, with the status and body that the DynamoDB
-    port would send.
-    """
+    """The response to ``DynamoQuery``, with the HTTP status and body of the DynamoDB API."""
 
     request: int
     status: int  # The HTTP status code.

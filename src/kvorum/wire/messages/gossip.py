@@ -55,7 +55,7 @@ class ProbeAck(GossipMessage, tag=41):
 
 
 class ProbeRequest(GossipMessage, tag=42):
-    """Asks a helper to probe ``target``, which has not responded to the sender's own probe.
+    """Asks another member (the helper) to probe ``target``, which ignored a direct probe.
 
     The response is ``ProbeRelayed`` if the target responds to the helper in time, and otherwise
     ``ProbeNack``.
@@ -109,12 +109,13 @@ class AssignmentDelta(msgspec.Struct, array_like=True, gc=False):
 
 
 class TopologyDelta(GossipMessage, tag=48):
-    """Sends a newer topology as a delta, to members that announced support in their handshake.
+    """Sends a newer topology as a list of changes instead of the complete document.
 
-    If the receiver has no topology to which the delta applies, it responds with ``TopologyPull``.
+    It is sent only to members that announced support in their handshake. If the receiver has no
+    topology to which the changes apply, it responds with ``TopologyPull``.
     """
 
-    since: int  # The delta applies to this epoch and to later ones.
+    since: int  # The receiver can apply the changes if its topology has at least this epoch.
     epoch: int  # The epoch of the newer topology.
     hash: bytes  # The hash of the newer topology's document.
     previous: bytes  # This field and the next three are copied from the newer topology.
@@ -128,7 +129,10 @@ class TopologyDelta(GossipMessage, tag=48):
 
 
 class PromotionDelta(TopologyDelta, tag=39):
-    """Replaces ``TopologyDelta`` once a cluster has begun to change its primary region."""
+    """A ``TopologyDelta`` that also describes a change of the primary region.
+
+    A cluster sends this form once it has begun such a change.
+    """
 
     home_change: HomeChange
 

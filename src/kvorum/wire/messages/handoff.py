@@ -18,9 +18,7 @@ class HandoffOffer(Message, tag=60):
 
 
 class HandoffCredit(Message, tag=61):
-    """The response to ``HandoffOffer``, which limits the hints that may be in
-    flight to the owner.
-    """
+    """The response to ``HandoffOffer``: how many hints the owner accepts in flight at once."""
 
     entries: int  # The maximum number of records, or 0 to pause the handoff.
     bytes: int  # The maximum total size of the records.
@@ -40,13 +38,11 @@ class CoverageQuery(Message, tag=62):
 
 
 class CoverageResponse(Message, tag=63):
-    """The response to ``CoverageQuery``, sent once the records concerned are on the
-    owner's disk.
-    """
+    """The response to ``CoverageQuery``, sent once the owner has synced those records to disk."""
 
     number: int
-    # One byte per key: 0 if the owner has no covering version, 1 if it has one in memory (because
-    # it is a volatile node), and 2 if it has one on disk.
+    # One byte per key, which says whether the owner has the hinted version or a newer one: 0 for
+    # no, 1 for yes but only in memory (on a node without a disk), and 2 for yes and on disk.
     states: bytes
 
 

@@ -14,7 +14,7 @@ from kvorum.wire.messages import Message
 
 
 class Step(IntEnum):
-    """The steps that verify that a target region has all writes of a source region, in order."""
+    """The steps, in order, that verify that one region has received all writes of another."""
 
     NONE = 0  # No verification is running.
     DRAIN = 1  # Source nodes deliver their hints and apply their Raft logs.
@@ -24,25 +24,30 @@ class Step(IntEnum):
 
 
 class TargetState(msgspec.Struct, array_like=True, gc=False):
-    """The watermark of one target region, and the step that the receiver should work on."""
+    """The known replication lag to one region, and the receiver's next step in measuring it."""
 
     region: str
-    # The target region has all writes that were acknowledged this long before
-    # ``LagProbe.reported_at``. None if the monitor does not know.
+    # The target region has all writes that were acknowledged at least this long before
+    # ``LagProbe.reported_at``. None if the lag is unknown.
     lag: int | None
     revoked: bool  # The target region may have lost data, so earlier values of ``lag`` are void.
     step: int  # A value of ``Step``.
-    task: int  # Identifies this run of the step.
+    # Identifies this execution of the step, so that reports about an earlier one are not mistaken
+    # for it.
+    task: int
 
 
 class LagProbe(Message, tag=64):
-    """Sent by a region's lag monitor to every member. The response is ``LagReport``."""
+    """Sent to every member by the node that measures a region's replication lag (its monitor).
 
-    sent_at: int  # On the monitor's clock.
-    epoch: int  # The epoch of the monitor's topology.
-    source: str  # The monitor's region.
-    # ``nonce`` and ``reported_at`` repeat the receiver's last report. The nonce is empty if there
-    # was no report.
+    The response is ``LagReport``.
+    """
+
+    sent_at: int  # The time at which the probe was sent, on the sender's monotonic clock.
+    epoch: int  # The epoch of the sender's topology.
+    source: str  # The sender's region, whose writes are being tracked.
+    # The nonce from the receiver's last ``LagReport``, or empty if there was none. The field
+    # ``reported_at`` is copied from the same report.
     nonce: bytes
     reported_at: int
     targets: list[TargetState]
@@ -52,8 +57,10 @@ class TargetProgress(msgspec.Struct, array_like=True, gc=False):
     """A member's progress in replication to one target region."""
 
     region: str
-    missed: int  # The number of writes that this process could not stream to the region.
-    in_flight_for: int  # The age of the oldest streamed write that has not been confirmed yet.
+    # The number of writes that this process could not replicate directly to the target region.
+    missed: int
+    # The age of the oldest write that was sent to the target region and has not been confirmed yet.
+    in_flight_for: int
     # The value of ``TargetState.task`` if the member has finished that step, and otherwise 0.
     finished_task: int
 
@@ -64,7 +71,7 @@ class LagReport(Message, tag=65):
     probe_sent_at: int
     epoch: int  # The epoch of the member's topology.
     nonce: bytes  # Identifies the member's process.
-    reported_at: int  # On the member's clock.
+    reported_at: int  # The time at which the report was sent, on the member's monotonic clock.
     losses: int  # The number of times that the process has detected a possible loss of records.
     is_new_store: bool  # The process started without data.
     is_complete: bool  # The member has received the data of all partitions that it owns.

@@ -9,8 +9,8 @@ from typing import Final
 
 from kvorum.wire.messages import Message
 
-# The ``text`` of a ``LocalKeysResponse`` from a replica that refuses because it is catching up.
-# Nodes compare this string, so it must not change.
+# The error text with which a replica refuses to list keys because it may have missed writes. Nodes
+# compare this string, so it must not change.
 CATCHING_UP: Final = "catching up"
 KeyPair = tuple[bytes, bytes]  # Partition key and sort key.
 

@@ -9,16 +9,20 @@ from kvorum.wire.messages import Message
 
 
 class MoveProgressReport(Message, tag=102):
-    """Member to planner: reports the sender's progress, once a second while partitions are moving.
+    """Reports the sender's rebalancing progress to the member that plans partition moves.
 
-    This is also the response to ``MoveProgressQuery``.
+    It is sent once a second while partitions are moving, and is also the response to
+    ``MoveProgressQuery``.
     """
 
     progress: Word
 
 
 class MoveProgressQuery(Message, tag=103):
-    """Asks a voter for its progress report. A member that has left sends this before it stops."""
+    """Asks a voter (a member that decides on topology changes) for its rebalancing progress.
+
+    A member that has left sends this before it stops.
+    """
 
 
 class JoinQuery(Message, tag=104):
@@ -35,7 +39,7 @@ class JoinQuery(Message, tag=104):
     zone: str = ""
     weight: int = 1
     wall: int = 0  # The joining node's wall clock in microseconds, or 0 if it is not reported.
-    region: str = ""  # The same as ``Member.region``.
+    region: str = ""  # The region to join, or empty for the default region.
 
 
 class JoinAnswer(Message, tag=105):
@@ -78,9 +82,7 @@ class RecoverQuery(Message, tag=108):
 
 
 class MemberChanged(Message, tag=107):
-    """The response to ``MemberChange``, which confirms that the voters have agreed
-    on the change.
-    """
+    """The response to ``MemberChange``, which confirms that the change has been agreed on."""
 
     request: int
     epoch: int  # The epoch of the topology that contains the change.

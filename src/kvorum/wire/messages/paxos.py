@@ -16,8 +16,8 @@ class Ballot(msgspec.Struct, array_like=True, frozen=True, order=True, gc=False)
 
     number: int = 0
     member: int = 0  # The proposer's member id.
-    # The nonce of the proposer's start. It keeps ballots unique if the proposer has a new disk and
-    # has forgotten its earlier numbers.
+    # A random value that the proposer generates at each start. It keeps ballots unique if the
+    # proposer has a new disk and has forgotten its earlier ballot numbers.
     nonce: bytes = b""
 
 

@@ -29,7 +29,8 @@ class RequestVoteResponse(Message, tag=141):
     term: int  # The term of the request.
     granted: bool
     current_term: int  # The voter's current term.
-    # The active leader because of which the voter rejects candidates, or 0 if there is none.
+    # If the voter rejects candidates because it has an active leader, this is that leader's id.
+    # Otherwise it is 0.
     leader: int = 0
     # False if the voter has lost data, so that its vote does not count toward a majority.
     is_voting: bool = True
@@ -47,7 +48,7 @@ class RaftWakeUp(Message, tag=142):
 
 
 class RaftTerms(Message, tag=143):
-    """Tells a member which Raft logs the sender knows of, early on a new control connection."""
+    """Tells a member the sender's Raft term for each partition, on a new control connection."""
 
     terms: list[tuple[int, int]]  # Pairs of a partition and the sender's current term for it.
 

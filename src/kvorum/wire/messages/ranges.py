@@ -44,7 +44,10 @@ class RangeAnswer(Message, tag=121):
 
 
 class RangeChunkQuery(msgspec.Struct, array_like=True, gc=False):
-    """The coordinator's hashes of a chunk. The chunk starts at the key of the batch operation."""
+    """Asks a replica to compare a few consecutive records (a chunk) with the coordinator's.
+
+    The chunk starts at the key of the batch operation that carries this query.
+    """
 
     end: bytes  # The exclusive end of the chunk.
     reverse: bool  # Read the chunk in descending order.
@@ -56,8 +59,9 @@ class RangeChunkResponse(msgspec.Struct, array_like=True, gc=False):
 
     start: bytes  # The start of the range that was compared.
     end: bytes  # The exclusive end of the range that was compared.
-    catching_up: bool  # The replica is catching up and may lack acknowledged writes.
-    # Indexes of the query's hashes that match none of the records that the replica compared. This
+    # The replica is still catching up on missed writes, so its records may be outdated.
+    catching_up: bool
+    # The indexes of the hashes in the query for which the replica found no matching record. This
     # includes the hashes of records outside the compared range.
     missing: list[int]
     # The sort key and record of each local record whose hash is not in the query.

@@ -29,7 +29,7 @@ NonNegative = Annotated[
 
 
 class GenerationStates(Message, tag=70):
-    """The sender's generation for every partition.
+    """The sender's reap generation (the number of its last tombstone removal) per partition.
 
     This is the first message on a control connection.
 
@@ -37,64 +37,75 @@ class GenerationStates(Message, tag=70):
     same connection.
     """
 
-    # Triples of partition, generation, and the last generation that removed data. Partitions that
-    # are not listed are in the first generation.
+    # For each partition: its number, its reap generation (which identifies the latest round of
+    # tombstone removal), and the last generation that removed data. Partitions that are not listed
+    # are in the first generation.
     entered: list[tuple[NonNegative, NonNegative, NonNegative]]
-    unadopted: bytes = b""  # Bitmap of the partitions for which the sender has no generation yet.
-    # The sender needs the generations of other nodes before it can serve some partition.
+    # Bitmap of the partitions whose replica on the sender is new, and has not learned the current
+    # reap generation yet.
+    unadopted: bytes = b""
+    # The sender has a partition that it cannot serve until other nodes have told it about past
+    # tombstone removals.
     wants_response: bool = False
     # The epoch of the sender's topology, if the cluster itself agreed on that topology.
     epoch: int = 0
 
 
 class GenerationQuery(Message, tag=71):
-    """Requests a node's generation for a partition. The response is ``GenerationState``.
+    """Requests a node's reap generation (its latest tombstone removal round) for a partition.
 
-    This message begins a round. A node also sends it when it receives a record with a generation
-    that it does not know.
+    The response is ``GenerationState``. This message begins a round. A node also sends it when it
+    receives a record with a generation that it does not know.
     """
 
     partition: NonNegative
 
 
 class GenerationState(Message, tag=72):
-    """The sender's generation for one partition.
+    """The sender's reap generation (its latest tombstone removal round) for one partition.
 
     This is the response to ``GenerationQuery``, and to a ``ReapPrepare`` whose generation is not
     higher than the sender's.
     """
 
     partition: NonNegative
-    generation: NonNegative  # The sender's current generation.
-    dropped: NonNegative  # The last generation whose round removed data, or 0 if none is known.
+    # Identifies the latest round of tombstone removal that the sender has joined.
+    generation: NonNegative
+    # Identifies the last round of tombstone removal that actually removed data, or 0 if none is
+    # known.
+    dropped: NonNegative
     adopted: bool = True  # False if the sender does not serve the partition yet.
 
 
 class ReapPrepare(Message, tag=73):
-    """Asks a node to enter a new generation and to report its versions of some keys.
+    """Asks a node to join a round of tombstone removal, and to report its versions of keys.
 
-    The response is ``ReapPrepareResponse`` once the new generation is on disk, or
-    ``GenerationState`` if the generation is not new. A node that cannot participate does not
-    respond, which blocks the round.
+    Each round has a new, higher generation. The response is ``ReapPrepareResponse`` once that
+    generation is on disk, or ``GenerationState`` if the generation is not new. A node that cannot
+    participate does not respond, which blocks the round.
     """
 
     partition: NonNegative
-    generation: NonNegative  # The new generation.
-    dropped: NonNegative  # The last generation whose round removed data.
+    generation: NonNegative  # Identifies the new round of tombstone removal.
+    # Identifies the last round of tombstone removal that actually removed data.
+    dropped: NonNegative
     # The partition's topology epoch. Nodes with a different epoch do not participate.
     epoch: NonNegative
     keys: list[bytes]  # The engine keys of the records to remove.
 
 
 class KeyReport(msgspec.Struct, array_like=True, gc=False):
-    """The version of one key that a node had when it entered the generation."""
+    """The version of one key that a node had when it joined a round of tombstone removal."""
 
     version: bytes  # The record's digest. Empty if the node has no record or is not an owner.
     is_reapable: bool = (
         False  # The record contains only tombstones and values that expired long ago.
     )
-    local_actor: bytes = b""  # The actor under which this node would write the key again.
-    has_hint: bool = False  # The node has a hint for the key, so the key cannot be reaped.
+    # The id under which this node would write the key again. Its version vector entry must not be
+    # removed.
+    local_actor: bytes = b""
+    # The node has a hint for the key, so the key's tombstone cannot be removed yet.
+    has_hint: bool = False
 
 
 class ReapPrepareResponse(Message, tag=74):
@@ -107,7 +118,7 @@ class ReapPrepareResponse(Message, tag=74):
 
 
 class ReapCommit(Message, tag=75):
-    """Asks a node to record that the round of this generation will remove data.
+    """Asks a node to record on disk that this round of tombstone removal will remove data.
 
     The response is ``ReapCommitted``. Nothing is removed until all of the partition's nodes have
     responded.
@@ -125,11 +136,12 @@ class ReapCommitted(Message, tag=76):
 
 
 class ReapedKey(msgspec.Struct, array_like=True, gc=False):
-    """A key whose record, or some of whose retired actors, a round removes."""
+    """A key whose deleted record, or some obsolete version vector entries, are to be removed."""
 
     key: bytes
     version: bytes  # The digest of the record that all owners reported.
-    # The actors to remove from the record. If the list is empty, the entire record is removed.
+    # The actors (writer ids) to remove from the record's version vector. If the list is empty, the
+    # entire record is removed.
     retired: list[bytes] = []
 
 

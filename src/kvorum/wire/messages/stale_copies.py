@@ -1,8 +1,11 @@
-"""Messages about stale copies, which are records that a node set aside after missing a reap round.
+"""Messages about stale copies: records that a node quarantined because its replica was stale.
+
+A replica is stale if it has missed a round of tombstone removal, so that it may contain deleted
+values.
 
 A client sends these requests to the node that stores the stale copies. A stale copy is identified
 by the original engine key of its record or hint, together with the record's digest. The digest
-changes if more data is set aside under the same key.
+changes if more data is quarantined under the same key.
 """
 
 from typing import Final
@@ -11,12 +14,15 @@ import msgspec
 
 from kvorum.wire.messages import Message
 
-# The maximum number of stale copies on one page or in one ``AsideDiscard``.
+# The maximum number of quarantined records on one page or in one ``AsideDiscard``.
 ASIDE_PAGE_MAX: Final = 256
 
 
 class CopyAside(msgspec.Struct, array_like=True, gc=False):
-    """One stale copy. It is never returned by a get and never replicated."""
+    """A record that was quarantined because its replica was stale.
+
+    It is never returned by a get and never replicated.
+    """
 
     key: bytes  # The original engine key. Its first byte shows whether it was a hint or a record.
     partition_key: bytes
@@ -26,7 +32,10 @@ class CopyAside(msgspec.Struct, array_like=True, gc=False):
 
 
 class AsideQuery(Message, tag=90):
-    """Client to node: lists stale copies from ``start`` on. The response is ``AsideAnswer``."""
+    """Client to node: lists the quarantined records of stale replicas, from ``start`` on.
+
+    The response is ``AsideAnswer``.
+    """
 
     request: int
     start: bytes  # An engine key, or empty to start at the beginning.
@@ -41,10 +50,13 @@ class AsideAnswer(Message, tag=91):
 
 
 class AsideDiscard(Message, tag=92):
-    """Client to node: permanently deletes stale copies. The response is ``AsideDiscarded``."""
+    """Client to node: permanently deletes quarantined records of stale replicas.
+
+    The response is ``AsideDiscarded``.
+    """
 
     request: int
-    # The key and digest of each stale copy. A copy whose digest has changed is not deleted.
+    # The key and digest of each record to delete. A record whose digest has changed is not deleted.
     copies: list[tuple[bytes, bytes]]
 
 
@@ -52,7 +64,7 @@ class AsideDiscarded(Message, tag=93):
     """The response to ``AsideDiscard``."""
 
     request: int
-    count: int  # The number of stale copies that were deleted.
+    count: int  # The number of quarantined records that were deleted.
 
 
 StaleCopyRequest = AsideQuery | AsideDiscard

@@ -16,7 +16,7 @@ class TraceQuery(Message, tag=80):
     value: bytes = b""  # The value to put.
     context: bytes = b""  # The causal context of the put.
     quorum: int = 0  # The value of ``r`` or ``w``, or 0 for the table's setting.
-    client: bytes = b""  # Eight random bytes from which the put id is formed.
+    client: bytes = b""  # Eight random bytes that serve as the client id of the traced put.
 
 
 class TraceEvent(msgspec.Struct, array_like=True, gc=False):

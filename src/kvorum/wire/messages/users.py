@@ -8,7 +8,8 @@ class UserList(Message, tag=130):
     """Client to node: lists all users. The response is ``UserAnswer``."""
 
     request: int
-    # Return all registers, including those of removed users, even without TLS. Backups use this.
+    # Return all entries for users and rights, including those of removed users, even if the cluster
+    # has no TLS. Backups use this.
     everything: bool = False
 
 
@@ -24,7 +25,8 @@ class UserChange(Message, tag=131):
     # amount per second.
     rights: list[tuple[str, int]] = []
     serial: int = 0
-    # If ``what`` is "restore": the registers of a backup, to be merged. ``name`` is then empty.
+    # If ``what`` is "restore": the users and rights from a backup, which are merged into the
+    # cluster's. ``name`` is then empty.
     registers: list[AclRegister] = []
 
 
@@ -38,9 +40,10 @@ class UserAnswer(Message, tag=132):
     # The CA certificates (DER) with which clients verify the cluster. They are sent along with
     # ``key``.
     ca: bytes = b""
-    # The node supports ``UserList.everything`` and has returned all registers.
+    # The node supports ``UserList.everything``, and the response includes removed users.
     is_everything: bool = False
-    # The result of ``secret_id_of``, if ``is_everything`` is set. Empty without TLS.
+    # A fingerprint of the secret from which user keys are derived. It is sent only if
+    # ``is_everything`` is set, and is empty without TLS.
     secret_id: str = ""
 
 
