@@ -221,7 +221,7 @@ def test_table_supports_dict_syntax_and_explains_unsupported_uses(
         table.put(key, b"two")
         with pytest.raises(kvorum.SiblingsError):
             _ = table[key]
-        with pytest.raises(TypeError, match=r"write found = table\.get"):
+        with pytest.raises(TypeError, match=r"Write `found = table\.get"):
             table.get(key, b"none")
         with pytest.raises(TypeError, match=r"table\.keys\(\)"):
             list(table)
